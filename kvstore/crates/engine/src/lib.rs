@@ -22,7 +22,7 @@
 //! | Layer | Contents |
 //! |---|---|
 //! | `spec` | command metadata, the log codec, cluster versions, hash slots, errors |
-//! | `store` | the replicated data: records, tables, the expiry index, the undo log |
+//! | `store` | the replicated data: records, tables, the expiry index, the undo log, values on disk |
 //! | `types` | lists, hashes, sets, sorted sets, streams and others, as typed APIs |
 //! | `exec` | the context of one command: database, time, PRNG, cost meter, events |
 //! | `commands` | one module per command family |
@@ -54,6 +54,7 @@ pub use self::{
         database::{Database, Page},
         interleaved::{InterleavedReads, ReadBatch},
         replay::Replay,
+        residency::{Prefetch, may_read_values},
         restore::{BackupRecord, restore_record},
         state_machine::{Machine, session_limits},
     },
@@ -77,6 +78,10 @@ pub use self::{
         record::Record,
         settings::Settings,
         state::{NodeAddresses, Store, Totals},
+        tier::{
+            cache::{CacheStats, ValueCache},
+            interrupt::catch_disk_errors,
+        },
         users::Users,
     },
     types::parts::parts,

@@ -134,7 +134,9 @@ fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     let scan = scan.with(operands, false)?;
     let (next, found) = scan.page(
         ctx,
-        Set::of(record.tables()).walk(scan.position()).map(|(position, name)| (position, (name, ()))),
+        Set::of(record.tables(ctx.pins()))
+            .walk(scan.position())
+            .map(|(position, name)| (position, (name, ()))),
         |()| 0,
     )?;
     write_page(ctx, reply, next, found.iter().map(|(name, ())| *name))

@@ -37,6 +37,7 @@ impl Dispatch for Dispatcher {
         if operation.since > ctx.version() {
             return Err(CommandError::NotEnabled { required: operation.since, current: ctx.version() });
         }
+        ctx.release_pins();
         let accessed = (ctx.accesses().is_some() && operation.touches_keys).then(|| operands.clone());
         let outcome = match operation.handler {
             Handler::Read(run) => ctx.lookups.count_during(|| run(ctx, operands, reply)),

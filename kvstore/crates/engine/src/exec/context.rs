@@ -11,7 +11,7 @@ use super::{
 };
 use crate::spec::{ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
 use crate::store::{
-    Keyspace, Kind, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, UsageTracker, mix,
+    Keyspace, Kind, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, UsageTracker, mix,
 };
 use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
@@ -47,6 +47,7 @@ pub(crate) struct Context<'a> {
     /// The PRNG state. For a log entry it derives from the revision, so all replicas choose alike.
     random: Cell<u64>,
     pub(crate) lookups: Lookups,
+    pins: Pins,
 }
 
 impl<'a> Context<'a> {
@@ -66,6 +67,7 @@ impl<'a> Context<'a> {
             meter,
             random,
             lookups: Lookups::default(),
+            pins: Pins::default(),
         }
     }
 
@@ -81,6 +83,7 @@ impl<'a> Context<'a> {
             meter,
             random,
             lookups: Lookups::default(),
+            pins: Pins::default(),
         }
     }
 
@@ -179,6 +182,17 @@ impl<'a> Context<'a> {
             Access::Exclusive(store) => store,
             Access::Shared(store) => store.to_mut(),
         }
+    }
+
+    /// Holds the values that the current command has read from the value cache.
+    pub(crate) const fn pins(&self) -> &Pins {
+        &self.pins
+    }
+
+    /// Call this between commands, so that a script holds no more values than its largest command.
+    #[inline]
+    pub(crate) fn release_pins(&mut self) {
+        self.pins.release();
     }
 
     /// The number of the selected database.
@@ -294,7 +308,7 @@ impl<'a> Context<'a> {
     /// Stores the value of `record` at `key`.
     pub(crate) fn copy_value(&mut self, record: &Record, key: &[u8], expires_at: Option<u64>) {
         self.charge(cost::MEMBER_BYTES, record.packed_bytes());
-        self.charge(cost::STRING_PASS, record.string().rewritten_bytes());
+        self.charge(cost::STRING_PASS, record.string(&self.pins).rewritten_bytes());
         self.keyspace_mut().put_value_of(record, key, expires_at);
     }
 
@@ -365,7 +379,7 @@ impl<'a> Context<'a> {
 
     #[inline]
     pub(crate) fn string(&self, key: &[u8]) -> Outcome<Option<StringRef<'_>>> {
-        Ok(self.find(key, Kind::String)?.map(Record::string))
+        Ok(self.find(key, Kind::String)?.map(|record| record.string(&self.pins)))
     }
 
     pub(crate) fn put_string(&mut self, key: &[u8], string: StringRef<'_>, expires_at: Option<u64>) {
@@ -389,7 +403,7 @@ impl<'a> Context<'a> {
     // deleted, except for streams.
 
     fn tables(&self, key: &[u8], kind: Kind) -> Outcome<TablesRef<'_>> {
-        Ok(self.find(key, kind)?.map(Record::tables).unwrap_or_default())
+        Ok(self.find(key, kind)?.map(|record| record.tables(&self.pins)).unwrap_or_default())
     }
 
     pub(crate) fn list(&self, key: &[u8]) -> Outcome<List<'_>> {
@@ -409,7 +423,7 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn stream(&self, key: &[u8]) -> Outcome<Option<Stream<'_>>> {
-        Ok(self.find(key, Kind::Stream)?.map(|record| Stream::of(record.tables())))
+        Ok(self.find(key, Kind::Stream)?.map(|record| Stream::of(record.tables(&self.pins))))
     }
 
     /// Modifies a collection and keeps its TTL.
@@ -417,6 +431,8 @@ impl<'a> Context<'a> {
         // Until the cluster version enables metering, a command must cost the same as on older releases.
         let copied = if self.is_metered() { Record::packed_bytes } else { Record::inline_bytes };
         self.charge(cost::PACKED_BYTES, self.find(key, kind)?.map_or(0, copied));
+        // A pinned leaf is shared, so the write would copy it.
+        self.release_pins();
         Ok(self.keyspace_mut().modify(key, kind, work))
     }
 

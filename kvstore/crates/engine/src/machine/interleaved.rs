@@ -11,7 +11,14 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{dispatch::answer_query, exec::LookupCounters, store::Store};
+use crate::{
+    dispatch::answer_query,
+    exec::LookupCounters,
+    store::{
+        Store,
+        tier::{catch_disk_errors, without_waiting},
+    },
+};
 
 /// Once the replies of a batch reach this size, further reads get a clone of the store and run on demand.
 const MAX_EAGER_BYTES: usize = 1 << 20;
@@ -58,8 +65,13 @@ impl InterleavedReads {
         let first = queue.partition_point(|(after, _)| *after < position);
         for (_, read) in queue.range_mut(first..).take_while(|(after, _)| *after == position) {
             let Read::Waiting(query) = read else { continue };
-            *read = if *eager_bytes < MAX_EAGER_BYTES {
-                let reply = answer(store, query, lookups);
+            // A read that needs the disk is deferred too, so that it does not delay the following writes.
+            let reply = match store.has_unloaded_values() {
+                _ if *eager_bytes >= MAX_EAGER_BYTES => None,
+                true => without_waiting(|| answer(store, query, lookups)),
+                false => Some(answer(store, query, lookups)),
+            };
+            *read = if let Some(reply) = reply {
                 *eager_bytes += reply.len();
                 Read::Answered(reply)
             } else {
@@ -86,14 +98,21 @@ impl ReadBatch {
     }
 
     /// Removes the first read, and returns its reply. `None` if this replica has not executed its write: that
-    /// failed, or arrived as part of a snapshot.
+    /// failed, or arrived as part of a snapshot. Also `None` if a value could not be read from disk.
     pub fn pop(&self) -> Option<Bytes> {
         let (_, read) = lock(&self.reads).queue.pop_front()?;
         match read {
             Read::Waiting(_) => None,
             Read::Answered(reply) => Some(reply),
-            Read::Deferred(query, store, lookups) => Some(answer(&store, &query, &lookups)),
+            Read::Deferred(query, store, lookups) => {
+                catch_disk_errors(|| answer(&store, &query, &lookups)).ok()
+            }
         }
+    }
+
+    /// Whether the next [`pop`](Self::pop) may have to read the disk.
+    pub fn pop_may_block(&self) -> bool {
+        matches!(lock(&self.reads).queue.front(), Some((_, Read::Deferred(_, store, _))) if store.has_unloaded_values())
     }
 }
 

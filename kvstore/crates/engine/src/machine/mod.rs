@@ -5,8 +5,10 @@ pub(crate) mod feed;
 pub(crate) mod interleaved;
 mod reader;
 pub(crate) mod replay;
+pub(crate) mod residency;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
+mod tier;

@@ -4,7 +4,11 @@ use bytes::{Bytes, BytesMut};
 use paxos::{ParallelReader, QueryError, ReadView};
 
 use super::feed::Feed;
-use crate::{dispatch::answer_query, exec::EventBuffer, store::Store};
+use crate::{
+    dispatch::answer_query,
+    exec::EventBuffer,
+    store::{Store, tier::catch_disk_errors},
+};
 
 /// Answers slow queries on other threads while the machine continues to apply commands.
 pub(super) struct Reader(pub(super) Store, pub(super) Feed);
@@ -18,7 +22,8 @@ impl ParallelReader for Reader {
 impl ReadView for &Reader {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
         let mut reply = BytesMut::new();
-        answer_observed(&self.0, &self.1, &query, &mut reply);
+        catch_disk_errors(|| answer_observed(&self.0, &self.1, &query, &mut reply))
+            .map_err(|error| QueryError(error.to_string()))?;
         Ok(reply.freeze())
     }
 }

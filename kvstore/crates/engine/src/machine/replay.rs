@@ -1,5 +1,7 @@
 //! A private, unreplicated dataset on which `kvstore import` replays an append-only file.
 
+use std::io;
+
 use bytes::BytesMut;
 use kvstore_rdb::{Key, Value};
 
@@ -7,7 +9,7 @@ use crate::commands::generic::rebuild;
 use crate::dispatch::{Dispatcher, named};
 use crate::exec::{Context, Dispatch};
 use crate::spec::{CommandError, Header, Reply, Shards, codec};
-use crate::store::{Kind, Store};
+use crate::store::{Kind, Store, tier::ValueCache};
 use crate::types::parts;
 
 /// Executes commands as Redis does while it loads an append-only file. Nothing expires, because the file has
@@ -27,6 +29,11 @@ impl Replay {
         let mut store = Store::for_restore(Shards::default(), 0, 0);
         store.begin_import(0, u64::MAX);
         Self { store, now, reply: BytesMut::new() }
+    }
+
+    /// Keeps large values in `cache`, like [`Store::spill_to`].
+    pub fn spill_to(&mut self, cache: &ValueCache, group: u32) -> io::Result<()> {
+        self.store.spill_to(cache, group)
     }
 
     /// Stores a key of a snapshot.
@@ -73,7 +80,7 @@ impl Replay {
             name: record.key().to_vec(),
             deadline: record.expires_at(),
             value: match record.kind() {
-                Kind::String => Value::String(record.string().read_all().into_owned()),
+                Kind::String => Value::String(record.read_string(0..record.string_len()).into_owned()),
                 _ => Value::Parts(parts(record).collect()),
             },
         })

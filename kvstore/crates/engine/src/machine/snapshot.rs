@@ -26,6 +26,9 @@
 //!
 //! From cluster version 4 on, a string that is stored in chunks has the kind 128. Its value is its length,
 //! the number of pieces, and `offset bytes` for each piece. All other bytes are zero.
+//!
+//! The index of a checkpoint has format 2 at every cluster version. There, a value that is in blobs has the
+//! kind 129, followed by its stub as a string. An index never leaves its node.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -33,8 +36,9 @@ use paxos::SnapshotSource;
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    Functions, Import, Keyspace, Kind, NodeAddresses, Record, Store, StringBuf, StringRef, Tables, Users,
-    is_zero,
+    Functions, Import, Keyspace, Kind, NodeAddresses, Pins, Record, Store, StringBuf, StringRef, Tables,
+    Users,
+    tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
 
 const FIRST_FORMAT: &[u8; 8] = b"KVSTORE\x01";
@@ -68,95 +72,102 @@ const IMPORT: u64 = 16;
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
 
+/// Takes the place of the [`Kind`] for a value that a checkpoint leaves in its blobs.
+const STUB: u64 = 129;
+
+/// While a large value is restored, its new parts move to the value cache after this many bytes.
+const MAX_UNSEALED_BYTES: usize = 1 << 20;
+
 impl SnapshotSource for Frozen {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
-        let Self(mut store) = *self;
-        if store.version() == ClusterVersion::FIRST {
-            out.bytes(FIRST_FORMAT)?;
-            out.number(store.revision())?;
-            out.number(store.database(0).len())?;
-            out.number(store.nodes.len() as u64)?;
-            for record in store.database(0).iter() {
-                out.number(record.revision())?;
-                out.string(record.key())?;
-                out.string(&record.string().read_all())?;
-            }
-            write_nodes(&mut out, &store)?;
-        } else {
-            out.bytes(FORMAT)?;
-            out.number(store.version().0.into())?;
-            out.number(store.shards.groups() as u64)?;
-            out.number(store.clock())?;
-            out.number(store.revision())?;
-            for (number, keyspace) in store.take_databases() {
-                out.section(DATABASE, keyspace.len())?;
-                out.number(number.into())?;
-                keyspace.drain(|record| {
-                    out.number(record.revision())?;
-                    out.number(record.expires_at().unwrap_or_default())?;
-                    out.string(record.key())?;
-                    write_value(&mut out, record)
-                })?;
-            }
-            out.section(NODES, store.nodes.len() as u64)?;
-            write_nodes(&mut out, &store)?;
-            out.section(SCRIPTS, store.scripts.len() as u64)?;
-            for (used, text) in store.scripts.sources() {
-                out.number(used)?;
-                out.string(text)?;
-            }
-            out.section(USERS, store.users.len() as u64)?;
-            out.number(store.users.revision())?;
-            for (name, rules) in store.users.iter() {
-                out.string(name.as_bytes())?;
-                out.string(rules.as_bytes())?;
-            }
-            write_functions(&mut out, &store.functions)?;
-            write_settings(&mut out, &store)?;
-            if let Some(import) = store.import() {
-                out.section(IMPORT, 1)?;
-                import.numbers().into_iter().try_for_each(|number| out.number(number))?;
-            }
-            out.section(END, 0)?;
-        }
-        let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
-        inner.write_all(&sum.to_le_bytes())?;
-        inner.flush()
+        catch_disk_errors(|| write(self.0, to, None))?
     }
+}
+
+/// Writes a snapshot or, with `stubs`, the index of a checkpoint.
+pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWriter>) -> io::Result<()> {
+    let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
+    if store.version() == ClusterVersion::FIRST && stubs.is_none() {
+        out.bytes(FIRST_FORMAT)?;
+        out.number(store.revision())?;
+        out.number(store.database(0).len())?;
+        out.number(store.nodes.len() as u64)?;
+        for record in store.database(0).iter() {
+            out.number(record.revision())?;
+            out.string(record.key())?;
+            out.string(&record.string(&Pins::bulk()).read_all())?;
+        }
+        write_nodes(&mut out, &store)?;
+    } else {
+        out.bytes(FORMAT)?;
+        out.number(store.version().0.into())?;
+        out.number(store.shards.groups() as u64)?;
+        out.number(store.clock())?;
+        out.number(store.revision())?;
+        let mut stub = Vec::new();
+        for (number, keyspace) in store.take_databases() {
+            out.section(DATABASE, keyspace.len())?;
+            out.number(number.into())?;
+            keyspace.drain(|record| {
+                out.number(record.revision())?;
+                out.number(record.expires_at().unwrap_or_default())?;
+                out.string(record.key())?;
+                stub.clear();
+                if stubs.is_some_and(|stubs| record.write_stub(stubs, &mut stub)) {
+                    out.number(STUB)?;
+                    return out.string(&stub);
+                }
+                write_value(&mut out, record)
+            })?;
+        }
+        out.section(NODES, store.nodes.len() as u64)?;
+        write_nodes(&mut out, &store)?;
+        out.section(SCRIPTS, store.scripts.len() as u64)?;
+        for (used, text) in store.scripts.sources() {
+            out.number(used)?;
+            out.string(text)?;
+        }
+        out.section(USERS, store.users.len() as u64)?;
+        out.number(store.users.revision())?;
+        for (name, rules) in store.users.iter() {
+            out.string(name.as_bytes())?;
+            out.string(rules.as_bytes())?;
+        }
+        write_functions(&mut out, &store.functions)?;
+        write_settings(&mut out, &store)?;
+        if let Some(import) = store.import() {
+            out.section(IMPORT, 1)?;
+            import.numbers().into_iter().try_for_each(|number| out.number(number))?;
+        }
+        out.section(END, 0)?;
+    }
+    let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
+    inner.write_all(&sum.to_le_bytes())?;
+    inner.flush()
 }
 
 fn write_value(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
-    let string = record.string();
-    let Some(bytes) = string.as_flat() else { return write_sparse_string(out, string) };
-    out.number(record.kind().number().into())?;
-    if record.kind() == Kind::String { out.string(bytes) } else { write_tables(out, record) }
-}
-
-fn write_sparse_string(out: &mut Writer<impl Write>, string: StringRef<'_>) -> io::Result<()> {
-    let pieces = string.pieces(0..string.len()).filter(|(_, piece)| !is_zero(piece));
-    out.number(SPARSE_STRING)?;
-    out.number(string.len() as u64)?;
-    out.number(pieces.clone().count() as u64)?;
-    for (offset, piece) in pieces {
-        out.number(offset as u64)?;
-        out.string(piece)?;
-    }
-    Ok(())
-}
-
-fn write_tables(out: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
-    let tables = record.kind().tables();
-    out.number(tables as u64)?;
-    for table in 0..tables {
-        let rows = record.tables().table(table);
-        out.number(rows.len() as u64)?;
-        for row in rows.iter() {
-            out.string(row.key)?;
-            out.string(row.value)?;
+    let pins = Pins::bulk();
+    match (record.kind(), record.string(&pins)) {
+        (_, StringRef::Chunked(chunks, _)) => {
+            out.number(SPARSE_STRING)?;
+            out.number(record.string_len() as u64)?;
+            out.number(chunks.count_pieces() as u64)?;
+            chunks.visit_pieces(|offset, piece| out.number(offset as u64).and_then(|()| out.string(piece)))
+        }
+        (Kind::String, string) => {
+            out.number(Kind::String.number().into())?;
+            out.string(&string.read_all())
+        }
+        (kind, _) => {
+            out.number(kind.number().into())?;
+            out.number(kind.tables() as u64)?;
+            (0..kind.tables()).map(|table| record.tables(&pins).table(table)).try_for_each(|rows| {
+                out.number(rows.len() as u64)?;
+                rows.visit_all(|row| out.string(row.key).and_then(|()| out.string(row.value)))
+            })
         }
     }
-    Ok(())
 }
 
 fn write_functions(out: &mut Writer<impl Write>, functions: &Functions) -> io::Result<()> {
@@ -190,14 +201,19 @@ fn write_settings(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()>
     Ok(())
 }
 
-/// Reads a snapshot. Fails if its checksum is invalid.
-pub(super) fn read(from: &mut dyn Read) -> io::Result<Store> {
+/// Reads a snapshot or, with `stubs`, the index of a checkpoint. Large values go to `disk` along the way.
+/// Fails if the checksum is invalid.
+pub(super) fn read(
+    from: &mut dyn Read,
+    disk: Option<Disk>,
+    stubs: Option<&mut StubReader>,
+) -> io::Result<Store> {
     let mut from = Checksummed::new(io::BufReader::with_capacity(256 << 10, from));
     let format = from.take(FORMAT.len())?;
     let store = if format == FIRST_FORMAT {
-        read_first(&mut from)?
+        read_first(&mut from, Store::on_disk(disk))?
     } else if format == FORMAT {
-        read_sections(&mut from)?
+        read_sections(&mut from, Store::on_disk(disk), stubs)?
     } else {
         return Err(invalid("unknown snapshot format; if a newer release wrote it, upgrade this node"));
     };
@@ -213,8 +229,7 @@ pub(super) fn read(from: &mut dyn Read) -> io::Result<Store> {
     Ok(store)
 }
 
-fn read_first(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
-    let mut store = Store::default();
+fn read_first(from: &mut Checksummed<impl Read>, mut store: Store) -> io::Result<Store> {
     let revision = from.take_varint()?;
     let (keys, nodes) = (from.take_varint()?, from.take_varint()?);
     for _ in 0..keys {
@@ -227,14 +242,17 @@ fn read_first(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
     Ok(store)
 }
 
-fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
+fn read_sections(
+    from: &mut Checksummed<impl Read>,
+    mut store: Store,
+    mut stubs: Option<&mut StubReader>,
+) -> io::Result<Store> {
     let version = ClusterVersion(
         u16::try_from(from.take_varint()?).map_err(|_| invalid("invalid cluster version in the snapshot"))?,
     );
     if version > ClusterVersion::NEWEST {
         return Err(invalid(&version.unsupported()));
     }
-    let mut store = Store::default();
     store.upgrade(version, None);
     store.shards = u16::try_from(from.take_varint()?)
         .map(Shards::new)
@@ -248,7 +266,7 @@ fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
             DATABASE => {
                 let number = u8::try_from(from.take_varint()?)
                     .map_err(|_| invalid("invalid database number in the snapshot"))?;
-                read_database(from, count, store.database_mut(number))?;
+                read_database(from, count, store.database_mut(number), stubs.as_deref_mut())?;
             }
             NODES => read_nodes(from, count, &mut store)?,
             SETTINGS => read_settings(from, count, &mut store)?,
@@ -278,21 +296,34 @@ fn read_sections(from: &mut Checksummed<impl Read>) -> io::Result<Store> {
     }
 }
 
-fn read_database(from: &mut Checksummed<impl Read>, keys: u64, keyspace: &mut Keyspace) -> io::Result<()> {
+fn read_database(
+    from: &mut Checksummed<impl Read>,
+    keys: u64,
+    keyspace: &mut Keyspace,
+    mut stubs: Option<&mut StubReader>,
+) -> io::Result<()> {
     for _ in 0..keys {
         let (revision, expires_at) = (from.take_varint()?, from.take_varint()?);
         let expires_at = Some(expires_at).filter(|expires_at| *expires_at > 0);
         let (key, kind) = (from.take_string()?, from.take_varint()?);
+        if let Some(stubs) = stubs.as_deref_mut().filter(|_| kind == STUB) {
+            // The stub of a collection grows with it, and may exceed the limit for strings.
+            let len = from.take_varint()? as usize;
+            keyspace
+                .put_record(&key, Record::read_stub(stubs, &from.take(len)?, &key, revision, expires_at)?);
+            continue;
+        }
         match u8::try_from(kind).ok().and_then(Kind::from_number) {
             Some(Kind::String) => {
                 keyspace.insert_with_expiry(&key, &from.take_string()?, revision, expires_at);
             }
             Some(kind) => {
-                let tables = read_tables(from, kind)?;
+                let tables = read_tables(from, kind, keyspace.disk())?;
                 keyspace.put_tables(&key, kind, tables, revision, expires_at);
             }
             None if kind == SPARSE_STRING => {
-                keyspace.put_string(&key, read_sparse_string(from)?.view(), revision, expires_at);
+                let string = read_sparse_string(from, keyspace.disk())?;
+                keyspace.put_string(&key, string.view(), revision, expires_at);
             }
             None => return Err(invalid("the snapshot has an unknown value type: upgrade this node")),
         }
@@ -300,21 +331,34 @@ fn read_database(from: &mut Checksummed<impl Read>, keys: u64, keyspace: &mut Ke
     Ok(())
 }
 
-fn read_sparse_string(from: &mut Checksummed<impl Read>) -> io::Result<StringBuf> {
+/// Counts the bytes that are added to a value, and returns the disk whenever it is time to seal them.
+fn sealing<'a>(disk: Option<&'a Disk>) -> impl FnMut(usize) -> Option<&'a Disk> {
+    let mut unsealed = 0;
+    move |bytes| {
+        unsealed += bytes;
+        disk.filter(|_| unsealed >= MAX_UNSEALED_BYTES).inspect(|_| unsealed = 0)
+    }
+}
+
+fn read_sparse_string(from: &mut Checksummed<impl Read>, disk: Option<&Disk>) -> io::Result<StringBuf> {
     let (len, mut string) = (from.take_length()?, StringBuf::default());
     string.pad(len);
+    let mut add = sealing(disk);
     for _ in 0..from.take_varint()? {
         let (offset, piece) = (from.take_length()?, from.take_string()?);
         if offset + piece.len() > len {
             return Err(invalid("a piece of a string in the snapshot lies beyond its end"));
         }
         string.write(offset, &piece);
+        if let Some(disk) = add(piece.len()) {
+            string.seal(disk);
+        }
     }
     Ok(string)
 }
 
-fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind) -> io::Result<Tables> {
-    let mut tables = Tables::new(kind);
+fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind, disk: Option<&Disk>) -> io::Result<Tables> {
+    let (mut tables, mut add) = (Tables::new(kind), sealing(disk));
     if from.take_varint()? != kind.tables() as u64 {
         return Err(invalid("a value in the snapshot has an unknown layout: upgrade this node"));
     }
@@ -322,6 +366,9 @@ fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind) -> io::Result<Tabl
         for _ in 0..from.take_varint()? {
             let (key, value) = (from.take_string()?, from.take_string()?);
             tables[table].push(&key, &value);
+            if let Some(disk) = add(key.len() + value.len()) {
+                tables.seal(disk);
+            }
         }
     }
     Ok(tables)

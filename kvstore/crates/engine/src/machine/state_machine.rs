@@ -2,24 +2,33 @@
 
 use std::{
     cell::{Cell, RefCell},
+    io,
     sync::Arc,
 };
 
 use bytes::{Bytes, BytesMut};
 use kvstore_resp::write;
-use paxos::{Chosen, MachineError, ParallelReader, Slot, SnapshotSource, StateMachine};
+use paxos::{
+    Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, Slot, SnapshotSource,
+    StateMachine,
+};
 
 use super::{
     database::Database,
     feed::Feed,
     interleaved::InterleavedReads,
     reader::{Reader, answer_observed},
+    residency::{self, Prefetch},
     snapshot,
+    tier::{Access, Tier},
 };
 use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, FCALL, apply_entry, registry};
 use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
-use crate::store::{PREFETCH_BATCH, Share, Store, UsageTracker, key_hash};
+use crate::store::{
+    PREFETCH_BATCH, Share, Store, UsageTracker, key_hash,
+    tier::{ValueCache, catch_disk_errors, without_waiting},
+};
 
 /// The limits of each group's session table. They must be the same on all nodes and can never change. One
 /// session serves all clients of a process, so it must hold a short reply for every command in flight.
@@ -50,6 +59,8 @@ pub struct Machine {
     interleaved: InterleavedReads,
     /// What the store's tracker currently counts for this machine.
     reported: Cell<Share>,
+    /// `None` if all values are in memory.
+    tier: Option<Tier>,
 }
 
 impl Machine {
@@ -61,6 +72,39 @@ impl Machine {
     /// A machine whose state after the slot `applied` is `store`.
     pub fn with_store(store: Store, applied: Slot) -> Self {
         Self { store, applied, ..Self::default() }
+    }
+
+    /// A [`Persistent`] machine that keeps large values in `cache`, and sends its events to `feed`. It starts
+    /// at the last checkpoint of `group`, and deletes the blobs that this does not refer to. The time that
+    /// this takes depends on the number of keys and blobs, not on their size.
+    ///
+    /// An error of kind [`InvalidData`](io::ErrorKind::InvalidData) means that the checkpoint is damaged.
+    /// After [`ValueCache::erase`], the machine opens empty and can be restored from a peer.
+    pub fn open(cache: &ValueCache, group: u32, feed: Feed) -> io::Result<Self> {
+        let (tier, store, applied) = Tier::open(cache, group, Access::ReadWrite)?;
+        Ok(Self { store, applied, feed, tier: Some(tier), ..Self::default() })
+    }
+
+    /// Like [`open`](Self::open), but never changes the blob store. New values stay in memory.
+    pub fn open_read_only(cache: &ValueCache, group: u32) -> io::Result<Self> {
+        let (tier, store, applied) = Tier::open(cache, group, Access::ReadOnly)?;
+        Ok(Self { store, applied, tier: Some(tier), ..Self::default() })
+    }
+
+    /// Runs `read`, unless it needs a value that is only on disk. In that case it returns a copy of the
+    /// machine's state, on which another thread can repeat the read.
+    pub fn read_cached<T>(&self, read: impl FnOnce(&Self) -> T) -> Result<T, Box<Self>> {
+        if !self.store.has_unloaded_values() {
+            return Ok(read(self));
+        }
+        without_waiting(|| read(self))
+            .ok_or_else(|| Box::new(Self::with_store(self.store.clone(), self.applied)))
+    }
+
+    /// The work that loads the values for these encoded writes, unless all are known to be in memory. Run it
+    /// before proposing them: a write that reads the disk while it is applied delays all commands after it.
+    pub fn prefetch(&self, entries: &[Bytes]) -> Option<Prefetch> {
+        self.store.has_unloaded_values().then(|| Prefetch::new(&self.store, entries))?
     }
 
     /// The replicated data.
@@ -97,46 +141,18 @@ impl Machine {
     pub fn mark_caught_up(&self) {
         self.has_caught_up.set(true);
     }
-}
 
-/// A key that a command will probably use. A wrong guess only costs time.
-fn likely_key(command: &[u8]) -> Option<&[u8]> {
-    let (mut code, mut operands) = codec::decode(command).ok()?;
-    if code == EXEC.code {
-        (code, operands) = codec::decode(operands.last()?).ok()?;
-    }
-    operands.nth(if [EVAL.code, EVALSHA.code, FCALL.code].contains(&code) { 2 } else { 0 })
-}
-
-/// Discards anything that a failure left in the buffer, and ensures capacity for a few replies. A very large
-/// buffer is replaced, because reusing its spare capacity would keep the whole allocation alive.
-fn prepare(buffer: &mut BytesMut) {
-    buffer.clear();
-    if !(256..=1 << 20).contains(&buffer.capacity()) {
-        *buffer = BytesMut::with_capacity(REPLY_CHUNK_BYTES);
-    }
-}
-
-impl StateMachine for Machine {
-    fn applied(&self) -> Slot {
-        self.applied
+    fn is_cache_full(&self) -> bool {
+        self.tier.as_ref().is_some_and(|tier| tier.disk().cache().is_full())
     }
 
-    fn may_be_slow(&self, command: &[u8]) -> bool {
-        let is_slow = |code| registry::by_opcode(code).is_some_and(Operation::is_slow);
-        let Ok((code, mut operands)) = codec::decode(command) else { return false };
-        if code == EXEC.code || code == EXEC_READ.code {
-            // A watched key may be mistaken for a slow command, which is harmless apart from the time lost.
-            return operands.any(|queued| codec::decode(queued).is_ok_and(|(code, _)| is_slow(code)));
-        }
-        is_slow(code)
+    fn tier(&mut self) -> Result<(&mut Tier, &Store), MachineError> {
+        let tier =
+            self.tier.as_mut().ok_or_else(|| MachineError::new("this machine keeps no state on disk"))?;
+        Ok((tier, &self.store))
     }
 
-    fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        self.may_be_slow(query)
-    }
-
-    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+    fn apply_run(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.events.classes = self.feed.classes();
         let buffer = self.replies.get_mut();
         prepare(buffer);
@@ -172,12 +188,86 @@ impl StateMachine for Machine {
         }
         Ok(())
     }
+}
+
+/// Whether a command or a query can take long even if its values are in memory.
+fn is_slow(command: &[u8]) -> bool {
+    let is_slow = |code| registry::by_opcode(code).is_some_and(Operation::is_slow);
+    let Ok((code, mut operands)) = codec::decode(command) else { return false };
+    if code == EXEC.code || code == EXEC_READ.code {
+        // A watched key may be mistaken for a slow command, which is harmless apart from the time lost.
+        return operands.any(|queued| codec::decode(queued).is_ok_and(|(code, _)| is_slow(code)));
+    }
+    is_slow(code)
+}
+
+/// A key that a command will probably use. A wrong guess only costs time.
+fn likely_key(command: &[u8]) -> Option<&[u8]> {
+    let (mut code, mut operands) = codec::decode(command).ok()?;
+    if code == EXEC.code {
+        (code, operands) = codec::decode(operands.last()?).ok()?;
+    }
+    operands.nth(if [EVAL.code, EVALSHA.code, FCALL.code].contains(&code) { 2 } else { 0 })
+}
+
+/// Discards anything that a failure left in the buffer, and ensures capacity for a few replies. A very large
+/// buffer is replaced, because reusing its spare capacity would keep the whole allocation alive.
+fn prepare(buffer: &mut BytesMut) {
+    buffer.clear();
+    if !(256..=1 << 20).contains(&buffer.capacity()) {
+        *buffer = BytesMut::with_capacity(REPLY_CHUNK_BYTES);
+    }
+}
+
+impl StateMachine for Machine {
+    fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.tier.is_some().then_some(self)
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        let damage = self.tier.as_ref().and_then(|tier| tier.disk().damage());
+        damage.map_or(Ok(()), |damage| Err(MachineError(format!("the values on disk are damaged: {damage}"))))
+    }
+
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        is_slow(command)
+            || self.is_cache_full()
+            || self.store.has_unloaded_values() && residency::entry_may_miss(&self.store, command)
+    }
+
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        is_slow(query) || self.store.has_unloaded_values() && residency::query_misses(&self.store, query)
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        self.health()?;
+        // In this case the run was declared slow, so it is on a thread that may wait for the disk.
+        let was_full = self.is_cache_full();
+        match catch_disk_errors(|| self.apply_run(chosen, replies)) {
+            Ok(result) => result?,
+            Err(error) => return self.health().and(Err(MachineError(error.to_string()))),
+        }
+        if was_full && let Some(tier) = &self.tier {
+            // After an error the values stay in memory, and the cache's thread retries.
+            let _ = tier.disk().cache().trim();
+        }
+        Ok(())
+    }
 
     fn query(&self, query: Bytes) -> Bytes {
+        self.try_query(query).unwrap_or_else(|error| format!("-ERR {error}\r\n").into())
+    }
+
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
         let reply = &mut *self.replies.borrow_mut();
         prepare(reply);
-        answer_observed(&self.store, &self.feed, &query, reply);
-        reply.split().freeze()
+        catch_disk_errors(|| answer_observed(&self.store, &self.feed, &query, reply))
+            .map_err(|error| QueryError(error.to_string()))?;
+        Ok(reply.split().freeze())
     }
 
     fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
@@ -188,12 +278,16 @@ impl StateMachine for Machine {
         Ok(Box::new(snapshot::Frozen(self.store.clone())))
     }
 
-    fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+    fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         let tracker = self.store.tracker.clone();
         // Free the old state first, so that a node never needs memory for both. A machine whose restore
         // fails is not used again.
+        let disk = self.store.database(0).disk().cloned();
+        self.tier.iter_mut().for_each(Tier::begin_restore);
         self.store = Store::default();
-        self.store = snapshot::read(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.store = catch_disk_errors(|| snapshot::read(from, disk, None))
+            .flatten()
+            .map_err(|error| MachineError::new(error.to_string()))?;
         self.store.tracker = tracker;
         self.report_usage();
         self.applied = upto;
@@ -208,5 +302,26 @@ impl StateMachine for Machine {
     /// The digest is replicated behavior: only a new cluster version may change how it is computed.
     fn digest_is_stable(&self) -> bool {
         true
+    }
+}
+
+/// Only for a machine from [`Machine::open`].
+impl Persistent for Machine {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.tier.as_ref()?.provenance()
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        let applied = self.applied;
+        self.tier().and_then(|(tier, store)| tier.set_provenance(provenance, store, applied))
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        let applied = self.applied;
+        self.tier().and_then(|(tier, store)| tier.checkpoint(store, applied))
+    }
+
+    fn checkpoint_bytes(&mut self) -> u64 {
+        self.tier.as_ref().map_or(0, Tier::index_bytes)
     }
 }

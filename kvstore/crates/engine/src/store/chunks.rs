@@ -4,22 +4,24 @@
 //! write also copies the chunks that it touches and the branches above them. Chunks that were never written
 //! read as zeros and take no memory.
 
-use std::{fmt, ops::Range, sync::OnceLock};
+use std::{fmt, io, iter, ops::Range, sync::OnceLock};
 
 use triomphe::Arc;
 
-use super::digest::{BLOCK_BYTES, blocks_digest};
+use super::{
+    digest::{BLOCK_BYTES, blocks_digest},
+    tier::{Disk, Page, Pins, StubReader, StubWriter, malformed, take_number},
+};
+use crate::spec::put_varint;
 
-/// With its reference count, a chunk fits a 4 KiB allocation. Digests do not depend on this size.
+/// With its checksum, a chunk fits in 4 KiB. Digests do not depend on this size.
 pub(crate) const CHUNK_BYTES: usize = 63 * BLOCK_BYTES;
 
 const FANOUT_BITS: u32 = 5;
 
 const FANOUT: usize = 1 << FANOUT_BITS;
 
-type Chunk = [u8; CHUNK_BYTES];
-
-static ZEROS: Chunk = [0; CHUNK_BYTES];
+static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
 /// Whether all bytes are zero. Much faster than a loop over the bytes.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
@@ -37,8 +39,13 @@ pub(super) fn split_at_chunks(range: Range<usize>) -> impl Iterator<Item = Range
 enum Node {
     #[default]
     Zeros,
-    Chunk(Arc<Chunk>),
-    Branch(Arc<[Node; FANOUT]>),
+    /// A chunk in a blob is never all zeros.
+    Chunk(Page),
+    Branch {
+        children: Arc<[Node; FANOUT]>,
+        /// Whether all chunks below are known to be blobs.
+        is_sealed: bool,
+    },
 }
 
 /// The position of chunk `index` in its ancestor at `height`, which is at least 1.
@@ -47,32 +54,55 @@ const fn position(index: usize, height: u32) -> usize {
 }
 
 impl Node {
-    fn chunk(&self, index: usize, height: u32) -> &Chunk {
+    fn chunk<'a>(&'a self, index: usize, height: u32, pins: &'a Pins) -> &'a [u8] {
         match self {
             Self::Zeros => &ZEROS,
-            Self::Chunk(chunk) => chunk,
-            Self::Branch(children) => children[position(index, height)].chunk(index, height - 1),
+            Self::Chunk(chunk) => chunk.read(pins),
+            Self::Branch { children, .. } => children[position(index, height)].chunk(index, height - 1, pins),
         }
     }
 
-    fn chunk_mut(&mut self, index: usize, height: u32) -> &mut Chunk {
+    /// The node at height 0 for chunk `index`. Creates the branches above it.
+    fn leaf_mut(&mut self, index: usize, height: u32) -> &mut Self {
+        if height > 0 && matches!(self, Self::Zeros) {
+            *self = Self::Branch { children: Arc::default(), is_sealed: false };
+        }
         match self {
-            Self::Zeros => {
-                *self = if height == 0 { Self::Chunk(Arc::new(ZEROS)) } else { Self::Branch(Arc::default()) };
-                self.chunk_mut(index, height)
+            Self::Branch { children, is_sealed } => {
+                *is_sealed = false;
+                Arc::make_mut(children)[position(index, height)].leaf_mut(index, height - 1)
             }
-            Self::Chunk(chunk) => Arc::make_mut(chunk),
-            Self::Branch(children) => {
-                Arc::make_mut(children)[position(index, height)].chunk_mut(index, height - 1)
+            leaf => leaf,
+        }
+    }
+
+    fn chunk_mut(&mut self, index: usize, height: u32) -> &mut [u8] {
+        match self.leaf_mut(index, height) {
+            Self::Chunk(chunk) => chunk.make_mut(),
+            zeros => {
+                *zeros = Self::Chunk(Page::new(ZEROS.to_vec()));
+                zeros.chunk_mut(index, 0)
             }
+        }
+    }
+
+    fn seal(&mut self, disk: &Disk) {
+        match self {
+            Self::Chunk(chunk) if chunk.owned().is_some_and(is_zero) => *self = Self::Zeros,
+            Self::Chunk(chunk) => chunk.seal(disk),
+            Self::Branch { children, is_sealed: is_sealed @ false } => {
+                Arc::make_mut(children).iter_mut().for_each(|child| child.seal(disk));
+                *is_sealed = true;
+            }
+            Self::Zeros | Self::Branch { .. } => {}
         }
     }
 
     /// An upper bound on the number of chunks that dropping this node frees.
     fn owned_chunks(&self, height: u32) -> usize {
         match self {
-            Self::Branch(children) if children.is_unique() && height == 1 => FANOUT,
-            Self::Branch(children) if children.is_unique() => {
+            Self::Branch { children, .. } if children.is_unique() && height == 1 => FANOUT,
+            Self::Branch { children, .. } if children.is_unique() => {
                 children.iter().map(|child| child.owned_chunks(height - 1)).sum()
             }
             _ => 0,
@@ -116,8 +146,74 @@ impl Chunks {
     }
 
     /// The bytes in `range`, which must lie within the string and within one chunk.
-    pub(super) fn piece(&self, range: Range<usize>) -> &[u8] {
-        &self.root.chunk(range.start / CHUNK_BYTES, self.height)[range.start % CHUNK_BYTES..][..range.len()]
+    pub(super) fn piece<'a>(&'a self, range: Range<usize>, pins: &'a Pins) -> &'a [u8] {
+        &self.root.chunk(range.start / CHUNK_BYTES, self.height, pins)[range.start % CHUNK_BYTES..]
+            [..range.len()]
+    }
+
+    /// The chunks that are not all zeros, each with its index. Reads no blob.
+    pub(super) fn pages(&self) -> impl Iterator<Item = (usize, &Page)> + Clone {
+        let mut unvisited = vec![(&self.root, 0)];
+        iter::from_fn(move || {
+            loop {
+                match unvisited.pop()? {
+                    (Node::Chunk(page), index) if !page.owned().is_some_and(is_zero) => {
+                        return Some((index, page));
+                    }
+                    (Node::Branch { children, .. }, index) => {
+                        let children = children.iter().enumerate().rev();
+                        unvisited.extend(children.map(|(at, child)| (child, index * FANOUT + at)));
+                    }
+                    _ => {}
+                }
+            }
+        })
+    }
+
+    /// The number of pieces that [`visit_pieces`](Self::visit_pieces) visits.
+    pub(crate) fn count_pieces(&self) -> usize {
+        self.pages().count()
+    }
+
+    /// Visits the chunks that are not all zeros, each with its offset. Holds one at a time, and adds none to
+    /// the cache.
+    pub(crate) fn visit_pieces<E>(
+        &self,
+        mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.pages().try_for_each(|(index, page)| {
+            let offset = index * CHUNK_BYTES;
+            visit(offset, &page.read(&Pins::bulk())[..CHUNK_BYTES.min(self.len - offset)])
+        })
+    }
+
+    /// Moves the chunks that have changed into blobs.
+    pub(super) fn seal(&mut self, disk: &Disk) {
+        self.root.seal(disk);
+    }
+
+    pub(super) fn write_stub(&self, stubs: StubWriter, to: &mut Vec<u8>) {
+        for number in [self.len as u64, self.digest, self.count_pieces() as u64] {
+            put_varint(to, number);
+        }
+        for (index, page) in self.pages() {
+            put_varint(to, index as u64);
+            page.write_stub(stubs, to);
+        }
+    }
+
+    pub(super) fn read_stub(stubs: &mut StubReader, from: &mut &[u8]) -> io::Result<Self> {
+        let mut chunks = Self::default();
+        chunks.pad(take_number(from)? as usize);
+        chunks.digest = take_number(from)?;
+        for _ in 0..take_number(from)? {
+            let (index, page) = (take_number(from)? as usize, Page::read_stub(stubs, from)?);
+            if index >= chunks.len.div_ceil(CHUNK_BYTES) || page.len() != CHUNK_BYTES {
+                return Err(malformed());
+            }
+            *chunks.root.leaf_mut(index, chunks.height) = Node::Chunk(page);
+        }
+        Ok(chunks)
     }
 
     /// Overwrites the bytes at `offset`, padding with zeros if the string is shorter.
@@ -127,14 +223,14 @@ impl Chunks {
         for range in split_at_chunks(offset..offset + bytes.len()) {
             let new = &bytes[range.start - offset..range.end - offset];
             // This also keeps chunks of zeros unallocated.
-            if self.piece(range.clone()) == new {
+            if self.piece(range.clone(), &Pins::default()) == new {
                 continue;
             }
             let (index, start) = (range.start / CHUNK_BYTES, range.start % CHUNK_BYTES);
             let end = start + new.len();
             let blocks = start - start % BLOCK_BYTES..end.next_multiple_of(BLOCK_BYTES);
             let digest =
-                |chunk: &Chunk| blocks_digest(index * CHUNK_BYTES + blocks.start, &chunk[blocks.clone()]);
+                |chunk: &[u8]| blocks_digest(index * CHUNK_BYTES + blocks.start, &chunk[blocks.clone()]);
             let chunk = self.root.chunk_mut(index, self.height);
             let before = digest(chunk);
             chunk[start..end].copy_from_slice(new);
@@ -149,7 +245,7 @@ impl Chunks {
             if !matches!(self.root, Node::Zeros) {
                 let mut children = <[Node; FANOUT]>::default();
                 children[0] = std::mem::take(&mut self.root);
-                self.root = Node::Branch(Arc::new(children));
+                self.root = Node::Branch { children: Arc::new(children), is_sealed: false };
             }
             self.height += 1;
         }
@@ -159,7 +255,12 @@ impl Chunks {
     /// [`Record::value`](super::Record::value), whose signature requires it.
     pub(super) fn contiguous(&self) -> &[u8] {
         self.contiguous.get_or_init(|| {
-            split_at_chunks(0..self.len).map(|range| self.piece(range)).collect::<Vec<_>>().concat().into()
+            let pins = Pins::bulk();
+            split_at_chunks(0..self.len)
+                .map(|range| self.piece(range, &pins))
+                .collect::<Vec<_>>()
+                .concat()
+                .into()
         })
     }
 

@@ -1,6 +1,9 @@
 //! The index that finds the keys to expire next.
 
-use super::table::{Row, Table};
+use super::{
+    table::{Row, Table},
+    tier::Pins,
+};
 
 /// The next expiry time of each key that has one, ordered by time and then by key. It is derived from the
 /// records, and no command's reply depends on it.
@@ -43,18 +46,19 @@ impl ExpiryIndex {
         self.0.len()
     }
 
-    pub(super) fn key_at(&self, position: usize) -> Option<&[u8]> {
-        self.0.rows().at(position).map(|row| split(row).1)
+    pub(super) fn key_at<'a>(&'a self, position: usize, pins: &'a Pins) -> Option<&'a [u8]> {
+        self.0.rows(pins).at(position).map(|row| split(row).1)
     }
 
     /// The earliest expiry time.
     pub(super) fn first(&self) -> Option<u64> {
-        self.0.rows().at(0).map(|row| split(row).0)
+        self.0.rows(&Pins::default()).at(0).map(|row| split(row).0)
     }
 
     /// Removes and returns up to `max` keys that are due at `clock`, earliest first.
     pub(super) fn take(&mut self, clock: u64, max: usize) -> Vec<Box<[u8]>> {
-        let first = self.0.rows().iter().map(split).take(max);
+        let pins = Pins::default();
+        let first = self.0.rows(&pins).iter().map(split).take(max);
         let keys: Vec<_> =
             first.take_while(|(expires_at, _)| *expires_at <= clock).map(|(_, key)| key.into()).collect();
         self.0.remove(0..keys.len());

@@ -13,6 +13,7 @@ use super::{
     slot::HashSlot,
     string::{MAX_FLAT_BYTES, StringRef},
     tables::Tables,
+    tier::{Blob, Disk, Pins},
 };
 use crate::spec::{HASH_SLOTS, hash_slot};
 
@@ -53,6 +54,8 @@ pub struct Keyspace {
     max_flat_bytes: usize,
     /// A reusable buffer for assembling records. Empty between writes.
     scratch: Vec<u8>,
+    /// Where writes put large values. `None` keeps them in memory.
+    disk: Option<Disk>,
 }
 
 /// The state of a key before a write.
@@ -96,6 +99,7 @@ impl Default for Keyspace {
             saved_keys: HashSet::new(),
             max_flat_bytes: usize::MAX,
             scratch: Vec::new(),
+            disk: None,
         }
     }
 }
@@ -230,19 +234,21 @@ impl Keyspace {
     /// Writes `part` at `offset`, or appends it if `offset` is `None`. Returns the new length.
     fn splice(&mut self, key: &[u8], offset: Option<usize>, part: &[u8]) -> usize {
         let (record, revision) = (self.get(key), self.revision);
-        let string = record.map(Record::string).unwrap_or_default();
+        let pins = Pins::default();
+        let string = record.map(|record| record.string(&pins)).unwrap_or_default();
         let (offset, expires_at) = (offset.unwrap_or(string.len()), record.and_then(Record::expires_at));
         let len = string.len().max(offset + part.len());
         match string {
-            StringRef::Chunked(_) => self.write_chunks(key, offset, part),
-            StringRef::Flat(value) if len > self.max_flat_bytes => {
-                let mut chunks = Chunks::of(value);
+            StringRef::Chunked(..) => self.write_chunks(key, offset, part),
+            _ if len > self.max_flat_bytes => {
+                let mut chunks = Chunks::of(&string.read_all());
                 chunks.write(offset, part);
                 self.put_chunks(key, chunks, revision, expires_at);
             }
-            StringRef::Flat(_) => {
+            _ => {
                 let before = record.cloned();
-                let value = before.as_ref().map_or(&[][..], Record::value);
+                let value =
+                    before.as_ref().and_then(|before| before.string(&pins).as_flat()).unwrap_or_default();
                 let (head, rest) = value.split_at(offset.min(value.len()));
                 let gap = vec![0; offset - head.len()];
                 let tail = rest.get(part.len()..).unwrap_or_default();
@@ -257,6 +263,7 @@ impl Keyspace {
         if let Some(record) = slot_mut(&mut self.pages, key).get_mut(&HashedKey::of(key)) {
             let before = record.contribution();
             record.write_chunks(offset, part, self.revision);
+            self.disk.iter().for_each(|disk| record.seal(disk));
             let contribution = record.contribution();
             self.count(key, contribution, Some(before));
         }
@@ -272,8 +279,16 @@ impl Keyspace {
         expires_at: Option<u64>,
     ) {
         match string {
-            StringRef::Chunked(chunks) if chunks.len() > self.max_flat_bytes => {
+            StringRef::Chunked(chunks, _) if chunks.len() > self.max_flat_bytes => {
                 self.put_chunks(key, chunks.clone(), revision, expires_at);
+            }
+            // The digest covers the key and the value together, so the blob is read but not written again.
+            StringRef::Blob(blob, pins) if blob.len() <= self.max_flat_bytes => {
+                let name = HashedKey::of(key);
+                self.put_record(
+                    key,
+                    Record::of_blob(&name, blob.clone(), pins.get(blob), revision, expires_at),
+                );
             }
             _ => self.insert_with_expiry(key, &string.read_all(), revision, expires_at),
         }
@@ -286,13 +301,13 @@ impl Keyspace {
         // Collecting keys rather than records lets each conversion free its original at once.
         for key in long.map(|record| record.key().to_vec()).collect::<Vec<_>>() {
             if let Some(record) = self.stored(&key).cloned() {
-                self.put_string(&key, record.string(), record.revision(), record.expires_at());
+                self.put_string(&key, record.string(&Pins::bulk()), record.revision(), record.expires_at());
             }
         }
     }
 
     fn put_chunks(&mut self, key: &[u8], chunks: Chunks, revision: u64, expires_at: Option<u64>) {
-        self.put_record(key, Record::of_chunks(&HashedKey::of(key), chunks, revision, expires_at));
+        self.put_sealed(key, Record::of_chunks(&HashedKey::of(key), chunks, revision, expires_at));
     }
 
     fn put_flat<const PARTS: usize>(
@@ -302,6 +317,14 @@ impl Keyspace {
         revision: u64,
         expires_at: Option<u64>,
     ) {
+        if let Some(disk) = &self.disk
+            && disk.accepts(value.iter().map(|part| part.len()).sum())
+        {
+            let value = Arc::new(value.concat());
+            let blob = Blob::new(disk, value.clone());
+            return self
+                .put_record(key, Record::of_blob(&HashedKey::of(key), blob, &value, revision, expires_at));
+        }
         self.save(key);
         let slot = slot_mut(&mut self.pages, key);
         let (contribution, before) =
@@ -328,8 +351,14 @@ impl Keyspace {
         self.expiry_index.update(key, before.next_expiry, contribution.next_expiry);
     }
 
+    /// Stores a new collection or chunked string.
+    fn put_sealed(&mut self, key: &[u8], mut record: Record) {
+        self.disk.iter().for_each(|disk| record.seal(disk));
+        self.put_record(key, record);
+    }
+
     /// Stores a complete record, such as one restored from the undo log or built from another key's value.
-    fn put_record(&mut self, key: &[u8], record: Record) {
+    pub(crate) fn put_record(&mut self, key: &[u8], record: Record) {
         self.save(key);
         let contribution = record.contribution();
         let before = slot_mut(&mut self.pages, key).replace(record).map(|before| before.contribution());
@@ -348,13 +377,13 @@ impl Keyspace {
         let record =
             Record::of_tables(&mut self.scratch, &HashedKey::of(key), kind, tables, revision, expires_at);
         self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
-        self.put_record(key, record);
+        self.put_sealed(key, record);
     }
 
     /// Copies the value of `record` to `key` at the current revision.
     pub(crate) fn put_value_of(&mut self, record: &Record, key: &[u8], expires_at: Option<u64>) {
         match record.kind() {
-            Kind::String => self.put_string(key, record.string(), self.revision, expires_at),
+            Kind::String => self.put_string(key, record.string(&Pins::default()), self.revision, expires_at),
             kind => self.put_tables(key, kind, record.to_tables(), self.revision, expires_at),
         }
     }
@@ -376,6 +405,7 @@ impl Keyspace {
         let before = record.contribution();
         let (result, is_void) =
             record.change(&mut self.scratch, revision, |tables| (work(tables), tables.is_void(kind)));
+        self.disk.iter().for_each(|disk| record.seal(disk));
         let contribution = record.contribution();
         self.scratch.shrink_to(MAX_IDLE_SCRATCH_BYTES);
         self.count(key, contribution, Some(before));
@@ -456,10 +486,18 @@ impl Keyspace {
         (self.clock, self.revision) = (other.clock, other.revision);
     }
 
-    /// An empty keyspace with the same clock, revision and string layout.
+    /// An empty keyspace with the same clock, revision, string layout and disk.
     pub(super) fn empty_like(&self) -> Self {
         let Self { clock, revision, max_flat_bytes, .. } = *self;
-        Self { clock, revision, max_flat_bytes, ..Self::default() }
+        Self { clock, revision, max_flat_bytes, disk: self.disk.clone(), ..Self::default() }
+    }
+
+    pub(crate) const fn disk(&self) -> Option<&Disk> {
+        self.disk.as_ref()
+    }
+
+    pub(super) fn set_disk(&mut self, disk: Option<Disk>) {
+        self.disk = disk;
     }
 
     /// Removes all keys, keeping the revision and the clock.

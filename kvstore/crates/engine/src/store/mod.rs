@@ -24,6 +24,7 @@ pub(crate) mod state;
 mod string;
 mod table;
 pub(crate) mod tables;
+pub(crate) mod tier;
 pub(crate) mod tracker;
 pub(crate) mod users;
 
@@ -43,6 +44,7 @@ pub(crate) use self::{
     string::{StringBuf, StringRef},
     table::{Row, Rows, Table},
     tables::{Tables, TablesRef},
+    tier::Pins,
     tracker::{Share, UsageTracker},
     users::Users,
 };

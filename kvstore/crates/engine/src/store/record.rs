@@ -1,9 +1,12 @@
 //! A key with its value and metadata.
 
-use std::{borrow::Cow, cmp::Ordering, fmt, mem, ops::Range};
+mod stub;
+
+use std::{borrow::Cow, cmp::Ordering, fmt, mem, ops::Range, sync::OnceLock};
 
 use triomphe::Arc;
 
+use self::stub::Packed;
 use super::{
     chunks::Chunks,
     digest::{key_hash, mix, record_digest},
@@ -11,6 +14,7 @@ use super::{
     string::{MAX_FLAT_BYTES, StringRef},
     table::Table,
     tables::{self, Tables, TablesRef},
+    tier::{Blob, Buffer, Pins},
 };
 
 /// The table of a hash that indexes its fields by expiry time. Its keys start with that time, big-endian.
@@ -58,7 +62,7 @@ pub struct Record {
 enum Stored {
     /// The header, key and value in one allocation.
     Inline(Arc<[u8]>),
-    /// A value that is too large to copy on every write.
+    /// A value that is too large to copy on every write, or that is in a blob.
     Large(Arc<Large>),
 }
 
@@ -74,7 +78,10 @@ struct Large {
 #[derive(Clone)]
 enum Body {
     Tables(Vec<Table>),
-    String(Chunks),
+    Chunks(Box<Chunks>),
+    /// A string in one blob, and the result of [`Record::value`] once that has been called.
+    String(Blob, OnceLock<Buffer>),
+    Packed(Packed),
 }
 
 /// A collection with more rows than this is slow to free, so it is dropped on a background thread. Shared
@@ -91,28 +98,13 @@ impl Drop for Large {
             Body::Tables(tables) => {
                 tables.iter().any(|table| table.owns_more_rows_than(MAX_ROWS_DROPPED_INLINE))
             }
-            Body::String(chunks) => chunks.owned_chunks() > MAX_CHUNKS_DROPPED_INLINE,
+            Body::Chunks(chunks) => chunks.owned_chunks() > MAX_CHUNKS_DROPPED_INLINE,
+            Body::String(..) | Body::Packed(_) => false,
         };
         if is_slow {
             let body = mem::replace(&mut self.body, Body::Tables(Vec::new()));
             // If spawning fails, the closure and the value are dropped on this thread.
             let _ = std::thread::Builder::new().name("drop-value".into()).spawn(move || drop(body));
-        }
-    }
-}
-
-impl Large {
-    fn tables(&self) -> &[Table] {
-        match &self.body {
-            Body::Tables(tables) => tables,
-            Body::String(_) => &[],
-        }
-    }
-
-    fn take_tables(&mut self) -> Vec<Table> {
-        match &mut self.body {
-            Body::Tables(tables) => mem::take(tables),
-            Body::String(_) => Vec::new(),
         }
     }
 }
@@ -144,18 +136,15 @@ impl Record {
         revision: u64,
         expires_at: Option<u64>,
     ) -> Self {
-        let mut head = Vec::with_capacity(HEADER_BYTES + EXPIRY_BYTES + name.key.len());
-        begin(&mut head, name, Kind::String, expires_at);
-        set_head(&mut head, revision, chunks_digest(key_digest(name.hash, expires_at), &chunks, revision));
-        let large = Large { head: head.into(), body: Body::String(chunks) };
-        Self { hash: name.hash, stored: Stored::Large(Arc::new(large)) }
+        let digest = chunks_digest(key_digest(name.hash, expires_at), &chunks, revision);
+        Self::of_body(name, Kind::String, Body::Chunks(Box::new(chunks)), revision, digest, expires_at)
     }
 
     /// Overwrites part of a string that is stored in chunks. Does nothing to any other record.
     pub(super) fn write_chunks(&mut self, offset: usize, part: &[u8], revision: u64) {
         let key_digest = key_digest(self.hash, self.expires_at());
         if let Stored::Large(large) = &mut self.stored
-            && let Large { head, body: Body::String(chunks) } = Arc::make_mut(large)
+            && let Large { head, body: Body::Chunks(chunks) } = Arc::make_mut(large)
         {
             chunks.write(offset, part);
             set_head(head, revision, chunks_digest(key_digest, chunks, revision));
@@ -165,7 +154,7 @@ impl Record {
     /// Whether this is a string that is stored in one piece although it is long enough for chunks.
     pub(super) fn is_long_flat_string(&self) -> bool {
         // The first test does not read the record's memory, which keeps a pass over all keys fast.
-        self.inline_bytes() > MAX_FLAT_BYTES && self.string().len() > MAX_FLAT_BYTES
+        self.inline_bytes() > MAX_FLAT_BYTES && self.string_len() > MAX_FLAT_BYTES
     }
 
     /// Builds a collection record.
@@ -198,9 +187,11 @@ impl Record {
 
     /// A copy of a collection's tables. For a large collection, the copy shares its nodes with the original.
     pub(super) fn to_tables(&self) -> Tables {
-        match &self.stored {
-            Stored::Inline(_) => Tables::unpack(self.kind(), self.key_and_rest().1),
-            Stored::Large(large) => Tables::of(large.tables().to_vec()),
+        match self.body() {
+            None => Tables::unpack(self.kind(), self.key_and_rest().1),
+            Some(Body::Packed(packed)) => Tables::unpack(self.kind(), &packed.blob.load()),
+            Some(Body::Tables(tables)) => Tables::of(tables.clone()),
+            Some(Body::Chunks(_) | Body::String(..)) => Tables::of(Vec::new()),
         }
     }
 
@@ -212,19 +203,22 @@ impl Record {
         work: impl FnOnce(&mut Tables) -> T,
     ) -> T {
         let (hash, kind, expires_at) = (self.hash, self.kind(), self.expires_at());
-        let mut tables = match &mut self.stored {
-            Stored::Inline(_) => self.to_tables(),
-            // Move the tables out: a second reference would make every write copy its path through the tree.
-            Stored::Large(large) => Tables::of(Arc::make_mut(large).take_tables()),
-        };
+        // Move the trees out: a second reference would make every write copy its path through them.
+        let trees = self.trees_mut().map(|(_, trees)| Tables::of(mem::take(trees)));
+        let mut tables = trees.unwrap_or_else(|| self.to_tables());
         let result = work(&mut tables);
+        if !tables.is_changed() && matches!(self.body(), Some(Body::Packed(_))) {
+            return result;
+        }
         let revision = if tables.is_changed() { revision } else { self.revision() };
-        match &mut self.stored {
-            Stored::Large(large) if !tables.are_small() => {
-                let digest = tables_digest(key_digest(hash, expires_at), kind, &tables, revision);
-                let large = Arc::make_mut(large);
-                set_head(&mut large.head, revision, digest);
-                large.body = Body::Tables(tables.into_tables());
+        match self.trees_mut() {
+            Some((head, trees)) if !tables.are_small() => {
+                set_head(
+                    head,
+                    revision,
+                    tables_digest(key_digest(hash, expires_at), kind, &tables, revision),
+                );
+                *trees = tables.into_tables();
             }
             _ => {
                 let name = HashedKey { hash, key: self.key() };
@@ -234,11 +228,28 @@ impl Record {
         result
     }
 
+    /// The header and the tables of a collection that is not packed.
+    fn trees_mut(&mut self) -> Option<(&mut [u8], &mut Vec<Table>)> {
+        let Stored::Large(large) = &mut self.stored else { return None };
+        match Arc::make_mut(large) {
+            Large { head, body: Body::Tables(tables) } => Some((head, tables)),
+            _ => None,
+        }
+    }
+
+    /// `None` if the value is stored inline.
+    fn body(&self) -> Option<&Body> {
+        match &self.stored {
+            Stored::Inline(_) => None,
+            Stored::Large(large) => Some(&large.body),
+        }
+    }
+
     /// Overwrites a string in place, if the record's size is unchanged and no snapshot shares it. Returns
     /// whether it did.
     pub(super) fn overwrite(&mut self, value: &[u8], revision: u64, expires_at: Option<u64>) -> bool {
         let has_same_layout = self.kind() == Kind::String
-            && value.len() == self.string().len()
+            && value.len() == self.string_len()
             && expires_at.is_some() == self.expires_at().is_some();
         let Stored::Inline(bytes) = &mut self.stored else {
             return false;
@@ -298,9 +309,20 @@ impl Record {
 
     /// The earliest expiry time of the key or, for a hash, of any field.
     pub(super) fn next_expiry(&self) -> Option<u64> {
-        let index = (self.kind() == Kind::Hash).then(|| self.tables().table(FIELD_EXPIRY_TABLE));
-        let first = index.and_then(|index| index.at(0)?.key.first_chunk().copied());
-        self.expires_at().into_iter().chain(first.map(u64::from_be_bytes)).min()
+        self.expires_at().into_iter().chain(self.next_field_expiry()).min()
+    }
+
+    fn next_field_expiry(&self) -> Option<u64> {
+        if self.kind() != Kind::Hash {
+            return None;
+        }
+        let pins = Pins::default();
+        let first = match self.body() {
+            Some(Body::Packed(packed)) => return Some(packed.field_expiry).filter(|time| *time > 0),
+            Some(Body::Tables(tables)) => tables.get(FIELD_EXPIRY_TABLE)?.first_key(&pins),
+            _ => self.tables(&pins).table(FIELD_EXPIRY_TABLE).at(0)?.key,
+        };
+        first.first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// The key.
@@ -310,52 +332,83 @@ impl Record {
 
     /// The value of a string. Empty for a collection.
     ///
-    /// A long string is stored in chunks. This method copies them into one buffer, which the record keeps
-    /// until its next write. [`read_string`](Self::read_string) keeps no copy.
+    /// If the string is stored in chunks or on disk, the record keeps a copy in memory until its next write.
+    /// [`read_string`](Self::read_string) keeps no copy.
     pub fn value(&self) -> &[u8] {
-        match self.string() {
-            StringRef::Flat(bytes) => bytes,
-            StringRef::Chunked(chunks) => chunks.contiguous(),
+        match self.body() {
+            Some(Body::Chunks(chunks)) => chunks.contiguous(),
+            Some(Body::String(blob, copy)) => copy.get_or_init(|| blob.load()),
+            _ => self.inline_string(),
         }
+    }
+
+    /// The value of a string that is stored with its key. Otherwise empty.
+    #[inline]
+    fn inline_string(&self) -> &[u8] {
+        if self.kind() == Kind::String { self.key_and_rest().1 } else { &[] }
     }
 
     /// The length of a string, or 0 for a collection.
     pub fn string_len(&self) -> usize {
-        self.string().len()
+        self.string(&Pins::default()).len()
     }
 
     /// The part of `range` that lies within a string. Empty for a collection.
+    ///
+    /// A value on disk is read without adding it to the cache. See
+    /// [`catch_disk_errors`](crate::catch_disk_errors) for failures.
     pub fn read_string(&self, range: Range<usize>) -> Cow<'_, [u8]> {
-        self.string().read(range)
+        match self.body() {
+            None => StringRef::Flat(self.inline_string()).read(range),
+            Some(_) => self.string(&Pins::bulk()).read(range).into_owned().into(),
+        }
     }
 
     /// The value of a string. Empty for a collection.
     #[inline]
-    pub(crate) fn string(&self) -> StringRef<'_> {
-        match &self.stored {
-            Stored::Inline(_) if self.kind() == Kind::String => StringRef::Flat(self.key_and_rest().1),
-            Stored::Inline(_) => StringRef::default(),
-            Stored::Large(large) => match &large.body {
-                Body::String(chunks) => StringRef::Chunked(chunks),
-                Body::Tables(_) => StringRef::default(),
-            },
+    pub(crate) fn string<'a>(&'a self, pins: &'a Pins) -> StringRef<'a> {
+        match self.body() {
+            Some(Body::Chunks(chunks)) => StringRef::Chunked(chunks, pins),
+            Some(Body::String(blob, _)) => StringRef::Blob(blob, pins),
+            _ => StringRef::Flat(self.inline_string()),
         }
     }
 
     /// The tables of a collection. Empty for a string.
-    pub(crate) fn tables(&self) -> TablesRef<'_> {
-        match &self.stored {
-            Stored::Inline(_) if self.kind() == Kind::String => TablesRef::default(),
-            Stored::Inline(_) => TablesRef::packed(self.key_and_rest().1),
-            Stored::Large(large) => TablesRef::tables(large.tables()),
+    pub(crate) fn tables<'a>(&'a self, pins: &'a Pins) -> TablesRef<'a> {
+        match self.body() {
+            _ if self.kind() == Kind::String => TablesRef::default(),
+            Some(Body::Tables(tables)) => TablesRef::tables(tables, pins),
+            Some(Body::Packed(packed)) => TablesRef::packed(pins.get(&packed.blob)),
+            _ => TablesRef::packed(self.key_and_rest().1),
         }
     }
 
-    /// The size of the record in bytes if its value is stored inline, and otherwise 0.
+    /// Calls `read` for each leaf of the first table, with the positions of its rows, and chains the results.
+    /// Holds one leaf at a time, and adds none to the cache.
+    pub(crate) fn read_leaves<T>(
+        &self,
+        read: fn(TablesRef<'_>, Range<usize>) -> Vec<T>,
+    ) -> impl Iterator<Item = T> {
+        let tree = if let Some(Body::Tables(tables)) = self.body() { tables.first() } else { None };
+        let packed = tree.is_none().then(|| self.element_count());
+        let mut end = 0;
+        tree.into_iter().flat_map(Table::leaf_lengths).chain(packed).flat_map(move |rows| {
+            end += rows;
+            read(self.tables(&Pins::bulk()), end - rows..end)
+        })
+    }
+
+    // The sizes below never read a blob, and are the same whether or not the value is in one.
+
+    /// The size of the record in bytes if its value is a flat string or a packed collection, and otherwise 0.
     pub(crate) fn inline_bytes(&self) -> usize {
-        match &self.stored {
-            Stored::Inline(bytes) => bytes.len(),
-            Stored::Large(_) => 0,
+        match self.body() {
+            None => self.bytes().len(),
+            Some(Body::String(blob, _) | Body::Packed(Packed { blob, .. })) => {
+                self.bytes().len() + blob.len()
+            }
+            Some(Body::Tables(_) | Body::Chunks(_)) => 0,
         }
     }
 
@@ -363,7 +416,11 @@ impl Record {
     /// depends only on the content, because a collection that has shrunk may still be a tree on this replica
     /// but packed on one restored from a snapshot.
     pub(crate) fn packed_bytes(&self) -> usize {
-        let tables = self.tables();
+        if let Some(Body::Packed(packed)) = self.body() {
+            return packed.value_bytes as usize;
+        }
+        let pins = Pins::default();
+        let tables = self.tables(&pins);
         (0..self.kind().tables())
             .map(|table| tables.table(table).leaf_bytes())
             .sum::<Option<_>>()
@@ -372,15 +429,21 @@ impl Record {
 
     /// The number of elements, members, fields or entries of a collection, including expired fields.
     pub(crate) fn element_count(&self) -> usize {
-        self.tables().table(0).len()
+        match self.body() {
+            Some(Body::Packed(packed)) => packed.elements as usize,
+            _ => self.tables(&Pins::default()).table(0).len(),
+        }
     }
 
     /// The size of the value in bytes.
     pub(crate) fn value_bytes(&self) -> usize {
-        match &self.stored {
-            _ if self.kind() == Kind::String => self.string().len(),
-            Stored::Inline(_) => tables::packed_bytes(self.key_and_rest().1),
-            Stored::Large(large) => tables::sums(large.tables()).0,
+        match self.body() {
+            None if self.kind() == Kind::String => self.key_and_rest().1.len(),
+            None => tables::packed_bytes(self.key_and_rest().1),
+            Some(Body::Tables(tables)) => tables::sums(tables).0,
+            Some(Body::Chunks(chunks)) => chunks.len(),
+            Some(Body::String(blob, _)) => blob.len(),
+            Some(Body::Packed(packed)) => packed.value_bytes as usize,
         }
     }
 
@@ -482,7 +545,7 @@ impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Record")
             .field("key", &self.key().escape_ascii().to_string())
-            .field("value", &self.read_string(0..MAX_FLAT_BYTES).escape_ascii().to_string())
+            .field("value", &self.inline_string().escape_ascii().to_string())
             .field("revision", &self.revision())
             .finish()
     }

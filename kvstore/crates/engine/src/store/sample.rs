@@ -1,6 +1,8 @@
 //! Samples of the keys that a policy may evict.
 
-use super::{cursor::Cursor, keyspace::Keyspace, prefetch::PREFETCH_BATCH, record::Record, state::Store};
+use super::{
+    cursor::Cursor, keyspace::Keyspace, prefetch::PREFETCH_BATCH, record::Record, state::Store, tier::Pins,
+};
 use crate::spec::{DATABASES, EvictionPolicy, HASH_SLOTS, hash_slot};
 
 /// Identifies a key without its name, so that sampling does not have to read the record's memory.
@@ -105,7 +107,9 @@ fn sample_expiring(
     let first = if policy == EvictionPolicy::VolatileTtl { count.div_ceil(2) } else { 0 };
     let step = (index.len().saturating_sub(first) / (count - first).max(1)).max(1);
     let spaced = (first + fastrand::usize(..step)..index.len()).step_by(step);
-    let keys: Vec<_> = (0..first).chain(spaced).filter_map(|position| index.key_at(position)).collect();
+    let pins = Pins::default();
+    let keys: Vec<_> =
+        (0..first).chain(spaced).filter_map(|position| index.key_at(position, &pins)).collect();
     for keys in keys.chunks(PREFETCH_BATCH) {
         keyspace.prefetch(keys.iter().copied());
         to.extend(keys.iter().filter_map(|key| {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    iter, mem,
+    io, iter, mem,
     sync::{LazyLock, OnceLock},
 };
 
@@ -14,6 +14,7 @@ use super::{
     record::Record,
     scripts::Scripts,
     settings::Settings,
+    tier::{Disk, ValueCache},
     tracker::UsageTracker,
     users::Users,
 };
@@ -84,6 +85,30 @@ impl Store {
         store.upgrade(ClusterVersion::NEWEST, Some(shards));
         store.set_clock_and_revision(clock, revision);
         store
+    }
+
+    /// Keeps the values that are written from now on in `cache`, as temporary blobs of `group`. They are
+    /// deleted when the store is dropped, or when the group is next [opened](crate::Machine::open).
+    pub fn spill_to(&mut self, cache: &ValueCache, group: u32) -> io::Result<()> {
+        self.set_disk(Some(Disk::open(cache, group)?.0));
+        Ok(())
+    }
+
+    /// An empty store whose large values go to `disk`.
+    pub(crate) fn on_disk(disk: Option<Disk>) -> Self {
+        let mut store = Self::default();
+        store.set_disk(disk);
+        store
+    }
+
+    /// Whether reading a value may have to wait for the disk.
+    pub(crate) fn has_unloaded_values(&self) -> bool {
+        self.space.disk().is_some_and(|disk| disk.cache().has_unloaded_values())
+    }
+
+    /// Sets where later writes put large values.
+    pub(crate) fn set_disk(&mut self, disk: Option<Disk>) {
+        self.databases_mut().for_each(|(_, keyspace)| keyspace.set_disk(disk.clone()));
     }
 
     /// The cluster version of the group.

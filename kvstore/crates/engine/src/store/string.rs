@@ -2,17 +2,22 @@
 
 use std::{borrow::Cow, cmp::Ordering, ops::Range};
 
-use super::chunks::{CHUNK_BYTES, Chunks, split_at_chunks};
+use super::{
+    chunks::{CHUNK_BYTES, Chunks, split_at_chunks},
+    tier::{Blob, Disk, Pins},
+};
 
 /// From cluster version 4 on, a string longer than this is stored in chunks, and its digest is computed by
 /// `Chunks`. This is replicated behavior.
 pub(crate) const MAX_FLAT_BYTES: usize = 16 << 10;
 
-/// A read-only view of a string.
+/// A read-only view of a string. It reads a blob only when its bytes are needed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum StringRef<'a> {
     Flat(&'a [u8]),
-    Chunked(&'a Chunks),
+    /// A flat string in a blob.
+    Blob(&'a Blob, &'a Pins),
+    Chunked(&'a Chunks, &'a Pins),
 }
 
 impl Default for StringRef<'_> {
@@ -22,30 +27,33 @@ impl Default for StringRef<'_> {
 }
 
 impl<'a> StringRef<'a> {
-    pub(crate) const fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         match self {
             Self::Flat(bytes) => bytes.len(),
-            Self::Chunked(chunks) => chunks.len(),
+            Self::Blob(blob, _) => blob.len(),
+            Self::Chunked(chunks, _) => chunks.len(),
         }
     }
 
-    pub(crate) const fn is_empty(self) -> bool {
+    pub(crate) fn is_empty(self) -> bool {
         self.len() == 0
     }
 
     /// The bytes, or `None` if the string is stored in chunks. A chunked string is too long to be a number.
-    pub(crate) const fn as_flat(self) -> Option<&'a [u8]> {
+    #[inline]
+    pub(crate) fn as_flat(self) -> Option<&'a [u8]> {
         match self {
             Self::Flat(bytes) => Some(bytes),
-            Self::Chunked(_) => None,
+            Self::Blob(blob, pins) => Some(pins.get(blob)),
+            Self::Chunked(..) => None,
         }
     }
 
     /// The bytes that a small write or a new TTL may have to copy.
-    pub(crate) const fn rewritten_bytes(self) -> usize {
+    pub(crate) fn rewritten_bytes(self) -> usize {
         match self {
-            Self::Flat(bytes) => bytes.len(),
-            Self::Chunked(_) => CHUNK_BYTES,
+            Self::Flat(_) | Self::Blob(..) => self.len(),
+            Self::Chunked(..) => CHUNK_BYTES,
         }
     }
 
@@ -54,13 +62,14 @@ impl<'a> StringRef<'a> {
     pub(crate) fn pieces(self, range: Range<usize>) -> impl Iterator<Item = (usize, &'a [u8])> + Clone {
         split_at_chunks(range.start..range.end.min(self.len())).map(move |range| match self {
             Self::Flat(bytes) => (range.start, &bytes[range]),
-            Self::Chunked(chunks) => (range.start, chunks.piece(range)),
+            Self::Blob(blob, pins) => (range.start, &pins.get(blob)[range]),
+            Self::Chunked(chunks, pins) => (range.start, chunks.piece(range, pins)),
         })
     }
 
     /// The part of `range` that lies within the string. Copies it if it spans several chunks.
     pub(crate) fn read(self, range: Range<usize>) -> Cow<'a, [u8]> {
-        if let Self::Flat(bytes) = self {
+        if let Some(bytes) = self.as_flat() {
             return bytes.get(range.start..range.end.min(bytes.len())).unwrap_or_default().into();
         }
         let mut pieces = self.pieces(range).map(|(_, piece)| piece);
@@ -82,8 +91,8 @@ impl<'a> StringRef<'a> {
 
 impl Ord for StringRef<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self, other) {
-            (Self::Flat(one), Self::Flat(other)) => one.cmp(other),
+        match (self.as_flat(), other.as_flat()) {
+            (Some(one), Some(other)) => one.cmp(other),
             _ => self.pieces(0..self.len()).cmp(other.pieces(0..other.len())),
         }
     }
@@ -108,7 +117,7 @@ impl Eq for StringRef<'_> {}
 pub(crate) enum StringBuf {
     Flat(Vec<u8>),
     /// Longer than [`MAX_FLAT_BYTES`].
-    Chunked(Chunks),
+    Chunked(Chunks, Pins),
 }
 
 impl Default for StringBuf {
@@ -121,8 +130,8 @@ impl Default for StringBuf {
 impl From<StringRef<'_>> for StringBuf {
     fn from(string: StringRef<'_>) -> Self {
         match string {
-            StringRef::Flat(bytes) => Self::Flat(bytes.to_vec()),
-            StringRef::Chunked(chunks) => Self::Chunked(chunks.clone()),
+            StringRef::Chunked(chunks, _) => Self::Chunked(chunks.clone(), Pins::default()),
+            flat => Self::Flat(flat.read_all().into_owned()),
         }
     }
 }
@@ -131,7 +140,14 @@ impl StringBuf {
     pub(crate) fn view(&self) -> StringRef<'_> {
         match self {
             Self::Flat(bytes) => StringRef::Flat(bytes),
-            Self::Chunked(chunks) => StringRef::Chunked(chunks),
+            Self::Chunked(chunks, pins) => StringRef::Chunked(chunks, pins),
+        }
+    }
+
+    /// Moves the chunks that have changed into blobs.
+    pub(crate) fn seal(&mut self, disk: &Disk) {
+        if let Self::Chunked(chunks, _) = self {
+            chunks.seal(disk);
         }
     }
 
@@ -144,9 +160,9 @@ impl StringBuf {
     pub(crate) fn write(&mut self, offset: usize, part: &[u8]) {
         let end = offset + part.len();
         match self {
-            Self::Chunked(chunks) => chunks.write(offset, part),
+            Self::Chunked(chunks, _) => chunks.write(offset, part),
             Self::Flat(bytes) if end > bytes.len().max(MAX_FLAT_BYTES) => {
-                *self = Self::Chunked(Chunks::of(bytes));
+                *self = Self::Chunked(Chunks::of(bytes), Pins::default());
                 self.write(offset, part);
             }
             Self::Flat(bytes) => {

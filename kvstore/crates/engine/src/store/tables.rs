@@ -17,6 +17,7 @@ use super::{
     digest::mix,
     kind::Kind,
     table::{Rows, Table},
+    tier::{Disk, Pins},
 };
 use crate::spec::{put_varint, take_varint};
 
@@ -26,6 +27,8 @@ pub(crate) struct Tables {
     tables: Vec<Table>,
     /// Whether any table has been borrowed mutably.
     is_changed: bool,
+    /// The leaves that were read since the last write.
+    pins: Pins,
 }
 
 impl Index<usize> for Tables {
@@ -39,6 +42,7 @@ impl Index<usize> for Tables {
 impl IndexMut<usize> for Tables {
     fn index_mut(&mut self, table: usize) -> &mut Table {
         self.is_changed = true;
+        self.pins.release();
         &mut self.tables[table]
     }
 }
@@ -46,11 +50,11 @@ impl IndexMut<usize> for Tables {
 impl Tables {
     /// Creates the tables of an empty collection.
     pub(crate) fn new(kind: Kind) -> Self {
-        Self { tables: vec![Table::default(); kind.tables()], is_changed: false }
+        Self::of(vec![Table::default(); kind.tables()])
     }
 
     pub(super) fn of(tables: Vec<Table>) -> Self {
-        Self { tables, is_changed: false }
+        Self { tables, is_changed: false, pins: Pins::default() }
     }
 
     /// Decodes a packed value.
@@ -65,7 +69,12 @@ impl Tables {
 
     /// A read-only view.
     pub(crate) fn view(&self) -> TablesRef<'_> {
-        TablesRef(Content::Tables(&self.tables))
+        TablesRef(Content::Tables(&self.tables, &self.pins))
+    }
+
+    /// Moves the leaves that have changed into blobs.
+    pub(crate) fn seal(&mut self, disk: &Disk) {
+        self.tables.iter_mut().for_each(|table| table.seal(disk));
     }
 
     pub(super) fn into_tables(self) -> Vec<Table> {
@@ -132,7 +141,7 @@ pub(crate) struct TablesRef<'a>(Content<'a>);
 #[derive(Clone, Copy, Debug)]
 enum Content<'a> {
     Packed(&'a [u8]),
-    Tables(&'a [Table]),
+    Tables(&'a [Table], &'a Pins),
 }
 
 impl Default for Content<'_> {
@@ -146,8 +155,8 @@ impl<'a> TablesRef<'a> {
         Self(Content::Packed(bytes))
     }
 
-    pub(super) const fn tables(tables: &'a [Table]) -> Self {
-        Self(Content::Tables(tables))
+    pub(super) const fn tables(tables: &'a [Table], pins: &'a Pins) -> Self {
+        Self(Content::Tables(tables, pins))
     }
 
     /// The rows of table `number`. Empty if there is no such table.
@@ -157,7 +166,9 @@ impl<'a> TablesRef<'a> {
                 let found = Packed(bytes).nth(number);
                 found.map(|(rows, run)| Rows::packed(rows, run)).unwrap_or_default()
             }
-            Content::Tables(tables) => tables.get(number).map(Table::rows).unwrap_or_default(),
+            Content::Tables(tables, pins) => {
+                tables.get(number).map(|table| table.rows(pins)).unwrap_or_default()
+            }
         }
     }
 }

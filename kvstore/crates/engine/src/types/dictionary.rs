@@ -4,7 +4,7 @@
 //! hash and is sorted by it, so a scan cursor stays valid across writes. The encoding depends only on the
 //! content, so a replica restored from a snapshot behaves like the others.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{borrow::Cow, collections::BTreeSet, ops::Range};
 
 use crate::store::{Row, Rows, Table, Tables, TablesRef, key_hash};
 
@@ -86,6 +86,11 @@ impl<'a> Dictionary<'a> {
     pub(super) fn iter(self) -> impl Iterator<Item = Row<'a>> + Clone {
         let hash_bytes = self.hash_bytes();
         self.rows.iter().map(move |row| without_hash(row, hash_bytes))
+    }
+
+    pub(super) fn range(self, positions: Range<usize>) -> impl Iterator<Item = Row<'a>> {
+        let hash_bytes = self.hash_bytes();
+        self.rows.range(positions).map(move |row| without_hash(row, hash_bytes))
     }
 
     /// Iterates from the cursor `from`, yielding each member with its scan position. A small dictionary

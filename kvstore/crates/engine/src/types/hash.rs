@@ -4,6 +4,8 @@
 //! index, keyed by expiry time and field name. Once the group's clock reaches a field's expiry time, the
 //! field is invisible, even before the next tick removes it.
 
+use std::ops::Range;
+
 use super::dictionary::{Dictionary, DictionaryMut};
 use crate::spec::{put_varint, take_varint};
 use crate::store::{FIELD_EXPIRY_TABLE, Row, Rows, Tables, TablesRef};
@@ -63,6 +65,11 @@ impl<'a> Hash<'a> {
 
     pub(crate) fn iter(self) -> impl Iterator<Item = Field<'a>> + Clone {
         self.members.iter().map(Field::of).filter(move |field| field.is_live(self.clock))
+    }
+
+    /// The fields in a range of positions, including expired ones.
+    pub(super) fn range(self, positions: Range<usize>) -> impl Iterator<Item = Field<'a>> {
+        self.members.range(positions).map(Field::of)
     }
 
     /// The fields at the given positions. Scans all fields if any are [`expired`](Self::expired).
@@ -138,7 +145,7 @@ impl HashMut<'_> {
     pub(crate) fn remove_expired(&mut self, max: usize) -> usize {
         let mut removed = 0;
         while removed < max
-            && let Some(first) = self.tables[FIELD_EXPIRY_TABLE].rows().at(0)
+            && let Some(first) = self.tables.view().table(FIELD_EXPIRY_TABLE).at(0)
             && let Some((expires_at, name)) = first.key.split_first_chunk()
             && u64::from_be_bytes(*expires_at) <= self.clock
         {
@@ -205,7 +212,7 @@ mod tests {
             HashMut { tables: &mut tables, clock }.remove_expired( usize::MAX);
             prop_assert_eq!(Dictionary::of(tables.view()).len(), model.len());
             let next = model.values().filter_map(|(_, expires_at)| *expires_at).min();
-            let first = tables[FIELD_EXPIRY_TABLE].rows().at(0);
+            let first = tables.view().table(FIELD_EXPIRY_TABLE).at(0);
             let first = first.and_then(|row| row.key.first_chunk().copied());
             prop_assert_eq!(first.map(u64::from_be_bytes), next);
         }

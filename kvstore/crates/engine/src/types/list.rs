@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::store::{Kind, Row, Rows, Table, Tables, TablesRef};
+use crate::store::{Kind, Pins, Row, Rows, Table, Tables, TablesRef};
 
 /// Index of the table that holds the elements.
 const ELEMENTS: usize = 0;
@@ -97,9 +97,10 @@ impl ListMut<'_> {
             return Work::Edited(count);
         }
         let new: Vec<Row<'_>> = elements.map(|value| Row { key: b"", value }).collect();
+        let pins = Pins::default();
         *table = match end {
-            End::Left => Table::of_rows(new.into_iter().rev().chain(table.rows().iter())),
-            End::Right => Table::of_rows(table.rows().iter().chain(new)),
+            End::Left => Table::of_rows(new.into_iter().rev().chain(table.rows(&pins).iter())),
+            End::Right => Table::of_rows(table.rows(&pins).iter().chain(new)),
         };
         Work::Rebuilt(table.len())
     }
@@ -113,8 +114,12 @@ impl ListMut<'_> {
             return Work::Edited(ranges.len());
         }
         let mut removed = ranges.iter().cloned().flatten().peekable();
-        let kept =
-            table.rows().iter().enumerate().filter(|(position, _)| removed.next_if_eq(position).is_none());
+        let pins = Pins::default();
+        let kept = table
+            .rows(&pins)
+            .iter()
+            .enumerate()
+            .filter(|(position, _)| removed.next_if_eq(position).is_none());
         *table = Table::of_rows(kept.map(|(_, row)| row));
         Work::Rebuilt(length)
     }

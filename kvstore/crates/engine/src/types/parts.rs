@@ -8,27 +8,39 @@ use super::{
     hash::Hash,
     list::List,
     set::Set,
-    stream::{Id, Stream},
+    stream::{Group, Id, Stream},
     zset::SortedSet,
 };
-use crate::store::{Kind, Record};
+use crate::store::{Kind, Pins, Record};
+
+/// How many pending entries of a consumer group are read at once.
+const PENDING_BATCH: usize = 1_024;
 
 /// The parts of a collection, including hash fields that have expired but are still stored.
+///
+/// A value on disk is read leaf by leaf, without adding it to the cache. See
+/// [`catch_disk_errors`](crate::catch_disk_errors) for failures.
 pub fn parts(record: &Record) -> Parts<'_> {
-    let tables = record.tables();
     match record.kind() {
         Kind::String => Box::new(iter::empty()),
-        Kind::List => Part::of_elements(List::of(tables).iter().map(<[u8]>::to_vec)),
-        Kind::Set => Part::of_members(Set::of(tables).iter().map(<[u8]>::to_vec)),
-        Kind::Zset => {
-            Part::of_scores(SortedSet::of(tables).iter().map(|(member, score)| (member.to_vec(), score)))
-        }
-        Kind::Hash => Part::of_fields(Hash::of(tables, 0).iter().map(|field| part::Field {
-            name: field.name.to_vec(),
-            value: field.value.to_vec(),
-            deadline: field.expires_at,
+        Kind::List => Part::of_elements(
+            record.read_leaves(|tables, rows| List::of(tables).range(rows).map(<[u8]>::to_vec).collect()),
+        ),
+        Kind::Set => Part::of_members(
+            record.read_leaves(|tables, rows| Set::of(tables).range(rows).map(<[u8]>::to_vec).collect()),
+        ),
+        Kind::Zset => Part::of_scores(record.read_leaves(|tables, rows| {
+            SortedSet::of(tables).range(rows).map(|(member, score)| (member.to_vec(), score)).collect()
         })),
-        Kind::Stream => Box::new(stream_parts(Stream::of(tables))),
+        Kind::Hash => Part::of_fields(record.read_leaves(|tables, rows| {
+            let fields = Hash::of(tables, 0).range(rows).map(|field| part::Field {
+                name: field.name.to_vec(),
+                value: field.value.to_vec(),
+                deadline: field.expires_at,
+            });
+            fields.collect()
+        })),
+        Kind::Stream => Box::new(stream_parts(record)),
     }
 }
 
@@ -39,31 +51,52 @@ impl From<Id> for StreamId {
 }
 
 /// The parts of the stream, in dependency order.
-fn stream_parts(stream: Stream<'_>) -> impl Iterator<Item = Part> {
-    let empty = (stream.entries().len() == 0).then_some(Part::EmptyStream);
-    let entries = stream
-        .entries()
-        .from(0)
-        .map(|entry| Part::Entry(entry.id().into(), entry.fields().1.map(<[u8]>::to_vec).collect()));
+fn stream_parts(record: &Record) -> impl Iterator<Item = Part> {
+    let empty = (record.element_count() == 0).then_some(Part::EmptyStream);
+    let entries = record.read_leaves(|tables, rows| {
+        let entries = Stream::of(tables).entries().from(rows.start).take(rows.len());
+        entries
+            .map(|entry| Part::Entry(entry.id().into(), entry.fields().1.map(<[u8]>::to_vec).collect()))
+            .collect()
+    });
+    let pins = Pins::bulk();
+    let stream = Stream::of(record.tables(&pins));
     let metadata = stream.metadata();
     let metadata =
         Part::Stream { last: metadata.last.into(), added: metadata.added, deleted: metadata.deleted.into() };
-    let groups = stream.groups().flat_map(move |(name, group)| {
+    let groups = stream.groups().map(|(name, group)| {
         let whole = Part::Group { name: name.to_vec(), last: group.last.into(), read: group.read };
         let consumers = stream
             .consumers(&group)
-            .map(move |(consumer, _)| Part::Consumer { group: name.to_vec(), name: consumer.to_vec() });
-        let pending = stream.pending(group.owner, Id::MIN, Id::MAX).map(move |row| {
+            .map(|(consumer, _)| Part::Consumer { group: name.to_vec(), name: consumer.to_vec() });
+        iter::once(whole).chain(consumers.collect::<Vec<_>>()).chain(pending_parts(
+            record,
+            name.to_vec(),
+            group,
+        ))
+    });
+    empty.into_iter().chain(entries).chain([metadata]).chain(groups.collect::<Vec<_>>().into_iter().flatten())
+}
+
+fn pending_parts(record: &Record, name: Vec<u8>, group: Group) -> impl Iterator<Item = Part> {
+    let mut next = Some(Id::MIN);
+    let batches = iter::from_fn(move || {
+        let (first, pins) = (next.take()?, Pins::bulk());
+        let stream = Stream::of(record.tables(&pins));
+        let mut pending = stream.pending(group.owner, first, Id::MAX);
+        let batch = pending.by_ref().take(PENDING_BATCH).map(|row| {
             let delivery = row.delivery();
             Part::Pending {
-                group: name.to_vec(),
+                group: name.clone(),
                 consumer: stream.name(delivery.consumer).to_vec(),
                 id: row.id().into(),
                 given_at: delivery.at,
                 count: delivery.count,
             }
         });
-        iter::once(whole).chain(consumers).chain(pending)
+        let batch: Vec<_> = batch.collect();
+        next = pending.next().map(|row| row.id());
+        Some(batch)
     });
-    empty.into_iter().chain(entries).chain([metadata]).chain(groups)
+    batches.flatten()
 }

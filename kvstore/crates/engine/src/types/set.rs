@@ -1,6 +1,6 @@
 //! Sets: dictionaries whose members have no values.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use kvstore_resp::number;
 
@@ -35,6 +35,10 @@ impl<'a> Set<'a> {
 
     pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
         self.0.iter().map(|row| row.key)
+    }
+
+    pub(crate) fn range(self, positions: Range<usize>) -> impl Iterator<Item = &'a [u8]> {
+        self.0.range(positions).map(|row| row.key)
     }
 
     /// See [`Dictionary::walk`].

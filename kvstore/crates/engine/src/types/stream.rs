@@ -471,7 +471,7 @@ impl StreamMut<'_> {
     pub(crate) fn remove_group(&mut self, name: &[u8], group: &Group) {
         self.0[GROUPS].unset(&group_key(name));
         for table in [CONSUMERS, PENDING] {
-            let rows = group.owner.rows_of_all(self.0[table].rows());
+            let rows = group.owner.rows_of_all(self.0.view().table(table));
             self.0[table].remove(rows);
         }
     }
@@ -497,7 +497,7 @@ impl StreamMut<'_> {
         for id in ids {
             self.0[PENDING].unset(&group.owner.key(&id.key()));
         }
-        let rows = consumer.owner.rows(self.0[PENDING].rows());
+        let rows = consumer.owner.rows(self.0.view().table(PENDING));
         self.0[PENDING].remove(rows);
         self.0[CONSUMERS].unset(&consumer.owner.key(&[]));
         self.0[CONSUMERS].unset(&group.owner.key(name));

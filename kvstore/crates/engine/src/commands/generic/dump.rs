@@ -49,7 +49,7 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     })?;
     ctx.charge(cost::STRING_BYTES, record.value_bytes());
     let (mut payload, version) = if record.kind() == Kind::String {
-        string_value(&record.string().read_all())
+        string_value(&record.string(ctx.pins()).read_all())
     } else {
         let parts = parts(record).map(|part| {
             let bytes = part.bytes(&[]);

@@ -47,14 +47,14 @@ const MAX_EMBEDDED_BYTES: usize = 44;
 const MAX_PACKED_MEMBERS: usize = 128;
 
 /// The encoding that Redis would report. For collections, only the number of members is considered.
-fn encoding(record: &Record) -> &'static str {
+fn encoding(ctx: &Context<'_>, record: &Record) -> &'static str {
     let is_short = record.element_count() <= MAX_PACKED_MEMBERS;
     match record.kind() {
-        Kind::String if record.string().as_flat().and_then(number::integer).is_some() => "int",
+        Kind::String if record.string(ctx.pins()).as_flat().and_then(number::integer).is_some() => "int",
         Kind::String if record.string_len() <= MAX_EMBEDDED_BYTES => "embstr",
         Kind::String => "raw",
         Kind::Stream => "stream",
-        Kind::Set if Set::of(record.tables()).is_intset() => "intset",
+        Kind::Set if Set::of(record.tables(ctx.pins())).is_intset() => "intset",
         _ if is_short => "listpack",
         Kind::List => "quicklist",
         Kind::Zset => "skiplist",
@@ -71,7 +71,7 @@ fn object(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
     };
     let Some(record) = ctx.get(key) else { return reply_null(reply) };
     match name {
-        "encoding" => write::bulk(reply, encoding(record).as_bytes()),
+        "encoding" => write::bulk(reply, encoding(ctx, record).as_bytes()),
         "refcount" => write::integer(reply, 1),
         _ => {
             let (usage, policy) = history.map(|it| it.usage(ctx.database(), key)).unwrap_or_default();

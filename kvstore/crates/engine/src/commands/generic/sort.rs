@@ -56,10 +56,10 @@ impl<'a> Pattern<'a> {
         ctx.try_charge(cost::COMPARED_BYTES, key.len())?;
         let record = ctx.get(&key);
         Ok(record.and_then(|record| match (record.kind(), field) {
-            (Kind::String, None) => Some(record.string()),
-            (Kind::Hash, Some(field)) => {
-                Hash::of(record.tables(), ctx.clock()).get(field).map(|field| StringRef::Flat(field.value))
-            }
+            (Kind::String, None) => Some(record.string(ctx.pins())),
+            (Kind::Hash, Some(field)) => Hash::of(record.tables(ctx.pins()), ctx.clock())
+                .get(field)
+                .map(|field| StringRef::Flat(field.value)),
             _ => None,
         }))
     }
@@ -182,13 +182,13 @@ impl<'a> Request<'a> {
 }
 
 /// The members in a range of positions.
-fn members<'a>(ctx: &Context<'_>, record: &'a Record, positions: Range<usize>) -> Outcome<Vec<&'a [u8]>> {
+fn members<'a>(ctx: &'a Context<'_>, record: &'a Record, positions: Range<usize>) -> Outcome<Vec<&'a [u8]>> {
     ctx.try_charge(cost::MEMBER_VISIT, positions.len())?;
-    let value = record.tables();
+    let value = record.tables(ctx.pins());
     Ok(match record.kind() {
         Kind::List => List::of(value).range(positions).collect(),
         Kind::Zset => SortedSet::of(value).range(positions).map(|(member, _)| member).collect(),
-        _ => Set::of(value).iter().skip(positions.start).take(positions.len()).collect(),
+        _ => Set::of(value).range(positions).collect(),
     })
 }
 

@@ -255,7 +255,7 @@ fn point_of(zset: SortedSet<'_>, member: &[u8]) -> Outcome<Point> {
 }
 
 fn geo_index<'a>(ctx: &'a Context<'_>, key: &[u8]) -> Outcome<Option<SortedSet<'a>>> {
-    Ok(ctx.find(key, Kind::Zset)?.map(|record| SortedSet::of(record.tables())))
+    Ok(ctx.find(key, Kind::Zset)?.map(|record| SortedSet::of(record.tables(ctx.pins()))))
 }
 
 fn search(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, form: Form) -> Outcome {

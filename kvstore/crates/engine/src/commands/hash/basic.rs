@@ -181,7 +181,7 @@ fn hscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(operands, true)?;
-    let fields = Hash::of(record.tables(), ctx.clock()).walk(scan.position());
+    let fields = Hash::of(record.tables(ctx.pins()), ctx.clock()).walk(scan.position());
     let fields = fields.map(|(position, field)| (position, (field.name, field.value)));
     let (next, found) = scan.page(ctx, fields, |value| value.len())?;
     let values = !scan.without_values;

@@ -141,7 +141,7 @@ fn zscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     };
     let scan = scan.with(operands, false)?;
     let (next, found) =
-        scan.page(ctx, SortedSet::of(record.tables()).walk(scan.position()), |_| SCORE_BYTES)?;
+        scan.page(ctx, SortedSet::of(record.tables(ctx.pins())).walk(scan.position()), |_| SCORE_BYTES)?;
     let convert = |(member, score)| (member, number::decimal(score));
     let found: Vec<_> = found.into_iter().map(convert).collect();
     write_page(ctx, reply, next, found.iter().flat_map(|(member, score)| [*member, score.as_bytes()]))

@@ -38,7 +38,7 @@ enum Source<'a> {
 impl<'a> Source<'a> {
     fn find(ctx: &'a Context<'_>, key: &[u8]) -> Outcome<Self> {
         match ctx.get(key) {
-            Some(record) if record.kind() == Kind::Set => Ok(Self::Plain(Set::of(record.tables()))),
+            Some(record) if record.kind() == Kind::Set => Ok(Self::Plain(Set::of(record.tables(ctx.pins())))),
             _ => ctx.zset(key).map(Self::Scored),
         }
     }

@@ -288,7 +288,7 @@ fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         TtlOption::Set(unit, amount) => Some(unit.expires_at(ctx, amount, "getex")?),
         _ => None,
     };
-    write_stored(reply, Some(record.string()))?;
+    write_stored(reply, Some(record.string(ctx.pins())))?;
     if let Some(expires_at) = new_expiry {
         expire_at(ctx, key, expires_at);
     } else if persist && record.expires_at().is_some() {

@@ -11,10 +11,19 @@ use crate::{
     testing::saved,
 };
 
-/// Hashes of all replies, of all costs, of the digest after each command, and of the final snapshot.
 fn fingerprint(version: u16) -> [u64; 4] {
-    let (mut store, mut hashes) = (Store::default(), [0; 3]);
-    Workload::run(version.into(), version, 8_000, |entry, is_write| {
+    fingerprint_of(Store::default(), version, 8_000, || {})
+}
+
+/// Hashes of all replies, of all costs, of the digest after each command, and of the final snapshot.
+pub(super) fn fingerprint_of(
+    mut store: Store,
+    version: u16,
+    count: usize,
+    after_each: impl Fn(),
+) -> [u64; 4] {
+    let mut hashes = [0; 3];
+    Workload::run(version.into(), version, count, |entry, is_write| {
         let mut reply = BytesMut::new();
         let cost = if is_write {
             apply_entry(&mut store, &mut EventBuffer::default(), entry, &mut reply).unwrap()
@@ -24,6 +33,7 @@ fn fingerprint(version: u16) -> [u64; 4] {
         for (hash, value) in hashes.iter_mut().zip([key_hash(&reply), cost, store.digest()]) {
             *hash = mix(*hash ^ value);
         }
+        after_each();
         reply.freeze()
     });
     let [replies, costs, digests] = hashes;

@@ -12,5 +12,6 @@ mod long_commands;
 mod peak_memory;
 mod scans;
 mod strings;
+mod tiered;
 mod typed;
 mod workload;

@@ -260,7 +260,7 @@ fn the_upgrade_to_version_4_converts_the_long_strings_of_every_database() {
     let records = |replica: &Replica| {
         let describe = |(_, record): (u8, &Record)| {
             (
-                record.string().as_flat().is_some(),
+                record.string(&crate::store::Pins::default()).as_flat().is_some(),
                 record.value().to_vec(),
                 record.revision(),
                 record.expires_at(),

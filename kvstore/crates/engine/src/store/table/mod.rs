@@ -4,6 +4,7 @@ mod node;
 mod rows;
 mod run;
 mod separator;
+mod stub;
 mod summary;
 #[cfg(test)]
 mod tests;

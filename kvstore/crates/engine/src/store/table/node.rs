@@ -3,7 +3,7 @@
 //! Clones share all nodes, and a write copies only the few on the path to its row, so taking a snapshot does
 //! not slow writes down.
 
-use std::{cmp::Ordering, ops::Range};
+use std::{cmp::Ordering, iter, ops::Range};
 
 use triomphe::Arc;
 
@@ -12,6 +12,7 @@ use super::{
     separator::Separator,
     summary::Summary,
 };
+use crate::store::tier::{Disk, Page, Pins};
 
 /// Maximum number of rows in a leaf.
 pub(super) const MAX_LEAF_ROWS: usize = 64;
@@ -69,7 +70,7 @@ impl Target<'_> {
 
 #[derive(Clone, Debug)]
 pub(super) enum Node {
-    Leaf(Arc<Vec<u8>>),
+    Leaf(Page),
     /// All children have the same height.
     Branch(Arc<Vec<Child>>),
 }
@@ -80,17 +81,34 @@ pub(super) struct Child {
     pub(super) summary: Summary,
     /// The key of the subtree's first row.
     pub(super) first: Separator,
+    /// Whether all leaves of the subtree are known to be blobs.
+    pub(super) is_sealed: bool,
 }
 
 impl Child {
     pub(crate) fn new(node: Node) -> Self {
-        Self { summary: node.summary(), first: Separator::from(node.first_key()), node }
+        let first = Separator::from(node.first_key(&Pins::default()));
+        Self { summary: node.summary(), first, node, is_sealed: false }
+    }
+
+    /// Moves the leaves that have changed into blobs.
+    pub(super) fn seal(&mut self, disk: &Disk) {
+        if self.is_sealed {
+            return;
+        }
+        match &mut self.node {
+            Node::Leaf(page) => page.seal(disk),
+            Node::Branch(children) => Arc::make_mut(children).iter_mut().for_each(|child| child.seal(disk)),
+        }
+        self.is_sealed = true;
     }
 
     /// Updates `first` after the node has changed.
     fn refresh(&mut self) {
-        if *self.first != *self.node.first_key() {
-            self.first = Separator::from(self.node.first_key());
+        let pins = Pins::default();
+        let first = self.node.first_key(&pins);
+        if *self.first != *first {
+            self.first = Separator::from(first);
         }
     }
 
@@ -101,7 +119,7 @@ impl Child {
                 if self.summary.rows + next.summary.rows <= MAX_LEAF_ROWS / 2
                     && self.summary.bytes + next.summary.bytes <= MAX_LEAF_BYTES / 2 =>
             {
-                Arc::make_mut(run).extend_from_slice(next_run);
+                run.make_mut().extend_from_slice(next_run.read(&Pins::default()));
                 true
             }
             (Node::Branch(children), Node::Branch(next_children))
@@ -113,7 +131,7 @@ impl Child {
             _ => false,
         };
         if is_merged {
-            self.summary = self.summary.then(next.summary);
+            (self.summary, self.is_sealed) = (self.summary.then(next.summary), false);
         }
         is_merged
     }
@@ -122,7 +140,9 @@ impl Child {
 impl Node {
     pub(crate) fn summary(&self) -> Summary {
         match self {
-            Self::Leaf(run) => Run(run).map(Summary::of).fold(Summary::NONE, Summary::then),
+            Self::Leaf(run) => {
+                Run(run.read(&Pins::default())).map(Summary::of).fold(Summary::NONE, Summary::then)
+            }
             Self::Branch(children) => {
                 children.iter().map(|child| child.summary).fold(Summary::NONE, Summary::then)
             }
@@ -140,9 +160,9 @@ impl Node {
         }
     }
 
-    fn first_key(&self) -> &[u8] {
+    pub(super) fn first_key<'a>(&'a self, pins: &'a Pins) -> &'a [u8] {
         match self {
-            Self::Leaf(run) => Run(run).next().unwrap_or_default().key,
+            Self::Leaf(run) => Run(run.read(pins)).next().unwrap_or_default().key,
             Self::Branch(children) => children.first().map_or(&[], |child| &child.first),
         }
     }
@@ -152,7 +172,7 @@ impl Node {
     pub(super) fn put(&mut self, target: Target<'_>, row: Row<'_>, summary: &mut Summary) -> (usize, bool) {
         match self {
             Self::Leaf(run) => {
-                let run = Arc::make_mut(run);
+                let run = run.make_mut();
                 let (at, from, replaced) = target.within(run);
                 let replaces = replaced.is_some();
                 let (is_first, is_last) = (at == 0, at + usize::from(replaces) == summary.rows);
@@ -177,15 +197,16 @@ impl Node {
                 // rehashed.
                 if let Self::Leaf(run) = &child.node
                     && run.len() > MAX_LEAF_BYTES
-                    && let (at, _, None) = target.within(run)
+                    && let (at, _, None) = target.within(run.read(&Pins::default()))
                 {
                     let mut own = Vec::with_capacity(row.bytes());
                     row.write_to(&mut own);
-                    children.insert(index + at, Child::new(Self::Leaf(Arc::new(own))));
+                    children.insert(index + at, Child::new(Self::Leaf(Page::new(own))));
                     *summary = self.summary();
                     return (at, false);
                 }
                 let before = child.summary;
+                child.is_sealed = false;
                 let put = child.node.put(target, row, &mut child.summary);
                 if put.0 == 0 {
                     child.refresh();
@@ -206,7 +227,7 @@ impl Node {
     pub(super) fn unset(&mut self, key: &[u8], summary: &mut Summary) -> bool {
         match self {
             Self::Leaf(run) => {
-                let run = Arc::make_mut(run);
+                let run = run.make_mut();
                 let (_, from, Some(row)) = Target::Keyed(key).within(run) else {
                     return false;
                 };
@@ -219,6 +240,7 @@ impl Node {
                 let (index, _) = Target::Keyed(key).among(children);
                 let child = &mut children[index];
                 let before = child.summary;
+                child.is_sealed = false;
                 if !child.node.unset(key, &mut child.summary) {
                     return false;
                 }
@@ -246,7 +268,7 @@ impl Node {
     pub(super) fn remove(&mut self, range: Range<usize>, summary: &mut Summary) {
         match self {
             Self::Leaf(run) => {
-                let run = Arc::make_mut(run);
+                let run = run.make_mut();
                 let from = offset(run, range.start);
                 let upto = from + offset(&run[from..], range.len());
                 let is_first = range.start == 0;
@@ -271,6 +293,7 @@ impl Node {
                     let is_emptied = removed.len() == rows;
                     if !is_emptied {
                         let removed = removed.start - first..removed.end - first;
+                        child.is_sealed = false;
                         child.node.remove(removed, &mut child.summary);
                         child.refresh();
                     }
@@ -290,13 +313,15 @@ impl Node {
             {
                 // Split next to the new row if it is at either end, so that appends and prepends leave full
                 // leaves.
+                let pins = Pins::default();
+                let run = run.read(&pins);
                 let cut = match at {
                     0 => offset(run, 1),
                     _ if at + 1 == summary.rows => offset(run, at),
                     _ => offset(run, summary.rows / 2),
                 };
                 let (first, second) = run.split_at(cut);
-                [first, second].map(|part| Self::Leaf(Arc::new(part.to_vec())))
+                [first, second].map(|part| Self::Leaf(Page::new(part.to_vec())))
             }
             Self::Branch(children) if children.len() > MAX_CHILDREN => {
                 let (first, second) = children.split_at(children.len() / 2);
@@ -312,6 +337,22 @@ impl Node {
         };
         parts.flat_map(whole).collect()
     }
+}
+
+/// The leaves below `children` in order, each with its entry in its parent.
+pub(super) fn leaves(children: &[Child]) -> impl Iterator<Item = (&Child, &Page)> {
+    let mut unvisited = vec![children.iter()];
+    iter::from_fn(move || {
+        loop {
+            match unvisited.last_mut()?.next() {
+                None => _ = unvisited.pop(),
+                Some(child) => match &child.node {
+                    Node::Leaf(page) => return Some((child, page)),
+                    Node::Branch(children) => unvisited.push(children.iter()),
+                },
+            }
+        }
+    })
 }
 
 /// The index of the child that contains, or would contain, `key`.

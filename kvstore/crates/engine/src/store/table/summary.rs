@@ -12,7 +12,7 @@ pub(crate) struct Summary {
     /// Depends on the rows and their order, but not on how they are distributed over nodes.
     pub(crate) digest: u64,
     /// The factor by which the digest of preceding rows is multiplied on concatenation.
-    power: u64,
+    pub(super) power: u64,
 }
 
 impl Summary {

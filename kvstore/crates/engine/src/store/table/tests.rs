@@ -1,6 +1,7 @@
 use std::ops::Range;
 
 use super::{node, rows::Rows, tree::Table};
+use crate::store::Pins;
 use proptest::prelude::*;
 
 fn all(rows: Rows<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -96,14 +97,15 @@ proptest! {
         }
         frozen.push((table, model));
         for (table, model) in frozen {
-            let rows = table.rows();
+            let pins = Pins::default();
+            let rows = table.rows(&pins);
             prop_assert_eq!(&all(rows), &model);
             prop_assert_eq!(table.summary(), rebuilt(&model).summary());
             let mut at_once = Table::of_rows(rows.iter());
-            prop_assert_eq!((all(at_once.rows()), at_once.summary()), (model.clone(), table.summary()));
+            prop_assert_eq!((all(at_once.rows(&pins)), at_once.summary()), (model.clone(), table.summary()));
             at_once.push(b"", b"last");
             at_once.remove(0..at_once.len() - 1);
-            prop_assert_eq!(at_once.rows().at(0).map(|row| row.value), Some(&b"last"[..]));
+            prop_assert_eq!(at_once.rows(&pins).at(0).map(|row| row.value), Some(&b"last"[..]));
             let at = model.len() / 3;
             prop_assert_eq!(rows.at(at).map(|row| row.value), model.get(at).map(|(_, value)| &value[..]));
             let back: Vec<_> = rows.back_from(at + 1).map(|row| row.value.to_vec()).collect();
@@ -126,11 +128,12 @@ proptest! {
                 prop_assert_eq!(table.unset(&key), model.remove(&key).is_some());
             }
         }
+        let pins = Pins::default();
         for key in 0..700_u32 {
-            prop_assert_eq!(table.rows().get(&name(key)), model.get(&name(key)).map(Vec::as_slice));
+            prop_assert_eq!(table.rows(&pins).get(&name(key)), model.get(&name(key)).map(Vec::as_slice));
         }
         let rows: Vec<_> = model.clone().into_iter().collect();
         prop_assert_eq!(table.summary(), rebuilt(&rows).summary());
-        prop_assert!(all(table.rows()).into_iter().eq(model));
+        prop_assert!(all(table.rows(&pins)).into_iter().eq(model));
     }
 }

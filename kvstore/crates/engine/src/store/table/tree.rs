@@ -5,29 +5,31 @@ use std::ops::Range;
 use triomphe::Arc;
 
 use super::{
-    node::{Child, MAX_CHILDREN, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, Target},
-    rows::{Rows, Storage},
+    node::{Child, MAX_CHILDREN, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, Target, leaves},
+    rows::Rows,
     run::Row,
     summary::Summary,
 };
+use crate::store::tier::{Blob, Disk, Page, Pins};
 
 /// Rows ordered either by key or only by position. Either all rows of a table have keys, or none does.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
-    root: Node,
-    summary: Summary,
+    /// If this is a leaf, it is not a blob.
+    pub(super) root: Node,
+    pub(super) summary: Summary,
 }
 
 impl Default for Table {
     fn default() -> Self {
-        Self { root: Node::Leaf(Arc::default()), summary: Summary::NONE }
+        Self { root: Node::Leaf(Page::new(Vec::new())), summary: Summary::NONE }
     }
 }
 
 impl Table {
     /// Creates a single-leaf table from an encoded run.
     pub(crate) fn of(run: &[u8]) -> Self {
-        let mut table = Self { root: Node::Leaf(Arc::new(run.to_vec())), summary: Summary::NONE };
+        let mut table = Self { root: Node::Leaf(Page::new(run.to_vec())), summary: Summary::NONE };
         table.summary = table.root.summary();
         table
     }
@@ -35,7 +37,7 @@ impl Table {
     /// Bulk-loads a table, which is much faster than pushing the rows one at a time.
     pub(crate) fn of_rows<'a>(rows: impl IntoIterator<Item = Row<'a>>) -> Self {
         let (mut level, mut run, mut count) = (Vec::new(), Vec::new(), 0);
-        let leaf = |run: &mut Vec<u8>| Child::new(Node::Leaf(Arc::new(std::mem::take(run))));
+        let leaf = |run: &mut Vec<u8>| Child::new(Node::Leaf(Page::new(std::mem::take(run))));
         for row in rows {
             if count == MAX_LEAF_ROWS || count > 0 && run.len() + row.bytes() > MAX_LEAF_BYTES {
                 level.push(leaf(&mut run));
@@ -45,6 +47,10 @@ impl Table {
             count += 1;
         }
         level.push(leaf(&mut run));
+        Self::of_leaves(level)
+    }
+
+    pub(super) fn of_leaves(mut level: Vec<Child>) -> Self {
         while level.len() > 1 {
             let branches =
                 level.chunks(MAX_CHILDREN).map(|children| Node::Branch(Arc::new(children.to_vec())));
@@ -54,12 +60,40 @@ impl Table {
     }
 
     /// A read-only view of the rows.
-    pub(crate) fn rows(&self) -> Rows<'_> {
-        let storage = match &self.root {
-            Node::Leaf(run) => Storage::Run(run),
-            Node::Branch(children) => Storage::Branch(children),
-        };
-        Rows::new(self.summary.rows, storage)
+    pub(crate) fn rows<'a>(&'a self, pins: &'a Pins) -> Rows<'a> {
+        Rows::of(&self.root, self.summary.rows, pins)
+    }
+
+    /// The key of the first row, or an empty one. Reads no blob.
+    pub(in crate::store) fn first_key<'a>(&'a self, pins: &'a Pins) -> &'a [u8] {
+        self.root.first_key(pins)
+    }
+
+    /// The children of the root, or none if it is a leaf.
+    pub(super) fn children(&self) -> &[Child] {
+        match &self.root {
+            Node::Leaf(_) => &[],
+            Node::Branch(children) => children,
+        }
+    }
+
+    /// The number of rows in each leaf.
+    pub(in crate::store) fn leaf_lengths(&self) -> impl Iterator<Item = usize> {
+        let root = self.run().map(|_| self.len());
+        root.into_iter().chain(leaves(self.children()).map(|(leaf, _)| leaf.summary.rows))
+    }
+
+    pub(in crate::store) fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        leaves(self.children()).filter_map(|(_, page)| page.blob())
+    }
+
+    /// Moves the leaves that have changed into blobs.
+    pub(in crate::store) fn seal(&mut self, disk: &Disk) {
+        if let Node::Branch(children) = &mut self.root
+            && children.iter().any(|child| !child.is_sealed)
+        {
+            Arc::make_mut(children).iter_mut().for_each(|child| child.seal(disk));
+        }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -82,7 +116,7 @@ impl Table {
     /// The encoded rows, if the table is a single leaf.
     pub(crate) fn run(&self) -> Option<&[u8]> {
         match &self.root {
-            Node::Leaf(run) => Some(run),
+            Node::Leaf(run) => run.owned(),
             Node::Branch(_) => None,
         }
     }
@@ -125,6 +159,9 @@ impl Table {
             && let Some(only) = Arc::make_mut(children).pop()
         {
             self.root = only.node;
+        }
+        if let Node::Leaf(page @ Page::Blob(_)) = &mut self.root {
+            page.make_mut();
         }
     }
 

@@ -1,0 +1,122 @@
+//! A handle to bytes that may be on disk.
+
+use std::{
+    fmt,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+};
+
+use kvstore_blobs::BlobId;
+use triomphe::Arc;
+
+use super::{
+    cache::Extent,
+    disk::{Disk, Epoch},
+    interrupt,
+    queues::{Buffer, Ticket},
+};
+
+/// An immutable byte string in the cache, on disk, or both. Its bytes are deleted once the last clone is
+/// dropped and no checkpoint refers to them.
+#[derive(Clone)]
+pub(crate) struct Blob(Arc<Inner>);
+
+struct Inner {
+    disk: Disk,
+    number: u64,
+    len: u32,
+    /// The [`Epoch`] of the last checkpoint that refers to this blob, or 0.
+    epoch: AtomicU32,
+    ticket: Ticket,
+}
+
+const _: () = assert!(size_of::<Inner>() == 32, "there is one for each value and each leaf");
+
+impl Blob {
+    /// Puts `bytes` into the cache, which writes them to disk when it unloads them.
+    pub(in crate::store) fn new(disk: &Disk, bytes: Buffer) -> Self {
+        let cache = disk.cache();
+        cache.make_space().unwrap_or_else(|error| interrupt::fail(error));
+        // Values and rows are far smaller than 4 GiB.
+        let blob = Self::with_number(disk, cache.next_number(), bytes.len() as u32, 0);
+        cache.insert(blob.id(), &blob.0.ticket, bytes);
+        blob
+    }
+
+    /// A blob that the checkpoint of `epoch` left on disk.
+    pub(super) fn on_disk(disk: &Disk, number: u64, len: u32, epoch: Epoch) -> Self {
+        let blob = Self::with_number(disk, number, len, epoch);
+        disk.cache().adopt(len);
+        blob
+    }
+
+    fn with_number(disk: &Disk, number: u64, len: u32, epoch: Epoch) -> Self {
+        let (disk, epoch) = (disk.clone(), epoch.into());
+        Self(Arc::new(Inner { disk, number, len, epoch, ticket: Ticket::default() }))
+    }
+
+    fn id(&self) -> BlobId {
+        self.0.disk.id(self.0.number)
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.0.number
+    }
+
+    pub(in crate::store) fn len(&self) -> usize {
+        self.0.len as usize
+    }
+
+    pub(super) fn is_unique(&self) -> bool {
+        self.0.is_unique()
+    }
+
+    pub(in crate::store) fn is_cached(&self) -> bool {
+        self.0.disk.cache().peek(self.id(), &self.0.ticket).is_some()
+    }
+
+    /// The bytes, from the cache or else from disk into the cache.
+    pub(in crate::store) fn load(&self) -> Buffer {
+        // A read that may not wait is often a trial, and its repetition must not count as a second use.
+        if !interrupt::may_wait() {
+            return self.peek();
+        }
+        let (cache, ticket) = (self.0.disk.cache(), &self.0.ticket);
+        cache.get(self.id(), ticket).unwrap_or_else(|| {
+            let bytes = self.read();
+            cache.admit(self.id(), ticket, bytes.clone());
+            bytes
+        })
+    }
+
+    /// Like [`load`](Self::load), but leaves the cache as it is.
+    pub(super) fn peek(&self) -> Buffer {
+        self.0.disk.cache().peek(self.id(), &self.0.ticket).unwrap_or_else(|| self.read())
+    }
+
+    fn read(&self) -> Buffer {
+        interrupt::before_waiting();
+        let bytes = self.0.disk.read(self.0.number, Some(self.len()));
+        Arc::new(bytes.unwrap_or_else(|error| interrupt::fail(error)))
+    }
+
+    /// Keeps the blob on disk until a later checkpoint has replaced the one of `epoch`.
+    pub(super) fn retain(&self, epoch: Epoch) {
+        self.0.epoch.fetch_max(epoch, Relaxed);
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        let id = self.disk.id(self.number);
+        let is_on_disk = self.disk.cache().remove(id, &self.ticket);
+        if is_on_disk {
+            self.disk.release(Extent { id, len: self.len }, *self.epoch.get_mut());
+        }
+    }
+}
+
+impl fmt::Debug for Blob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Blob").field("number", &self.0.number).field("len", &self.0.len).finish()
+    }
+}
