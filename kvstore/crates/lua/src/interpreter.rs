@@ -36,6 +36,8 @@ pub struct Interpreter {
     dialect: Dialect,
     /// The main thread's buffers, kept for reuse between runs.
     thread: Thread,
+    /// Still set after the host has unwound out of a script, which leaves its objects in the heap.
+    is_running: bool,
 }
 
 impl Default for Interpreter {
@@ -64,7 +66,7 @@ impl Interpreter {
     pub(crate) fn for_environment(environment: Environment) -> Self {
         let mut heap = Heap::new();
         let globals = library::build(&mut heap, environment);
-        Self { heap, globals, dialect: Dialect::default(), thread: Thread::default() }
+        Self { heap, globals, dialect: Dialect::default(), thread: Thread::default(), is_running: false }
     }
 
     /// The number of steps that the last run left unused.
@@ -83,10 +85,16 @@ impl Interpreter {
         host: &mut dyn Host,
         reply: &mut BytesMut,
     ) -> Result<(), Exhausted> {
-        self.run_named(script.sha(), invocation, host, reply, |m, _| {
+        if self.is_running {
+            *self = Self::with_dialect(self.dialect);
+        }
+        self.is_running = true;
+        let outcome = self.run_named(script.sha(), invocation, host, reply, |m, _| {
             let function = m.heap.load(&script.chunk)?;
             call_value(m, Value::Function(function), &[])
-        })
+        });
+        self.is_running = false;
+        outcome
     }
 
     /// Replies with the result of `start`, which receives the tables of keys and arguments. Errors refer to the
