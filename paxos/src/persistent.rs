@@ -37,9 +37,9 @@ pub trait Persistent {
     /// durable, and write the part of the state that is not in the database, which is usually nothing.
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError>;
 
-    /// How many bytes a checkpoint writes to the database however little has changed, for example an index
-    /// that is rewritten each time. The node spaces large checkpoints like large snapshots. Called before each
-    /// [`checkpoint`](Self::checkpoint); must not block.
+    /// The number of bytes that every checkpoint writes to the database even if little has changed, such as
+    /// an index that is rewritten each time. The node takes large checkpoints less often, as it does large
+    /// snapshots. Called before each [`checkpoint`](Self::checkpoint); must not block.
     fn checkpoint_bytes(&mut self) -> u64 {
         0
     }

@@ -90,8 +90,8 @@ impl Origins {
         self.admit_run(id, id.sequence).is_some()
     }
 
-    /// Records the commands from `first` to the sequence number `last`. Returns how many at the start must be
-    /// skipped, or `None` if all must be.
+    /// Records the commands from `first` to the sequence number `last`. Returns the number of leading
+    /// duplicates to skip, or `None` if the whole run must be skipped.
     pub(crate) fn admit_run(&mut self, first: ProposalId, last: u64) -> Option<u64> {
         let known = self.0.get_mut(&first.node);
         let next = next_of(known.as_deref(), first.incarnation);

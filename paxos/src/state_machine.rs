@@ -73,8 +73,8 @@ impl QueryError {
 /// [`StateMachine::reader`] and [`StateMachine::freeze_reader`].
 pub trait ParallelReader: Send + Sync {
     /// Opens a consistent view of the state, such as a read transaction. It must include every `apply` that
-    /// has returned (for a frozen reader: that had returned when it was created), and no partly applied
-    /// command. A view serves one `Group::query` or `Group::query_all`.
+    /// has returned, and no partly applied command. For a frozen reader, only the calls that returned before
+    /// the reader was created count. A view serves one `Group::query` or `Group::query_all`.
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError>;
 
     /// How many views may be open at once. Further reads wait without occupying a thread.
@@ -199,9 +199,9 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// An error halts the group, like one from [`apply`](Self::apply). It reports damage that was found
-    /// elsewhere, such as a bad checksum in a query or a snapshot. Called in every iteration of the event loop,
-    /// so it must be cheap. A machine that wraps another one should forward it.
+    /// Reports damage that was found outside `apply`, such as a bad checksum during a query or a snapshot. An
+    /// error halts the group, like one from [`apply`](Self::apply). Called in every iteration of the event
+    /// loop, so it must be cheap. A machine that wraps another one should forward it.
     fn health(&self) -> Result<(), MachineError> {
         Ok(())
     }
@@ -258,9 +258,10 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// A reader over a frozen copy of the current state, for queries that [may be
-    /// slow](Self::query_may_be_slow). They then run in parallel with each other and with
-    /// [`apply`](Self::apply). Without one, each has the machine to itself, and delays the group's other work.
+    /// A reader over a frozen copy of the current state, for queries that
+    /// [may be slow](Self::query_may_be_slow). Such queries then run in parallel with each other and with
+    /// [`apply`](Self::apply). Without a frozen reader, each of them has exclusive use of the machine, and
+    /// delays the group's other work.
     ///
     /// Called in the event loop whenever such queries are waiting, so it must take only microseconds, as a
     /// copy-on-write clone does. The reader is dropped once they are answered.

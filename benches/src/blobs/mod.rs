@@ -1,9 +1,9 @@
 //! Compares the engines in which `kvstore` keeps values on disk.
 //!
-//! Each engine is filled with incompressible 4 KiB blobs, which are then replaced at random until three times
-//! their size has been written. Criterion measures reads of the aged store. `PAXOS_BENCH_BLOBS` sets the number
-//! of blobs; the default is 65,536, or 256 MiB. Memory, write amplification and reads from the disk are
-//! measured only on Linux.
+//! Each engine is filled with incompressible 4 KiB blobs, which are then replaced at random until the
+//! replacements add up to three times the initial data. This is called *aging* the store. Criterion then
+//! measures reads from it. `PAXOS_BENCH_BLOBS` sets the number of blobs; the default is 65,536, or 256 MiB.
+//! Memory, write amplification and reads from the disk are measured only on Linux.
 //!
 //! To add your own engine, call `Comparison::of_built_in().with("mine", open).run()` from a benchmark with
 //! `harness = false`.
@@ -27,8 +27,8 @@ use crate::{
     table::{Table, duration, number},
 };
 
-/// Set in a child process to the name of the engine that it ages. A new process keeps one engine's memory out
-/// of the next one's measurement.
+/// Set in a child process to the name of the engine that it ages. Each engine gets its own process, so that
+/// its memory use does not affect the next engine's measurement.
 const CHILD_ENGINE: &str = "PAXOS_BENCH_BLOBS_ENGINE";
 const CHILD_DIRECTORY: &str = "PAXOS_BENCH_BLOBS_DIRECTORY";
 

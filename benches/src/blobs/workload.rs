@@ -82,7 +82,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Gives each of `keys` a new blob, and returns the rate.
+    /// Gives each of `keys` a new blob, and returns the rate in blobs per second.
     fn write(&mut self, keys: Vec<usize>) -> io::Result<f64> {
         let mut bytes = vec![0; BATCH * BLOB_BYTES];
         fastrand::fill(&mut bytes);

@@ -112,12 +112,13 @@ impl Base {
         run.first.node == self.identity.node && run.first.incarnation == self.incarnation
     }
 
-    /// Whether `run` holds a sequence number of this incarnation that was never assigned.
+    /// Whether `run` claims to come from this incarnation, but has a sequence number that it never assigned.
     fn is_forged(&self, run: &Run<'_>) -> bool {
         self.is_own(run) && run.last >= self.requests.proposals.end()
     }
 
-    /// Appends the commands of `run` that are not duplicates, with the tokens of waiting local clients.
+    /// Appends the commands of `run` to `chosen`, skipping duplicates. If a local client is waiting for a
+    /// command, its token is attached.
     fn apply_run(&mut self, run: Run<'_>, chosen: &mut Vec<ChosenCommand>) {
         let Some(duplicates) = self.applying.origins.admit_run(run.first, run.last) else { return };
         let (origin, is_own, before) = (run.first.node, self.is_own(&run), chosen.len());

@@ -68,7 +68,7 @@ pub(super) fn run_size<'c>(commands: impl Iterator<Item = &'c Bytes>) -> usize {
     }
 }
 
-/// Splits `commands` into runs: the id of the first command, and the payloads.
+/// Splits `commands` into runs. Yields the id of each run's first command, and the run's payloads.
 fn runs_of(
     commands: &[Command],
 ) -> impl Iterator<Item = (ProposalId, impl ExactSizeIterator<Item = &Bytes> + Clone)> {
@@ -182,7 +182,8 @@ pub(super) struct Run<'p> {
     pub(super) last: u64,
     lengths: &'p [[u8; LENGTH]],
     payload: &'p Bytes,
-    /// Where the first command starts. `Runs::take_run` has checked that all of them end within `payload`.
+    /// Where the first command starts. `Runs::take_run` has checked that all the commands end within
+    /// `payload`.
     offset: usize,
 }
 

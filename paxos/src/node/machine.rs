@@ -319,7 +319,7 @@ impl Machine {
         caught("checkpoint_bytes panicked", bytes).ok().flatten().unwrap_or_default()
     }
 
-    /// See [`StateMachine::health`]. A machine that is lent out is asked when it is back.
+    /// See [`StateMachine::health`]. A machine that is lent out counts as healthy until it returns.
     pub(super) fn health(&self) -> Result<(), MachineError> {
         let Some(machine) = &self.inner else { return Ok(()) };
         caught("health panicked", || machine.health()).map_err(MachineError)?

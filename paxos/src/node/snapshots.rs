@@ -202,7 +202,7 @@ pub(super) fn restore(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Throttled {
     Always,
-    /// Only to a chunk that the node sends after it has served a request since the previous chunk.
+    /// A chunk counts against the limit only if the node has served a request since the previous chunk.
     UnderLoad,
 }
 
@@ -229,7 +229,7 @@ impl Throttle {
     }
 
     pub(super) fn note_request(&self) {
-        // Reading first keeps the cache line shared among the threads of all groups.
+        // Skip redundant stores: each would invalidate a cache line that the threads of all groups share.
         if !self.has_served.load(Relaxed) {
             self.has_served.store(true, Relaxed);
         }
@@ -241,7 +241,8 @@ impl Throttle {
             return None;
         }
         let free_at = self.free_at.lock().await;
-        // Even a sleep that has already expired can take until the timer's next tick.
+        // Sleep only if necessary: even with a deadline in the past, a sleep can last until the next timer
+        // tick.
         if *free_at > clock.now() {
             sleep_until(clock.instant_of(*free_at)).await;
         }

@@ -11,8 +11,8 @@ use crate::{
 /// Saves the state of a [`Persistent`] machine as a full snapshot, so that the group can start with an
 /// in-memory machine instead. Call it while the group is stopped, with a machine that has just been opened.
 ///
-/// Returns whether the database is no longer needed. It is still needed if it is ahead of the group's
-/// checkpoint, because the snapshot's header is known only for the checkpoint's slot. In that case, run the
+/// Returns `true` if the database is no longer needed. A database that is ahead of the group's checkpoint is
+/// still needed, because the snapshot's header is known only for the checkpoint's slot. In that case, run the
 /// group with the database again, and call `Group::save_snapshot` before stopping it.
 pub fn save_from_checkpoint(
     store: &dyn SnapshotStore,
@@ -31,7 +31,7 @@ pub fn save_from_checkpoint(
     })?;
     let Some(header) = header.filter(|header| header.upto == reaches) else { return Ok(false) };
     store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.0))?)?;
-    // The caller deletes the only other copy, so verify this one.
+    // Verify the snapshot, because the caller will delete the database, which is the only other copy.
     match store.newest(group)?.newest {
         Some(saved) if saved == header => Ok(true),
         _ => Err(SnapshotError::Missing { group, upto: reaches }),

@@ -54,7 +54,7 @@ impl Certificate {
         usage.is_ok_and(|usage| usage.is_none_or(|(_, purposes)| purposes.0.contains(&purpose)))
     }
 
-    /// Compares only the names.
+    /// Compares this certificate's issuer name with the subject name of `issuer`. No signature is verified.
     pub(super) fn is_issued_by(&self, issuer: &Self) -> bool {
         self.fields().issuer() == issuer.fields().subject()
     }
@@ -65,14 +65,14 @@ impl Certificate {
     }
 }
 
-/// The earliest expiry time of the CAs in `trusted` that `chain` depends on, or of all of them if it depends
-/// on none. A bundle often holds expired CAs that nothing uses, so those must not count.
+/// The earliest expiry time of the CAs in `trusted` that `chain` depends on, or of all CAs in `trusted` if it
+/// depends on none. A bundle often holds expired CAs that nothing uses, so those must not count.
 pub(super) fn authority_expiry(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<SystemTime> {
     let trusted: Vec<_> = trusted.iter().filter_map(|der| Certificate::parse(der)).collect();
-    // A renewed CA keeps its name, and the file may hold both versions.
+    // A renewed CA keeps its name and the file may hold both versions, so use the one that expires last.
     let issuer =
         |of: &Certificate| trusted.iter().filter(|ca| of.is_issued_by(ca)).max_by_key(|ca| ca.expiry());
     let first = chain.iter().find_map(|der| issuer(&Certificate::parse(der)?));

@@ -103,7 +103,8 @@ impl Credentials {
             return Ok(false);
         }
         let loaded = Loaded::new(&self.files, contents)?;
-        // Mutual TLS may be in use, and would fail on every new connection.
+        // Refuse to switch to a version 1 certificate: if mutual TLS is in use, every new connection would
+        // fail.
         if self.current().certificate().is_some_and(|current| !current.is_version_1())
             && let Some(new) = loaded.certificate().filter(Certificate::is_version_1)
         {
@@ -124,8 +125,9 @@ impl Credentials {
         self.current().authority_expiry
     }
 
-    /// Checks the certificate for defects that make [`connect`](Self::connect) reject a server under any
-    /// name. Such a certificate can still be served, because some clients tolerate them.
+    /// Checks the certificate for defects that make [`connect`](Self::connect) reject a server regardless of
+    /// its host name. A server can still use such a certificate, because some other clients tolerate these
+    /// defects.
     ///
     /// # Errors
     ///
@@ -136,7 +138,7 @@ impl Credentials {
         Defect::of_server(&certificate).map_or(Ok(()), |defect| Err(self.explain(defect, &certificate, host)))
     }
 
-    /// Fails for a version 1 certificate, which this library rejects from servers and callers alike.
+    /// Fails for a version 1 certificate, which this library rejects from both servers and clients.
     pub(super) fn check_version(&self, host: &str) -> Result<(), TlsError> {
         let outdated = self.current().certificate().filter(Certificate::is_version_1);
         outdated.map_or(Ok(()), |certificate| Err(self.explain(Defect::Version1, &certificate, host)))

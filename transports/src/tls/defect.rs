@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::Path};
 
 use super::{TlsError, certificate::Certificate};
 
-/// A defect that reissuing the certificate fixes, with the same subject and key.
+/// A defect that can be fixed by reissuing the certificate with the same subject and key.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Defect {
     Version1,
@@ -14,7 +14,7 @@ pub(super) enum Defect {
 }
 
 impl Defect {
-    /// The defect for which every client of this library rejects a server's certificate.
+    /// The defect, if any, that makes every client built on this library reject this server certificate.
     pub(super) fn of_server(certificate: &Certificate) -> Option<Self> {
         if certificate.is_version_1() {
             return Some(Self::Version1);
@@ -22,8 +22,8 @@ impl Defect {
         (!certificate.has_alt_names()).then_some(Self::NoAltNames)
     }
 
-    /// Describes the defect and its fix. `files` are the paths of the certificate and its key if it is this
-    /// side's, and `host` is the server's name if it is a server's.
+    /// Describes the defect and its fix. For a local certificate, `files` holds the paths of the certificate
+    /// and its key. For a server's certificate, `host` is the server's name.
     pub(super) fn explain(
         self,
         certificate: &Certificate,
@@ -54,7 +54,8 @@ impl Defect {
         let (request, input) = if certificate.is_issued_by(certificate) {
             (String::new(), format!("-in {path} -signkey {key}"))
         } else {
-            // The option requires OpenSSL 3, and a version 1 certificate has nothing to copy.
+            // `-copy_extensions` requires OpenSSL 3, so omit it for a version 1 certificate, which has no
+            // extensions.
             let copy = if certificate.is_version_1() { "" } else { " -copy_extensions copy" };
             (
                 format!("openssl x509 -x509toreq -in {path} -signkey {key}{copy} -out new.csr && "),

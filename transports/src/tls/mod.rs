@@ -5,8 +5,8 @@
 //! connections.
 //!
 //! The other side's certificate must be X.509 version 3, and either chain to a certificate in the CA file or
-//! be in that file itself. A server's must also list the host in its `subjectAltName`. For the usual defects,
-//! the error includes the `openssl` command that reissues the certificate.
+//! be in that file itself. A server's certificate must also list the host in its `subjectAltName`. For the
+//! usual defects, the error includes the `openssl` command that reissues the certificate.
 
 mod certificate;
 mod credentials;

@@ -48,7 +48,8 @@ pub(super) enum Fault {
 /// Copying or comparing this many bytes costs one step.
 pub(super) const BYTES_PER_STEP: usize = 32;
 
-/// Strings have 32-bit offsets, and this leaves a margin for the few bytes that are not charged.
+/// The cap on `Limits::bytes`. Strings have 32-bit offsets, so it stays well below 4 GiB to leave a margin
+/// for the few bytes that are not charged.
 const MAX_BYTES: u64 = 2 << 30;
 
 /// The remaining budget of a run.

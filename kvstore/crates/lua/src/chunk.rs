@@ -157,7 +157,8 @@ pub(super) struct Prototype {
     /// Index of the function's first entry in `Chunk::captures`.
     pub(super) captures: u32,
     pub(super) captured: u16,
-    /// Set when the chunk is loaded: the heap offsets of its constants and prototypes, and its own index.
+    /// Set when the chunk is loaded: the heap offsets of the chunk's constants and prototypes, and the
+    /// chunk's index.
     pub(super) constants: u32,
     pub(super) prototypes: u32,
     pub(super) chunk: u32,

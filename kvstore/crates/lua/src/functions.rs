@@ -1,8 +1,9 @@
 //! Function libraries, as `FUNCTION LOAD` creates them and `FCALL` calls them.
 //!
-//! The top level of a library runs once, in an interpreter of its own. Every call starts from the state that the
-//! top level left behind, so a call's changes to the library's local variables do not outlast it. If they did,
-//! replicas would diverge, because a read-only call runs on only one of them.
+//! A library has its own interpreters, and its top-level code runs once in each. Every call starts from the
+//! state that this code left behind, so a call's changes to the library's local variables are discarded when
+//! the call ends. If they were kept, replicas would diverge, because a read-only call runs on only one
+//! replica.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -25,7 +26,7 @@ use crate::{
 /// The approximate memory use of an interpreter with its standard library.
 const INTERPRETER_BYTES: u64 = 64 << 10;
 
-/// One for writes and one for a read that runs in parallel.
+/// A library keeps one interpreter for writes, and one for a read that runs in parallel with them.
 const MAX_IDLE_INTERPRETERS: usize = 2;
 
 /// A function that a library has registered.
@@ -56,16 +57,18 @@ pub struct FunctionLibrary {
     source: Box<[u8]>,
     chunk: Arc<Chunk>,
     functions: Vec<Function>,
-    /// What the top level used.
+    /// The steps and bytes that the top-level code used.
     usage: Limits,
     /// The steps that each call pays for resetting the library's variables.
     reset_steps: usize,
-    /// Interpreters in which the top level has run. Calls on different threads do not wait for each other.
+    /// Interpreters in which the top-level code has run. Each call takes one or creates its own, so calls on
+    /// different threads do not wait for each other.
     idle: Mutex<Vec<Interpreter>>,
 }
 
 impl FunctionLibrary {
-    /// The limits for the top level of a library. The steps take about as long as the 500 ms that Redis allows.
+    /// The limits for a library's top-level code. The step limit corresponds roughly to the 500 ms that Redis
+    /// allows.
     pub const LOAD_LIMITS: Limits = Limits { steps: 100_000_000, bytes: 64 << 20 };
 
     /// The name in the shebang of a library's source.
@@ -121,8 +124,8 @@ impl FunctionLibrary {
         INTERPRETER_BYTES + self.usage.bytes + self.source.len() as u64
     }
 
-    /// Calls the function at `index` in [`functions`](Self::functions), like [`Interpreter::run`]. Also returns
-    /// the number of steps left unused.
+    /// Calls the function at `index` in [`functions`](Self::functions), like [`Interpreter::run`]. Also
+    /// returns the number of steps left unused.
     ///
     /// # Panics
     ///
@@ -152,7 +155,8 @@ impl FunctionLibrary {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The top level is deterministic, so it succeeds again and creates its callbacks at the same positions.
+    /// Runs the top-level code again in a new interpreter. The code is deterministic, so it succeeds and
+    /// creates its callbacks at the same heap indices as in `load`.
     fn new_interpreter(&self) -> Interpreter {
         let Ok((mut interpreter, _)) = instantiate(&self.chunk, &mut |_, _| {}) else {
             unreachable!("the library has been loaded before")
@@ -188,7 +192,7 @@ fn run_top_level(heap: &mut Heap, chunk: &Arc<Chunk>, host: &mut dyn Host) -> Re
     Ok(registry.close(heap))
 }
 
-/// The host of a library's top level, which has no `redis.call`.
+/// The host for a library's top-level code, which can log but cannot use `redis.call`.
 struct Logger<'l>(&'l mut dyn FnMut(u8, &[u8]));
 
 impl Host for Logger<'_> {

@@ -59,7 +59,8 @@ struct Lengths {
     chunks: usize,
 }
 
-/// The state from which every run starts: the standard library, and what a function library has created.
+/// The state from which every run starts: the standard library, and any objects that a function library's
+/// top-level code created.
 #[derive(Default)]
 struct Baseline {
     lengths: Lengths,
@@ -81,7 +82,7 @@ pub(super) struct Heap<N> {
     constants: Vec<Value>,
     prototypes: Vec<Prototype>,
     chunks: Vec<Loaded>,
-    /// Where the standard library ends.
+    /// The length of each arena after the standard library was built.
     library: Lengths,
     baseline: Baseline,
     /// The metatable shared by all strings.
@@ -205,8 +206,8 @@ impl<N: Copy> Heap<N> {
     }
 
     /// Makes the current state the one from which every later run starts. No coroutine may exist, and later
-    /// runs must reach the retained tables only through functions. Returns the steps that
-    /// [`clear`](Self::clear) takes to restore this state.
+    /// runs must reach the retained tables only through functions. Returns the cost, in steps, of restoring
+    /// this state with [`clear`](Self::clear).
     pub(super) fn set_baseline(&mut self) -> usize {
         // A function reaches a table only through an upvalue, so other tables are garbage and need no copy.
         let (mut tables, mut reached) = (BTreeMap::new(), self.cells.clone());
@@ -224,7 +225,7 @@ impl<N: Copy> Heap<N> {
         steps
     }
 
-    /// Frees everything that the last run allocated, and undoes its changes to what is retained.
+    /// Frees everything that the last run allocated, and undoes its changes to the objects of the baseline.
     pub(super) fn clear(&mut self) {
         fn truncate<T>(arena: &mut Vec<T>, len: usize, spare: usize) {
             arena.truncate(len);
@@ -421,7 +422,8 @@ impl<N: Copy> Heap<N> {
         self.captures[captures as usize + usize::from(place)]
     }
 
-    /// An object ID for `tostring` that stays the same if the library grows. `None` for library objects.
+    /// An object ID for `tostring`, or `None` for an object of the standard library. IDs count from the end
+    /// of the standard library, so they stay the same if a release adds to it.
     pub(super) fn number_of(&self, value: Value) -> Option<u32> {
         match value {
             Value::Table(TableId(id)) => id.checked_sub(self.library.tables as u32).map(|id| id + 1),

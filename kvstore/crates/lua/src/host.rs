@@ -20,8 +20,8 @@ pub trait Host {
         (Some(true), 0)
     }
 
-    /// The steps to charge for each call of a library function, in addition to those that the function counts.
-    /// A call takes several times as long as an instruction.
+    /// The extra steps to charge for each call of a standard library function, on top of what the function
+    /// itself charges. The call overhead is several times that of an instruction.
     fn library_call_steps(&self) -> u64 {
         0
     }

@@ -36,7 +36,8 @@ pub struct Interpreter {
     dialect: Dialect,
     /// The main thread's buffers, kept for reuse between runs.
     thread: Thread,
-    /// Still set after the host has unwound out of a script, which leaves its objects in the heap.
+    /// Set during a run. If it is still set when the next run starts, the host unwound out of a script and
+    /// left that script's objects in the heap, so the interpreter must be rebuilt.
     is_running: bool,
 }
 
@@ -97,8 +98,8 @@ impl Interpreter {
         outcome
     }
 
-    /// Replies with the result of `start`, which receives the tables of keys and arguments. Errors refer to the
-    /// code as `name`.
+    /// Calls `start` with the tables of keys and arguments, and appends its result to `reply`. Error messages
+    /// identify the script or function as `name`.
     pub(crate) fn run_named(
         &mut self,
         name: &str,
@@ -138,7 +139,7 @@ fn set_inputs(heap: &mut Heap, invocation: &Invocation<'_>, globals: &Globals) -
     Ok([globals.keys, globals.arguments].map(Value::Table))
 }
 
-/// The text of an uncaught error, with its code.
+/// The text of an uncaught error, including its error code, such as `ERR`.
 pub(crate) fn error_message(heap: &Heap, error: Value) -> String {
     let text = |value| match value {
         Value::String(text) => Some(String::from_utf8_lossy(heap.strings.get(text)).into_owned()),

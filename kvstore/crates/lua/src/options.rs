@@ -13,9 +13,9 @@ pub enum Version {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Dialect {
-    /// That of release 0.2.0: it accepts `elseif` after `else`, and has no `redis.acl_check_cmd`.
+    /// The dialect of release 0.2.0, which accepts `elseif` after `else`, and has no `redis.acl_check_cmd`.
     Legacy,
-    /// That of Redis 7.4.
+    /// The dialect of Redis 7.4.
     #[default]
     Redis74,
 }

@@ -17,8 +17,8 @@ const SCANNED: usize = 8;
 pub(super) struct Table {
     list: Vec<Value>,
     entries: Vec<(Value, Value)>,
-    /// An open-addressing hash index of positions in `entries`, plus one; 0 marks a free slot. Empty for
-    /// small tables.
+    /// An open-addressing hash index. Each slot holds a position in `entries` plus one, or 0 if it is free.
+    /// Small tables have no index.
     index: Vec<u32>,
     /// Whether `entries` has ever held a numeric key.
     has_numbers: bool,
@@ -28,7 +28,7 @@ pub(super) struct Table {
 }
 
 /// The zero-based list index for a key, if the key is a positive 32-bit integer. The memory limit keeps lists
-/// shorter than that.
+/// too short for any larger key.
 fn place(number: f64) -> Option<usize> {
     let index = number as u32;
     (index > 0 && f64::from(index) == number).then(|| index as usize - 1)
@@ -87,7 +87,8 @@ impl Table {
         }
     }
 
-    /// Like [`slot`](Self::slot). A slot that holds `nil` must be filled with [`set`](Self::set) instead.
+    /// Like [`slot`](Self::slot), but mutable. Do not write to a slot that holds `nil`: use
+    /// [`set`](Self::set).
     #[inline]
     pub(super) fn slot_mut(&mut self, key: &Value, strings: &Strings) -> Option<&mut Value> {
         if let Some(place) = self.place_in_list(key) {

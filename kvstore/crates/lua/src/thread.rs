@@ -27,7 +27,8 @@ pub(super) struct Frame {
 /// The state of a coroutine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Status {
-    /// Not started yet. After a yield it is `Waiting`, which records where the results of `yield` go.
+    /// Not started yet. A coroutine that has yielded is `Waiting` instead, which records where the results of
+    /// `yield` go.
     #[default]
     New,
     Waiting {

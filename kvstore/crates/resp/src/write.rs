@@ -1,7 +1,7 @@
 //! Reply encoding. Replies are written as RESP3, and [`downgrade`] translates them for RESP2 connections.
 //!
-//! Four intermediate forms are translated for both versions: [`pairs`], [`lists`], [`gaps`] and
-//! [`null_array`].
+//! Four intermediate forms are not valid RESP3, and are translated for RESP3 connections too: [`pairs`],
+//! [`lists`], [`gaps`] and [`null_array`].
 
 use bytes::{BufMut, BytesMut};
 

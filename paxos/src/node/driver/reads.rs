@@ -37,7 +37,8 @@ use crate::{
 /// The maximum number of reads in one serial batch.
 const MAX_BATCH_READS: usize = 64;
 
-/// The reads that run on other threads, or wait for one. Tokens ascend, so these are FIFO queues.
+/// The reads that run on other threads or wait for a thread. Tokens are assigned in increasing order, so
+/// these sorted collections act as FIFO queues.
 #[derive(Default)]
 pub(super) struct Reads {
     parallel: BTreeMap<Token, SharedReader>,

@@ -43,7 +43,7 @@ type SaveReply = Responder<Result<Slot, SnapshotError>>;
 #[derive(Default)]
 pub(super) struct SnapshotWork {
     uses_checkpoints: bool,
-    /// What the last checkpoint was expected to write to the machine's database.
+    /// The number of bytes that the last checkpoint was expected to write to the machine's database.
     database_bytes: u64,
     /// Why snapshots are disabled.
     off: Option<String>,

@@ -5,7 +5,7 @@ use crate::{
     lexer::SyntaxError,
 };
 
-/// An expression that may yet be read, assigned to or called.
+/// A parsed expression whose use is not known yet: it may be read, assigned to or called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     /// A value on the stack.
@@ -135,7 +135,7 @@ impl Function {
         }
     }
 
-    /// Emits code that pops all but the first `outer` locals, which stay in scope.
+    /// Emits code that pops all but the first `outer` locals, without ending their scope in the compiler.
     pub(super) fn pop_locals(&mut self, line: u32, outer: usize) {
         if self.locals() > outer {
             self.emit(line, Op::Drop((self.locals() - outer) as u16));

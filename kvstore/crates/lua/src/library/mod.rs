@@ -50,8 +50,8 @@ pub(super) enum Environment {
     Function,
 }
 
-/// The global table, and the `KEYS` and `ARGV` tables that each run fills in. A function gets the last two as
-/// arguments instead of as global variables.
+/// The global table, and the `KEYS` and `ARGV` tables that each run fills in. A function called with `FCALL`
+/// receives those two tables as arguments instead of as global variables.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Globals {
     pub(super) names: TableId,

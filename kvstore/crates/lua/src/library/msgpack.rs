@@ -74,8 +74,8 @@ fn write_table(m: &mut Machine<'_>, out: &mut Vec<u8>, table: TableId, depth: us
     Ok(())
 }
 
-/// Writes a length in the shortest encoding: packed into the `first` marker if it is at most `most`, or else
-/// after the 8-, 16- or 32-bit marker from `others`.
+/// Writes a length in the shortest encoding: in the low bits of the marker byte `first` if `length <= most`,
+/// and otherwise as an 8-, 16- or 32-bit integer after the matching marker from `others`.
 fn write_length(out: &mut Vec<u8>, length: usize, (first, most): (u8, usize), others: [Option<u8>; 3]) {
     match others {
         _ if length <= most => out.push(first | length as u8),
@@ -273,8 +273,8 @@ impl Reader {
     }
 }
 
-/// Stores a value in its parent table. A table completed by that is stored in its own parent in turn. Returns
-/// the top-level value once it is complete.
+/// Stores a value in its parent table. If that completes the table, stores the table in its own parent, and
+/// so on. Returns the top-level value once it is complete.
 fn store(m: &mut Machine<'_>, levels: &mut Vec<Level>, mut value: Value) -> Result<Option<Value>, Fault> {
     while let Some(level) = levels.last_mut() {
         level.missing -= 1;

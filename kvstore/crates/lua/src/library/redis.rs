@@ -32,7 +32,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 /// Not available in the legacy dialect.
 pub(super) const ACL_CHECK: (&str, Native) = ("acl_check_cmd", acl_check);
 
-/// Not available to functions.
+/// Not available in function libraries.
 pub(super) const ONLY_IN_SCRIPTS: [&str; 3] = ["breakpoint", "debug", "replicate_commands"];
 
 pub(super) const CONSTANTS: &[(&str, Value)] = &[
@@ -51,7 +51,8 @@ pub(super) const CONSTANTS: &[(&str, Value)] = &[
 /// The fixed cost of a call, in addition to the cost of the command.
 const CALL_STEPS: usize = 10;
 
-/// An error in the same form as a command's: a table with an `err` field and no location prefix.
+/// Builds an error in the same form as a failed command's error: a table with an `err` field and no location
+/// prefix.
 pub(super) fn refuse(m: &mut Machine<'_>, text: &str) -> Fault {
     wrapped(m, b"err", text.as_bytes()).map_or_else(|fault| fault, Fault::Error)
 }

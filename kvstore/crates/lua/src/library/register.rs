@@ -8,8 +8,8 @@ use crate::{
     value::{TableId, Text, Value},
 };
 
-/// The functions registered so far: a table that maps each name to the list `{callback, description, flag...}`.
-/// Lua code cannot reach it.
+/// The functions registered so far: a table that maps each name to the list
+/// `{callback, description, flag...}`. Lua code cannot reach it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Registry(TableId);
 
@@ -55,7 +55,8 @@ impl Registry {
     }
 }
 
-/// A keyword in lower case. No keyword is long, so a long string is not worth converting.
+/// Converts a possible keyword to lowercase. All keywords are short, so a long string is not converted in
+/// full.
 fn lowercase(word: &[u8]) -> String {
     String::from_utf8_lossy(word.get(..32).unwrap_or(word)).to_ascii_lowercase()
 }

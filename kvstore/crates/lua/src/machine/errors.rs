@@ -201,7 +201,7 @@ fn local_name(chunk: &Chunk, at: usize, slot: u16) -> Option<u32> {
     chunk.locals.iter().find(is_it).map(|local| local.name)
 }
 
-/// The static width of a count, in which the open part counts as one value.
+/// The number of values in `count` as seen at compile time: an open part counts as one value.
 fn width(count: Count) -> usize {
     count.fixed() + usize::from(count.is_open())
 }

@@ -17,7 +17,8 @@ use crate::{
     value::{TableId, Value},
 };
 
-/// The free stack slots that the fast path starts with. It stops at an instruction that needs more.
+/// The number of free stack slots that the fast path reserves. It leaves an instruction that needs more to
+/// `execute`.
 const SPARE_SLOTS: usize = 6;
 
 /// Executes instructions from `next` on. Returns the index of the first one that is left to `execute`.
@@ -35,7 +36,7 @@ pub(super) fn run(m: &mut Machine<'_>, frame: &Frame, mut next: usize) -> Result
         frame,
         globals: m.globals,
     };
-    // `steps` counts the instructions that ran before the last jump, which led to `target`.
+    // `steps` counts the instructions up to and including the last jump; `target` is where that jump led.
     let (mut steps, mut target) = (0, next);
     while let Some(flow) = path.step(next) {
         next += 1;
@@ -77,7 +78,8 @@ impl FastPath<'_> {
             Op::Boolean(value) => stack.push(Value::Boolean(value))?,
             Op::Constant(place) => stack.push(*constant(place)?)?,
             Op::Local(slot) => match *stack.slots.get(frame.base + usize::from(slot))? {
-                // Copies the tag and the payload separately. One wide load of two recent stores would stall.
+                // Copy the tag and the payload separately. They may just have been written by two stores, and
+                // one wide load of both would stall the CPU.
                 Value::Number(number) => stack.push(Value::Number(number))?,
                 Value::Shared(cell) => stack.push(*heap.cells.get(cell.0 as usize)?)?,
                 value => stack.push(value)?,
@@ -198,15 +200,15 @@ const fn is_short(key: &Value) -> bool {
     !matches!(key, Value::String(text) if text.len() >= BYTES_PER_STEP)
 }
 
-/// `object[key]`, if it has a value. Otherwise a metamethod may apply.
+/// Returns `object[key]` unless it is `nil`. That case is left to `execute`, because a metamethod may apply.
 #[inline(always)]
 fn lookup(heap: &View<'_>, object: &Value, key: &Value) -> Option<Value> {
     let (Value::Table(table), true) = (object, is_short(key)) else { return None };
     heap.tables.get(table.0 as usize)?.slot(key, heap.strings).copied().filter(|value| !value.is_nil())
 }
 
-/// Executes `object[key] = value` if the key has a value. Otherwise a metamethod may apply, or the table may
-/// grow.
+/// Executes `object[key] = value` if the key already has a value. Other stores are left to `execute`, because
+/// a metamethod may apply or the table may grow.
 #[inline(always)]
 fn overwrite(heap: &mut View<'_>, object: &Value, key: &Value, value: &Value) -> Option<()> {
     let (Value::Table(table), true) = (object, is_short(key)) else { return None };

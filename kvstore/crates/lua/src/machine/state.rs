@@ -32,8 +32,8 @@ pub(crate) type Native = fn(&mut Machine<'_>, Arguments) -> Result<usize, Fault>
 #[derive(Clone, Copy)]
 pub(crate) struct Callable(pub(crate) Native);
 
-/// The dispatch loop. Lua makes it mutually recursive with calls: an instruction can invoke a metamethod or
-/// `pcall`, which runs more instructions. Calls therefore reach the loop through this function value.
+/// The dispatch loop. An instruction can invoke a metamethod or `pcall`, which re-enters the loop. The
+/// `calls` module is a layer below `execute`, so it reaches the loop through this function pointer.
 type Dispatch = fn(&mut Machine<'_>) -> Result<(), Fault>;
 
 /// The running coroutine, and the depth of native callbacks at which it was resumed.

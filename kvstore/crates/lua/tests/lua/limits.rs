@@ -46,7 +46,7 @@ fn infinite_loops_exhaust_the_budget_and_cannot_catch_it() {
     }
 }
 
-/// Step counts are replicated behaviour, so an optimization of the interpreter must not change them.
+/// All replicas must count the same steps, so an optimization of the interpreter must not change the counts.
 #[test]
 fn loops_cost_the_same_steps_as_in_earlier_releases() {
     for (source, result, steps) in [

@@ -25,7 +25,7 @@ enum Level {
 
 struct Reader {
     text: Text,
-    /// The offset of the next unread byte. The field after it is the offset of the most recent token.
+    /// The offset of the next unread byte. `start` is the offset of the most recent token.
     at: usize,
     start: usize,
     allows_invalid: bool,
@@ -104,7 +104,8 @@ impl Reader {
         }
     }
 
-    /// Stores a value in its parent table. A table completed by that is stored in its own parent in turn.
+    /// Stores a value in its parent table. If that completes the table, stores the table in its own parent,
+    /// and so on.
     fn store(&mut self, m: &mut Machine<'_>, levels: &mut Vec<Level>, value: Value) -> Result<Stored, Fault> {
         let mut value = value;
         loop {
