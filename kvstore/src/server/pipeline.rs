@@ -166,7 +166,10 @@ impl Pipeline {
                 return false;
             }
             let may_write = spec.changes() || spec.traits.has(Traits::EXECUTES_QUEUE);
-            services.pause.wait(may_write, &io.session.handle).await;
+            if !services.pause.wait(may_write, &io.session.handle).await {
+                io.session.close();
+                return true;
+            }
         }
         if self.local.transaction.queues(spec) {
             services.monitors.observe(io.session, spec, args);

@@ -43,11 +43,15 @@ impl Pause {
         self.is_on.load(Relaxed)
     }
 
-    /// Waits until a command may be executed, or its connection closes.
-    pub(crate) async fn wait(&self, may_write: bool, client: &ClientHandle) {
-        while self.delays(may_write) && !client.is_closing() {
+    /// Waits until a command may be executed. Returns false if its connection closes first.
+    pub(crate) async fn wait(&self, may_write: bool, client: &ClientHandle) -> bool {
+        while self.delays(may_write) {
+            if client.is_closing() {
+                return false;
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        true
     }
 
     fn delays(&self, may_write: bool) -> bool {

@@ -21,6 +21,13 @@ fn wait_for_reply(client: &mut Client, line: &str, expected: &str) {
     eventually(line, || Some(client.say(line)).filter(|reply| reply != expected).map_or(Ok(()), Err));
 }
 
+fn wait_for_command(admin: &mut Client, client: i64, name: &str) {
+    eventually("the command has arrived", || {
+        let line = text(admin, &format!("CLIENT LIST ID {client}"));
+        if line.contains(&format!(" cmd={name} ")) { Ok(()) } else { Err(line) }
+    });
+}
+
 /// Three nodes that have found each other, with one subscriber to `ready` on each. The long election timeout keeps
 /// a slow machine from making a node appear dead.
 fn start() -> (Cluster, [Client; 3]) {
@@ -95,10 +102,7 @@ fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
     assert_eq!(admin.say("CLIENT PAUSE 600000 WRITE"), "+OK");
     let writer_id = id(&mut writer);
     writer.send(&[command("INCR paused")]);
-    eventually("the write has arrived", || {
-        let line = text(&mut admin, &format!("CLIENT LIST ID {writer_id}"));
-        if line.contains(" cmd=incr ") { Ok(()) } else { Err(line) }
-    });
+    wait_for_command(&mut admin, writer_id, "incr");
     assert!(worker.ask(command("GET paused")).is_null());
     assert_eq!(worker.say("CLIENT UNPAUSE"), "+OK");
     assert_eq!(writer.reply().number(), Some(1));
@@ -107,6 +111,19 @@ fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
     assert_eq!(admin.say("CLIENT KILL TYPE PUBSUB"), ":3");
     assert_eq!(admin.say("CLIENT KILL 127.0.0.1:1"), "-ERR No such client");
     wait_for_reply(&mut admin, "PUBLISH ready x", ":0");
+}
+
+#[test]
+fn the_write_of_a_client_that_is_killed_during_a_pause_is_not_executed() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let [mut admin, mut writer] = [1, 1].map(|node| connect(&cluster, node));
+    let writer_id = id(&mut writer);
+    admin.say("CLIENT PAUSE 600000 WRITE");
+    writer.send(&[command("INCR paused")]);
+    wait_for_command(&mut admin, writer_id, "incr");
+    admin.say(&format!("CLIENT KILL ID {writer_id}"));
+    wait_for_reply(&mut admin, &format!("CLIENT LIST ID {writer_id}"), "$0");
+    assert!(admin.ask(command("GET paused")).is_null());
 }
 
 #[test]

@@ -61,10 +61,7 @@ pub(super) async fn tracking(cx: &mut Context<'_>) -> HandlerResult {
     if broadcast && prefixes.is_empty() {
         prefixes.push(b"");
     }
-    services.tracking.enable(id, options, &prefixes)?;
-    if let Some((target, node)) = options.redirect.zip(target_node) {
-        services.tracking.redirects.add(id, target, node);
-    }
+    services.tracking.enable(id, options, &prefixes, target_node)?;
     cx.session.tracking = Some(options);
     cx.session_changed()
 }

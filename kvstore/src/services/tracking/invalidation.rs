@@ -8,7 +8,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::events::{Classes, Event, Notification};
-use paxos::metrics::Counter;
+use paxos::{NodeId, metrics::Counter};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -53,18 +53,23 @@ impl Tracking {
         self.table().prefixes(client)
     }
 
-    /// Enables tracking for a client, or changes its options and adds prefixes.
+    /// Enables tracking for a client, or changes its options and adds prefixes. `target_node` is the node of
+    /// the client that it redirects to, unless that is this node.
     pub(crate) fn enable(
         &self,
         client: u64,
         options: TrackingOptions,
         prefixes: &[&[u8]],
+        target_node: Option<NodeId>,
     ) -> Result<(), RequestError> {
         let mut table = self.table();
         let previous_target = table.options(client).and_then(|options| options.redirect);
         table.add(client, options, prefixes)?;
         if let Some(target) = previous_target.filter(|target| Some(*target) != options.redirect) {
             self.redirects.remove(client, target);
+        }
+        if let Some((target, node)) = options.redirect.zip(target_node) {
+            self.redirects.add(client, target, node);
         }
         self.filter.set(Consumer::Tracking, Classes::CHANGES);
         Ok(())

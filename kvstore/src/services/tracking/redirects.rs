@@ -66,7 +66,7 @@ impl Redirects {
     }
 
     /// Records that the local client `tracker` redirects to the client `target` of `node`.
-    pub(crate) fn add(&self, tracker: u64, target: u64, node: NodeId) {
+    pub(super) fn add(&self, tracker: u64, target: u64, node: NodeId) {
         let new =
             Target { node, trackers: BTreeSet::new(), pending: None, pending_bytes: 0, is_failing: false };
         self.lock().targets.entry(target).or_insert(new).trackers.insert(tracker);
