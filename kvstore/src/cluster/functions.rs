@@ -1,4 +1,5 @@
-//! Copies the function libraries from the first group to the others, since any group may have to run a function.
+//! Copies the function libraries from the first group to the others, since any group may have to run a
+//! function.
 
 use std::{iter, time::Duration};
 
@@ -14,8 +15,8 @@ use super::{
 /// How often a leader checks whether its group has missed a change.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Updates the `selected` groups to the libraries that `read` finds in the first group. Returns whether all of
-/// them are now at least that recent.
+/// Updates the `selected` groups to the libraries that `read` finds in the first group. Returns whether all
+/// of them are now at least that recent.
 pub(crate) async fn copy_functions(replicas: &[Replica], read: Read, selected: fn(&Replica) -> bool) -> bool {
     let [first, others @ ..] = replicas else { return true };
     if !others.iter().any(selected) {

@@ -78,8 +78,8 @@ pub(super) fn read(source: &[u8]) -> Result<(Flags, &[u8]), String> {
 }
 
 /// The error for an invalid name. Redis uses the same text for libraries and for functions.
-pub(super) const INVALID_NAME: &str = "ERR Library names can only contain letters, numbers, or underscores(_) and \
-    must be at least one character long";
+pub(super) const INVALID_NAME: &str = "ERR Library names can only contain letters, numbers, or underscores(_) \
+    and must be at least one character long";
 
 pub(super) fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')

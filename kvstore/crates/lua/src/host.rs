@@ -13,8 +13,8 @@ pub trait Host {
     /// Returns the cost of the command in steps, which is charged to the script.
     fn call(&mut self, arguments: &[&[u8]], version: Version, reply: &mut BytesMut) -> u64;
 
-    /// Answers `redis.acl_check_cmd`: whether the script's user may run this command, or `None` if there is no
-    /// such command. Also returns the cost in steps.
+    /// Answers `redis.acl_check_cmd`: whether the script's user may run this command, or `None` if there is
+    /// no such command. Also returns the cost in steps.
     fn is_permitted(&mut self, arguments: &[&[u8]]) -> (Option<bool>, u64) {
         let _ = arguments;
         (Some(true), 0)

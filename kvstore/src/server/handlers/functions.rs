@@ -1,4 +1,5 @@
-//! `FUNCTION` and `FCALL`. The first group executes `FUNCTION`, and the other groups get copies of its libraries.
+//! `FUNCTION` and `FCALL`. The first group executes `FUNCTION`, and the other groups get copies of its
+//! libraries.
 
 use kvstore_engine::{Flags, op};
 use paxos::node::Read;
@@ -51,7 +52,8 @@ async fn function(cx: &mut Context<'_>) -> HandlerResult {
     };
     let request = env.coordinator.encode(Caller::default(), operation, cx.args.from(1));
     let reply = cx.submit(0, request).await.map_err(|failure| env.coordinator.explain(&failure))?;
-    // Copy even after an error reply: the client may be repeating a command that reached only the first group.
+    // Copy even after an error reply: the client may be repeating a command that reached only the first
+    // group.
     if operation.is_write() && !copy_functions(&env.cluster.replicas, Read::Linearizable, |_| true).await {
         return Err(RequestError::Unknown(
             "the command may have been executed, but not all groups have the current libraries yet",

@@ -60,8 +60,8 @@ const NAMES: &[(&str, &str)] = &[
         "7.0.0",
         "acl|dryrun blmpop bzmpop client|no-evict cluster|shards command|docs command|getkeysandflags \
          command|list eval_ro evalsha_ro expiretime fcall fcall_ro function latency|histogram lcs lmpop \
-         pexpiretime pubsub|shardchannels pubsub|shardnumsub sintercard sort_ro spublish ssubscribe sunsubscribe \
-         zintercard zmpop",
+         pexpiretime pubsub|shardchannels pubsub|shardnumsub sintercard sort_ro spublish ssubscribe \
+         sunsubscribe zintercard zmpop",
     ),
     ("7.2.0", "client|no-touch client|setinfo waitaof"),
     ("7.4.0", "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl"),

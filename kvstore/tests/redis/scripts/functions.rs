@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use kvstore_testkit::{Cluster, RedisServer, eventually, oracle::Line};
+use kvstore_testkit::{Cluster, RedisServer, eventually, oracle::Line, run};
 use redis::cmd;
 
 use super::wire::{ask, connect};
@@ -199,6 +199,28 @@ fn all_groups_agree_on_the_libraries_after_concurrent_loads_and_restarts() {
     let mut line = connect(&cluster, 3, "2");
     ask(&mut line, "MULTI");
     assert_eq!(ask(&mut line, "FUNCTION FLUSH"), "-ERR 'function' cannot be part of a transaction\r\n");
+}
+
+#[test]
+fn a_leader_fetches_a_change_that_its_group_has_missed() {
+    let cluster = Cluster::start(2, &["--storage", "memory", "--groups", "2"]);
+    let load = |node, version| {
+        cmd("FUNCTION").arg(&["LOAD", "REPLACE", &versioned(version)]).exec(&mut cluster.client(node)?)
+    };
+    eventually("the library is loaded", || load(2, 1));
+    // From now on, node 2 can change the libraries of the first group but cannot copy them to the second.
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let removed = run(&["member", "remove", "2", "--group", "1", "--force", "--endpoints", &endpoint]);
+    assert!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
+    let mut version = 1;
+    eventually("a load reaches only the first group", || {
+        version += 1;
+        load(2, version).err().filter(|error| error.code() == Some("UNKNOWN")).ok_or("it reached both")
+    });
+    eventually("both groups have the library", || match versions(&cluster, 1) {
+        Ok(found) if found == [version; 4] => Ok(()),
+        other => Err(other),
+    });
 }
 
 #[test]

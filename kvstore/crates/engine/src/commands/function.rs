@@ -16,8 +16,8 @@ operations! {
 
     /// Manages function libraries.
     FUNCTION = writes(564, function::<false>).named("function", -2, Keys::NONE).flags(Flags::NOSCRIPT).slow();
-    /// Like FUNCTION, but it is no error to add a library again with the same source, or to delete a missing one.
-    /// Cluster clients send the same command to every master, and fail if any of them returns an error.
+    /// Like FUNCTION, but it is no error to add a library again with the same source, or to delete a missing
+    /// one. Cluster clients send the same command to every master, and fail if any of them returns an error.
     FUNCTION_IDEMPOTENT = writes(566, function::<true>).slow();
     /// The subcommands of FUNCTION that change nothing.
     FUNCTION_READ = reads(565, inspect).slow();
@@ -166,7 +166,7 @@ fn verbatim(error: &NoScript) -> CommandError {
     CommandError::Verbatim(error.to_string())
 }
 
-/// It is not metered, because the first group has accepted these libraries and all groups must follow.
+/// Copying is not metered, because the first group has accepted these libraries and all groups must follow.
 fn sync(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let revision = integer_in::<u64>(operands.required()?).ok_or(CommandError::NotAnInteger)?;
     if revision > ctx.store().functions.revision() {

@@ -7,8 +7,8 @@ use kvstore_lua::FunctionLibrary;
 use super::digest::{key_hash, mix};
 use crate::spec::{CommandError, Outcome, invalid};
 
-/// The maximum total size of the sources. They must fit in one command, for `FUNCTION RESTORE` and for copying
-/// them between groups.
+/// The maximum total size of the sources. They must fit in one command, for `FUNCTION RESTORE` and for
+/// copying them between groups.
 pub(crate) const MAX_LIBRARY_SOURCE_BYTES: usize = 15 << 20;
 
 /// The maximum total memory use of the loaded libraries.
@@ -16,8 +16,8 @@ const MAX_LOADED_BYTES: u64 = 256 << 20;
 
 /// An immutable set of libraries. Clones are cheap.
 ///
-/// Clients change the libraries of the first group. The other groups have copies, and accept a new copy only if
-/// it has a higher revision, so all groups converge even if copies arrive out of order.
+/// Clients change the libraries of the first group. The other groups have copies, and accept a new copy only
+/// if it has a higher revision, so all groups converge even if copies arrive out of order.
 #[derive(Clone, Debug, Default)]
 pub struct Functions(Arc<Contents>);
 

@@ -147,7 +147,10 @@ fn flag_names(m: &mut Machine<'_>, value: Value) -> Result<Vec<Value>, Fault> {
     let names: Vec<_> =
         m.heap.table(table).list().iter().copied().take_while(|name| !name.is_nil()).collect();
     m.heap.budget.steps(8 * names.len())?;
-    let is_known = |name: &Value| matches!(name, Value::String(name) if Flags::default().set(&lowercase(m.heap.strings.get(*name))));
+    let is_known = |name: &Value| match name {
+        Value::String(name) => Flags::default().set(&lowercase(m.heap.strings.get(*name))),
+        _ => false,
+    };
     if names.iter().all(is_known) { Ok(names) } else { Err(refuse(m, "ERR unknown flag given")) }
 }
 

@@ -41,8 +41,8 @@ operations! {
 
 thread_local! {
     /// Keeps no state between scripts, so all groups on a thread can share it.
-    static INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::with_dialect(Dialect::Redis74));
-    static LEGACY_INTERPRETER: RefCell<Interpreter> = RefCell::new(Interpreter::with_dialect(Dialect::Legacy));
+    static INTERPRETER: RefCell<Interpreter> = Interpreter::with_dialect(Dialect::Redis74).into();
+    static LEGACY_INTERPRETER: RefCell<Interpreter> = Interpreter::with_dialect(Dialect::Legacy).into();
 }
 
 fn eval<const CODE: Opcode>(

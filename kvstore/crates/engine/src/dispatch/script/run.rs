@@ -59,8 +59,8 @@ impl<'a> Run<'a> {
             caller.finish(limits.steps - steps_left);
             outcome.map_err(|exhausted| CommandError::Verbatim(exhausted.to_string()))
         };
-        // Only exhausting a limit rolls the script back. Other errors are replies and keep earlier writes, as in
-        // Redis.
+        // Only exhausting a limit rolls the script back. Other errors are replies and keep earlier writes, as
+        // in Redis.
         if flags.no_writes { ctx.read_only(work) } else { ctx.atomically(|ctx| work(ctx)) }
     }
 }
