@@ -212,6 +212,8 @@ fn hgetex_and_hgetdel_return_the_values_before_they_change_the_fields() {
         ("HGETEX h FIELDS 2 b c PERSIST", "*2 $1 2 $1 3"),
         ("HPTTL h FIELDS 3 a b c", "*3 :500 :-1 :-1"),
         ("HGETEX h EX 0 FIELDS 2 a a", "*2 $1 1 _"),
+        ("HGETEX h EX 1 FIELDS 1", "-ERR wrong number of arguments"),
+        ("HGETEX h EX 1 FIELDS", "-ERR wrong number of arguments for 'hgetex' command"),
         ("HGETEX h EX -1 FIELDS 1 b", "-ERR invalid expire time, must be >= 0"),
         ("HGETDEL h FIELDS 2 b", "-ERR The `numfields` parameter must match the number of arguments"),
         ("HGETDEL h FIELDS 3 b b c", "*3 $1 2 _ $1 3"),

@@ -86,10 +86,8 @@ impl<'a> Request<'a> {
         if !self.fields.is_empty() {
             return Err(invalid("FIELDS keyword specified multiple times"));
         }
-        if operands.clone().nth(1).is_none() {
-            return Err(CommandError::WrongArity(syntax.command.into()));
-        }
-        let count = integer_in::<i32>(operands.required()?).filter(|count| *count > 0);
+        let count = operands.next().ok_or_else(|| CommandError::WrongArity(syntax.command.into()))?;
+        let count = integer_in::<i32>(count).filter(|count| *count > 0);
         let count = count.ok_or_else(|| invalid("invalid number of fields"))? as usize;
         let words = if syntax.has_values { 2 * count } else { count };
         self.fields.extend(operands.by_ref().take(words));
