@@ -121,8 +121,9 @@ impl Load {
     fn run_round(client: &mut BufReader<TcpStream>) -> Option<()> {
         let lines = WORKLOAD.iter().map(|line| line.replace('#', &fastrand::u8(..8).to_string()));
         let commands = lines.chain(["PING".into()]).collect::<Vec<_>>().join("; ");
-        let encode =
-            |command: &str| redis::Cmd::new().arg(Vec::from_iter(command.split(' '))).get_packed_command();
+        let encode = |command: &str| {
+            redis::Cmd::new().arg(command.split(' ').collect::<Vec<_>>()).get_packed_command()
+        };
         client.get_mut().write_all(&commands.split("; ").flat_map(encode).collect::<Vec<_>>()).ok()?;
         client.lines().map_while(Result::ok).find(|reply| reply == "+PONG").map(drop)
     }
@@ -159,8 +160,8 @@ fn assert_same(copy: Contents, original: Contents) {
     };
     let (copy, original) = (comparable(copy), comparable(original));
     assert!(original.len() > 10, "{original:?}");
-    let (extra, missing) =
-        (Vec::from_iter(copy.difference(&original)), Vec::from_iter(original.difference(&copy)));
+    let extra: Vec<_> = copy.difference(&original).collect();
+    let missing: Vec<_> = original.difference(&copy).collect();
     assert!(copy == original, "only in the copy: {extra:#?}\nonly in the original: {missing:#?}");
 }
 
@@ -347,4 +348,27 @@ fn all_shards_of_a_redis_cluster_are_followed_unless_one_is_flushed() {
     let import = Import::in_sync(&cluster, &shards[0].url());
     shards[1].run("FLUSHALL");
     import.assert_exit(1, "this shard was flushed");
+}
+
+#[test]
+fn the_target_rejects_malformed_batches_and_restricted_users() {
+    let cluster = cluster();
+    let mut client = cluster.connect(1);
+    run_commands(&mut client, "KV.IMPORT BEGIN 7; ACL SETUSER shop on >secret ~shop:* +@all");
+    let mut rejects = |command: &str, message: &str| {
+        let words: Vec<_> = command.split(' ').collect();
+        let reply = format!("{:?}", redis::cmd(words[0]).arg(&words[1..]).exec(&mut client));
+        assert!(reply.contains(message), "{command}: {reply}");
+    };
+    rejects("KV.IMPORT APPLY 7 0 0 4 SET k v", "syntax error");
+    rejects("KV.IMPORT APPLY 7 0 0 0", "syntax error");
+    rejects("KV.IMPORT APPLY 7 0 0 3 SET k v 0 2 SET k", "is not a supported command");
+    rejects("KV.IMPORT APPLY 7 0 0 3 EVAL return 0", "is not a supported command");
+    rejects("KV.IMPORT APPLY 8 0 0 3 SET k v", "this import has ended");
+
+    run_commands(&mut client, "AUTH shop secret");
+    let denied =
+        redis::cmd("KV.IMPORT").arg(&["APPLY", "7", "0", "0", "3", "SET", "k", "v"]).exec(&mut client);
+    assert!(denied.is_err_and(|error| error.code() == Some("NOPERM")));
+    assert_eq!(contents(&cluster), Contents::new());
 }
