@@ -28,8 +28,8 @@ fn wait_for_command(admin: &mut Client, client: i64, name: &str) {
     });
 }
 
-/// Three nodes that have found each other, with one subscriber to `ready` on each. The long election timeout keeps
-/// a slow machine from making a node appear dead.
+/// Three nodes that have found each other, with one subscriber to `ready` on each. The long election timeout
+/// keeps a slow machine from making a node appear dead.
 fn start() -> (Cluster, [Client; 3]) {
     let cluster = Cluster::start(3, &["--election-timeout", "1500ms"]);
     let mut subscribers = [1, 2, 3].map(|node| connect(&cluster, node));

@@ -58,9 +58,9 @@ impl Clients {
         self.total.load(Relaxed)
     }
 
-    /// Makes client IDs differ from those of other nodes and of this node's recent incarnations. In decimal, an
-    /// ID is the node, three digits of the incarnation, and a nine-digit counter. The node is taken modulo a prime
-    /// that keeps IDs below 2^53, so that JavaScript clients represent them exactly.
+    /// Makes client IDs differ from those of other nodes and of this node's recent incarnations. In decimal,
+    /// an ID is the node, three digits of the incarnation, and a nine-digit counter. The node is taken modulo
+    /// a prime that keeps IDs below 2^53, so that JavaScript clients represent them exactly.
     pub(crate) fn set_id_range(&self, node: NodeId, incarnation: Incarnation) {
         self.id_base.store((node.0 % 8191 * 1000 + incarnation.0 % 1000) * 1_000_000_000, Relaxed);
     }

@@ -1,8 +1,8 @@
 //! Pub/Sub.
 //!
 //! A client's message goes to this node's subscribers at once, and to the other nodes as a broadcast that
-//! bypasses the log. Messages from scripts and keyspace notifications are delivered by each node when it applies
-//! the command.
+//! bypasses the log. Messages from scripts and keyspace notifications are delivered by each node when it
+//! applies the command.
 //!
 //! Each node also sends the others its number of subscribers per name (`sharing`). They keep these counts
 //! (`remote`), so `PUBLISH` and `PUBSUB` report on the whole cluster without asking another node.

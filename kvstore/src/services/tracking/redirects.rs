@@ -1,8 +1,9 @@
 //! `CLIENT TRACKING ... REDIRECT` to a client of another node.
 //!
 //! The *source* node tracks the keys, and forwards the invalidations to the node of the *target* client. No
-//! invalidation may be lost silently. So after a failed request, the source retries with one for all keys. And if
-//! the source goes down or restarts, the target is disconnected, which makes its application flush its cache.
+//! invalidation may be lost silently. So after a failed request, the source retries with one for all keys.
+//! And if the source goes down or restarts, the target is disconnected, which makes its application flush its
+//! cache.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

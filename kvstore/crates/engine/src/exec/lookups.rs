@@ -35,8 +35,9 @@ impl LookupCounters {
 pub(crate) struct Lookups {
     /// Misses and hits.
     counts: [Cell<u64>; 2],
-    /// The address of the last key that was counted. Arguments lie in ascending order in one buffer, so a handler
-    /// that looks at them twice, as `MGET` does, counts each once. `None` while no handler is counting.
+    /// The address of the last key that was counted. Arguments lie in ascending order in one buffer, so a
+    /// handler that looks at them twice, as `MGET` does, counts each once. `None` while no handler is
+    /// counting.
     last_key: Cell<Option<usize>>,
 }
 
