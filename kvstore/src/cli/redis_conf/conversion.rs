@@ -134,8 +134,11 @@ impl Conversion {
         match (name, &*value.to_ascii_lowercase()) {
             ("tls-auth-clients", "optional") => return Err("client certificates are not requested".into()),
             // See `add_listeners` and `add_users`.
-            ("bind" | "port" | "tls-port" | "tls-auth-clients" | "tls-replication" | "tls-cluster", _)
-            | ("cluster-enabled" | "protected-mode" | "user" | "aclfile" | "acl-pubsub-default", _)
+            (
+                "bind" | "port" | "tls-port" | "tls-auth-clients" | "tls-replication" | "tls-cluster"
+                | "cluster-enabled" | "protected-mode" | "user" | "aclfile" | "acl-pubsub-default",
+                _,
+            )
             | ("requirepass" | "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file", "") => {}
             ("requirepass", _) => self.password = Some(Secret(value)),
             ("tls-cert-file", _) => self.set("tls-cert", path()),

@@ -59,7 +59,7 @@ pub(super) async fn slow_log(
     // Always pass a login: without one, the client would use this node's own.
     let login = Login { user, secret: Secret(password) };
     let mut others = BTreeSet::new();
-    for replica in server.cluster.replicas.iter() {
+    for replica in &server.cluster.replicas {
         others.extend(replica.membership().borrow().members.iter().map(|member| member.node));
     }
     others.remove(&server.cluster.settings.node);
