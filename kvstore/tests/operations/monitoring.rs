@@ -153,7 +153,9 @@ fn the_history_keeps_the_traffic_of_a_node_that_has_died() {
     let port = cluster.http[0];
     let overview =
         || serde_json::from_str::<serde_json::Value>(&http::get(port, "/cluster").unwrap().body).unwrap();
-    let has_reads = || overview()["history"].as_array().unwrap().iter().any(|load| load["reads"] != 0);
+    let has_reads = || {
+        overview()["history"].as_array().unwrap().iter().any(|load| load["reads"] != 0 && load["hits"] != 0)
+    };
     let mut client = wire::Client::of_node(cluster.resp[2]);
     client.say("SET key value EX 1000");
     eventually("node 1 records the reads of node 3", || {
