@@ -132,6 +132,11 @@ impl Replica {
         self.interleaved_reads.get()
     }
 
+    /// Whether [`connect`](Self::connect) has succeeded.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.interleaved_reads.get().is_some()
+    }
+
     /// Waits until the replica has caught up after startup, and connects to its state machine. The events before
     /// that point repeat what the node missed while it was down, and are not published.
     pub(crate) async fn connect(&self) {

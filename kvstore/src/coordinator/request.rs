@@ -16,6 +16,8 @@ pub(crate) struct Caller<'a> {
     pub(crate) listener: ListenerKind,
     /// `READONLY`: reads are not redirected to the leader.
     pub(crate) read_only: bool,
+    /// `CLIENT NO-TOUCH`: reads do not affect eviction.
+    pub(crate) no_touch: bool,
     /// Tags the client's writes for `CLIENT TRACKING NOLOOP`.
     pub(crate) write_tag: Option<u64>,
     /// The permissions under which its scripts run; `None` if it has all.

@@ -151,6 +151,8 @@ impl Coordinator {
             if operation.needs_time(operands.clone().count()) { self.cluster.clock.now() } else { None };
         let header = Header { time, database: caller.database, client: None };
         if !operation.is_write() {
+            let is_exempt = caller.no_touch && operation.code != op::TOUCH_V4.code;
+            let header = Header { client: is_exempt.then_some(codec::NO_TOUCH), ..header };
             return Request::Read(codec::encoded_with(header, 0, operation.code, operands).freeze());
         }
         // Cluster version 1 cannot decode the tag.

@@ -5,8 +5,9 @@ use std::{fs, path::Path};
 /// Version 1 of cgroups reports a number near 2^63 instead of `max`.
 const UNLIMITED_BYTES: u64 = 1 << 60;
 
-/// The memory that a node needs however few keys it has: the program, cached log entries and client buffers.
-const BASE_BYTES: u64 = 96 << 20;
+/// The memory that a node needs however few keys it has: the program, cached log entries, client buffers and
+/// partly used huge pages.
+const BASE_BYTES: u64 = 128 << 20;
 
 /// The bytes above which the kernel kills this process; `None` if there is no limit.
 pub(crate) fn memory_limit() -> Option<u64> {
@@ -65,6 +66,6 @@ mod tests {
 
     #[test]
     fn the_derived_limit_leaves_headroom() {
-        assert_eq!([64, 384, 3_168].map(|limit| max_memory_within(limit << 20) >> 20), [8, 192, 2_048]);
+        assert_eq!([64, 416, 3_200].map(|limit| max_memory_within(limit << 20) >> 20), [8, 192, 2_048]);
     }
 }

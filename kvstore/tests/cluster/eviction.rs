@@ -132,6 +132,33 @@ fn keys_that_are_read_on_a_follower_survive_eviction_by_the_next_leader() {
 }
 
 #[test]
+fn the_access_history_survives_a_rolling_restart_and_ignores_clients_with_no_touch() {
+    let mut cluster = Cluster::start(3, &["--max-memory-policy", "allkeys-lfu"]);
+    let mut client = connect(&cluster, 1);
+    for line in [
+        "CONFIG SET lfu-log-factor 0 lfu-decay-time 0",
+        "SET k 1",
+        "GET k",
+        "GET k",
+        "CLIENT NO-TOUCH ON",
+        "GET k",
+        "TOUCH k",
+    ] {
+        assert!(!client.say(line).starts_with('-'), "{line}");
+    }
+    assert_eq!(client.say("OBJECT FREQ k"), ":8");
+    for node in 1..=3 {
+        wait_for_reply(&mut connect(&cluster, node), "OBJECT FREQ k", |count| count == 8);
+    }
+    for node in 1..=3 {
+        cluster.terminate(node);
+        cluster.start_node(node);
+        cluster.wait_until_it_reads(node);
+        wait_for_reply(&mut connect(&cluster, node), "OBJECT FREQ k", |count| count == 8);
+    }
+}
+
+#[test]
 fn an_eviction_is_published_invalidates_caches_and_aborts_a_watching_transaction() {
     let cluster = start(3, "volatile-ttl", &["--notify-keyspace-events", "Ee"]);
     let [mut watcher, mut subscriber, mut tracker] = [1, 2, 3].map(|node| connect(&cluster, node));

@@ -3,14 +3,22 @@
 
 use std::time::Duration;
 
+use bytes::BytesMut;
 use kvstore_engine::eviction::UsageTracker;
+use paxos::NodeId;
 use tokio::time::sleep;
 
 use super::memory::Memory;
-use crate::cluster::Cluster;
+use crate::{
+    cluster::{Cluster, Replica},
+    resp::{Value, number, write},
+};
 
 /// The first byte of a peer message that holds reports.
 const REPORTS: u8 = 5;
+
+/// A call for one part of a node's whole history: `access-history part`.
+pub(crate) const HISTORY_REQUEST: &[u8] = b"access-history";
 
 const MAX_MESSAGE_BYTES: usize = 8_192 * UsageTracker::REPORT_BYTES;
 
@@ -33,6 +41,35 @@ pub(super) async fn share(memory: &Memory, cluster: &Cluster) {
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// After startup, copies the history of the other nodes, so that it survives a rolling restart.
+pub(super) async fn fetch(memory: &Memory, cluster: &Cluster) {
+    // The table is sized by the number of keys, so the replicas must catch up first.
+    while !memory.tuning.is_loaded() || !cluster.replicas.iter().all(Replica::has_caught_up) {
+        sleep(INTERVAL).await;
+    }
+    if memory.policy().evicts() {
+        for peer in cluster.calls.callees() {
+            fetch_from(memory, cluster, peer.node).await;
+        }
+    }
+}
+
+async fn fetch_from(memory: &Memory, cluster: &Cluster, peer: NodeId) {
+    for part in 0..UsageTracker::PARTS {
+        let reply = cluster.calls.call(peer, &[HISTORY_REQUEST, part.to_string().as_bytes()]).await;
+        let Ok(Ok(Some(Value::Bulk(reports)))) = reply.map(|reply| Value::take(&mut reply.into())) else {
+            return tracing::warn!(%peer, "could not fetch the access history: some keys may be evicted too early");
+        };
+        memory.tracker.merge(&reports);
+    }
+}
+
+/// Answers a [`HISTORY_REQUEST`].
+pub(crate) fn export_accesses(memory: &Memory, part: &[u8], reply: &mut BytesMut) {
+    let part = number::integer(part).and_then(|part| usize::try_from(part).ok());
+    write::bulk(reply, &part.map(|part| memory.tracker.export(part)).unwrap_or_default());
 }
 
 /// Merges a peer message if it holds reports, and returns whether it does.

@@ -9,5 +9,8 @@ mod monitor;
 mod state;
 
 pub(crate) use self::{
-    accesses::receive_accesses, disk::fit_log_to_disk, monitor::monitor_quota, state::Quota,
+    accesses::{HISTORY_REQUEST, export_accesses, receive_accesses},
+    disk::fit_log_to_disk,
+    monitor::monitor_quota,
+    state::Quota,
 };

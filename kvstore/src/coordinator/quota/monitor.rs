@@ -42,16 +42,24 @@ pub(crate) async fn monitor_quota(
     data_dir: &Path,
     min_free_disk: Option<u64>,
 ) {
-    let connect = |replica: &Replica| {
-        let tracker = quota.memory.tracker.clone();
-        replica.inspect(LOCAL, move |machine| machine.report_to(tracker))
-    };
     tokio::join!(
-        join_all(cluster.replicas.iter().map(connect)),
+        join_all(cluster.replicas.iter().map(|replica| track(quota, replica))),
         measure(quota, cluster, data_dir, min_free_disk),
         evictor::run(&quota.memory, cluster),
         accesses::share(&quota.memory, cluster),
+        accesses::fetch(&quota.memory, cluster),
     );
+}
+
+/// Makes a replica report its memory. The read can time out while the replica loads a snapshot.
+async fn track(quota: &Quota, replica: &Replica) {
+    loop {
+        let tracker = quota.memory.tracker.clone();
+        if replica.inspect(LOCAL, move |machine| machine.report_to(tracker)).await.is_ok() {
+            return;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
 }
 
 async fn measure(quota: &Quota, cluster: &Arc<Cluster>, data_dir: &Path, min_free_disk: Option<u64>) {

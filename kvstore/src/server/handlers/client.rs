@@ -34,7 +34,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand::new("kill", -3, KILL, "Disconnect clients").admin(),
     Subcommand::new("list", -2, LIST, "Return the connected clients").admin(),
     Subcommand::new("no-evict", 3, "(ON|OFF)", "Exempt this connection from maxmemory-clients").admin(),
-    Subcommand::new("no-touch", 3, "(ON|OFF)", "Accepted, but has no effect"),
+    Subcommand::new("no-touch", 3, "(ON|OFF)", "Keep this connection's reads from affecting eviction"),
     Subcommand::new("pause", -3, "<timeout> [WRITE|ALL]", "Suspend all clients for <timeout> ms").admin(),
     Subcommand::new("reply", 3, "(ON|OFF|SKIP)", "Choose whether commands get replies").sets_context(),
     Subcommand::new(
@@ -72,8 +72,10 @@ async fn client(cx: &mut Context<'_>) -> HandlerResult {
         "setname" => return cx.session.set_name(options.get(0)).and_then(|()| cx.session_changed()),
         "tracking" => return tracking::tracking(cx).await,
         "trackinginfo" => tracking::info(cx),
-        // `NO-TOUCH`.
-        _ if is(options.get(0), "ON") || is(options.get(0), "OFF") => return cx.ok(),
+        "no-touch" if is(options.get(0), "ON") || is(options.get(0), "OFF") => {
+            cx.session.no_touch = is(options.get(0), "ON");
+            return cx.ok();
+        }
         _ => return Err(Syntax.into()),
     }
     Ok(())

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::{client_admin, info};
 use crate::{
     cluster::Incoming,
-    coordinator::invalid,
+    coordinator::{HISTORY_REQUEST, export_accesses, invalid},
     resp::{excerpt, is, write},
     server::context::{Env, HandlerResult},
     services::{
@@ -38,6 +38,7 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
             write::integer(reply, is_found.into());
         }
         INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
+        HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
         RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
         info::RESET_STATS_REQUEST => info::reset_stats(env),

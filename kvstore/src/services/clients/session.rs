@@ -115,6 +115,8 @@ pub(crate) struct Session {
     pub(crate) database: u8,
     /// `READONLY`.
     pub(crate) read_only: bool,
+    /// `CLIENT NO-TOUCH`.
+    pub(crate) no_touch: bool,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) tracking: Option<TrackingOptions>,
     pub(crate) is_monitor: bool,
@@ -141,6 +143,7 @@ impl Session {
             access: Access::default(),
             database: 0,
             read_only: false,
+            no_touch: false,
             reply_mode: ReplyMode::On,
             tracking: None,
             is_monitor: false,
@@ -199,6 +202,7 @@ impl Session {
             database: self.database,
             listener: self.endpoints.listener,
             read_only: self.read_only,
+            no_touch: self.no_touch,
             write_tag: self.tracking.and_then(|tracking| tracking.no_loop),
             grant: self.access.grant(version),
         }
@@ -283,6 +287,7 @@ impl Session {
             ('A', self.handle.disconnect_reason().is_some()),
             ('r', self.read_only),
             ('e', self.no_evict),
+            ('T', self.no_touch),
         ];
         let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         if flags.is_empty() { "N".into() } else { flags }

@@ -9,7 +9,9 @@ use super::{
     events::{Classes, Event, EventBuffer},
     lookups::Lookups,
 };
-use crate::spec::{ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome};
+use crate::spec::{
+    ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome, codec::NO_TOUCH,
+};
 use crate::store::{
     Keyspace, Kind, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, UsageTracker, mix,
 };
@@ -334,7 +336,8 @@ impl<'a> Context<'a> {
 
     /// Counts an access to a key after a command has run, or forgets the key if the command has deleted it.
     pub(crate) fn record_access(&self, key: &[u8], is_write: bool) {
-        let Some(tracker) = self.accesses() else { return };
+        let is_exempt = !self.is_replicated && self.header.client == Some(NO_TOUCH);
+        let Some(tracker) = self.accesses().filter(|_| !is_exempt) else { return };
         if self.keyspace().get(key).is_some() {
             tracker.touch(self.database(), key, !self.is_replicated);
         } else if is_write {

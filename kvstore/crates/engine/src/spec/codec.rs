@@ -39,9 +39,13 @@ pub struct Header {
     pub time: Option<u64>,
     /// The selected database.
     pub database: u8,
-    /// Identifies a client that does not want invalidation messages for its own writes (`NOLOOP`).
+    /// Identifies a client that does not want invalidation messages for its own writes (`NOLOOP`). A query
+    /// can have [`NO_TOUCH`] instead.
     pub client: Option<u64>,
 }
+
+/// As the [client](Header::client) of a query: it does not count as an access to its keys (`CLIENT NO-TOUCH`).
+pub const NO_TOUCH: u64 = 0;
 
 /// Whether the bytes use a format that only a newer release knows.
 pub fn is_newer(bytes: &[u8]) -> bool {

@@ -62,6 +62,9 @@ impl UsageTracker {
     /// of it.
     pub const REPORT_BYTES: usize = Report::BYTES;
 
+    /// The number of parts in which the history is exported.
+    pub const PARTS: usize = SHARDS;
+
     /// The bytes that all keys and values use, including the overhead of each key.
     #[inline]
     pub fn used_memory(&self) -> u64 {
@@ -116,9 +119,9 @@ impl UsageTracker {
         reports
     }
 
-    /// Reports for all keys, in parts that are numbered from 0. `None` after the last part.
-    pub fn export(&self, part: usize) -> Option<Vec<u8>> {
-        Some(lock(self.0.shards.get(part)?).export(part))
+    /// Reports for all keys of one of the [`PARTS`](Self::PARTS).
+    pub fn export(&self, part: usize) -> Vec<u8> {
+        self.0.shards.get(part).map(|shard| lock(shard).export(part)).unwrap_or_default()
     }
 
     /// Records the accesses that another node has reported.

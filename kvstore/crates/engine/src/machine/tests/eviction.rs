@@ -209,7 +209,7 @@ fn other_nodes_learn_of_reads_from_reports_and_of_everything_from_an_export() {
     assert_ne!(peer.ask("OBJECT FREQ 7"), ":5");
 
     let mut restarted = Tracked::of(peer.replica.restored(), AllKeysLfu);
-    (0..).map_while(|part| peer.tracker.export(part)).for_each(|part| restarted.tracker.merge(&part));
+    (0..UsageTracker::PARTS).for_each(|part| restarted.tracker.merge(&peer.tracker.export(part)));
     for line in (0..2_000).map(|key| format!("OBJECT FREQ {key}")) {
         assert_eq!([peer.ask(&line), restarted.ask(&line)], [reader.ask(&line), reader.ask(&line)]);
     }
