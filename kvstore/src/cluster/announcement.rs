@@ -22,6 +22,8 @@ pub(crate) struct Announcement {
     pub(crate) load: Load,
     /// The node's `--max-memory`.
     pub(crate) memory_limit: Option<u64>,
+    /// The lower limit that the node needs while it is close to being killed for its resident memory.
+    pub(crate) pressure_limit: Option<u64>,
 }
 
 impl Announcement {
@@ -37,6 +39,7 @@ impl Announcement {
                 Some(("memory", bytes)) => {
                     parsed.memory_limit = bytes.parse().ok().filter(|bytes| *bytes > 0);
                 }
+                Some(("pressure", bytes)) => parsed.pressure_limit = bytes.parse().ok(),
                 None if word == "hold" => parsed.holds_version = true,
                 None if word == "short" => parsed.is_full = true,
                 None if word == "listens" => parsed.is_listening = true,
@@ -54,6 +57,7 @@ impl fmt::Display for Announcement {
             write!(f, " load={}", self.load)?;
         }
         self.memory_limit.iter().try_for_each(|bytes| write!(f, " memory={bytes}"))?;
+        self.pressure_limit.iter().try_for_each(|bytes| write!(f, " pressure={bytes}"))?;
         f.write_str(if self.holds_version { " hold" } else { "" })?;
         f.write_str(if self.is_full { " short" } else { "" })?;
         f.write_str(if self.is_listening { " listens" } else { "" })
@@ -78,6 +82,7 @@ mod tests {
                 is_listening,
                 load,
                 memory_limit,
+                pressure_limit: is_listening.then_some(7),
             };
             assert_eq!(Announcement::parse(sent.to_string().as_bytes()), sent);
         }

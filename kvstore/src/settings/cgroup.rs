@@ -20,6 +20,14 @@ pub(crate) fn max_memory_within(limit: u64) -> u64 {
     (limit.saturating_sub(BASE_BYTES) / 3 * 2).max(limit / 8)
 }
 
+/// The resident memory of this process that the kernel cannot reclaim.
+pub(crate) fn anonymous_bytes() -> Option<u64> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let mut pages = statm.split_ascii_whitespace().skip(1).map(|field| field.parse::<u64>().ok());
+    let (resident, file_backed) = (pages.next()??, pages.next()??);
+    Some(resident.saturating_sub(file_backed) * rustix::param::page_size() as u64)
+}
+
 /// The limits of all ancestors apply. In a container, `root` may be the cgroup itself.
 fn lowest_limit(memberships: &str, root: &Path) -> Option<u64> {
     let limit = |line: &str| {

@@ -17,9 +17,9 @@ use paxos::metrics::{Counter, Exposition, Kind};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    cluster::{Cluster, VersionError},
+    cluster::{Announcement, Cluster, Replica, VersionError},
     coordinator::error::RequestError,
-    settings::{Tuning, size::Size},
+    settings::{Tuning, cgroup, size::Size},
 };
 
 /// How soon a waiting command notices a change of the settings.
@@ -35,8 +35,11 @@ pub(crate) struct Memory {
     started: Instant,
     /// Held while the tracker's clock is set, so that it never goes back.
     configuring: Mutex<()>,
-    /// The lowest `--max-memory` of the other voters; `u64::MAX` if none has one.
+    /// The lowest `--max-memory` of any voter; `u64::MAX` if none has one.
     lowest_peer_limit: AtomicU64,
+    /// The lowest [`pressure_limit`](Self::pressure_limit) of any voter; `u64::MAX` if none has one.
+    lowest_pressure_limit: AtomicU64,
+    cgroup_limit: Option<u64>,
     /// `CONFIG SET` has replaced the `--max-memory` of all nodes.
     is_limit_overridden: AtomicBool,
     /// Some node runs a release that cannot evict.
@@ -62,6 +65,8 @@ impl Memory {
             started: Instant::now(),
             configuring: Mutex::default(),
             lowest_peer_limit: u64::MAX.into(),
+            lowest_pressure_limit: u64::MAX.into(),
+            cgroup_limit: cgroup::memory_limit(),
             is_limit_overridden: AtomicBool::default(),
             is_eviction_blocked: AtomicBool::default(),
             stalled_at: u64::MAX.into(),
@@ -84,9 +89,21 @@ impl Memory {
 
     /// Updates what depends on the other nodes.
     pub(super) fn refresh(&self, cluster: &Cluster) {
-        let voters = cluster.replicas.iter().take(1).flat_map(|replica| replica.voters());
-        let limits = voters.filter_map(|voter| cluster.peers.announcement(voter)?.memory_limit);
-        self.lowest_peer_limit.store(limits.min().unwrap_or(u64::MAX), Relaxed);
+        let voters = cluster.replicas.first().map(Replica::voters).unwrap_or_default();
+        let lowest = |limit: fn(Announcement) -> Option<u64>| {
+            voters
+                .iter()
+                .filter_map(|voter| limit(cluster.peers.announcement(*voter)?))
+                .min()
+                .unwrap_or(u64::MAX)
+        };
+        self.lowest_peer_limit.store(lowest(|voter| voter.memory_limit), Relaxed);
+        let pressure = lowest(|voter| voter.pressure_limit);
+        if self.lowest_pressure_limit.swap(pressure, Relaxed) == u64::MAX && pressure < u64::MAX {
+            tracing::warn!(
+                "a node is close to its cgroup's memory limit: lowering maxmemory until it recovers"
+            );
+        }
         let is_blocked = matches!(cluster.version.check(op::EVICT.since), Err(VersionError::Blocked(_)));
         self.is_eviction_blocked.store(is_blocked, Relaxed);
         if self.excess() == 0 {
@@ -94,8 +111,20 @@ impl Memory {
         }
     }
 
-    /// Every voter stores all keys, so the lowest limit applies to all of them.
+    /// The limit in effect.
     pub(crate) fn limit(&self) -> Option<u64> {
+        self.configured_limit().map(|limit| limit.min(self.lowest_pressure_limit.load(Relaxed)))
+    }
+
+    /// A lower limit, if this node is about to be killed although `used_memory` is within the configured one.
+    /// That happens when the sizes of values shift: the pages of the old size stay until their last key is gone.
+    pub(crate) fn pressure_limit(&self) -> Option<u64> {
+        let (cgroup, configured) = (self.cgroup_limit?, self.configured_limit()?);
+        limit_under_pressure(configured, self.tracker.used_memory(), cgroup::anonymous_bytes()?, cgroup)
+    }
+
+    /// Every voter stores all keys, so the lowest limit applies to all of them.
+    fn configured_limit(&self) -> Option<u64> {
         let own = Some(self.tuning.max_memory.get()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         let peers = if self.is_limit_overridden.load(Relaxed) {
             u64::MAX
@@ -166,7 +195,11 @@ impl Memory {
     /// The reply to commands that add data, if memory is full.
     pub(super) fn error(&self) -> Option<RequestError> {
         let (limit, policy) = (self.limit().filter(|_| self.is_full())?, self.policy());
-        let owner = if limit == self.tuning.max_memory.get() { "" } else { " of another node" };
+        let origin = match limit {
+            _ if limit == self.tuning.max_memory.get() => "",
+            _ if Some(limit) == self.configured_limit() => " of another node",
+            _ => " that fits the nodes' containers",
+        };
         let advice = if !policy.evicts() {
             "delete keys, raise maxmemory, or select a maxmemory-policy that evicts".to_owned()
         } else if self.is_eviction_blocked.load(Relaxed) {
@@ -178,7 +211,7 @@ impl Memory {
         };
         let (used, limit) = (Size(self.tracker.used_memory()), Size(limit));
         Some(RequestError::OutOfMemory(format!(
-            "keys and values use {used}, the limit{owner} is {limit}; {advice}"
+            "keys and values use {used}, the limit{origin} is {limit}; {advice}"
         )))
     }
 
@@ -209,6 +242,31 @@ impl Memory {
         ] {
             to.family(name, kind, help);
             to.value(&[], value);
+        }
+    }
+}
+
+/// Aims to keep an eighth of the cgroup free. Keys may not be what fills it, so a quarter of the configured limit
+/// always remains.
+fn limit_under_pressure(configured: u64, used: u64, resident: u64, cgroup: u64) -> Option<u64> {
+    let limit = (used + cgroup / 8 * 7).saturating_sub(resident).max(configured / 4);
+    (resident > cgroup / 4 * 3 && limit < configured).then_some(limit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_falls_by_as_much_as_the_process_is_too_large_for_its_cgroup() {
+        for (used, resident, expected) in [
+            (10, 500, None),
+            (400, 690, None),
+            (300, 690, Some(310)),
+            (400, 750, Some(350)),
+            (120, 790, Some(100)),
+        ] {
+            assert_eq!(limit_under_pressure(400, used, resident, 800), expected, "{used} {resident}");
         }
     }
 }
