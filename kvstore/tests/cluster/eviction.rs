@@ -120,6 +120,7 @@ fn keys_that_are_read_on_a_follower_survive_eviction_by_the_next_leader() {
     let [reader, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     assert_eq!(connect(&cluster, reader).say("CONFIG SET lfu-log-factor 0 lfu-decay-time 0"), "+OK");
     fill(&mut connect(&cluster, leader), "hot", 100, "");
+    wait_for_reply(&mut connect(&cluster, other), "OBJECT FREQ hot99", |count| count == 5);
     for name in ["STRLEN", "TOUCH", "STRLEN"] {
         assert_eq!(count(&mut connect(&cluster, reader), name, "hot", 100), 100);
     }
@@ -135,15 +136,13 @@ fn keys_that_are_read_on_a_follower_survive_eviction_by_the_next_leader() {
 fn the_access_history_survives_a_rolling_restart_and_ignores_clients_with_no_touch() {
     let mut cluster = Cluster::start(3, &["--max-memory-policy", "allkeys-lfu"]);
     let mut client = connect(&cluster, 1);
-    for line in [
-        "CONFIG SET lfu-log-factor 0 lfu-decay-time 0",
-        "SET k 1",
-        "GET k",
-        "GET k",
-        "CLIENT NO-TOUCH ON",
-        "GET k",
-        "TOUCH k",
-    ] {
+    assert_eq!(
+        ["CONFIG SET lfu-log-factor 0 lfu-decay-time 0", "SET k 1"].map(|line| client.say(line)),
+        ["+OK"; 2]
+    );
+    (1..=3)
+        .for_each(|node| wait_for_reply(&mut connect(&cluster, node), "OBJECT FREQ k", |count| count == 5));
+    for line in ["GET k", "GET k", "CLIENT NO-TOUCH ON", "GET k", "TOUCH k"] {
         assert!(!client.say(line).starts_with('-'), "{line}");
     }
     assert_eq!(client.say("OBJECT FREQ k"), ":8");

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::future::join_all;
 use kvstore_engine::eviction::UsageTracker;
 use paxos::NodeId;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::memory::Memory;
 use crate::{
@@ -50,13 +51,21 @@ pub(super) async fn fetch(memory: &Memory, cluster: &Cluster) {
         sleep(INTERVAL).await;
     }
     if memory.policy().evicts() {
-        for peer in cluster.calls.callees() {
-            fetch_from(memory, cluster, peer.node).await;
-        }
+        let mut peers = cluster.replicas.first().map(Replica::voters).unwrap_or_default();
+        peers.retain(|peer| *peer != cluster.settings.node);
+        join_all(peers.into_iter().map(|peer| fetch_from(memory, cluster, peer))).await;
     }
 }
 
 async fn fetch_from(memory: &Memory, cluster: &Cluster, peer: NodeId) {
+    // A peer can be called once its first heartbeat has arrived.
+    let deadline = Instant::now() + cluster.settings.request_timeout;
+    while cluster.calls.callee(peer).is_none() {
+        if Instant::now() > deadline {
+            return;
+        }
+        sleep(INTERVAL).await;
+    }
     for part in 0..UsageTracker::PARTS {
         let reply = cluster.calls.call(peer, &[HISTORY_REQUEST, part.to_string().as_bytes()]).await;
         let Ok(Ok(Some(Value::Bulk(reports)))) = reply.map(|reply| Value::take(&mut reply.into())) else {
