@@ -103,7 +103,8 @@ mod tests {
     /// Any other error would keep a node from repairing its store.
     #[test]
     fn damage_to_any_file_is_harmless_or_reported_as_invalid_data() {
-        let damages: [fn(&Path, Vec<u8>) -> io::Result<()>; 3] = [
+        type Damage = fn(&Path, Vec<u8>) -> io::Result<()>;
+        let damages: [Damage; 3] = [
             |file, _| fs::remove_file(file),
             |file, bytes| fs::write(file, &bytes[..bytes.len() / 2]),
             |file, bytes| fs::write(file, bytes.iter().map(|byte| !byte).collect::<Vec<_>>()),

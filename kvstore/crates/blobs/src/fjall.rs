@@ -4,7 +4,10 @@
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     thread,
     time::Duration,
 };
@@ -17,8 +20,8 @@ use fjall::{
 
 use crate::{BlobId, BlobStore, Engine, files};
 
-/// fjall holds about ten memtables when the disk falls behind: those that it has yet to write, and written ones
-/// that it has yet to release.
+/// Up to five memtables are in memory: the active one, two that wait for the disk, and two that are written
+/// but not yet released.
 const MEMTABLE_BYTES: u64 = 8 << 20;
 /// For the index. The caller has its own cache of blobs.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -38,6 +41,8 @@ pub struct FjallBlobs {
     database: Database,
     /// The size of the blobs deleted since the last full compaction.
     garbage: AtomicU64,
+    /// The bytes put since `put` last sealed the memtable.
+    unsealed: Mutex<u64>,
 }
 
 impl FjallBlobs {
@@ -56,7 +61,24 @@ impl FjallBlobs {
         let blobs = database.keyspace("blobs", keyspace_options).map_err(to_io)?;
         // The count of garbage is not stored, so assume that the last process left some.
         let garbage = AtomicU64::new(blobs.disk_space());
-        Ok(Self { directory: directory.to_owned(), blobs, database, garbage })
+        Ok(Self { directory: directory.to_owned(), blobs, database, garbage, unsealed: Mutex::new(0) })
+    }
+
+    /// Seals a full memtable, after waiting for the disk if it is behind. fjall leaves sealing to its workers, so
+    /// the memtable would grow without bound while they are busy.
+    fn throttle(&self, added: u64) -> fjall::Result<()> {
+        let mut unsealed = self.unsealed.lock().unwrap_or_else(PoisonError::into_inner);
+        *unsealed += added;
+        if *unsealed < MEMTABLE_BYTES {
+            return Ok(());
+        }
+        while self.blobs.sealed_memtable_count() >= 2 {
+            // Fails once a worker has failed.
+            self.database.persist(PersistMode::Buffer)?;
+            thread::sleep(Duration::from_millis(1));
+        }
+        *unsealed = 0;
+        self.blobs.rotate_memtable().map(drop)
     }
 
     /// Writes the memtable to disk. fjall also takes this opportunity to delete the files that compactions
@@ -99,7 +121,7 @@ fn keyspace_options() -> KeyspaceCreateOptions {
         .age_cutoff(0.5);
     KeyspaceCreateOptions::default()
         .with_kv_separation(Some(separation))
-        .max_memtable_size(MEMTABLE_BYTES)
+        .max_memtable_size(2 * MEMTABLE_BYTES)
         .manual_journal_persist(true)
         .expect_point_read_hits(true)
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0))))
@@ -154,7 +176,8 @@ impl BlobStore for FjallBlobs {
         for &(id, blob) in blobs {
             batch.insert(&self.blobs, to_key(id), blob);
         }
-        batch.commit().map_err(to_io)
+        batch.commit().map_err(to_io)?;
+        self.throttle(blobs.iter().map(|(_, blob)| blob.len() as u64).sum()).map_err(to_io)
     }
 
     fn get(&self, id: BlobId) -> io::Result<Option<Bytes>> {
