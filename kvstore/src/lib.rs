@@ -5,7 +5,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`docs`] | the manual: [deploying](docs::deploying), [operating](docs::operating), [memory and eviction](docs::memory), [recovery](docs::recovery), [Redis compatibility](docs::redis), [benchmarks](docs::performance), [comparison](docs::comparison), [FAQ](docs::faq), [architecture](docs::architecture) |
+//! | [`docs`] | the manual: [deploying](docs::deploying), [operating](docs::operating), [memory and eviction](docs::memory), [values on disk](docs::tiering), [recovery](docs::recovery), [Redis compatibility](docs::redis), [benchmarks](docs::performance), [comparison](docs::comparison), [FAQ](docs::faq), [architecture](docs::architecture) |
 //! | [`node`], [`settings`] | a node and its configuration |
 //! | [`admin`] | the status reports of nodes, and the results of administrative commands |
 //! | [`engine`] | the replicated state machine: data types, commands, their log encoding, and hash slots |
@@ -37,6 +37,7 @@ pub mod output;
 pub mod server;
 mod services;
 pub mod settings;
+mod values;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "these are the paths of earlier releases")]

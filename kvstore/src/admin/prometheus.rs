@@ -111,6 +111,9 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
     to.value(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
     services.quota.expose(&mut to);
+    if let Some(store) = cluster.value_store() {
+        store.expose(&mut to);
+    }
     cluster.directory.tls().expose(&mut to);
     resources(&mut to);
     to.into_text()

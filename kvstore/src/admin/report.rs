@@ -8,7 +8,19 @@ use crate::{
     cluster::LeaderChange,
     net::{CallError, Client, Login, Secret, from_json, redact, without_default_login},
     services::metrics::Second,
+    values::ValueCacheReport,
 };
+
+/// The whole JSON status. Later fields go here, because a new field of [`Report`] would break programs that
+/// construct one.
+#[derive(Debug, Serialize)]
+pub(crate) struct FullReport {
+    #[serde(flatten)]
+    pub(crate) report: Report,
+    /// Present with `--value-cache`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) value_cache: Option<ValueCacheReport>,
+}
 
 /// The status of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]

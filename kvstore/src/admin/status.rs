@@ -7,13 +7,14 @@ use paxos::{
 };
 
 use super::{
-    report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
+    report::{BallotReport, FetchReport, FullReport, GroupReport, HashReport, MemberReport, Report},
     warnings::identity_warnings,
 };
 use crate::{
     cluster::{Cluster, Replica},
     net::ListenerKind,
     services::{Services, metrics::Metrics},
+    values::ValueStore,
 };
 
 /// A replica with more unapplied slots than this is not ready.
@@ -29,6 +30,16 @@ pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupI
 pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Report {
     let data_bytes = cluster.recent_totals().await.iter().flatten().map(|totals| totals.bytes).sum();
     Report { data_bytes, ..report_without_data_size(cluster, services, listener).await }
+}
+
+/// What `KV.STATUS` and `/status` return.
+pub(crate) async fn full_report(
+    cluster: &Cluster,
+    services: &Services,
+    listener: ListenerKind,
+) -> FullReport {
+    let report = report(cluster, services, listener).await;
+    FullReport { report, value_cache: cluster.value_store().map(ValueStore::report) }
 }
 
 /// The report with `data_bytes` set to 0. It does not wait for a state machine that is running a long command.

@@ -9,7 +9,7 @@ mod format;
 mod offline;
 pub(crate) mod states;
 
-pub(crate) use self::states::{describe, read_states, save_initial_snapshots, write};
+pub(crate) use self::states::{describe, read_states_through, save_initial_snapshots, write};
 pub use self::{
     format::{FileError, GroupHeader, Header, Reader, Record, Writer},
     offline::{DirectoryError, Source, save_directory},

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_engine::{Machine, session_limits};
+use kvstore_engine::{Machine, events::Feed, session_limits};
 use paxos::{
     FileSnapshots, GroupId, SnapshotError, StorageError,
     replay::{ReplayError, Replayed, replay},
@@ -23,6 +23,10 @@ use super::{
     format::Header,
     states::{describe, write},
 };
+use crate::values::{DAMAGED, ValueDirectory, ValueStore};
+
+/// The memory for values if the node keeps them on disk.
+const VALUE_CACHE_BYTES: u64 = 64 << 20;
 
 /// The data directory to back up.
 #[derive(Clone, Debug)]
@@ -87,10 +91,19 @@ pub async fn save_directory<W: Write>(
     let mut storage = paxos_backends::open(*backend, copy.path(), *owner)?;
     let snapshots = FileSnapshots::open(copy.path().join("snapshots"))?;
     let recovered = storage.recover().await?;
+    let values = ValueDirectory::new(copy.path());
+    let values =
+        values.engine().map(|engine| ValueStore::open(engine, &values.store(engine), VALUE_CACHE_BYTES));
+    let values = values.transpose().map_err(failed("opening the value store of", directory))?;
     let mut header = Header::new(cluster, owner.node.0);
     let mut copied = Vec::with_capacity(usize::from(*groups));
     for group in 0..u32::from(*groups) {
-        let mut machine = Sessions::with_limits(Machine::default(), session_limits());
+        let machine = match &values {
+            Some(values) => Machine::open(&values.cache, group, Feed::default())
+                .map_err(failed("reading the value store of", directory))?,
+            None => Machine::default(),
+        };
+        let mut machine = Sessions::with_limits(machine, session_limits());
         let stored = recovered.groups.get(&GroupId(group)).cloned().unwrap_or_default();
         let replayed = replay(&mut storage, &snapshots, GroupId(group), &stored, &mut machine).await;
         let replayed = replayed.map_err(|cause| DirectoryError::Group { group, cause })?;
@@ -158,7 +171,7 @@ fn copy_all(from: &Path, to: &Path) -> Result<(), DirectoryError> {
     for entry in fs::read_dir(from).map_err(failed("listing", from))? {
         let entry = entry.map_err(failed("listing", from))?;
         // The copy may be inside the directory that is being copied.
-        if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) {
+        if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) || entry.file_name() == DAMAGED {
             continue;
         }
         let (from, to) = (entry.path(), to.join(entry.file_name()));

@@ -7,7 +7,8 @@ use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
 use kvstore_engine::{
-    BackupRecord, Functions, Kind, Machine, Shards, Store, parts, restore_record, session_limits,
+    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, catch_disk_errors, parts,
+    restore_record, session_limits,
 };
 use paxos::{
     ChosenMembership, GroupId, Member, Membership, Slot, SnapshotError, SnapshotHeader, SnapshotStore,
@@ -28,7 +29,16 @@ const FIRST_SLOT: Slot = Slot(1);
 const MAX_WHOLE_STRING_BYTES: usize = 16 << 20;
 
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
-pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
+pub fn read_states(backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
+    read_states_through(None, backup, shards)?
+}
+
+/// Like [`read_states`], but values that do not fit `cache` go to its store. The outer error is that store's.
+pub(crate) fn read_states_through(
+    cache: Option<&ValueCache>,
+    backup: Reader<impl Read>,
+    shards: Shards,
+) -> io::Result<Result<Vec<Store>, FileError>> {
     let groups = &backup.header().groups;
     let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
     // Keys keep their revisions and may change groups, so every group starts at the highest revision.
@@ -38,6 +48,17 @@ pub fn read_states(mut backup: Reader<impl Read>, shards: Shards) -> Result<Vec<
     if let Some(first) = states.first_mut() {
         first.restore_users(backup.header().users.clone());
     }
+    if let Some(cache) = cache {
+        states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
+    }
+    catch_disk_errors(|| read_records(backup, shards, states))
+}
+
+fn read_records(
+    mut backup: Reader<impl Read>,
+    shards: Shards,
+    mut states: Vec<Store>,
+) -> Result<Vec<Store>, FileError> {
     while let Some(record) = backup.record()? {
         let state = &mut states[shards.group_of(record.key)];
         let Record { kind, database, revision, deadline, key, value, is_more } = record;
@@ -104,7 +125,7 @@ pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>)
         first.functions().sources().try_for_each(|source| file.library(source))?;
     }
     for (_, state) in groups {
-        write_state(&mut file, state)?;
+        catch_disk_errors(|| write_state(&mut file, state))??;
     }
     file.end()
 }

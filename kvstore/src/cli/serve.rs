@@ -1,6 +1,9 @@
 //! `kvstore serve`: runs one node until it is stopped.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap, env, io, os::unix::process::CommandExt as _, path::PathBuf, process::Command,
+    time::Duration,
+};
 
 use clap::{
     Args, ValueEnum,
@@ -22,7 +25,7 @@ use super::{
 use crate::{
     input::duration,
     net::is_address,
-    node::{self, Config, Node},
+    node::{self, Config, Node, ValueStorage},
     output,
     settings::{
         Options, Route, Shutdown, cgroup,
@@ -32,7 +35,7 @@ use crate::{
 
 /// The flags that a first cluster needs. `-h` shows only these.
 const BASIC_FLAGS: &str =
-    "config id cluster cluster-id join peer resp http data-dir password-file max-memory log";
+    "config id cluster cluster-id join peer resp http data-dir password-file max-memory value-cache log";
 
 const MAX_MEMORY_HELP: &str = "The memory limit for keys and values, such as 500mb or 2gb; 0: none; auto: derived \
     from the container's limit, if there is one. Above it, keys are evicted, or commands that add data fail with \
@@ -180,6 +183,14 @@ struct StorageOptions {
     /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
     #[arg(long = "storage", env = "KVSTORE_STORAGE")]
     engine: Option<String>,
+    /// Keep at most this much value data in memory, such as 4gb, and the rest on disk; 0: keep all in memory
+    ///
+    /// Keys stay in memory. Nodes may differ in this setting, and a restart can change it
+    #[arg(long, env = "KVSTORE_VALUE_CACHE", value_parser = size::parse, default_value = "0", value_name = "SIZE")]
+    value_cache: u64,
+    /// The storage engine for --value-cache: fjall or redb [default: that of the data directory, or else fjall]
+    #[arg(long, env = "KVSTORE_VALUE_STORAGE", value_name = "ENGINE")]
+    value_storage: Option<ValueStorage>,
     /// Bootstrap the cluster from this backup; see 'kvstore backup'. Start every node in --cluster with the
     /// same file: the one with the lowest id loads it, and the others replicate from that node
     #[arg(long, env = "KVSTORE_RESTORE", value_name = "FILE", conflicts_with = "join")]
@@ -255,6 +266,8 @@ impl ServeOptions {
             data_dir: self.data_dir.clone(),
             cluster: self.cluster.as_deref().map(parse_members).transpose()?,
             storage: node::storage_engine(storage.engine.as_deref())?,
+            value_cache: storage.value_cache,
+            value_storage: storage.value_storage,
             join: self.join.clone(),
             restore: storage.restore,
             cluster_name: self.cluster_id.clone(),
@@ -295,7 +308,8 @@ fn max_memory(text: &str) -> Result<u64, String> {
 
 /// Derives the memory limit from that of the cgroup, or warns if the given one does not fit.
 fn fit_to_cgroup(config: &mut Config, is_auto: bool) {
-    let Some(limit) = cgroup::memory_limit() else { return };
+    // `--max-memory` also counts values on disk, which the cgroup does not limit.
+    let Some(limit) = cgroup::memory_limit().filter(|_| config.value_cache == 0) else { return };
     let (max_memory, fitting) = (&mut config.server.room.max_memory, cgroup::max_memory_within(limit));
     let (limit, size) = (Size(limit), Size(fitting));
     if is_auto {
@@ -334,7 +348,7 @@ fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>> {
 pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result {
     let log = tracing_subscriber::fmt().with_env_filter(options.log_filter()?).with_writer(output::errors);
     match options.log_format {
-        LogFormat::Text => log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
+        LogFormat::Text => log.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).init(),
         LogFormat::Json => log.json().flatten_event(true).init(),
     }
     for warning in config_warnings {
@@ -363,15 +377,31 @@ async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
     if let Ok(why) = outcome {
         tracing::info!(why, "stopping");
     }
-    systemd::notify(NotifyState::Stopping);
+    let restart = outcome.as_ref().err().filter(|error| error.needs_restart());
+    match restart {
+        Some(error) => tracing::warn!("{error}"),
+        None => systemd::notify(NotifyState::Stopping),
+    }
     // Standard input may be closed already, so ignore it: only another signal cuts the shutdown short.
     let never = CancellationToken::new();
     tokio::select! {
-        () = node.shutdown() => {}
+        () = node.shutdown() => if restart.is_some() {
+            tracing::error!(error = %restart_process(), "cannot restart; start the node again");
+        },
         why = stop_signal(&mut signals, &never) => tracing::warn!(why, "second signal: stopping immediately"),
     }
     outcome?;
     Ok(Exit::Ok)
+}
+
+/// Replaces this process with a new one that has the same ID and arguments, so that no supervisor is needed.
+/// Returns only if that fails.
+fn restart_process() -> io::Error {
+    output::errors().flush(Duration::from_secs(1));
+    match env::current_exe() {
+        Ok(program) => Command::new(program).args(env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    }
 }
 
 /// Waits for a reason to stop. `SIGHUP` is ignored: it reloads certificates, and log rotation sends it too.
@@ -394,7 +424,7 @@ fn watch_stdin() -> CancellationToken {
     let closed = CancellationToken::new();
     let guard = closed.clone().drop_guard();
     std::thread::spawn(move || {
-        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
         drop(guard);
     });
     closed

@@ -6,14 +6,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_engine::{InterleavedReads, Machine, Totals};
+use futures_util::future::Either;
+use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, catch_disk_errors, may_read_values};
 use paxos::{
     Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
     metrics::GroupMetrics,
     node::{Answers, Group, GroupStatus, Read},
     sessions::Sessions,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, task::spawn_blocking};
 
 use super::writer::{Proposal, WriteError, Writer};
 
@@ -30,6 +31,8 @@ pub(crate) struct Replica {
     writer: Writer,
     request_timeout: Duration,
     interleaved_reads: OnceLock<InterleavedReads>,
+    /// Set if this node keeps values on disk.
+    pub(super) value_cache: OnceLock<ValueCache>,
     last_totals: watch::Sender<Option<Totals>>,
 }
 
@@ -41,6 +44,7 @@ impl Replica {
             group,
             request_timeout,
             interleaved_reads: OnceLock::new(),
+            value_cache: OnceLock::new(),
             last_totals: watch::Sender::new(None),
         }
     }
@@ -104,7 +108,7 @@ impl Replica {
         self.group.query_all(read, queries, max_bytes)
     }
 
-    /// Runs a closure on the state machine, between two commands.
+    /// Runs a closure on the state machine, between two commands. It must not read values, which may be on disk.
     pub(crate) fn inspect<T: Send + 'static, F: FnOnce(&Machine) -> T + Send + 'static>(
         &self,
         read: Read,
@@ -125,6 +129,23 @@ impl Replica {
         tokio::time::timeout(MAX_TOTALS_WAIT, self.totals())
             .await
             .unwrap_or_else(|_| *self.last_totals.borrow())
+    }
+
+    /// Like [`inspect`](Self::inspect), for a closure that reads values. If one of them is on disk, the closure
+    /// runs again on a blocking thread, with a copy of the state.
+    pub(crate) async fn inspect_values<T: Send + 'static>(
+        &self,
+        read: Read,
+        inspect: impl Fn(&Machine) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let cached =
+            self.inspect(read, |machine| machine.read_cached(&inspect).map_err(|copy| (copy, inspect)));
+        let (copy, inspect) = match cached.await? {
+            Ok(found) => return Ok(found),
+            Err(cold) => cold,
+        };
+        let loaded = spawn_blocking(move || catch_disk_errors(|| inspect(&copy))).await;
+        loaded.unwrap_or_else(|error| Err(error.into())).map_err(|error| ReadError::Failed(error.to_string()))
     }
 
     /// `None` until [`connect`](Self::connect) has succeeded.
@@ -159,8 +180,11 @@ impl Replica {
     }
 
     /// Executes a command exactly once, and returns its reply.
-    pub(crate) fn write(&self, proposal: Proposal) -> impl Future<Output = Result<Bytes, WriteError>> {
-        self.writer.write_one(proposal, self.request_timeout)
+    pub(crate) async fn write(&self, proposal: Proposal) -> Result<Bytes, WriteError> {
+        if self.may_read_disk(&proposal) {
+            Box::pin(self.prefetch(std::slice::from_ref(&proposal))).await;
+        }
+        self.writer.write_one(proposal, self.request_timeout).await
     }
 
     /// Executes commands in order, each exactly once.
@@ -168,7 +192,28 @@ impl Replica {
         &self,
         batch: Vec<Proposal>,
     ) -> impl Future<Output = Vec<Result<Bytes, WriteError>>> {
-        self.writer.write(batch, self.request_timeout)
+        if !batch.iter().any(|proposal| self.may_read_disk(proposal)) {
+            return Either::Left(self.writer.write(batch, self.request_timeout));
+        }
+        Either::Right(Box::pin(async move {
+            self.prefetch(&batch).await;
+            self.writer.write(batch, self.request_timeout).await
+        }))
+    }
+
+    fn may_read_disk(&self, proposal: &Proposal) -> bool {
+        self.value_cache.get().is_some_and(ValueCache::has_unloaded_values)
+            && may_read_values(proposal.command())
+    }
+
+    /// Loads the values that these writes will read, so that only their client waits for the disk, and not every
+    /// later command of the group. A failure is ignored here: applying the write reports it.
+    async fn prefetch(&self, proposals: &[Proposal]) {
+        let commands = proposals.iter().map(Proposal::command).filter(|command| may_read_values(command));
+        let commands: Vec<_> = commands.map(Bytes::copy_from_slice).collect();
+        if let Ok(Some(prefetch)) = self.inspect(LOCAL, move |machine| machine.prefetch(&commands)).await {
+            let _ = spawn_blocking(|| prefetch.run()).await;
+        }
     }
 
     /// While this node leads, it sends commits to these nodes at once instead of with the next heartbeat.

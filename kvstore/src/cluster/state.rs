@@ -1,6 +1,9 @@
 //! The components of the cluster layer, and the queries that involve several of them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
@@ -27,6 +30,7 @@ use super::{
 use crate::{
     net::ListenerKind,
     settings::{ClusterMode, Route, Settings},
+    values::ValueStore,
 };
 
 /// The cluster as this node sees it.
@@ -45,6 +49,7 @@ pub(crate) struct Cluster {
     pub(crate) version: VersionGate,
     pub(crate) clock: ClusterClock,
     pub(crate) expiry: Expiry,
+    value_store: OnceLock<Arc<ValueStore>>,
 }
 
 impl Cluster {
@@ -61,8 +66,22 @@ impl Cluster {
             version: VersionGate::default(),
             clock: ClusterClock::default(),
             expiry: Expiry::default(),
+            value_store: OnceLock::new(),
             settings,
         }
+    }
+
+    /// Called before clients are served, if the replicas keep values on disk.
+    pub(crate) fn set_value_store(&self, store: Arc<ValueStore>) {
+        for replica in &self.replicas {
+            let _ = replica.value_cache.set(store.cache.clone());
+        }
+        let _ = self.value_store.set(store);
+    }
+
+    /// `None` without `--value-cache`.
+    pub(crate) fn value_store(&self) -> Option<&ValueStore> {
+        self.value_store.get().map(Arc::as_ref)
     }
 
     /// Runs the background tasks of this layer. Never returns.

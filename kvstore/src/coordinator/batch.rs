@@ -1,10 +1,10 @@
 //! Requests of one connection that are submitted together: one round trip per group.
 
-use std::vec::IntoIter;
+use std::{sync::Arc, vec::IntoIter};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvstore_engine::{ClusterVersion, ReadBatch};
+use kvstore_engine::{ClusterVersion, ReadBatch, catch_disk_errors};
 use paxos::{ReadError, node::Answers};
 
 use super::{
@@ -31,7 +31,7 @@ pub(crate) struct Batch {
 #[derive(Debug)]
 struct Mixed {
     group: usize,
-    reads: ReadBatch,
+    reads: Arc<ReadBatch>,
     count: usize,
 }
 
@@ -79,15 +79,25 @@ impl Batch {
         let writes = &mut self.lanes[group].writes;
         let position = writes.len().saturating_sub(1) as u16;
         if let Some((write, replica)) = writes.last_mut().zip(cluster.replicas[group].interleaved_reads()) {
-            let mixed = self.mixed.get_or_insert_with(|| Mixed { group, reads: replica.batch(), count: 0 });
+            let mixed =
+                self.mixed.get_or_insert_with(|| Mixed { group, reads: Arc::new(replica.batch()), count: 0 });
             write.tag(mixed.reads.push(position, query));
             mixed.count += 1;
         }
     }
 
     /// The result of the next read that was [interleaved](Self::interleave).
-    pub(crate) fn next_interleaved(&mut self) -> Result<Bytes, Failure> {
-        self.mixed.as_ref().and_then(|mixed| mixed.reads.pop()).ok_or(Failure::Skipped)
+    pub(crate) async fn next_interleaved(&mut self) -> Result<Bytes, Failure> {
+        let reads = &self.mixed.as_ref().ok_or(Failure::Skipped)?.reads;
+        if !reads.pop_may_block() {
+            return reads.pop().ok_or(Failure::Skipped);
+        }
+        let reads = Arc::clone(reads);
+        let reply = tokio::task::spawn_blocking(move || catch_disk_errors(|| reads.pop())).await;
+        match reply.unwrap_or_else(|error| Err(error.into())) {
+            Ok(reply) => reply.ok_or(Failure::Skipped),
+            Err(error) => Err(Failure::Read(ReadError::Failed(error.to_string()))),
+        }
     }
 
     /// Ends the batch, once all results are consumed.

@@ -12,6 +12,9 @@ pub mod operating {}
 #[doc = include_str!("memory.md")]
 pub mod memory {}
 
+#[doc = include_str!("tiering.md")]
+pub mod tiering {}
+
 #[doc = include_str!("recovery.md")]
 pub mod recovery {}
 

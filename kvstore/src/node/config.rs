@@ -6,7 +6,11 @@ use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos_backends::Backend;
 
-use super::error::{ConfigError, Error};
+use super::{
+    ValueStorage,
+    error::{ConfigError, Error},
+    values,
+};
 use crate::{
     net::{self, PeerTls, TlsConfig, is_address, is_wildcard},
     settings::{Options, Route, Shutdown},
@@ -23,6 +27,10 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The storage engine. The default is the fastest durable one that is built in.
     pub storage: Backend,
+    /// The most bytes of values to keep in memory; the others are on disk. Zero keeps all values in memory.
+    pub value_cache: u64,
+    /// The engine for values on disk. The default is that of the data directory, or else the best that is built in.
+    pub value_storage: Option<ValueStorage>,
     /// The ids and peer addresses of the initial members, to bootstrap a new cluster.
     pub cluster: Option<BTreeMap<u64, String>>,
     /// The peer addresses of some nodes of a running cluster, to join it.
@@ -95,6 +103,8 @@ impl Config {
             id,
             data_dir: data_dir.into(),
             storage: default_engine(),
+            value_cache: 0,
+            value_storage: None,
             cluster: None,
             join: Vec::new(),
             restore: None,
@@ -143,6 +153,7 @@ impl Config {
         if !self.storage.is_built_in() {
             return Err(ConfigError::MissingEngine(self.storage.name()).into());
         }
+        values::engine(self)?;
         self.tls.security().map_err(ConfigError::Tls)?;
         Ok(self.check_listeners()?)
     }

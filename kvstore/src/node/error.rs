@@ -5,6 +5,10 @@ use std::{io, path::PathBuf, time::Duration};
 use kvstore_engine::Shards;
 use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 
+use super::{
+    ValueStorage,
+    values::{Restart, ValueError},
+};
 use crate::{backup::FileError, net::TlsConfigError};
 
 /// Why a node cannot start, or has stopped. The message says what to do, and names settings by the flags of
@@ -17,6 +21,12 @@ impl Error {
     /// Whether the configuration is invalid, so that starting again with it cannot succeed.
     pub fn is_invalid_config(&self) -> bool {
         matches!(*self.0, Cause::Config(_))
+    }
+
+    /// Whether the node has stopped in order to repair itself. Shut it down and start it again with the same
+    /// configuration, as `kvstore serve` does.
+    pub fn needs_restart(&self) -> bool {
+        matches!(*self.0, Cause::Restart(..))
     }
 }
 
@@ -62,6 +72,11 @@ pub(super) enum ConfigError {
         "--storage {0} is not built into this program; build it with: cargo build -p kvstore --features {0}"
     )]
     MissingEngine(&'static str),
+    #[error(
+        "{0} needs the engine {1}, which is not built into this program; build it with: cargo build -p kvstore \
+         --features {1}"
+    )]
+    MissingValueEngine(&'static str, ValueStorage),
     #[error(transparent)]
     Tls(TlsConfigError),
     #[error(
@@ -114,6 +129,13 @@ pub(super) enum Cause {
     Snapshots(SnapshotError),
     #[error(transparent)]
     Consensus(NodeError),
+    #[error("the value store in {0} {1}")]
+    Values(PathBuf, ValueError),
+    #[error(
+        "the value store of group {0} is damaged or incomplete, and no other node can repair it; restore a backup \
+         into a new --data-dir"
+    )]
+    Unrepairable(u32),
     #[error("group {0} cannot start: {1}")]
     Group(u32, NodeError),
     #[error(
@@ -130,8 +152,10 @@ pub(super) enum Cause {
          the same file as node {0}, or restart node {0} with this file and an empty --data-dir"
     )]
     OtherBackup(u64, String),
-    #[error("the restore was interrupted: {0}")]
-    RestoreAborted(tokio::task::JoinError),
+    #[error("the startup was interrupted: {0}")]
+    StartupAborted(tokio::task::JoinError),
+    #[error("node {0} must restart {1}")]
+    Restart(u64, Restart),
     #[error("node {0} has halted: {1}")]
     Halted(u64, String),
     #[error("node {0} has stopped serving {1} unexpectedly; see its log")]

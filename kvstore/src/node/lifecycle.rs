@@ -84,7 +84,8 @@ impl Node {
         if loads_backup {
             manifest.write(&config.data_dir)?;
         }
-        let consensus = Arc::new(store::open(&config, &manifest, transport, security.clone()).await?);
+        let (consensus, machines) = store::open(&config, &manifest, transport, security.clone()).await?;
+        let consensus = Arc::new(consensus);
         if let Some(backup) = &mut manifest.backup {
             backup.done |= loads_backup;
         }
@@ -92,7 +93,8 @@ impl Node {
             manifest.write(&config.data_dir)?;
         }
 
-        let servers = Servers::start(&config, &manifest, &consensus, ports, &addresses, tls).await?;
+        let servers =
+            Servers::start(&config, &manifest, &consensus, machines, ports, &addresses, tls).await?;
         tracing::info!(
             node = config.id,
             resp = addresses.resp,
@@ -133,6 +135,7 @@ impl Node {
         let cause = tokio::select! {
             () = self.servers.shutdown_requested() => return Ok(()),
             reason = self.consensus.halted() => Cause::Halted(self.id, reason),
+            restart = self.servers.restart_requested() => Cause::Restart(self.id, restart),
             () = self.servers.resp.ended() => Cause::ServiceEnded(self.id, "Redis clients"),
             () = self.servers.http.ended() => Cause::ServiceEnded(self.id, "HTTP"),
         };

@@ -37,6 +37,9 @@ mod restore;
 mod server;
 mod store;
 mod tasks;
+mod values;
+
+pub use kvstore_blobs::Engine as ValueStorage;
 
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};
 pub(crate) use self::{

@@ -44,7 +44,9 @@ pub(super) fn capacity(config: &Config) -> Result<usize, Cause> {
 
 fn reserved(config: &Config) -> u64 {
     // There are as many outgoing peer connections as incoming ones.
-    (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + MAX_HTTP_CONNECTIONS) as u64 + config.storage.max_open_files()
+    (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + MAX_HTTP_CONNECTIONS) as u64
+        + config.storage.max_open_files()
+        + if config.value_cache > 0 { kvstore_blobs::Engine::MAX_OPEN_FILES } else { 0 }
 }
 
 fn client_capacity(limit: u64, reserved: u64) -> Result<usize, Cause> {

@@ -6,7 +6,7 @@
 
 use std::{fs::File, io::BufReader, path::Path};
 
-use kvstore_engine::Shards;
+use kvstore_engine::{Shards, ValueCache};
 use paxos::{ClusterId, Member, NodeId, SnapshotStore};
 use paxos_transports::tcp::Security;
 
@@ -74,25 +74,24 @@ async fn wait_for_first_member(
     }
 }
 
-/// Loads the backup into the first member's snapshot store, on a blocking thread. Nothing is stored unless
-/// the whole file is valid.
-pub(super) async fn load(
+/// Loads the backup into the first member's snapshot store, through `cache` if values are kept on disk. Nothing
+/// is stored unless the whole file is valid. Blocks.
+pub(super) fn load(
     config: &Config,
     manifest: &Manifest,
-    store: Box<dyn SnapshotStore>,
-) -> Result<Box<dyn SnapshotStore>, Error> {
+    store: &dyn SnapshotStore,
+    cache: Option<&ValueCache>,
+) -> Result<(), Error> {
     let file =
-        config.restore.clone().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
+        config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
+    let reader = open_backup(file)?;
+    let keys = reader.header().keys();
+    tracing::info!(keys, taken_at = reader.header().taken_at, "restoring {}", file.display());
+    let states = backup::read_states_through(cache, reader, Shards::new(manifest.groups))
+        .map_err(|error| Cause::DirectoryIo("write to", config.data_dir.clone(), error))?
+        .map_err(|error| Cause::Backup(file.clone(), error))?;
     let voter = Member::voter(NodeId(manifest.node), manifest.peer.clone());
-    let shards = Shards::new(manifest.groups);
-    let loaded = tokio::task::spawn_blocking(move || {
-        let reader = open_backup(&file)?;
-        let keys = reader.header().keys();
-        tracing::info!(keys, taken_at = reader.header().taken_at, "restoring {}", file.display());
-        let states = backup::read_states(reader, shards).map_err(|error| Cause::Backup(file, error))?;
-        backup::save_initial_snapshots(&store, &voter, states).map_err(Cause::Snapshots)?;
-        tracing::info!(keys, "restored the backup");
-        Ok(store)
-    });
-    loaded.await.map_err(Cause::RestoreAborted)?
+    backup::save_initial_snapshots(store, &voter, states).map_err(Cause::Snapshots)?;
+    tracing::info!(keys, "restored the backup");
+    Ok(())
 }

@@ -3,8 +3,11 @@
 
 use std::sync::Arc;
 
-use kvstore_engine::{Machine, NodeAddresses, events::Feed, session_limits};
-use paxos::{GroupId, Member, Membership, NodeId, Read, node::Group, sessions::Sessions};
+use kvstore_engine::{NodeAddresses, session_limits};
+use paxos::{
+    GroupId, Member, Membership, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions,
+};
+use tokio::sync::SetOnce;
 
 use super::{
     config::Config,
@@ -13,6 +16,7 @@ use super::{
     manifest::Manifest,
     open_files,
     tasks::Tasks,
+    values::{Machines, Maintenance, Restart},
 };
 use crate::{
     admin::status,
@@ -29,6 +33,7 @@ pub(super) const MAX_HTTP_CONNECTIONS: usize = http::MAX_CONNECTIONS;
 pub(super) struct Servers {
     server: Arc<Server>,
     pub(super) groups: Vec<Group>,
+    restart: Arc<SetOnce<Restart>>,
     pub(super) background: Tasks,
     pub(super) resp: Tasks,
     pub(super) http: Tasks,
@@ -40,23 +45,29 @@ impl Servers {
         config: &Config,
         manifest: &Manifest,
         consensus: &Arc<paxos::Node>,
+        Machines { machines, feed, values }: Machines,
         ports: Ports,
         addresses: &Addresses,
         tls: NodeTls,
     ) -> Result<Self, Cause> {
-        let feed = Feed::default();
         let voters = manifest.initial_voters().into_iter();
         let membership = Membership::new(voters.map(|(id, address)| Member::voter(NodeId(id), address)));
         let mut groups = Vec::new();
-        for id in 0..u32::from(manifest.groups) {
+        for (id, machine) in (0..).zip(machines) {
             // Sessions make the server's retries idempotent.
-            let machine = Sessions::with_limits(Machine::with_feed(feed.clone()), session_limits());
+            let machine = Sessions::with_limits(machine, session_limits());
             let group = if membership.members.is_empty() {
                 consensus.join_group(GroupId(id), machine).await
             } else {
                 consensus.add_group(GroupId(id), membership.clone(), machine).await
             };
-            groups.push(group.map_err(|error| Cause::Group(id, error))?);
+            groups.push(group.map_err(|error| match error {
+                NodeError::Storage(StorageError::Corrupt(why)) if values.is_some() => {
+                    tracing::error!(group = id, "{why}");
+                    Cause::Unrepairable(id)
+                }
+                error => Cause::Group(id, error),
+            })?);
         }
 
         let settings = Settings {
@@ -84,6 +95,13 @@ impl Servers {
         }
 
         let [background, resp, http] = <[Tasks; 3]>::default();
+        let restart = Arc::new(SetOnce::new());
+        if let Some(store) = values {
+            server.cluster.set_value_store(Arc::clone(&store));
+            let (data_dir, groups, restart) = (config.data_dir.clone(), groups.clone(), Arc::clone(&restart));
+            let maintenance = Maintenance { node: NodeId(config.id), data_dir, store, groups };
+            background.spawn(async move { drop(restart.set(maintenance.run().await)) });
+        }
         let (clients, timeout) = (
             server::Ports { data: ports.resp.listeners, sentinel: ports.sentinel.listeners },
             config.quorum_loss_timeout,
@@ -100,7 +118,7 @@ impl Servers {
             let certificates = net::reload_certificates(running.cluster.directory.tls());
             tokio::join!(running.announce(), running.enforce_quota(&data_dir), certificates);
         });
-        Ok(Self { server, groups, background, resp, http })
+        Ok(Self { server, groups, restart, background, resp, http })
     }
 
     pub(super) async fn is_ready(&self) -> bool {
@@ -110,6 +128,11 @@ impl Servers {
     /// Waits for an authorized `SHUTDOWN` command.
     pub(super) async fn shutdown_requested(&self) {
         self.server.services.shutdown.cancelled().await;
+    }
+
+    /// Waits until the value store needs a restart.
+    pub(super) async fn restart_requested(&self) -> Restart {
+        self.restart.wait().await.clone()
     }
 
     /// Makes `/readyz` and the status report say that the node is stopping.

@@ -12,19 +12,20 @@ use super::{
     error::{Cause, Error},
     manifest::Manifest,
     restore,
+    values::{self, Machines},
 };
 use crate::coordinator::fit_log_to_disk;
 
 /// The clock drift that lease reads tolerate, in thousandths.
 const MAX_DRIFT_PERMILLE: u32 = 10;
 
-/// Starts the consensus node, without groups. Loads the backup first if the manifest requires it.
+/// Starts the consensus node, and opens the state machines for its groups.
 pub(super) async fn open(
     config: &Config,
     manifest: &Manifest,
     transport: Tcp,
     security: Security,
-) -> Result<paxos::Node, Error> {
+) -> Result<(paxos::Node, Machines), Error> {
     let owner = manifest.owner();
     // This creates and locks the data directory.
     let storage =
@@ -33,15 +34,18 @@ pub(super) async fn open(
             _ => Cause::Storage(error),
         })?;
     let keep = usize::from(config.snapshot_keep);
-    let mut snapshots: Box<dyn SnapshotStore> = if config.storage == Backend::Memory {
+    let snapshots: Box<dyn SnapshotStore> = if config.storage == Backend::Memory {
         tracing::warn!("storage is memory: everything on this node is lost when it stops");
         Box::new(MemorySnapshots::new().keep(keep))
     } else {
         Box::new(FileSnapshots::open(config.data_dir.join("snapshots")).map_err(Cause::Snapshots)?.keep(keep))
     };
-    if manifest.must_load_backup() {
-        snapshots = restore::load(config, manifest, snapshots).await?;
-    }
+    let prepare = {
+        let (config, manifest) = (config.clone(), manifest.clone());
+        move || prepare_machines(&config, &manifest, &*snapshots).map(|machines| (snapshots, machines))
+    };
+    let (snapshots, machines) =
+        tokio::task::spawn_blocking(prepare).await.map_err(Cause::StartupAborted)??;
     let mut settings = consensus_config(config, manifest.groups);
     fit_log_to_disk(&mut settings.replica, &config.data_dir, manifest.groups);
     let seeds = Arc::new(manifest.seeds());
@@ -49,12 +53,27 @@ pub(super) async fn open(
         let (seeds, security) = (Arc::clone(&seeds), security.clone());
         async move { discovery::find_peers(&security, &seeds, owner).await }
     });
-    Ok(builder
-        .snapshots(snapshots)
-        .throttle_snapshots_only_under_load()
-        .spawn()
-        .await
-        .map_err(Cause::Consensus)?)
+    let node = builder.snapshots(snapshots).throttle_snapshots_only_under_load().spawn().await;
+    Ok((node.map_err(Cause::Consensus)?, machines))
+}
+
+/// Opens the state machines, after applying a change of `--value-cache` and loading the backup if the manifest
+/// requires it. Blocks.
+fn prepare_machines(
+    config: &Config,
+    manifest: &Manifest,
+    snapshots: &dyn SnapshotStore,
+) -> Result<Machines, Error> {
+    let engine = values::engine(config)?;
+    let failed = |error| Cause::Values(config.data_dir.clone(), error);
+    if config.storage != Backend::Memory {
+        values::convert(config, engine, manifest.groups, snapshots).map_err(failed)?;
+    }
+    if manifest.must_load_backup() {
+        values::with_scratch_cache(config, engine, |cache| restore::load(config, manifest, snapshots, cache))
+            .map_err(failed)??;
+    }
+    Ok(values::open_machines(config, engine, manifest.groups).map_err(failed)?)
 }
 
 fn consensus_config(config: &Config, groups: u16) -> paxos::node::Config {

@@ -486,7 +486,7 @@ impl Pipeline {
                     }
                     let is_interleaved = matches!(pending, Pending::Interleaved(..));
                     let result = if is_interleaved {
-                        self.batch.next_interleaved()
+                        self.batch.next_interleaved().await
                     } else {
                         self.batch.next_result(group)
                     };

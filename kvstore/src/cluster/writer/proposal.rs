@@ -17,9 +17,14 @@ impl Proposal {
         Self(codec::encoded_with(header, Call::MAX_BYTES, code, operands))
     }
 
+    /// The command, without the space for the session header.
+    pub(crate) fn command(&self) -> &[u8] {
+        &self.0[Call::MAX_BYTES..]
+    }
+
     /// Sets the header's client tag.
     pub(crate) fn tag(&mut self, tag: u64) {
-        let command = &self.0[Call::MAX_BYTES..];
+        let command = self.command();
         let header = codec::header(command);
         if let Some((code, operands)) = codec::decode(command).ok().filter(|_| header.client != Some(tag)) {
             *self = Self::encode(Header { client: Some(tag), ..header }, code, operands);

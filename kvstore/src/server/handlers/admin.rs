@@ -66,7 +66,7 @@ const MEMBER: &[Subcommand] = &[
 ];
 
 async fn report(cx: &mut Context<'_>) -> HandlerResult {
-    let report = status::report(cx.env.cluster, cx.env.services, cx.session.endpoints.listener).await;
+    let report = status::full_report(cx.env.cluster, cx.env.services, cx.session.endpoints.listener).await;
     cx.json(&report)
 }
 

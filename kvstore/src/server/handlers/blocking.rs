@@ -254,7 +254,8 @@ impl BlockingCall<'_> {
     async fn probe(&self, read: Read) -> Result<Probe, RequestError> {
         let (database, args) = (self.database, Arc::clone(&self.args));
         let replica = &self.env.cluster.replicas[self.group];
-        match replica.inspect(read, move |machine| machine.database(database, None).probe(&args)).await {
+        match replica.inspect_values(read, move |machine| machine.database(database, None).probe(&args)).await
+        {
             Ok(found) => Ok(found.map_or_else(Probe::Error, Probe::Ready)),
             Err(ReadError::Left) => Ok(Probe::Elsewhere),
             Err(error) => Err(self.explain(&Failure::Read(error))),
@@ -271,7 +272,7 @@ impl BlockingCall<'_> {
     /// For a blocked `XREAD`, `$` means the last ID at the time of the call. The IDs follow the keys.
     async fn resolve_last_ids(&mut self, keys: &[usize]) -> HandlerResult {
         let (database, args, keys) = (self.database, Arc::clone(&self.args), keys.to_vec());
-        let resolved = self.env.cluster.replicas[self.group].inspect(LOCAL, move |machine| {
+        let resolved = self.env.cluster.replicas[self.group].inspect_values(LOCAL, move |machine| {
             let pairs = keys.iter().filter_map(|at| Some((args.get(*at)?, at + keys.len())));
             let pairs = pairs.filter(|(_, id)| args.get(*id).is_some_and(|id| id == "$"));
             let resolved =

@@ -41,6 +41,7 @@ const SECTIONS: &[&str] = &[
     "Commandstats",
     "Latencystats",
     "Cluster",
+    "Tiering",
     "Keyspace",
 ];
 const SENTINEL_SECTIONS: &[&str] = &["Server", "Clients", "Stats", "CPU", "Sentinel"];
@@ -96,6 +97,7 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
             }
             "Commandstats" => command_stats(&mut out, env.services),
             "Latencystats" => latency_stats(&mut out, env.services),
+            "Tiering" => tiering(&mut out, env.cluster),
             "Cluster" => out.add("cluster_enabled", u8::from(env.cluster.is_redis_cluster())),
             _ => keyspace(&mut out, env.cluster, session).await,
         }
@@ -153,6 +155,20 @@ fn memory(out: &mut Fields, services: &Services) {
     out.add_size("maxmemory", services.tuning.max_memory.get());
     out.add("maxmemory_policy", services.quota.memory.policy());
     out.add("mem_clients_normal", services.clients.buffered_bytes());
+}
+
+fn tiering(out: &mut Fields, cluster: &Cluster) {
+    out.add("value_cache_enabled", u8::from(cluster.value_store().is_some()));
+    let Some(store) = cluster.value_store() else { return };
+    let report = store.report();
+    out.add("value_cache_engine", report.engine);
+    out.add_size("value_cache_capacity_bytes", report.capacity_bytes);
+    out.add_size("value_cache_resident_bytes", report.resident_bytes);
+    out.add_size("value_cache_disk_bytes", report.disk_bytes);
+    out.add_size("value_cache_file_bytes", report.file_bytes);
+    out.add("value_cache_hits", report.hits);
+    out.add("value_cache_misses", report.misses);
+    out.add("value_cache_miss_rate", format!("{:.4}", report.miss_rate));
 }
 
 /// Every acknowledged write is on disk, so there are never unsaved changes.

@@ -22,6 +22,7 @@ use crate::{
     admin::{Report, Verdict, status},
     net::ListenerKind,
     server::instance::Server,
+    values::{ValueCacheReport, ValueStore},
 };
 
 /// How long to wait for another node's report.
@@ -38,6 +39,8 @@ struct Usage {
     memory_limit: u64,
     /// While there are any, reaching the limit is normal.
     evictable_keys: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_cache: Option<ValueCacheReport>,
 }
 
 impl Usage {
@@ -49,6 +52,7 @@ impl Usage {
             expiring_keys: totals.iter().map(|group| group.expiring_keys).sum(),
             memory_bytes: memory.tracker.used_memory(),
             memory_limit: memory.limit().unwrap_or_default(),
+            value_cache: server.cluster.value_store().map(ValueStore::report),
             evictable_keys: memory.tracker.evictable_keys(memory.policy()),
         }
     }

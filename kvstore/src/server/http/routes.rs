@@ -13,7 +13,7 @@ use axum::{
 
 use super::{connections, login::credentials, overview, slow_log};
 use crate::{
-    admin::{self, Report, status},
+    admin::{self, status},
     net::{ListenerKind, Listeners},
     server::instance::Server,
 };
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) async fn serve(server: Arc<Server>, listeners: Listeners, stop: impl Future) {
     let router = Router::new()
         .route("/metrics", get(metrics))
-        .route("/status", get(async |State(server): State<Arc<Server>>| Json(report(&server).await)))
+        .route("/status", get(report))
         .route("/cluster", get(overview::cluster))
         .route("/slowlog", get(slow_log::slow_log))
         .route("/", get(Html(include_str!("page.html"))))
@@ -47,8 +47,8 @@ async fn authenticate(State(server): State<Arc<Server>>, request: Request, next:
     (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n").into_response()
 }
 
-async fn report(server: &Server) -> Report {
-    status::report(&server.cluster, &server.services, ListenerKind::Plain).await
+async fn report(State(server): State<Arc<Server>>) -> Response {
+    Json(status::full_report(&server.cluster, &server.services, ListenerKind::Plain).await).into_response()
 }
 
 /// 503 if a group has halted, which a restart usually fixes. It depends on no other node and never waits.
@@ -141,11 +141,19 @@ mod tests {
         assert!(text.starts_with("group 0 has halted: ") && text.contains("out of order"), "{text}");
         let (code, text) = readyz(state(), RawQuery(Some("verbose".into()))).await;
         assert!(code == StatusCode::SERVICE_UNAVAILABLE && text.contains("out of order"), "{text}");
-        assert!(report(&server).await.groups[0].halted);
+        assert!(
+            status::report(&server.cluster, &server.services, ListenerKind::Plain).await.groups[0].halted
+        );
 
         // Groups end during a shutdown, which must not fail the liveness probe.
         server.services.metrics.stopping.set(1);
         assert_eq!(livez(state()).await.0, StatusCode::OK);
-        assert!(report(&server).await.problems().iter().any(|problem| problem.contains("shutting down")));
+        assert!(
+            status::report(&server.cluster, &server.services, ListenerKind::Plain)
+                .await
+                .problems()
+                .iter()
+                .any(|problem| problem.contains("shutting down"))
+        );
     }
 }

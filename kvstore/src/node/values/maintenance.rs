@@ -1,0 +1,175 @@
+//! The background work on a running node's value store.
+
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+
+use paxos::{NodeId, directory::disk_space, node::Group};
+use tokio::{task::spawn_blocking, time::sleep};
+
+use crate::values::{ValueDirectory, ValueStore};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const DAMAGE_INTERVAL: Duration = Duration::from_millis(100);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
+/// Fewer deleted bytes than this are not worth an extra checkpoint.
+const MIN_RECLAIMABLE_BYTES: u64 = 8 << 20;
+/// A write that fails with less free space than this, or than a 20th of the disk, is blamed on a full disk.
+const FULL_DISK_BYTES: u64 = 256 << 20;
+
+/// Why the node must restart.
+#[derive(Clone, Debug)]
+pub(in crate::node) enum Restart {
+    Damaged(String),
+    /// The engines accept no writes after a failed one until they are reopened.
+    DiskWasFull,
+}
+
+impl fmt::Display for Restart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Damaged(why) => write!(f, "to repair its value store from other nodes: {why}"),
+            Self::DiskWasFull => {
+                f.write_str("to reopen its value store, which failed while the disk was full")
+            }
+        }
+    }
+}
+
+pub(in crate::node) struct Maintenance {
+    pub(in crate::node) node: NodeId,
+    pub(in crate::node) data_dir: PathBuf,
+    pub(in crate::node) store: Arc<ValueStore>,
+    pub(in crate::node) groups: Vec<Group>,
+}
+
+impl Maintenance {
+    /// Returns when the node must restart.
+    pub(in crate::node) async fn run(self) -> Restart {
+        let routine = async { tokio::join!(self.sample(), self.checkpoint(), self.finish_repair()) };
+        tokio::select! {
+            restart = self.repair() => restart,
+            restart = self.reclaim() => restart,
+            _ = routine => unreachable!("sampling never ends"),
+        }
+    }
+
+    /// Runs `work` on a thread that may block. `None` if it panicked.
+    async fn blocking<T: Send + 'static>(&self, work: fn(&ValueStore) -> T) -> Option<T> {
+        let store = Arc::clone(&self.store);
+        spawn_blocking(move || work(&store)).await.ok()
+    }
+
+    async fn sample(&self) {
+        loop {
+            self.blocking(ValueStore::sample).await;
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// A deleted value stays on disk while the last checkpoint refers to it. A command such as `FLUSHALL` adds
+    /// too little to the log to cause the next checkpoint.
+    async fn checkpoint(&self) {
+        let checkpointed = |group: &Group| group.metrics().snapshot_index.get();
+        loop {
+            let before: Vec<_> = self.groups.iter().map(checkpointed).collect();
+            sleep(CHECKPOINT_INTERVAL).await;
+            let stats = self.store.cache.stats();
+            if stats.reclaimable_bytes < (stats.disk_bytes / 4).max(MIN_RECLAIMABLE_BYTES) {
+                continue;
+            }
+            // A busy group takes enough checkpoints by itself.
+            for (group, before) in self.groups.iter().zip(before) {
+                if checkpointed(group) == before
+                    && let Err(error) = group.save_snapshot().await
+                {
+                    tracing::debug!(group = %group.id(), %error, "cannot take a checkpoint to free deleted values");
+                }
+            }
+        }
+    }
+
+    /// Reclaims space until the engine fails.
+    async fn reclaim(&self) -> Restart {
+        let mut write_errors = 0;
+        let error = loop {
+            sleep(INTERVAL).await;
+            let mut result = self.blocking(|store| store.blobs.reclaim()).await;
+            let earlier_errors = std::mem::replace(&mut write_errors, self.store.cache.stats().write_errors);
+            if write_errors > earlier_errors && matches!(result, Some(Ok(()))) {
+                result = self.blocking(|store| store.blobs.sync()).await;
+            }
+            match result {
+                Some(Ok(())) => {}
+                Some(Err(error)) => break error.to_string(),
+                None => break "the storage engine panicked".to_owned(),
+            }
+        };
+        if !self.is_disk_full() {
+            return self.request_repair(error).await;
+        }
+        tracing::error!(error, "cannot write values to the full disk; free up space");
+        while self.is_disk_full() {
+            sleep(INTERVAL).await;
+        }
+        Restart::DiskWasFull
+    }
+
+    fn is_disk_full(&self) -> bool {
+        disk_space(&self.data_dir).is_some_and(|disk| disk.free < FULL_DISK_BYTES.min(disk.total / 20))
+    }
+
+    /// Waits until a group fails to read a value.
+    async fn repair(&self) -> Restart {
+        loop {
+            if let Some(why) = self.groups.iter().find_map(|group| self.store.cache.damage(group.id().0)) {
+                return self.request_repair(why).await;
+            }
+            sleep(DAMAGE_INTERVAL).await;
+        }
+    }
+
+    /// Waits while this node has the only copy of a group, since a repair could then restore nothing.
+    async fn request_repair(&self, why: String) -> Restart {
+        let is_alone = |group: &Group| matches!(&group.membership().borrow().members[..], [only] if only.node == self.node);
+        if self.groups.iter().any(is_alone) {
+            tracing::error!(
+                why,
+                "the value store is damaged, and no other node has a copy; restore a backup"
+            );
+        }
+        while self.groups.iter().any(is_alone) {
+            sleep(INTERVAL).await;
+        }
+        let directory = ValueDirectory::new(&self.data_dir);
+        loop {
+            let directory = directory.clone();
+            match spawn_blocking(move || directory.request_repair())
+                .await
+                .unwrap_or_else(|error| Err(error.into()))
+            {
+                Ok(()) => return Restart::Damaged(why),
+                Err(error) => tracing::error!(why, %error, "cannot start the repair of the value store"),
+            }
+            sleep(10 * INTERVAL).await;
+        }
+    }
+
+    /// Deletes the damaged store once every group has caught up.
+    async fn finish_repair(&self) {
+        let directory = ValueDirectory::new(&self.data_dir);
+        let Some(damaged) = directory.damaged() else { return };
+        for group in &self.groups {
+            while group.read_barrier().await.is_err() {
+                sleep(INTERVAL).await;
+            }
+        }
+        match spawn_blocking(move || directory.remove(&damaged))
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+        {
+            Ok(()) => tracing::info!("the value store is repaired"),
+            Err(error) => {
+                tracing::warn!(%error, "the value store is repaired, but the old one cannot be deleted")
+            }
+        }
+    }
+}
