@@ -10,6 +10,8 @@
 //! | `KVSTORE_CHAOS_SEEDS` | 1 | the number of consecutive seeds to run |
 
 mod accounts;
+#[cfg(all(feature = "wal", feature = "fjall"))]
+mod checkpoints;
 mod clients;
 #[cfg(feature = "wal")]
 mod eviction;
@@ -73,4 +75,16 @@ fn sqlite_survives_chaos() {
 #[test]
 fn wal_survives_chaos() {
     chaos("wal", 3);
+}
+
+#[cfg(all(feature = "wal", feature = "fjall"))]
+#[test]
+fn wal_with_fjall_survives_chaos() {
+    chaos("wal_with_fjall", 4);
+}
+
+#[cfg(all(feature = "wal", feature = "redb"))]
+#[test]
+fn wal_with_redb_survives_chaos() {
+    chaos("wal_with_redb", 5);
 }

@@ -135,7 +135,8 @@ impl Nodes {
         let mut command = kvstore(&["serve", "--id", &id]);
         command
             .args(flags)
-            .args(["--cluster-id", "chaos", "--storage", &self.storage])
+            .args(["--cluster-id", "chaos"])
+            .args(storage_flags(&self.storage))
             .args(["--resp", &self.resp[node - 1], "--http", &self.http[node - 1]])
             .args(["--data-dir", &data_dir, "--exit-with-stdin"])
             .stdin(Stdio::piped())
@@ -268,6 +269,14 @@ impl Drop for Nodes {
             self.kill(node);
         }
     }
+}
+
+/// `storage` is a log backend, or `BACKEND_with_ENGINE` for nodes that keep every value on disk. Those take
+/// frequent checkpoints, so that faults interrupt them, and nodes that were down need a snapshot.
+fn storage_flags(storage: &str) -> Vec<&str> {
+    let Some((backend, engine)) = storage.split_once("_with_") else { return vec!["--storage", storage] };
+    let checkpoints = ["--snapshot-entries", "100", "--snapshot-tail", "100"];
+    [&["--storage", backend, "--value-cache", "1", "--value-storage", engine][..], &checkpoints].concat()
 }
 
 pub(crate) fn data_dir(directory: &Path, node: usize) -> PathBuf {

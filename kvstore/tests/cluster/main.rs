@@ -14,3 +14,5 @@ mod load;
 mod released;
 mod threads;
 mod upgrade;
+#[cfg(all(feature = "wal", feature = "fjall"))]
+mod value_cache;

@@ -125,6 +125,14 @@ impl Cluster {
         self.nodes[node - 1] = Some(child);
     }
 
+    /// Kills `node` and starts it with `flags`, which replace the extra flags of all later starts.
+    pub fn restart_with(&mut self, node: usize, flags: &[&str]) {
+        self.kill(node);
+        self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        self.start_node(node);
+        self.wait_until_it_reads(node);
+    }
+
     pub fn pid(&self, node: usize) -> u32 {
         self.nodes[node - 1].as_ref().expect("the node is running").id()
     }
@@ -183,6 +191,20 @@ impl Cluster {
     pub fn status(&self, node: usize) -> redis::RedisResult<serde_json::Value> {
         let text: String = redis::cmd("KV.STATUS").query(&mut self.client(node)?)?;
         Ok(serde_json::from_str(&text).expect("a status is JSON"))
+    }
+
+    /// Waits until the running nodes report the same slot and digest for every group.
+    pub fn wait_for_same_digests(&self) {
+        let digests = |node| -> Option<Vec<(u64, String)>> {
+            let digest = |group: &serde_json::Value| {
+                Some((group["applied"].as_u64()?, group["digest"].as_str()?.into()))
+            };
+            self.status(node).ok()?["groups"].as_array()?.iter().map(digest).collect()
+        };
+        eventually("the digests are equal", || {
+            let all: Vec<_> = self.running().map(digests).collect();
+            if all.iter().all(|one| one.is_some() && *one == all[0]) { Ok(()) } else { Err(all) }
+        });
     }
 
     /// Waits until a running node leads the first group, and returns its ID.

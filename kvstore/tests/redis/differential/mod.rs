@@ -46,6 +46,23 @@ fn scripts_see_the_same_replies_as_in_redis() {
     compare_replies(Mode::Scripted);
 }
 
+#[cfg(all(feature = "wal", feature = "fjall"))]
+#[test]
+fn a_node_with_every_value_on_disk_replies_as_redis_and_has_the_digest_of_a_node_in_memory() {
+    let Some(redis) = RedisServer::start() else { return };
+    let mut cluster = Cluster::start(2, &[]);
+    cluster.restart_with(1, &["--value-cache", "1", "--snapshot-entries", "50"]);
+    let runs = [("2", Mode::Direct), ("3", Mode::Direct), ("2", Mode::Scripted), ("3", Mode::Scripted)];
+    for (seed, (version, mode)) in (setting("AS_REDIS_SEED", 1)..).zip(runs) {
+        let clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[0])];
+        let found = compare::run(clients, version, mode, seed, setting("AS_REDIS_COMMANDS", 5_000) / 4);
+        assert!(found.is_empty(), "RESP{version}, {mode:?}, {} differences:\n{found}", found.len());
+        cluster.wait_for_same_digests();
+    }
+    let status = cluster.status(1).expect("a status");
+    assert!(status["value_cache"]["misses"].as_u64() > Some(100), "{status}");
+}
+
 #[test]
 fn random_commands_cause_the_same_keyspace_events_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };

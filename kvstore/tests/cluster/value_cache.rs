@@ -1,0 +1,265 @@
+//! Nodes that keep values on disk: more data than the cache, changes of the setting, backups, and corruption.
+
+use std::{
+    fs,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use kvstore_testkit::{Cluster, eventually, http, run};
+use redis::{Connection, RedisResult, cmd};
+
+const CACHE: [&str; 2] = ["--value-cache", "1mb"];
+const CACHE_BYTES: u64 = 1 << 20;
+const VALUE_BYTES: usize = 16_000;
+/// Four times the cache.
+const KEYS: u64 = 256;
+/// More than fjall's memtable holds, so that the first keys are read from its files.
+const MANY_KEYS: u64 = 1_100;
+const ELEMENTS: u64 = 64;
+
+fn value(key: u64) -> Vec<u8> {
+    let mut value = vec![0; VALUE_BYTES];
+    fastrand::Rng::with_seed(key).fill(&mut value);
+    value
+}
+
+/// Writes `keys` strings and a long list.
+fn fill(cluster: &Cluster, keys: u64) {
+    let mut client = cluster.connect(1);
+    for first in (0..keys).step_by(32) {
+        let mut pipeline = redis::pipe();
+        (first..keys.min(first + 32)).for_each(|key| _ = pipeline.set(key, value(key)));
+        eventually("strings are written", || pipeline.exec(&mut client));
+    }
+    let mut list = redis::pipe();
+    list.del("list").rpush("list", (0..ELEMENTS).map(value).collect::<Vec<_>>());
+    eventually("a list is written", || list.exec(&mut client));
+}
+
+/// Fails on an error, and panics on a wrong reply.
+fn read_all(client: &mut Connection, keys: u64) -> RedisResult<()> {
+    for key in 0..keys {
+        let found: Option<Vec<u8>> = cmd("GET").arg(key).query(client)?;
+        assert!(found == Some(value(key)), "key {key} has {:?} bytes", found.map(|found| found.len()));
+    }
+    let list: Vec<Vec<u8>> = cmd("LRANGE").arg(&["list", "0", "-1"]).query(client)?;
+    assert!(list.into_iter().eq((0..ELEMENTS).map(value)));
+    Ok(())
+}
+
+fn assert_has_all(cluster: &Cluster, node: usize, keys: u64) {
+    eventually("all values are read", || {
+        cluster
+            .client(node)
+            .and_then(|mut client| read_all(&mut client, keys))
+            .map_err(|error| (error, cluster.log(node)))
+    });
+}
+
+fn statistic(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    let status = eventually("a status", || cluster.status(node));
+    status["value_cache"][name].as_u64().unwrap_or_else(|| panic!("no {name} in {status}"))
+}
+
+fn wait_for(cluster: &Cluster, node: usize, name: &str, is_wanted: impl Fn(u64) -> bool) {
+    eventually(name, || {
+        let found = statistic(cluster, node, name);
+        if is_wanted(found) { Ok(()) } else { Err(found) }
+    });
+}
+
+fn checkpoint(cluster: &Cluster, node: usize) {
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    eventually("a checkpoint", || {
+        let saved = run(&["snapshot", "save", "--endpoints", &endpoint]);
+        if saved.status.success() { Ok(()) } else { Err(saved) }
+    });
+}
+
+fn store(cluster: &Cluster, node: usize) -> PathBuf {
+    cluster.data_dir(node).join("values-fjall")
+}
+
+/// Overwrites part of every block of the store's large files, in place.
+fn corrupt(path: &Path) {
+    if path.is_dir() {
+        return fs::read_dir(path).unwrap().for_each(|entry| corrupt(&entry.unwrap().path()));
+    }
+    let Ok(file) = fs::File::options().write(true).open(path) else { return };
+    for at in (CACHE_BYTES..file.metadata().unwrap().len().min(16 << 20)).step_by(8_192) {
+        file.write_all_at(b"corrupt", at).unwrap();
+    }
+}
+
+/// Starts a cluster whose logs are trimmed at every snapshot, so that only a snapshot can repair a node.
+fn start(size: usize, flags: &[&str]) -> Cluster {
+    Cluster::start(size, &[flags, &["--snapshot-tail", "0"]].concat())
+}
+
+#[test]
+fn a_node_holds_more_than_its_cache_and_works_with_nodes_that_have_none() {
+    let mut cluster = start(2, &["--groups", "2"]);
+    cluster.restart_with(1, &[&CACHE[..], &["--snapshot-tail", "0"]].concat());
+    fill(&cluster, KEYS);
+    assert_has_all(&cluster, 1, KEYS);
+    wait_for(&cluster, 1, "resident_bytes", |bytes| bytes <= CACHE_BYTES);
+    wait_for(&cluster, 1, "file_bytes", |bytes| bytes > 0);
+    assert!(statistic(&cluster, 1, "disk_bytes") > 3 * CACHE_BYTES && statistic(&cluster, 1, "misses") > 0);
+    assert!(cluster.status(2).unwrap().get("value_cache").is_none());
+    let info: String = cmd("INFO").arg("tiering").query(&mut cluster.connect(1)).unwrap();
+    assert!(info.contains("value_cache_capacity_bytes:1048576\r\n"), "{info}");
+    assert!(
+        http::metrics(cluster.http[0]).unwrap().contains("\nkvstore_value_cache_capacity_bytes 1048576\n")
+    );
+    assert!(http::get(cluster.http[0], "/cluster").unwrap().body.contains(r#""capacity_bytes":1048576"#));
+
+    [1, 2].into_iter().for_each(|node| checkpoint(&cluster, node));
+    cluster.kill(1);
+    cluster.start_node(1);
+    assert_has_all(&cluster, 1, KEYS);
+    let joined = cluster.join_node();
+    assert_has_all(&cluster, joined, KEYS);
+    assert!(statistic(&cluster, joined, "disk_bytes") > 3 * CACHE_BYTES);
+    cluster.wait_for_same_digests();
+}
+
+#[test]
+fn blocking_commands_and_pipelined_reads_load_values_from_disk() {
+    let cluster = start(1, &["--value-cache", "1"]);
+    fill(&cluster, 2);
+    let mut client = cluster.connect(1);
+    let popped: (String, Vec<u8>) = cmd("BLPOP").arg(&["list", "5"]).query(&mut client).unwrap();
+    assert!(popped.1 == value(0));
+    let mut pipeline = redis::pipe();
+    pipeline.append(0, "x").ignore().get(1).append(1, "y").ignore().get(0);
+    let read: (Vec<u8>, Vec<u8>) = pipeline.query(&mut client).unwrap();
+    assert!(read == (value(1), [value(0), b"x".into()].concat()));
+    assert!(statistic(&cluster, 1, "misses") > 0);
+}
+
+#[test]
+fn a_restart_turns_the_cache_on_and_off() {
+    let mut cluster = start(1, &[]);
+    fill(&cluster, KEYS);
+    let redb = [&CACHE[..], &["--value-storage", "redb"]].concat();
+    let settings: [&[&str]; 4] = [&CACHE, if cfg!(feature = "redb") { &redb } else { &CACHE }, &[], &CACHE];
+    for (restarts, flags) in settings.into_iter().enumerate() {
+        checkpoint(&cluster, 1);
+        let count: usize = cmd("INCR").arg("only in the log").query(&mut cluster.connect(1)).unwrap();
+        assert_eq!(count, restarts + 1);
+        cluster.restart_with(1, &[flags, &["--snapshot-tail", "0"]].concat());
+        assert_has_all(&cluster, 1, KEYS);
+        assert_eq!(store(&cluster, 1).exists(), flags == CACHE, "{flags:?}");
+    }
+}
+
+#[test]
+fn backups_of_a_running_and_of_a_stopped_node_are_restored_through_the_cache() {
+    let mut cluster = start(1, &CACHE);
+    fill(&cluster, KEYS / 2);
+    checkpoint(&cluster, 1);
+    fill(&cluster, KEYS);
+    let (endpoint, data_dir) =
+        (format!("127.0.0.1:{}", cluster.resp[0]), cluster.data_dir(1).display().to_string());
+    for source in [["--endpoints", &endpoint], ["--data-dir", &data_dir]] {
+        let file = cluster.directory.path().join("backup").display().to_string();
+        let saved = run(&[&["backup", "save", &file], &source[..]].concat());
+        assert!(saved.status.success(), "{}", String::from_utf8_lossy(&saved.stderr));
+        cluster.kill(1);
+        let restored = start(1, &[&CACHE[..], &["--restore", &file]].concat());
+        assert_has_all(&restored, 1, KEYS);
+        assert!(statistic(&restored, 1, "disk_bytes") > 3 * CACHE_BYTES);
+    }
+}
+
+#[test]
+fn an_idle_node_frees_deleted_values() {
+    let cluster = start(1, &CACHE);
+    fill(&cluster, MANY_KEYS);
+    checkpoint(&cluster, 1);
+    let files = || {
+        let blobs = fs::read_dir(store(&cluster, 1).join("keyspaces/1/blobs")).unwrap();
+        blobs.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>()
+    };
+    eventually("the values are in files", || if files() > 8 << 20 { Ok(()) } else { Err(files()) });
+    cmd("FLUSHALL").exec(&mut cluster.connect(1)).unwrap();
+    eventually("the files are deleted", || if files() < 1 << 20 { Ok(()) } else { Err(files()) });
+}
+
+#[test]
+fn a_corrupt_store_is_repaired_from_another_node_while_running_and_at_startup() {
+    let mut cluster = start(2, &[]);
+    cluster.restart_with(1, &[&CACHE[..], &["--snapshot-tail", "0"]].concat());
+    fill(&cluster, MANY_KEYS);
+    let repairs = |cluster: &Cluster| cluster.log(1).matches("the value store is repaired").count();
+    for (is_running, expected) in [(true, 1), (false, 2)] {
+        [1, 2].into_iter().for_each(|node| checkpoint(&cluster, node));
+        if !is_running {
+            cluster.kill(1);
+        }
+        eventually("the corruption is found", || {
+            corrupt(&store(&cluster, 1));
+            if !is_running {
+                cluster.start_node(1);
+                return Ok(());
+            }
+            // Until the memtable is flushed, no read touches the files.
+            read_all(&mut cluster.connect(1), MANY_KEYS).err().map(drop).ok_or("all reads succeed")
+        });
+        assert_has_all(&cluster, 1, MANY_KEYS);
+        eventually("the repair ends", || {
+            if repairs(&cluster) == expected { Ok(()) } else { Err(cluster.log(1)) }
+        });
+        assert!(!cluster.data_dir(1).join("values.damaged").exists());
+        cluster.wait_for_same_digests();
+    }
+}
+
+#[test]
+fn the_only_node_halts_on_corruption_and_does_not_start_empty() {
+    let mut cluster = start(1, &CACHE);
+    fill(&cluster, MANY_KEYS);
+    // With its whole log, the node would rebuild the store by itself.
+    eventually("the log is trimmed", || {
+        checkpoint(&cluster, 1);
+        fill(&cluster, 1);
+        let first = cluster.status(1).unwrap()["groups"][0]["first_slot"].as_u64();
+        if first > Some(1) { Ok(()) } else { Err(first) }
+    });
+    fill(&cluster, 1);
+    eventually("the corruption is found", || {
+        corrupt(&store(&cluster, 1));
+        read_all(&mut cluster.connect(1), MANY_KEYS).err().ok_or("all reads succeed")
+    });
+    eventually("the node halts", || {
+        let halted = http::get(cluster.http[0], "/livez").unwrap().status == 503;
+        if halted && cluster.log(1).contains("no other node has a copy") {
+            Ok(())
+        } else {
+            Err(cluster.log(1))
+        }
+    });
+    cluster.kill(1);
+    cluster.start_node(1);
+    assert!(!cluster.ends_well(1));
+    assert!(cluster.log(1).contains("no other node can repair it; restore a backup"), "{}", cluster.log(1));
+}
+
+#[test]
+fn settings_that_cannot_work_are_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let error = |setting: &str| {
+        let file = directory.path().join("kvstore.toml");
+        let data_dir = directory.path().join("data");
+        let node = format!("id = 1\ncluster = '1=127.0.0.1:1'\ndata-dir = '{}'", data_dir.display());
+        fs::write(&file, format!("{node}\nvalue-cache = '1gb'\n{setting}")).unwrap();
+        String::from_utf8_lossy(&run(&["config", "check", &file.display().to_string()]).stderr).into_owned()
+    };
+    assert_eq!(error(""), "");
+    assert!(error("value-storage = 'rocksdb'").contains("expected fjall or redb"));
+    assert_eq!(error("value-storage = 'redb'").contains("--features redb"), !cfg!(feature = "redb"));
+    if cfg!(feature = "memory") {
+        assert!(error("storage = 'memory'").contains("needs a --storage other than memory"));
+    }
+}
