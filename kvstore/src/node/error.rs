@@ -131,11 +131,6 @@ pub(super) enum Cause {
     Consensus(NodeError),
     #[error("the value store in {0} {1}")]
     Values(PathBuf, ValueError),
-    #[error(
-        "the value store of group {0} is damaged or incomplete, and no other node can repair it; restore a backup \
-         into a new --data-dir"
-    )]
-    Unrepairable(u32),
     #[error("group {0} cannot start: {1}")]
     Group(u32, NodeError),
     #[error(

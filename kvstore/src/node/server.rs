@@ -4,9 +4,7 @@
 use std::sync::Arc;
 
 use kvstore_engine::{NodeAddresses, session_limits};
-use paxos::{
-    GroupId, Member, Membership, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions,
-};
+use paxos::{GroupId, Member, Membership, NodeId, Read, node::Group, sessions::Sessions};
 use tokio::sync::SetOnce;
 
 use super::{
@@ -61,13 +59,7 @@ impl Servers {
             } else {
                 consensus.add_group(GroupId(id), membership.clone(), machine).await
             };
-            groups.push(group.map_err(|error| match error {
-                NodeError::Storage(StorageError::Corrupt(why)) if values.is_some() => {
-                    tracing::error!(group = id, "{why}");
-                    Cause::Unrepairable(id)
-                }
-                error => Cause::Group(id, error),
-            })?);
+            groups.push(group.map_err(|error| Cause::Group(id, error))?);
         }
 
         let settings = Settings {

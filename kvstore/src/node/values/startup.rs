@@ -135,7 +135,11 @@ pub(in crate::node) fn open_machines(
         opened if !directory.needs_repair() => return Ok(opened?),
         _ => "the previous run found damage".to_owned(),
     };
-    tracing::error!(why, "the value store is damaged; moving it to {DAMAGED} and rebuilding it");
+    tracing::error!(
+        why,
+        "the value store is damaged; moving it to {DAMAGED} and rebuilding it. If no other node has the data, \
+         restore a backup"
+    );
     directory.set_aside(engine)?;
     Ok(open()?)
 }
