@@ -64,7 +64,7 @@ fn value(Env { cluster, services, .. }: Env<'_>, setting: &Setting) -> String {
         "port" => cluster.settings.addresses.host_and_port().1,
         "protected-mode" => yes_or_no(services.auth.users.protected_mode),
         // Only a hash of the password is stored.
-        "requirepass" if !services.auth.users.are_open() => "(set)",
+        "requirepass" if !services.auth.users.default_needs_no_password() => "(set)",
         _ => return services.config.get(setting),
     };
     value.to_owned()

@@ -69,12 +69,12 @@ fn reset(cx: &mut Context<'_>) -> HandlerResult {
 
 async fn auth(cx: &mut Context<'_>) -> HandlerResult {
     let auth = &cx.env.services.auth;
-    if cx.args.len() == 2 && auth.users.are_open() {
+    if cx.args.len() == 2 && auth.users.default_needs_no_password() {
         // The password may have just been set through another node.
         auth.refresh().await;
     }
     let (name, password) = match cx.args.len() {
-        2 if auth.users.are_open() => {
+        2 if auth.users.default_needs_no_password() => {
             return Err(invalid!(
                 "AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?"

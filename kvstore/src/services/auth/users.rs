@@ -145,7 +145,7 @@ impl Users {
     }
 
     /// Whether clients are the default user without a password.
-    pub(crate) fn are_open(&self) -> bool {
+    pub(crate) fn default_needs_no_password(&self) -> bool {
         self.find(DEFAULT_USER).is_some_and(|user| user.is_open())
     }
 

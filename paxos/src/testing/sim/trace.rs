@@ -84,7 +84,7 @@ pub fn message(message: &Message) -> String {
             format!("{name} {} chosen {chosen}", span(*from, entries.len()))
         }
         Message::Forward { ballot: _, incarnation, first, commands } => {
-            format!("{name} life {} commands {first}+{}", incarnation.0, commands.len())
+            format!("{name} incarnation {} commands {first}+{}", incarnation.0, commands.len())
         }
         Message::Trimmed { snapshot } => format!("{name}, snapshot {snapshot}"),
         Message::FetchSnapshot { upto, offset } => format!("{name} {upto} from {offset}"),
@@ -92,7 +92,7 @@ pub fn message(message: &Message) -> String {
             format!("{name} {}", piece(*upto, *total, *offset, data.len()))
         }
         Message::Forwarded { ballot: _, incarnation, expected } => {
-            format!("{name} life {} expects {expected}", incarnation.0)
+            format!("{name} incarnation {} expects {expected}", incarnation.0)
         }
         Message::ReadIndex { token } => format!("{name} #{token}"),
         Message::ReadIndexReply { token, slot } => match slot {

@@ -243,12 +243,12 @@ fn to_number(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> 
 
 fn to_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let value = check::any(m, arguments, 0)?;
-    let text = shown(m, value)?;
+    let text = to_display_string(m, value)?;
     m.give(text)
 }
 
 /// Converts a value to a string. Tables and functions are identified by creation order instead of by address.
-fn shown(m: &mut Machine<'_>, value: Value) -> Result<Value, Fault> {
+fn to_display_string(m: &mut Machine<'_>, value: Value) -> Result<Value, Fault> {
     let handler = m.metamethod(value, Known::ToString);
     if !handler.is_nil() {
         return calls::call_value(m, handler, &[value]);

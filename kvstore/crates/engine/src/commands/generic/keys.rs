@@ -91,7 +91,7 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 }
 
 /// Renames a key. Returns false if the destination exists and may not be replaced.
-fn moved(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> Outcome<bool> {
+fn rename_key(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> Outcome<bool> {
     let (from, to) = (operands.required()?, operands.required()?);
     let is_free = ctx.get(to).is_none();
     if ctx.get(from).is_none() {
@@ -109,12 +109,12 @@ fn moved(ctx: &mut Context<'_>, mut operands: Operands<'_>, replaces: bool) -> O
 }
 
 fn rename(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    moved(ctx, operands, true)?;
+    rename_key(ctx, operands, true)?;
     reply_ok(reply)
 }
 
 fn renamenx(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let is_moved = moved(ctx, operands, false)?;
+    let is_moved = rename_key(ctx, operands, false)?;
     reply_integer(reply, is_moved)
 }
 

@@ -141,9 +141,9 @@ impl<'a> Request<'a> {
         by: Pattern<'a>,
         wanted: Range<usize>,
     ) -> Outcome<Vec<&'a [u8]>> {
-        let mut weighed = weighed(ctx, record, by)?;
-        weighed.sort_by(|one, other| self.directed(one.0.cmp(&other.0)));
-        Ok(weighed[wanted].iter().map(|(_, member)| *member).collect())
+        let mut with_sort_keys = with_sort_keys(ctx, record, by)?;
+        with_sort_keys.sort_by(|one, other| self.directed(one.0.cmp(&other.0)));
+        Ok(with_sort_keys[wanted].iter().map(|(_, member)| *member).collect())
     }
 
     fn by_number(
@@ -153,17 +153,18 @@ impl<'a> Request<'a> {
         by: Pattern<'a>,
         wanted: Range<usize>,
     ) -> Outcome<Vec<&'a [u8]>> {
-        let weigh = |(weight, member): Weighed<'a>| {
+        let weigh = |(weight, member): WithSortKey<'a>| {
             let weight = weight.map_or(Some(0.0), |weight| float::parse_weight(&weight.read_all()))?;
             // Normalize negative zero.
             Some((weight + 0.0, member))
         };
-        let weighed: Option<Vec<(f64, &[u8])>> = weighed(ctx, record, by)?.into_iter().map(weigh).collect();
-        let mut weighed =
-            weighed.ok_or_else(|| invalid("One or more scores can't be converted into double"))?;
-        weighed
+        let with_sort_keys: Option<Vec<(f64, &[u8])>> =
+            with_sort_keys(ctx, record, by)?.into_iter().map(weigh).collect();
+        let mut with_sort_keys =
+            with_sort_keys.ok_or_else(|| invalid("One or more scores can't be converted into double"))?;
+        with_sort_keys
             .sort_by(|one, other| self.directed(one.0.total_cmp(&other.0).then_with(|| one.1.cmp(other.1))));
-        Ok(weighed[wanted].iter().map(|(_, member)| *member).collect())
+        Ok(with_sort_keys[wanted].iter().map(|(_, member)| *member).collect())
     }
 
     const fn directed(&self, order: Ordering) -> Ordering {
@@ -193,10 +194,14 @@ fn members<'a>(ctx: &'a Context<'_>, record: &'a Record, positions: Range<usize>
 }
 
 /// A member's sort key, if it has one, and the member.
-type Weighed<'a> = (Option<StringRef<'a>>, &'a [u8]);
+type WithSortKey<'a> = (Option<StringRef<'a>>, &'a [u8]);
 
 /// All members with their sort keys.
-fn weighed<'a>(ctx: &'a Context<'_>, record: &'a Record, by: Pattern<'a>) -> Outcome<Vec<Weighed<'a>>> {
+fn with_sort_keys<'a>(
+    ctx: &'a Context<'_>,
+    record: &'a Record,
+    by: Pattern<'a>,
+) -> Outcome<Vec<WithSortKey<'a>>> {
     let all = members(ctx, record, 0..record.element_count())?;
     ctx.try_charge(cost::SORT_ELEMENT, all.len())?;
     let weigh = |member| {

@@ -49,7 +49,7 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     let Some(key) = operands.next() else { return reply_help(reply, HELP) };
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
     match name {
-        "stream" => return describe_stream(ctx, stream, shown(given, operands)?, reply),
+        "stream" => return describe_stream(ctx, stream, parse_full_option(given, operands)?, reply),
         "groups" => {
             let (progress, groups) = (ReadProgress::of(stream, ctx.version()), stream.groups());
             ctx.try_charge(cost::STREAM_INFO_ITEM, groups.len())?;
@@ -92,7 +92,7 @@ const NODE_ENTRIES: usize = 100;
 
 /// Parses the options of `XINFO STREAM`. With `FULL`, returns the maximum length of each list. `given` is the
 /// subcommand as the client spelled it.
-fn shown(given: &[u8], mut options: Operands<'_>) -> Outcome<Option<usize>> {
+fn parse_full_option(given: &[u8], mut options: Operands<'_>) -> Outcome<Option<usize>> {
     let options: [Option<&[u8]>; 4] = [(); 4].map(|()| options.next());
     Ok(match options {
         [None, ..] => None,
