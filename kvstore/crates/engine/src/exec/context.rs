@@ -14,6 +14,7 @@ use crate::spec::{
 };
 use crate::store::{
     Keyspace, Kind, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, UsageTracker, mix,
+    tier,
 };
 use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
@@ -337,7 +338,7 @@ impl<'a> Context<'a> {
     /// Counts an access to a key after a command has run, or forgets the key if the command has deleted it.
     pub(crate) fn record_access(&self, key: &[u8], is_write: bool) {
         let is_exempt = !self.is_replicated && self.header.client == Some(NO_TOUCH);
-        let Some(tracker) = self.accesses().filter(|_| !is_exempt) else { return };
+        let Some(tracker) = self.accesses().filter(|_| !is_exempt && !tier::is_trial()) else { return };
         if self.keyspace().get(key).is_some() {
             tracker.touch(self.database(), key, !self.is_replicated);
         } else if is_write {

@@ -112,7 +112,8 @@ impl ReadBatch {
 
     /// Whether the next [`pop`](Self::pop) may have to read the disk.
     pub fn pop_may_block(&self) -> bool {
-        matches!(lock(&self.reads).queue.front(), Some((_, Read::Deferred(_, store, _))) if store.has_unloaded_values())
+        let reads = lock(&self.reads);
+        matches!(reads.queue.front(), Some((_, Read::Deferred(_, store, _))) if store.has_unloaded_values())
     }
 }
 

@@ -2,20 +2,32 @@
 //!
 //! A wrong prediction only costs time: the command then reads the disk wherever it runs.
 
+use std::{sync::OnceLock, thread};
+
 use bytes::{Bytes, BytesMut};
 use kvstore_resp::is;
+use paxos::ApplyCommand;
 
 use crate::dispatch::{answer_query, apply_entry, registry};
 use crate::exec::{EventBuffer, LookupCounters, Operation};
 use crate::op;
 use crate::spec::{Header, Keys, Opcode, Operands, codec};
 use crate::store::{
-    Store,
-    tier::{catch_disk_errors, without_waiting},
+    Edge, Record, Store,
+    tier::{catch_disk_errors, would_wait},
 };
 
-/// A write to a value of more blobs than this is assumed to read the disk.
-const MAX_CHECKED_BLOBS: usize = 16;
+/// A write to a value of more blobs than this is assumed to read the disk. Checking them for each command
+/// would take longer than a thread switch for the whole run.
+const MAX_BLOBS_PER_WRITE: usize = 16;
+
+/// The same for a query that uses more blobs than this. It also bounds the work that a trial repeats.
+const MAX_BLOBS_PER_QUERY: usize = 64;
+
+/// The fewest reads that are worth a thread of their own.
+const READS_PER_LOADER: usize = 8;
+
+const MAX_LOADERS: usize = 8;
 
 /// Commands that replace or delete values without reading them.
 const BLIND_WRITES: [Opcode; 6] =
@@ -45,30 +57,52 @@ impl<'a> Call<'a> {
     }
 
     fn may_read_values(&self) -> bool {
-        let keeps_blind = |option: &[u8]| {
+        let ignores_value = |option: &[u8]| {
             option.first().is_some_and(u8::is_ascii_digit)
                 || ["NX", "XX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].iter().any(|word| is(option, word))
         };
         if self.operation.code == op::SET.code {
-            return !self.operands.clone().skip(2).all(keeps_blind);
+            return !self.operands.clone().skip(2).all(ignores_value);
         }
         !self.operation.command.keys.is_none() && !BLIND_WRITES.contains(&self.operation.code)
     }
 
-    /// Whether the values of all declared keys are known to be in memory.
-    fn is_cached(&self, store: &Store, max_blobs: usize) -> bool {
+    /// Tests the records of the declared keys that exist.
+    fn all_records<'s>(&self, store: &'s Store, mut test: impl FnMut(&'s Record) -> bool) -> bool {
         let (keyspace, keys) = (store.database(self.header.database), self.operation.command.keys);
-        let is_cached = |key| keyspace.get(key).is_none_or(|record| record.is_cached(max_blobs));
+        let passes = |key: &[u8]| keyspace.get(key).is_none_or(&mut test);
         if keys == Keys::ONE {
-            return self.operands.clone().take(1).all(is_cached);
+            return self.operands.clone().take(1).all(passes);
         }
         let args: Vec<&[u8]> = [&b""[..]].into_iter().chain(self.operands.clone()).collect();
         let argument = |at: usize| args.get(at).copied().unwrap_or_default();
-        keys.positions(args.len(), argument).map(argument).all(is_cached)
+        keys.positions(args.len(), argument).map(argument).all(passes)
+    }
+
+    /// The end of a list or a stream, if the command touches nothing else. Queues are usually too long to
+    /// check in full, and only their ends are hot.
+    fn edge(&self) -> Option<Edge> {
+        let is_any = |operations: &[Operation]| operations.iter().any(|it| it.code == self.operation.code);
+        // Without a second operand, a pop takes one element. `XADD` has its trimming options there.
+        let second = self.operands.clone().nth(1);
+        let is_id = second.and_then(<[u8]>::first).is_some_and(|byte| *byte == b'*' || byte.is_ascii_digit());
+        if is_any(&[op::LPUSH, op::BLPOP]) || is_any(&[op::LPOP]) && second.is_none() {
+            return Some(Edge::First);
+        }
+        let is_last = is_any(&[op::RPUSH, op::BRPOP])
+            || is_any(&[op::RPOP]) && second.is_none()
+            || is_any(&[op::XADD]) && is_id;
+        is_last.then_some(Edge::Last)
     }
 
     fn may_miss(&self, store: &Store) -> bool {
-        self.any(|call| call.may_read_values() && !call.is_cached(store, MAX_CHECKED_BLOBS))
+        self.any(|call| {
+            let is_cached = |record: &Record| match call.edge() {
+                Some(edge) => record.is_cached_at(edge),
+                None => record.is_cached(MAX_BLOBS_PER_WRITE),
+            };
+            call.may_read_values() && !call.all_records(store, is_cached)
+        })
     }
 }
 
@@ -78,27 +112,56 @@ pub fn may_read_values(entry: &[u8]) -> bool {
     Call::decode(entry).is_some_and(|call| call.any(Call::may_read_values))
 }
 
-/// Whether applying `entry` may read the disk, apart from the undeclared keys of a script.
+/// Whether applying `entry` may read the disk. Not for scripts, which may use undeclared keys.
 pub(super) fn entry_may_miss(store: &Store, entry: &[u8]) -> bool {
-    // `TICK` removes expired fields from hashes, and `UPGRADE` converts long strings.
-    let names_no_keys = |code| code == op::TICK.code || code == op::UPGRADE.code;
-    Call::decode(entry).is_some_and(|call| names_no_keys(call.operation.code) || call.may_miss(store))
+    let Some(call) = Call::decode(entry) else { return false };
+    // These declare no keys. `TICK` removes expired hash fields, and `UPGRADE` converts long strings.
+    [op::TICK.code, op::UPGRADE.code].contains(&call.operation.code) || call.may_miss(store)
 }
 
-/// Whether answering `query`, which must not be slow otherwise, reads the disk.
-pub(super) fn query_misses(store: &Store, query: &[u8]) -> bool {
+/// Whether answering `query` may read the disk. Not for slow queries, because it may run the query.
+pub(super) fn query_may_miss(store: &Store, query: &[u8]) -> bool {
     let Some(call) = Call::decode(query) else { return false };
     let Operation { code, command, .. } = call.operation;
     // Transactions and other internal operations do not declare their keys.
-    if !command.name.is_empty() && call.is_cached(store, 1) {
+    if !command.name.is_empty() && call.all_records(store, |record| record.is_cached(1)) {
         return false;
     }
-    if *code == op::GET.code && !call.is_cached(store, MAX_CHECKED_BLOBS) || RANDOM_READS.contains(code) {
-        return true;
+    if *code == op::GET.code || RANDOM_READS.contains(code) {
+        return !call.all_records(store, |record| record.is_cached(MAX_BLOBS_PER_QUERY));
     }
     // Only the command knows which leaves it needs, so try it.
-    without_waiting(|| answer_query(store, None, query, 0, &LookupCounters::default(), &mut BytesMut::new()))
-        .is_none()
+    would_wait(MAX_BLOBS_PER_QUERY, || {
+        answer_query(store, None, query, 0, &LookupCounters::default(), &mut BytesMut::new())
+    })
+}
+
+/// Reads the single-blob values that `commands` need into the cache, several at once. Commands are applied
+/// one by one, so they would otherwise leave most of the disk's throughput unused.
+pub(super) fn load_in_parallel(store: &Store, commands: &[ApplyCommand]) {
+    if commands.len() < 2 * READS_PER_LOADER {
+        return;
+    }
+    let mut loads = Vec::new();
+    for call in
+        commands.iter().filter_map(|command| Call::decode(&command.payload)).filter(Call::may_read_values)
+    {
+        call.all_records(store, |record| {
+            loads.extend(record.loader());
+            true
+        });
+    }
+    let threads = MAX_LOADERS.min(loads.len() / READS_PER_LOADER);
+    if threads < 2 {
+        return;
+    }
+    thread::scope(|scope| {
+        for share in loads.chunks(loads.len().div_ceil(threads)) {
+            // If the thread cannot start or a read fails, the command reads its value itself.
+            let load = move || catch_disk_errors(|| share.iter().for_each(|load| load()));
+            let _ = thread::Builder::new().name("load-values".into()).spawn_scoped(scope, load);
+        }
+    });
 }
 
 /// Loads the values that some writes will need. See [`Machine::prefetch`](crate::Machine::prefetch).
@@ -119,7 +182,8 @@ impl Prefetch {
     pub fn run(self) {
         let Self { mut store, entries } = self;
         store.set_disk(None);
-        // A failed read has marked the group as damaged, and the writes will fail again when they are applied.
+        store.tracker = OnceLock::new();
+        // A failed read marks the group as damaged, which halts it.
         let _ = catch_disk_errors(|| {
             for entry in entries {
                 let _ = apply_entry(&mut store, &mut EventBuffer::default(), &entry, &mut BytesMut::new());

@@ -240,13 +240,16 @@ impl StateMachine for Machine {
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        is_slow(query) || self.store.has_unloaded_values() && residency::query_misses(&self.store, query)
+        is_slow(query) || self.store.has_unloaded_values() && residency::query_may_miss(&self.store, query)
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.health()?;
         // In this case the run was declared slow, so it is on a thread that may wait for the disk.
-        let was_full = self.is_cache_full();
+        let was_full = self.is_cache_full() && !chosen.commands.is_empty();
+        if !was_full && self.store.has_unloaded_values() {
+            residency::load_in_parallel(&self.store, chosen.commands);
+        }
         match catch_disk_errors(|| self.apply_run(chosen, replies)) {
             Ok(result) => result?,
             Err(error) => return self.health().and(Err(MachineError(error.to_string()))),
@@ -279,11 +282,10 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let tracker = self.store.tracker.clone();
+        let (tracker, disk) = (self.store.tracker.clone(), self.store.database(0).disk().cloned());
+        self.tier.iter_mut().for_each(Tier::begin_restore);
         // Free the old state first, so that a node never needs memory for both. A machine whose restore
         // fails is not used again.
-        let disk = self.store.database(0).disk().cloned();
-        self.tier.iter_mut().for_each(Tier::begin_restore);
         self.store = Store::default();
         self.store = catch_disk_errors(|| snapshot::read(from, disk, None))
             .flatten()

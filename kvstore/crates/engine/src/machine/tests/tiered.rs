@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use bytes::Bytes;
 use kvstore_blobs::{BlobId, BlobStore, MemoryBlobs, Operation as Fault};
 use paxos::{
-    Persistent, StateMachine,
+    ApplyCommand, Ballot, Chosen, Persistent, ProposalId, StateMachine,
     testing::{database::Database, sim::Random, state_machine::check_database},
 };
 
@@ -170,7 +170,11 @@ fn a_random_workload_survives_restarts_reads_the_disk_only_when_predicted_and_le
         let reply = if is_write {
             is_predicted = plain.may_be_slow(&entry) || entry_may_miss(it.machine().store(), &entry);
             before = it.blobs.reads();
+            // Otherwise a command could have to read back what it has just written.
+            it.blobs.fail(Fault::Put);
             let reply = it.replica.apply(entry.clone());
+            it.blobs.heal();
+            it.cache.inner().trim().unwrap();
             assert_eq!(reply, plain.try_apply_one(entry.clone()).unwrap());
             reply
         } else {
@@ -178,10 +182,7 @@ fn a_random_workload_survives_restarts_reads_the_disk_only_when_predicted_and_le
             is_predicted = it.machine().query_may_be_slow(&entry);
             it.machine().try_query(entry.clone()).unwrap()
         };
-        // A transaction can read back a value that it has written, if that was unloaded at once.
-        let is_transaction = crate::codec::decode(&entry).is_ok_and(|(code, _)| code == op::EXEC.code);
-        let is_exact = !is_transaction || !is_write;
-        assert!(is_predicted || !is_exact || it.blobs.reads() == before, "{}", entry.escape_ascii());
+        assert!(is_predicted || it.blobs.reads() == before, "{}", entry.escape_ascii());
         count += 1;
         if count % 500 == 0 {
             tiered = tiered.take().map(|it| it.restart(0));
@@ -598,4 +599,38 @@ fn a_key_whose_value_is_on_disk_takes_less_than_200_bytes() {
     let (blobs, mut opened) = (tiered.crash(), None);
     let memory = allocation_counter::measure(|| opened = Tiered::open(blobs, 0).ok());
     assert!(memory.bytes_current / (KEYS as i64) < 200 && opened.is_some(), "{memory:?}");
+}
+
+#[test]
+fn a_push_or_pop_leaves_the_event_loop_only_if_its_end_of_the_queue_is_on_disk() {
+    let mut tiered = Tiered::new(0);
+    tiered.add_samples();
+    let mut tiered = tiered.restart(1 << 20);
+    for line in ["RPUSH list x", "LPOP list", "XADD stream * field value"] {
+        let entry = tiered.encode(line);
+        assert!(tiered.machine().may_be_slow(&entry), "{line}");
+        tiered.replica.apply(entry.clone());
+        assert!(!tiered.machine().may_be_slow(&entry), "{line}");
+        assert_eq!(tiered.reads_of(line), 0, "{line}");
+    }
+    for line in ["LPOP list 100", "XADD stream MAXLEN 5 * field value"] {
+        assert!(tiered.replica.machine.may_be_slow(&tiered.encode(line)), "{line}");
+    }
+}
+
+#[test]
+fn a_run_of_cold_writes_loads_its_values_in_advance_and_each_only_once() {
+    let mut tiered = Tiered::new(0);
+    tiered.fill("key", 40);
+    let mut tiered = tiered.restart(1 << 20);
+    let (slot, mut replies) = (tiered.machine().applied().next(), Vec::new());
+    let command = |key| {
+        let payload = tiered.encode(&format!("APPEND key{key} x"));
+        ApplyCommand { slot, ballot: Ballot::ZERO, id: ProposalId::default(), payload }
+    };
+    let commands: Vec<_> = (0..40).map(command).collect();
+    tiered.machine().apply(Chosen { upto: slot, commands: &commands }, &mut replies).unwrap();
+    assert_eq!(replies, [":1025\r\n"; 40]);
+    let stats = tiered.cache.stats();
+    assert_eq!((stats.misses, stats.hits), (40, 40));
 }

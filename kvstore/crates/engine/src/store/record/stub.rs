@@ -13,7 +13,7 @@ use crate::store::{
     chunks::Chunks,
     digest::record_digest,
     kind::Kind,
-    table::Table,
+    table::{Edge, Table},
     tier::{Blob, Disk, StubReader, StubWriter, malformed, take_number},
 };
 
@@ -97,6 +97,22 @@ impl Record {
             Some(Body::Chunks(chunks)) => chunks.pages().filter_map(|(_, page)| page.blob()).all(is_cached),
             Some(Body::Tables(tables)) => tables.iter().flat_map(Table::blobs).all(is_cached),
         }
+    }
+
+    /// Whether the elements at one end of a list or a stream are in memory.
+    pub(crate) fn is_cached_at(&self, edge: Edge) -> bool {
+        match self.body() {
+            Some(Body::Tables(tables)) => {
+                tables.first().and_then(|table| table.blob_at(edge)).is_none_or(Blob::is_cached)
+            }
+            _ => self.is_cached(1),
+        }
+    }
+
+    /// If the value is a single blob and that is not in memory, returns the work that loads it.
+    pub(crate) fn loader(&self) -> Option<impl Fn() + Sync> {
+        let (Body::String(blob, _) | Body::Packed(Packed { blob, .. })) = self.body()? else { return None };
+        (!blob.is_cached()).then_some(move || drop(blob.load()))
     }
 
     /// Encodes the value as a stub. Returns false, and writes nothing, if the value is stored with its key.

@@ -10,4 +10,8 @@ mod summary;
 mod tests;
 mod tree;
 
-pub(crate) use self::{rows::Rows, run::Row, tree::Table};
+pub(crate) use self::{
+    rows::Rows,
+    run::Row,
+    tree::{Edge, Table},
+};

@@ -20,6 +20,13 @@ pub(crate) struct Table {
     pub(super) summary: Summary,
 }
 
+/// The first or the last leaf of a table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Edge {
+    First,
+    Last,
+}
+
 impl Default for Table {
     fn default() -> Self {
         Self { root: Node::Leaf(Page::new(Vec::new())), summary: Summary::NONE }
@@ -81,6 +88,18 @@ impl Table {
     pub(in crate::store) fn leaf_lengths(&self) -> impl Iterator<Item = usize> {
         let root = self.run().map(|_| self.len());
         root.into_iter().chain(leaves(self.children()).map(|(leaf, _)| leaf.summary.rows))
+    }
+
+    /// The blob of the first or the last leaf.
+    pub(in crate::store) fn blob_at(&self, edge: Edge) -> Option<&Blob> {
+        let mut node = &self.root;
+        loop {
+            match (node, edge) {
+                (Node::Leaf(page), _) => return page.blob(),
+                (Node::Branch(children), Edge::First) => node = &children.first()?.node,
+                (Node::Branch(children), Edge::Last) => node = &children.last()?.node,
+            }
+        }
     }
 
     pub(in crate::store) fn blobs(&self) -> impl Iterator<Item = &Blob> {

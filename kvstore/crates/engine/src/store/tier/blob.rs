@@ -76,8 +76,7 @@ impl Blob {
 
     /// The bytes, from the cache or else from disk into the cache.
     pub(in crate::store) fn load(&self) -> Buffer {
-        // A read that may not wait is often a trial, and its repetition must not count as a second use.
-        if !interrupt::may_wait() {
+        if interrupt::count_in_trial() {
             return self.peek();
         }
         let (cache, ticket) = (self.0.disk.cache(), &self.0.ticket);

@@ -95,6 +95,8 @@ pub(crate) struct Cache {
     queues: Mutex<Queues>,
     /// Held while values are written or deleted, so that a deletion follows the write of its blob.
     writing: Mutex<()>,
+    /// Held while waiting for `writing`, so that a thread that takes it in a loop cannot starve the others.
+    next_writer: Mutex<()>,
     dead: Mutex<Vec<Extent>>,
     damage: Mutex<BTreeMap<u32, Damage>>,
     /// Always even. An odd number marks the root of a checkpoint.
@@ -128,6 +130,7 @@ impl ValueCache {
             capacity,
             queues: Mutex::new(Queues::new(capacity)),
             writing: Mutex::default(),
+            next_writer: Mutex::default(),
             dead: Mutex::default(),
             damage: Mutex::default(),
             next_number: AtomicU64::default(),
@@ -252,9 +255,9 @@ impl Cache {
     }
 
     pub(super) fn get(&self, id: BlobId, ticket: &Ticket) -> Option<Buffer> {
-        let bytes = lock(&self.queues).get(id, ticket);
-        if bytes.is_some() { &self.counters.hits } else { &self.counters.misses }.fetch_add(1, Relaxed);
-        bytes
+        let bytes = lock(&self.queues).get(id, ticket)?;
+        self.counters.hits.fetch_add(1, Relaxed);
+        Some(bytes)
     }
 
     pub(super) fn insert(&self, id: BlobId, ticket: &Ticket, bytes: Buffer) {
@@ -263,7 +266,10 @@ impl Cache {
     }
 
     pub(super) fn admit(&self, id: BlobId, ticket: &Ticket, bytes: Buffer) {
-        self.update(|queues| queues.admit(id, ticket, bytes));
+        self.counters.misses.fetch_add(1, Relaxed);
+        // Reads leave the last part of the cache to writes, which have to wait when it is full.
+        let limit = self.capacity.midpoint(self.high_water_mark());
+        self.update(|queues| queues.admit(id, ticket, bytes, limit));
         self.wake_if_needed();
     }
 
@@ -280,6 +286,11 @@ impl Cache {
 
     // Unloading
 
+    fn lock_writing(&self) -> MutexGuard<'_, ()> {
+        let _next = lock(&self.next_writer);
+        lock(&self.writing)
+    }
+
     fn wake(&self) {
         self.thread.get().inspect(|thread| thread.unpark());
     }
@@ -294,7 +305,7 @@ impl Cache {
         let mut is_failing = false;
         while !self.is_stopped.load(Relaxed) {
             let is_high = self.resident_bytes() > self.high_water_mark();
-            // Deleting comes first, and an error in either step does not skip the other: the disk may be full.
+            // Run both steps even if one fails: on a full disk, deleting frees space for writing.
             let (deleted, evicted) = (self.delete_some(), if is_high { self.evict_some() } else { Ok(()) });
             let result = evicted.and(deleted);
             match &result {
@@ -343,7 +354,7 @@ impl Cache {
     }
 
     fn evict_some(&self) -> io::Result<()> {
-        let _writing = lock(&self.writing);
+        let _writing = self.lock_writing();
         let low_water_mark = self.high_water_mark() - (self.capacity / 32).min(WRITE_BYTES);
         let writes = self.update(|queues| {
             let target = low_water_mark.max(queues.bytes().saturating_sub(WRITE_BYTES));
@@ -358,7 +369,7 @@ impl Cache {
     pub(super) fn flush(&self, group: u32, end: u64) -> io::Result<()> {
         let mut cursor = 0;
         loop {
-            let _writing = lock(&self.writing);
+            let _writing = self.lock_writing();
             let filter = |id: BlobId| id.group == group && id.number < end;
             let Some(writes) = lock(&self.queues).flush(&mut cursor, WRITE_BYTES, filter) else {
                 return Ok(());
@@ -425,7 +436,7 @@ impl Cache {
 
     /// Returns whether more blobs remain to be deleted.
     fn delete_some(&self) -> io::Result<bool> {
-        let _writing = lock(&self.writing);
+        let _writing = self.lock_writing();
         let (extents, has_more) = {
             let mut dead = lock(&self.dead);
             match dead.len().saturating_sub(DELETE_BLOBS) {

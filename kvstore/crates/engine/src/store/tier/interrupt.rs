@@ -14,8 +14,16 @@ struct Failed(io::Error);
 
 struct WouldWait;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Waiting,
+    NotWaiting,
+    /// Like `NotWaiting`, for a read that will be repeated. It may use this many more blobs.
+    Trial(usize),
+}
+
 thread_local! {
-    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
+    static MODE: Cell<Mode> = const { Cell::new(Mode::Waiting) };
 }
 
 /// Runs `work`, and returns an error if it failed to read or write a value on disk.
@@ -31,9 +39,19 @@ pub fn catch_disk_errors<T>(work: impl FnOnce() -> T) -> io::Result<T> {
 
 /// Runs `read`, and abandons it at the first value that is not in memory. It must not modify a store.
 pub(crate) fn without_waiting<T>(read: impl FnOnce() -> T) -> Option<T> {
-    let before = MAY_WAIT.replace(false);
+    run_in(Mode::NotWaiting, read)
+}
+
+/// Whether `read` would have to wait for the disk, or needs more than `max_blobs` blobs. This does not count
+/// as a use of them.
+pub(crate) fn would_wait<T>(max_blobs: usize, read: impl FnOnce() -> T) -> bool {
+    run_in(Mode::Trial(max_blobs), read).is_none()
+}
+
+fn run_in<T>(mode: Mode, read: impl FnOnce() -> T) -> Option<T> {
+    let before = MODE.replace(mode);
     let result = catch_unwind(AssertUnwindSafe(read));
-    MAY_WAIT.set(before);
+    MODE.set(before);
     match result {
         Ok(result) => Some(result),
         Err(payload) if payload.is::<WouldWait>() => None,
@@ -41,12 +59,24 @@ pub(crate) fn without_waiting<T>(read: impl FnOnce() -> T) -> Option<T> {
     }
 }
 
-/// False inside [`without_waiting`].
-pub(super) fn may_wait() -> bool {
-    MAY_WAIT.get()
+/// True inside [`would_wait`].
+pub(crate) fn is_trial() -> bool {
+    matches!(MODE.get(), Mode::Trial(_))
 }
 
-/// Unwinds to the enclosing [`without_waiting`], if there is one.
+/// Inside [`would_wait`], counts a blob and returns true.
+pub(super) fn count_in_trial() -> bool {
+    let Mode::Trial(left) = MODE.get() else { return false };
+    MODE.set(Mode::Trial(left.checked_sub(1).unwrap_or_else(|| resume_unwind(Box::new(WouldWait)))));
+    true
+}
+
+/// False inside [`without_waiting`] and [`would_wait`].
+pub(super) fn may_wait() -> bool {
+    MODE.get() == Mode::Waiting
+}
+
+/// Unwinds to the enclosing [`without_waiting`] or [`would_wait`], if there is one.
 pub(super) fn before_waiting() {
     if !may_wait() {
         resume_unwind(Box::new(WouldWait));

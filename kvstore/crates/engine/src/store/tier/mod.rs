@@ -22,6 +22,6 @@ pub(crate) use self::{
     cache::ValueCache,
     disk::Disk,
     index::{Begun, Index, Opened, StubReader, StubWriter},
-    interrupt::{catch_disk_errors, without_waiting},
+    interrupt::{catch_disk_errors, is_trial, without_waiting, would_wait},
     pins::Pins,
 };

@@ -134,9 +134,9 @@ impl Queues {
         self.add(id, ticket, bytes, Queue::Main, State::Dirty);
     }
 
-    /// Adds a blob that was read from disk, unless it does not fit or another thread has added it.
-    pub(super) fn admit(&mut self, id: BlobId, ticket: &Ticket, bytes: Buffer) {
-        if self.bytes() + size(&bytes) > self.capacity || self.peek(id, ticket).is_some() {
+    /// Adds a blob that was read from disk, unless that exceeds `limit` or another thread has added it.
+    pub(super) fn admit(&mut self, id: BlobId, ticket: &Ticket, bytes: Buffer, limit: u64) {
+        if self.bytes() + size(&bytes) > limit || self.peek(id, ticket).is_some() {
             return;
         }
         let now = (self.clock >> 10) as u32 | 1;
