@@ -212,5 +212,6 @@ async fn a_snapshot_from_the_checkpoint_replaces_the_database_unless_that_is_ahe
     host.database = Database::default();
     cluster.start(1).await.unwrap();
     cluster.assert_rows(0..110).await;
-    assert_eq!((cluster.hosts[&1].database.file().restores, cluster.snapshots_taken()), (1, 0));
+    assert_eq!(cluster.hosts[&1].database.file().restores, 1);
+    assert_eq!(cluster.snapshots_taken(), 0);
 }
