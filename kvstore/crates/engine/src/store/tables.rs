@@ -24,7 +24,7 @@ use crate::spec::{put_varint, take_varint};
 /// The mutable tables of a collection.
 #[derive(Clone, Debug)]
 pub(crate) struct Tables {
-    tables: Vec<Table>,
+    all: Vec<Table>,
     /// Whether any table has been borrowed mutably.
     is_changed: bool,
     /// The leaves that were read since the last write.
@@ -35,7 +35,7 @@ impl Index<usize> for Tables {
     type Output = Table;
 
     fn index(&self, table: usize) -> &Table {
-        &self.tables[table]
+        &self.all[table]
     }
 }
 
@@ -43,7 +43,7 @@ impl IndexMut<usize> for Tables {
     fn index_mut(&mut self, table: usize) -> &mut Table {
         self.is_changed = true;
         self.pins.release();
-        &mut self.tables[table]
+        &mut self.all[table]
     }
 }
 
@@ -54,7 +54,7 @@ impl Tables {
     }
 
     pub(super) fn of(tables: Vec<Table>) -> Self {
-        Self { tables, is_changed: false, pins: Pins::default() }
+        Self { all: tables, is_changed: false, pins: Pins::default() }
     }
 
     /// Decodes a packed value.
@@ -69,35 +69,35 @@ impl Tables {
 
     /// A read-only view.
     pub(crate) fn view(&self) -> TablesRef<'_> {
-        TablesRef(Content::Tables(&self.tables, &self.pins))
+        TablesRef(Content::Tables(&self.all, &self.pins))
     }
 
     /// Moves the leaves that have changed into blobs.
     pub(crate) fn seal(&mut self, disk: &Disk) {
-        self.tables.iter_mut().for_each(|table| table.seal(disk));
+        self.all.iter_mut().for_each(|table| table.seal(disk));
     }
 
     pub(super) fn into_tables(self) -> Vec<Table> {
-        self.tables
+        self.all
     }
 
     /// Whether a key with these tables must be deleted.
     pub(crate) fn is_void(&self, kind: Kind) -> bool {
-        !kind.may_be_empty() && self.tables.first().is_none_or(Table::is_empty)
+        !kind.may_be_empty() && self.all.first().is_none_or(Table::is_empty)
     }
 
     pub(crate) fn sums(&self) -> (usize, u64) {
-        sums(&self.tables)
+        sums(&self.all)
     }
 
     /// Whether every table is a single leaf, so that the collection can be packed.
     pub(super) fn are_small(&self) -> bool {
-        self.tables.iter().all(|table| table.run().is_some())
+        self.all.iter().all(|table| table.run().is_some())
     }
 
     /// Encodes small tables consecutively, each prefixed with its row count and byte length.
     pub(super) fn pack(&self, to: &mut Vec<u8>) {
-        for table in &self.tables {
+        for table in &self.all {
             let run = table.run().unwrap_or_default();
             put_varint(to, table.len() as u64);
             put_varint(to, run.len() as u64);

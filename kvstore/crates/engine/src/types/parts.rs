@@ -8,7 +8,7 @@ use super::{
     hash::Hash,
     list::List,
     set::Set,
-    stream::{Group, Id, Stream},
+    stream::{Group, Id, Pending, Stream},
     zset::SortedSet,
 };
 use crate::store::{Kind, Pins, Record};
@@ -95,7 +95,7 @@ fn pending_parts(record: &Record, name: Vec<u8>, group: Group) -> impl Iterator<
             }
         });
         let batch: Vec<_> = batch.collect();
-        next = pending.next().map(|row| row.id());
+        next = pending.next().map(Pending::id);
         Some(batch)
     });
     batches.flatten()

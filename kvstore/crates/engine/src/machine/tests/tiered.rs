@@ -21,6 +21,8 @@ use crate::{
 
 const KIB: u64 = 1 << 10;
 
+type Inject<T> = fn(&MemoryBlobs, BlobId) -> T;
+
 /// A replica with a blob store of its own.
 struct Tiered {
     blobs: MemoryBlobs,
@@ -459,7 +461,7 @@ fn a_cold_read_between_two_writes_does_not_delay_the_second() {
 
 #[test]
 fn a_value_that_cannot_be_read_halts_the_replica_and_never_becomes_a_reply() {
-    let faults: [(fn(&MemoryBlobs, BlobId), &str); 3] = [
+    let faults: [(Inject<()>, &str); 3] = [
         (|blobs, _| blobs.fail(Fault::Get), "cannot read blob"),
         (|blobs, id| assert!(blobs.corrupt(id)), "has a wrong checksum"),
         (|blobs, id| assert!(blobs.lose(id)), "is missing"),
@@ -503,7 +505,7 @@ fn a_value_that_cannot_be_read_halts_the_replica_and_never_becomes_a_reply() {
 #[test]
 fn a_damaged_checkpoint_is_refused_until_the_group_is_erased() {
     // The blobs are the value, the segment and the root. A damaged value is found only when it is read.
-    let faults: [(usize, fn(&MemoryBlobs, BlobId) -> bool); 4] = [
+    let faults: [(usize, Inject<bool>); 4] = [
         (0, MemoryBlobs::lose),
         (1, MemoryBlobs::lose),
         (1, MemoryBlobs::corrupt),

@@ -196,7 +196,7 @@ impl<'a> Rows<'a> {
             match rows.load() {
                 Loaded::Run(run) => return search(run, key).2.map(|row| row.value),
                 Loaded::Branch(children, pins) => {
-                    rows = Self::of_child(children.get(child_index(children, key))?, pins)
+                    rows = Self::of_child(children.get(child_index(children, key))?, pins);
                 }
             }
         }
