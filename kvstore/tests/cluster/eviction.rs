@@ -1,9 +1,15 @@
 //! The memory limit with an eviction policy, as clients see it.
 
-use std::{ops::Range, thread};
+use std::{
+    fs,
+    ops::Range,
+    path::PathBuf,
+    process::{Command, Stdio},
+    thread,
+};
 
 use kvstore_testkit::{
-    Cluster, eventually,
+    Cluster, eventually, program, skip,
     wire::{Client, command},
 };
 
@@ -190,6 +196,59 @@ fn the_lowest_limit_of_any_voter_applies_until_config_set_replaces_them_all() {
     });
     assert_eq!(client.say("CONFIG SET maxmemory 50mb"), "+OK");
     fill(&mut client, "more", 50, "");
+}
+
+/// A child of this process's cgroup, with a memory limit.
+struct Cgroup(PathBuf);
+
+impl Cgroup {
+    fn create(limit: u64) -> std::io::Result<Self> {
+        let memberships = fs::read_to_string("/proc/self/cgroup")?;
+        let path = |marker| memberships.lines().find_map(|line| Some(line.split_once(marker)?.1));
+        let (parent, file) = match path(":memory:") {
+            Some(path) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
+            None => (format!("/sys/fs/cgroup{}", path("::").unwrap_or_default()), "memory.max"),
+        };
+        let cgroup = Self(format!("{parent}/kvstore-test-{}", std::process::id()).into());
+        fs::create_dir(&cgroup.0)?;
+        fs::write(cgroup.0.join(file), limit.to_string()).map(|()| cgroup)
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[test]
+fn a_node_derives_its_limit_from_its_cgroup_and_survives_more_data_than_that_holds() {
+    let cgroup = match Cgroup::create(176 << 20) {
+        Ok(cgroup) => cgroup,
+        Err(error) => return skip(format_args!("cannot create a cgroup: {error}")),
+    };
+    let mut cluster = Cluster::start(1, &["--max-memory-policy", "allkeys-lru"]);
+    cluster.terminate(1);
+    let mut node = Command::new("sh")
+        .args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@" --exit-with-stdin"#])
+        .arg(&cgroup.0)
+        .arg(program())
+        .args(cluster.arguments(1))
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the node starts");
+    cluster.wait_until_it_reads(1);
+    let mut client = connect(&cluster, 1);
+    assert_eq!(number(&mut client, "maxmemory"), 32 << 20);
+    for key in 0..200 {
+        let set = vec![b"SET".to_vec(), key.to_string().into_bytes(), vec![b'x'; 1 << 20]];
+        assert_eq!(client.ask(set).to_string(), "+OK");
+    }
+    drop(node.stdin.take());
+    let output = node.wait_with_output().expect("the node stops");
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && log.contains("--max-memory is 32.0 MB, derived from"), "{log}");
 }
 
 #[test]

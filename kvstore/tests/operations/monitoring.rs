@@ -149,7 +149,7 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
 
 #[test]
 fn the_history_keeps_the_traffic_of_a_node_that_has_died() {
-    let mut cluster = Cluster::start(3, &["--storage", "memory"]);
+    let mut cluster = Cluster::start(3, &["--storage", "memory", "--max-memory", "0"]);
     let port = cluster.http[0];
     let overview =
         || serde_json::from_str::<serde_json::Value>(&http::get(port, "/cluster").unwrap().body).unwrap();
