@@ -80,7 +80,7 @@ fn every_policy_makes_room_for_writers_on_all_nodes_and_groups() {
         thread::scope(|scope| {
             for &port in &cluster.resp {
                 scope.spawn(move || {
-                    fill(&mut Client::of_node(port), &format!("{policy}:{port}:"), 500, " EX 3600")
+                    fill(&mut Client::of_node(port), &format!("{policy}:{port}:"), 500, " EX 3600");
                 });
             }
         });

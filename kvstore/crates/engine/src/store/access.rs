@@ -91,13 +91,15 @@ impl Report {
     pub(super) const BYTES: usize = 9;
 
     fn encode(self) -> [u8; Self::BYTES] {
-        let ([a, b, c, d], [e, f, g, h]) = (self.0.0.to_le_bytes(), self.1.idle.to_le_bytes());
-        [a, b, c, d, e, f, g, h, self.1.count]
+        let Self(KeyId(id), Usage { idle, count }) = self;
+        let mut bytes = [count; Self::BYTES];
+        bytes[1..].copy_from_slice(&(u64::from(id) << 32 | u64::from(idle)).to_le_bytes());
+        bytes
     }
 
-    pub(super) const fn decode([a, b, c, d, e, f, g, h, count]: [u8; Self::BYTES]) -> Self {
-        let usage = Usage { idle: u32::from_le_bytes([e, f, g, h]), count };
-        Self(KeyId::from_bits(u32::from_le_bytes([a, b, c, d])), usage)
+    pub(super) const fn decode([count, id_and_idle @ ..]: [u8; Self::BYTES]) -> Self {
+        let id_and_idle = u64::from_le_bytes(id_and_idle);
+        Self(KeyId::from_bits((id_and_idle >> 32) as u32), Usage { idle: id_and_idle as u32, count })
     }
 }
 

@@ -17,9 +17,11 @@ impl Victim {
     pub(crate) const BYTES: usize = 11;
 
     /// The form in which [`EVICT`](crate::op::EVICT) takes it.
-    pub const fn encode(self) -> [u8; Self::BYTES] {
-        let ([low, high], [a, b, c, d, e, f, g, h]) = (self.slot.to_le_bytes(), self.hash.to_le_bytes());
-        [self.database, low, high, a, b, c, d, e, f, g, h]
+    pub fn encode(self) -> [u8; Self::BYTES] {
+        let mut bytes = [self.database; Self::BYTES];
+        bytes[1..3].copy_from_slice(&self.slot.to_le_bytes());
+        bytes[3..].copy_from_slice(&self.hash.to_le_bytes());
+        bytes
     }
 
     pub(crate) const fn decode([database, low, high, hash @ ..]: [u8; Self::BYTES]) -> Self {
