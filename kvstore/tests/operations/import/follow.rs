@@ -278,6 +278,20 @@ fn a_ttl_that_runs_out_before_its_extension_arrives_does_not_lose_the_key() {
 }
 
 #[test]
+fn the_cutover_fails_if_another_import_has_taken_over_the_target() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    redis.run("SET a 1");
+    let import = Import::in_sync(&cluster, &redis.url());
+    flush(&cluster);
+    run_commands(&mut cluster.connect(1), "KV.IMPORT BEGIN 7");
+    import.signal("-TERM");
+    import.assert_exit(1, "this import has ended");
+}
+
+#[test]
 fn function_libraries_are_followed() {
     if !has_redis() {
         return;

@@ -34,6 +34,11 @@ impl<'a> Applier<'a> {
         self.call("BEGIN").await.context("the target is not ready")
     }
 
+    /// Renews the lease. Fails if the target has ended this import.
+    pub(super) async fn renew(&mut self) -> Result<()> {
+        self.apply(&Commands::default()).await
+    }
+
     pub(super) async fn end(&mut self) -> Result<()> {
         self.call("END").await.context("the target has not resumed expiry, but will within 10 minutes")
     }
@@ -48,7 +53,7 @@ impl<'a> Applier<'a> {
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = renewals.tick() => self.apply(&Commands::default()).await?,
+                _ = renewals.tick() => self.renew().await?,
                 Some((shard, step)) = steps.recv() => match step {
                     Step::Function(command) => self.apply_function(&command).await?,
                     Step::Commands(commands) => {

@@ -31,7 +31,7 @@ use crate::cli::{
     terminal::{eprint_line, print_line},
 };
 
-/// Few, so that commands accumulate in the spool and form large batches.
+/// Kept small, so that commands accumulate in the spool and form large batches.
 const MAX_QUEUED_STEPS: usize = 2;
 const MAX_QUEUED_EVENTS: usize = 256;
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ pub(in crate::cli::import) async fn run(url: Url, spool_dir: &Path, options: &Cl
     applier.begin().await.with_context(cannot_start)?;
     let followed = follow(&source, spool_dir, &mut applier).await;
     if followed.is_err() {
-        // If this fails too, the lease runs out.
+        // If this fails too, expiry resumes when the import's lease runs out.
         let _ = tokio::time::timeout(CLEANUP_TIMEOUT, applier.end()).await;
     }
     let (progress, has_skipped) = followed.with_context(|| format!("the import of {name} is incomplete"))?;
@@ -98,6 +98,8 @@ async fn follow(
         error = watch_layout(source) => return Err(error),
         outcome = supervise(source, &mut events, signals) => outcome?,
     };
+    // While the source is idle, nothing else reveals that the target has lost or ended this import.
+    applier.renew().await?;
     let source = source.clone();
     let gap = spawn_blocking(move || source.find_gap()).await?;
     gap.context("cannot check that no slot moved during the import")?.map_or(Ok(outcome), Err)
@@ -191,7 +193,8 @@ impl Source {
         Ok(Self { shards, layout, seed, timeout })
     }
 
-    /// What the target lacks because a Redis Cluster has changed. Fails if the cluster cannot be asked.
+    /// Describes the data that the target is missing because the source's hash slots have moved, if any.
+    /// Fails if the source cannot be queried.
     fn find_gap(&self) -> Result<Option<anyhow::Error>> {
         let Some(layout) = &self.layout else { return Ok(None) };
         let gaps = layout.gaps(&Layout::discover(&self.seed, self.timeout)?);
@@ -200,7 +203,7 @@ impl Source {
 }
 
 impl Shard {
-    /// Starts the shard's threads. They end by themselves once the channels are closed.
+    /// Starts the shard's threads. They exit once the channels are closed.
     fn start(
         self,
         spool_dir: &Path,
@@ -214,7 +217,8 @@ impl Shard {
         let (monitored, monitor_events) = (url.clone(), events.clone());
         thread::spawn(move || monitor_events.finish(monitor::run(&monitored, timeout, &monitor_events)));
         thread::spawn(move || {
-            // `writer` outlives this call, so a link's error is reported before the decoder sees the end.
+            // Report the link's error before `writer` is dropped. Otherwise the decoder could first report
+            // truncated input, which would hide the cause.
             events.finish(Link::open(&url, timeout).and_then(|mut link| {
                 let (framing, offset, decoder_events) =
                     (link.framing().clone(), link.offset(), events.clone());
