@@ -1,8 +1,8 @@
 //! Requests to other nodes about their node-local state, such as their clients. They bypass the log.
 //!
 //! A peer message starts with a kind byte. A request or a reply continues with an 8-byte call ID and its body
-//! in RESP. Pub/Sub uses the kinds 1 and 2, and eviction uses 5. Nodes of 0.2.0 skip unknown kinds, and are
-//! never called.
+//! in RESP. Pub/Sub uses kinds 1 and 2, and eviction uses kind 5. Nodes that run 0.2.0 ignore unknown kinds,
+//! and are never called.
 
 use std::{
     collections::BTreeMap,
@@ -27,16 +27,17 @@ use crate::resp::{Args, Limits, Parser, write};
 
 const REQUEST: u8 = 3;
 const REPLY: u8 = 4;
+const SEND_FAILED: &[u8] = b"-ERR another node could not send its reply, which may be too large\r\n";
 
 /// How often a waiting call checks that its peer is still alive.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Further requests are dropped, and their calls time out.
+/// Incoming requests beyond this limit are dropped, so their callers time out.
 const MAX_QUEUED_REQUESTS: usize = 4096;
 const MAX_CONCURRENT_REQUESTS: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallError {
-    /// The peer's heartbeats have stopped.
+    /// The peer's heartbeats have stopped, or it has restarted.
     Down,
     /// The peer is alive, but did not reply in time. It may have executed the request.
     Timeout,
@@ -104,7 +105,7 @@ impl Calls {
         });
     }
 
-    /// `None` if the message is dropped.
+    /// Queues a request, or passes a reply to its waiting call. Returns `None` if the message is dropped.
     fn receive(&self, from: NodeId, mut message: Bytes) -> Option<()> {
         let (kind, id) = (message.try_get_u8().ok()?, message.try_get_u64_le().ok()?);
         if kind == REPLY {
@@ -123,7 +124,7 @@ impl Calls {
             let (from, id, reply) = (request.from, request.id, answer(request));
             async move {
                 if !self.send(from, encode(REPLY, id, &reply.await)) {
-                    self.send(from, encode(REPLY, id, b"-ERR another node's reply is too large to send\r\n"));
+                    self.send(from, encode(REPLY, id, SEND_FAILED));
                 }
             }
         };
@@ -133,9 +134,9 @@ impl Calls {
     pub(crate) fn callees(&self) -> Vec<Callee> {
         let peers = self.node().into_iter().flat_map(|node| node.peers());
         // Only a live peer has an announcement.
-        let answers = |announced: &Bytes| Announcement::parse(announced).version >= ClusterVersion::V4;
+        let supports_calls = |announced: &Bytes| Announcement::parse(announced).version >= ClusterVersion::V4;
         peers
-            .filter(|peer| peer.announced.as_ref().is_some_and(answers))
+            .filter(|peer| peer.announced.as_ref().is_some_and(supports_calls))
             .map(|peer| Callee {
                 node: peer.node,
                 incarnation: peer.incarnation,
@@ -157,18 +158,20 @@ impl Calls {
         write::command(&mut body, request);
         let (message, deadline, mut is_sent) =
             (encode(REQUEST, id, &body), Instant::now() + self.timeout, false);
+        let incarnation = self.callee(peer).ok_or(CallError::Down)?.incarnation;
         while Instant::now() < deadline {
             is_sent = is_sent || self.send(peer, message.clone());
             if let Ok(reply) = timeout(POLL_INTERVAL, &mut reply).await {
                 return reply.map_err(|_| CallError::Timeout);
             }
-            self.callee(peer).ok_or(CallError::Down)?;
+            // A peer can restart before its heartbeats time out, and then it has lost the request.
+            self.callee(peer).filter(|callee| callee.incarnation == incarnation).ok_or(CallError::Down)?;
         }
         Err(CallError::Timeout)
     }
 
-    /// Sends a request to all callees, and returns the replies of those that stay alive. The error names a live
-    /// node that did not reply.
+    /// Sends a request to all callees and returns their replies, skipping any callee that goes down. If a
+    /// live callee does not reply in time, the error is its ID.
     pub(crate) async fn call_all(&self, request: &[&[u8]]) -> Result<Vec<(Callee, Bytes)>, NodeId> {
         let call = |callee: Callee| async move {
             match self.call(callee.node, request).await {
@@ -193,7 +196,7 @@ impl Calls {
     }
 }
 
-/// Forgets a call when it ends or is cancelled.
+/// Removes a call from `Calls::waiting` when the call ends or is cancelled.
 struct Waiting<'a>(&'a Calls, u64);
 
 impl Drop for Waiting<'_> {

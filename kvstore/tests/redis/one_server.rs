@@ -31,7 +31,11 @@ fn wait_for_command(admin: &mut Client, client: i64, name: &str) {
 /// Three nodes that have found each other, with one subscriber to `ready` on each. The long election timeout
 /// keeps a slow machine from making a node appear dead.
 fn start() -> (Cluster, [Client; 3]) {
-    let cluster = Cluster::start(3, &["--election-timeout", "1500ms"]);
+    start_with_election_timeout("1500ms")
+}
+
+fn start_with_election_timeout(timeout: &str) -> (Cluster, [Client; 3]) {
+    let cluster = Cluster::start(3, &["--election-timeout", timeout]);
     let mut subscribers = [1, 2, 3].map(|node| connect(&cluster, node));
     subscribers.iter_mut().for_each(|subscriber| _ = subscriber.say("SUBSCRIBE ready"));
     (1..=3).for_each(|node| wait_for_reply(&mut connect(&cluster, node), "PUBLISH ready x", ":3"));
@@ -111,6 +115,25 @@ fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
     assert_eq!(admin.say("CLIENT KILL TYPE PUBSUB"), ":3");
     assert_eq!(admin.say("CLIENT KILL 127.0.0.1:1"), "-ERR No such client");
     wait_for_reply(&mut admin, "PUBLISH ready x", ":0");
+}
+
+#[test]
+fn a_command_skips_a_node_that_restarts_before_it_answers() {
+    // The node must be back before it is considered down.
+    let (mut cluster, _subscribers) = start_with_election_timeout("5s");
+    let mut admin = connect(&cluster, 1);
+    signal(cluster.pid(3), "-STOP");
+    admin.send(&[command("CLIENT KILL TYPE PUBSUB")]);
+    // Once the subscribers of nodes 1 and 2 are gone, the request has also been sent to node 3.
+    let mut observer = connect(&cluster, 2);
+    eventually("the request is sent", || {
+        Some(observer.say("PUBLISH ready x"))
+            .filter(|count| count != ":1" && count != ":0")
+            .map_or(Ok(()), Err)
+    });
+    cluster.kill(3);
+    cluster.start_node(3);
+    assert_eq!(admin.reply().to_string(), ":2");
 }
 
 #[test]
