@@ -1,8 +1,8 @@
 //! `CLIENT TRACKING ... REDIRECT` to a client of another node.
 //!
 //! The *source* node tracks the keys, and forwards the invalidations to the node of the *target* client. No
-//! invalidation may be lost silently. So after a failed request, the source retries with one for all keys.
-//! And if the source goes down or restarts, the target is disconnected, which makes its application flush its
+//! invalidation may be lost silently, so after a failed request the source sends an invalidation of all keys.
+//! If the source goes down or restarts, the target is disconnected, so that the application flushes its
 //! cache.
 
 use std::{
@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use kvstore_engine::Reply;
 use paxos::{Incarnation, NodeId};
 use tokio::{sync::Notify, time::sleep};
@@ -35,25 +35,29 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_PENDING_BYTES: usize = 4 << 20;
 const OVERHEAD_PER_KEY: usize = 32;
 
+/// The client IDs of targets, each with its pending invalidation.
+type Backlogs = Vec<(u64, Invalidation)>;
+
 #[derive(Debug)]
 pub(crate) struct Redirects {
     clients: Arc<Clients>,
     state: Mutex<State>,
-    filled: Notify,
+    has_pending: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// The clients of other nodes that this node's clients redirect to, by client ID.
     targets: BTreeMap<u64, Target>,
-    /// This node's clients that other nodes redirect to, each with one such node.
+    /// The local targets of redirections from other nodes: the client ID, the source node and its
+    /// incarnation.
     sources: BTreeSet<(u64, NodeId, Option<Incarnation>)>,
 }
 
 #[derive(Debug)]
 struct Target {
     node: NodeId,
-    /// The local clients that redirect to it.
+    /// The local clients that redirect to this target.
     trackers: BTreeSet<u64>,
     pending: Option<Invalidation>,
     pending_bytes: usize,
@@ -63,7 +67,7 @@ struct Target {
 
 impl Redirects {
     pub(super) fn new(clients: Arc<Clients>) -> Self {
-        Self { clients, state: Mutex::default(), filled: Notify::new() }
+        Self { clients, state: Mutex::default(), has_pending: Notify::new() }
     }
 
     /// Records that the local client `tracker` redirects to the client `target` of `node`.
@@ -92,7 +96,7 @@ impl Redirects {
         let mut state = self.lock();
         let Some(target) = state.targets.get_mut(&target) else { return false };
         target.enqueue(invalidation);
-        self.filled.notify_one();
+        self.has_pending.notify_one();
         !target.is_failing
     }
 
@@ -112,46 +116,58 @@ impl Redirects {
         client_id(args.get(0)).and_then(deliver).is_some()
     }
 
-    /// Never returns.
+    /// Forwards invalidations, and disconnects the targets whose source is gone. Never returns.
     pub(crate) async fn run(&self, calls: &Calls) {
+        // Each node is served on its own, so that a frozen node does not delay invalidations for the others.
         let forward = async {
+            let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
             loop {
-                self.filled.notified().await;
-                let forward = |(target, node, invalidation)| self.forward(calls, target, node, invalidation);
-                join_all(self.take_pending(false).into_iter().map(forward)).await;
+                tokio::select! {
+                    () = self.has_pending.notified() => {}
+                    Some(node) = running.next() => {
+                        busy.remove(&node);
+                    }
+                }
+                for (node, backlogs) in self.take_pending(&busy) {
+                    busy.insert(node);
+                    running.push(self.forward_all(calls, node, backlogs));
+                }
             }
         };
-        // Retries have their own loop, so that a dead node does not keep delaying the other targets.
-        let retry = async {
+        let clean_up = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                let forward = |(target, node, invalidation)| self.forward(calls, target, node, invalidation);
-                join_all(self.take_pending(true).into_iter().map(forward)).await;
-            }
-        };
-        let check_sources = async {
-            loop {
-                sleep(CHECK_INTERVAL).await;
+                self.lock().targets.retain(|_, target| target.is_needed());
                 self.disconnect_orphans(calls);
             }
         };
-        tokio::join!(forward, retry, check_sources);
+        tokio::join!(forward, clean_up);
     }
 
-    /// Takes the backlogs of the targets that are failing, or of the others. Forgets unused targets.
-    fn take_pending(&self, is_failing: bool) -> Vec<(u64, NodeId, Invalidation)> {
-        let targets = &mut self.lock().targets;
-        let take = |(id, target): (&u64, &mut Target)| {
-            target.pending_bytes = 0;
-            Some((*id, target.node, target.pending.take()?))
-        };
-        let pending =
-            targets.iter_mut().filter(|(_, it)| it.is_failing == is_failing).filter_map(take).collect();
-        targets.retain(|_, target| !target.trackers.is_empty() || target.pending.is_some());
-        pending
+    /// Takes the backlogs of the targets on all nodes except the `busy` ones.
+    fn take_pending(&self, busy: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Backlogs> {
+        let mut by_node = BTreeMap::<_, Backlogs>::new();
+        self.lock().targets.retain(|id, target| {
+            if let Some(pending) = target.pending.take_if(|_| !busy.contains(&target.node)) {
+                target.pending_bytes = 0;
+                by_node.entry(target.node).or_default().push((*id, pending));
+            }
+            target.is_needed()
+        });
+        by_node
     }
 
-    async fn forward(&self, calls: &Calls, target: u64, node: NodeId, invalidation: Invalidation) {
+    /// Returns `node` when the next requests may be sent to it.
+    async fn forward_all(&self, calls: &Calls, node: NodeId, backlogs: Backlogs) -> NodeId {
+        let forward = |(target, invalidation)| self.forward(calls, target, node, invalidation);
+        if join_all(backlogs.into_iter().map(forward)).await.contains(&false) {
+            sleep(CHECK_INTERVAL).await;
+        }
+        node
+    }
+
+    /// Returns whether `node` has replied.
+    async fn forward(&self, calls: &Calls, target: u64, node: NodeId, invalidation: Invalidation) -> bool {
         let id = target.to_string();
         let mut request = vec![INVALIDATE_REQUEST, id.as_bytes()];
         if let Invalidation::Keys(keys) = &invalidation {
@@ -165,10 +181,9 @@ impl Redirects {
             target.is_failing = reply.is_err();
             if target.is_failing {
                 target.enqueue(Invalidation::All);
-            } else if target.pending.is_some() {
-                self.filled.notify_one();
             }
         }
+        reply.is_ok()
     }
 
     fn disconnect_orphans(&self, calls: &Calls) {
@@ -195,6 +210,10 @@ impl Redirects {
 }
 
 impl Target {
+    fn is_needed(&self) -> bool {
+        !self.trackers.is_empty() || self.pending.is_some()
+    }
+
     fn enqueue(&mut self, invalidation: Invalidation) {
         let pending = self.pending.get_or_insert_with(|| Invalidation::Keys(Vec::new()));
         if let (Invalidation::Keys(pending), Invalidation::Keys(keys)) = (&mut *pending, invalidation) {
@@ -224,11 +243,12 @@ mod tests {
         assert!(!redirects.send(7, keys(&[b"a"])));
         redirects.add(1, 7, node);
         assert!(redirects.send(7, keys(&[b"a"])) && redirects.send(7, keys(&[b"b"])));
-        assert_eq!(redirects.take_pending(false), [(7, node, keys(&[b"a", b"b"]))]);
+        assert!(redirects.take_pending(&[node].into()).is_empty());
+        assert_eq!(redirects.take_pending(&[NodeId(3)].into())[&node], [(7, keys(&[b"a", b"b"]))]);
         redirects.send(7, keys(&[&vec![0; MAX_PENDING_BYTES]]));
         redirects.send(7, keys(&[b"c"]));
         redirects.remove(1, 7);
-        assert_eq!(redirects.take_pending(false), [(7, node, Invalidation::All)]);
+        assert_eq!(redirects.take_pending(&BTreeSet::new())[&node], [(7, Invalidation::All)]);
         assert!(!redirects.is_reachable(7));
     }
 }
