@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{connections::Peer, login::credentials};
 use crate::{
-    net::{CallError, Client, Login, Secret},
+    net::{CallError, Client, Login, Secret, is_loopback},
     resp::Value,
     server::instance::Server,
     services::acl::{DEFAULT_USER, User},
@@ -52,7 +52,8 @@ pub(super) async fn slow_log(
     let Some(known) = server.services.auth.users.find(&user) else {
         return (StatusCode::SERVICE_UNAVAILABLE, "this node has not loaded its users yet\n").into_response();
     };
-    if let Err(reason) = authorize(&known, peer.ip()) {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    if let Err(reason) = authorize(&known, peer.ip(), host) {
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
 
@@ -77,13 +78,16 @@ pub(super) async fn slow_log(
         .into_response()
 }
 
-/// Checks the permissions of an authenticated user.
-fn authorize(user: &User, peer: IpAddr) -> Result<(), &'static str> {
+/// Checks the permissions of an authenticated user. `host` is the request's `Host` header.
+fn authorize(user: &User, peer: IpAddr, host: &str) -> Result<(), &'static str> {
     if !user.may_run_subcommand("slowlog", "get") {
         return Err("this user is not allowed to run SLOWLOG GET\n");
     }
-    // The HTTP port may be reachable where the Redis port is firewalled, local or in protected mode.
-    if user.is_open() && !peer.to_canonical().is_loopback() {
+    // Without a password, the Redis port relies on a firewall, its bind address or protected mode, and the
+    // HTTP port may have none of these. `host` reveals a remote request that arrives through a local proxy,
+    // or through a local browser after DNS rebinding.
+    let is_local = peer.to_canonical().is_loopback() && (is_loopback(host) || host == "[::1]");
+    if user.is_open() && !is_local {
         return Err("without a password, the slow log is shown only on localhost\n");
     }
     Ok(())
@@ -155,7 +159,21 @@ mod tests {
             ("on nopass +@all", "::ffff:127.0.0.1", true),
         ] {
             let user = User::from_stored(catalog(), "ann", rules);
-            assert_eq!(authorize(&user, peer.parse().unwrap()).is_ok(), is_allowed, "{rules} from {peer}");
+            assert_eq!(
+                authorize(&user, peer.parse().unwrap(), "localhost").is_ok(),
+                is_allowed,
+                "{rules} from {peer}"
+            );
+        }
+        let user = User::from_stored(catalog(), "ann", "on nopass +@all");
+        for (host, is_allowed) in [
+            ("127.0.0.1:80", true),
+            ("[::1]:80", true),
+            ("[::1]", true),
+            ("example.com:80", false),
+            ("", false),
+        ] {
+            assert_eq!(authorize(&user, [127, 0, 0, 1].into(), host).is_ok(), is_allowed, "{host}");
         }
     }
 }
