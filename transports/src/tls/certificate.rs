@@ -7,7 +7,7 @@ use x509_cert::{
     Version,
     certificate::{CertificateInner, Raw, TbsCertificateInner},
     der::{Decode as _, Encode as _, oid::ObjectIdentifier},
-    ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName},
+    ext::pkix::{BasicConstraints, ExtendedKeyUsage, NameConstraints, SubjectAltName},
 };
 
 /// A parsed certificate. Its signature is not verified.
@@ -42,6 +42,10 @@ impl Certificate {
 
     pub(super) fn has_alt_names(&self) -> bool {
         !matches!(self.fields().get_extension::<SubjectAltName>(), Ok(None))
+    }
+
+    pub(super) fn has_name_constraints(&self) -> bool {
+        !matches!(self.fields().get_extension::<NameConstraints>(), Ok(None))
     }
 
     pub(super) fn is_ca(&self) -> bool {

@@ -4,6 +4,7 @@
 //! the CA file needs no issuer. `openssl req -x509` marks a self-signed certificate as a CA, and rustls never
 //! accepts a CA as an end entity. The rule grants no new trust, because the holder of such a certificate's
 //! key can already issue certificates that are accepted. The handshake still proves possession of that key.
+//! A CA with name constraints is excluded from the rule, since it cannot issue certificates for every name.
 
 use std::sync::Arc;
 
@@ -56,13 +57,16 @@ impl Verifier {
         &self.trusted
     }
 
-    fn lists(&self, der: &CertificateDer<'_>) -> bool {
+    fn is_in_ca_file(&self, der: &CertificateDer<'_>) -> bool {
         self.trusted.iter().any(|trusted| trusted.as_ref() == der.as_ref())
     }
 
-    /// Whether the certificate is in the CA file, and may be used for `purpose` at the time `now`.
+    /// Whether the certificate needs no issuer: it is in the CA file, and is valid for `purpose` at the time
+    /// `now`.
     fn is_pinned(&self, der: &CertificateDer<'_>, purpose: ObjectIdentifier, now: UnixTime) -> bool {
-        self.lists(der) && Certificate::parse(der).is_some_and(|it| it.is_valid_at(now) && it.allows(purpose))
+        let is_usable =
+            |it: Certificate| it.is_valid_at(now) && it.allows(purpose) && !it.has_name_constraints();
+        self.is_in_ca_file(der) && Certificate::parse(der).is_some_and(is_usable)
     }
 
     /// Replaces `error` with advice if its cause is a common one. `host` is the server's name, or `None` for
@@ -79,8 +83,8 @@ impl Verifier {
             }
             CertificateError::InvalidPurposeContext { .. } => reissue(Defect::Purpose),
             CertificateError::UnsupportedSignatureAlgorithmContext { .. } => reissue(Defect::SignatureAlgorithm),
-            CertificateError::Other(_) if certificate.is_ca() && !self.lists(der) => TlsError(
-                "the other side's certificate is self-signed or a CA's own; to trust it, add it to the CA file".into(),
+            CertificateError::Other(_) if certificate.is_ca() && !self.is_in_ca_file(der) => TlsError(
+                "the other side's certificate is self-signed or is a CA certificate; to trust it, add it to the CA file".into(),
             ),
             CertificateError::Other(_) if !certificate.allows(purpose(host)) => reissue(Defect::Purpose),
             _ => return error,
@@ -181,27 +185,39 @@ impl ClientCertVerifier for Verifier {
 mod tests {
     use std::time::Duration;
 
-    use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
+    use rcgen::{
+        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyPair,
+        NameConstraints, date_time_ymd,
+    };
 
     use super::*;
 
     /// A CA certificate for the host `db`, valid from 2020 to 2030.
-    fn self_signed(purposes: &[ExtendedKeyUsagePurpose]) -> CertificateDer<'static> {
+    fn params(purposes: &[ExtendedKeyUsagePurpose]) -> CertificateParams {
         let mut params = CertificateParams::new(["db".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.extended_key_usages = purposes.to_vec();
         (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2030, 1, 1));
+        params
+    }
+
+    fn self_signed(params: &CertificateParams) -> CertificateDer<'static> {
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
     }
 
     #[test]
     fn a_certificate_in_the_ca_file_is_accepted_only_for_its_names_dates_and_purposes() {
-        let (listed, lookalike) = (self_signed(&[]), self_signed(&[]));
-        let server_only = self_signed(&[ExtendedKeyUsagePurpose::ServerAuth]);
-        let client_only = self_signed(&[ExtendedKeyUsagePurpose::ClientAuth]);
+        let (listed, lookalike) = (self_signed(&params(&[])), self_signed(&params(&[])));
+        let server_only = self_signed(&params(&[ExtendedKeyUsagePurpose::ServerAuth]));
+        let client_only = self_signed(&params(&[ExtendedKeyUsagePurpose::ClientAuth]));
+        let mut constrained = params(&[]);
+        let permitted_subtrees = vec![GeneralSubtree::DnsName("other".into())];
+        constrained.name_constraints =
+            Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+        let constrained = self_signed(&constrained);
         #[allow(deprecated, reason = "the provider that `Credentials` uses")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let trusted = vec![listed.clone(), server_only.clone(), client_only.clone()];
+        let trusted = vec![listed.clone(), server_only.clone(), client_only.clone(), constrained.clone()];
         let verifier = Verifier::new(trusted, &provider).unwrap();
         for (certificate, host, year, as_server, as_client) in [
             (&listed, "db", 2025, true, true),
@@ -211,6 +227,7 @@ mod tests {
             (&lookalike, "db", 2025, false, false),
             (&server_only, "db", 2025, true, false),
             (&client_only, "db", 2025, false, true),
+            (&constrained, "db", 2025, false, false),
         ] {
             let now = UnixTime::since_unix_epoch(Duration::from_hours((year - 1970) * 365 * 24));
             let server = verifier.verify_server_cert(certificate, &[], &host.try_into().unwrap(), &[], now);
