@@ -26,7 +26,7 @@ use super::{
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// A certificate that expires within this time raises an alarm.
 const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
-/// The same for a CA, which takes longer to replace: every client needs the new one first.
+/// The alarm for a CA comes earlier, because every client must get the new CA before it can be used.
 const MIN_CA_VALIDITY: Duration = Duration::from_hours(30 * 24);
 
 /// The TLS settings and counters of a node.

@@ -34,8 +34,8 @@ impl Env<'_> {
         session.caller(|| self.cluster.version.active())
     }
 
-    /// Sends a request to the other live nodes, and returns their replies. It sends nothing if this node appears
-    /// as part of a Redis Cluster, whose clients address each node themselves.
+    /// Sends a request to the other live nodes, and returns their replies. Sends nothing in cluster mode,
+    /// because Redis Cluster clients contact each node themselves.
     pub(super) async fn call_other_nodes(
         self,
         request: &[&[u8]],
@@ -171,7 +171,7 @@ pub(super) struct Local {
     pub(super) backup: Option<BackupStream>,
     /// Push messages, in RESP3, that must be sent before the current reply.
     pub(super) pushes: BytesMut,
-    /// The other nodes may not count this client's subscriptions correctly yet.
+    /// This client has subscribed or unsubscribed, and the other nodes may not have the new counts yet.
     pub(super) has_changed_subscriptions: bool,
 }
 

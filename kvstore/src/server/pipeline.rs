@@ -131,7 +131,8 @@ impl Pipeline {
         &self.local.transaction
     }
 
-    /// Call this before sending replies: a subscription is confirmed only once all nodes count it.
+    /// Waits until the other nodes have counted this client's subscription changes. Call it before sending
+    /// replies, so that a confirmed subscription is visible on every node.
     pub(super) async fn share_subscriptions(&mut self, env: Env<'_>) {
         if std::mem::take(&mut self.local.has_changed_subscriptions) {
             env.services.pubsub.sharing.wait_for_peers().await;

@@ -16,7 +16,7 @@ const CONFIG_FILE: &str = "kvstore.toml";
 const PASSWORD_FILE: &str = "password";
 const COMMAND_FILE: &str = "setup.redis";
 
-/// Converts `file` into new files in `directory`. `serve` is that subcommand.
+/// Converts `file` into new files in `directory`. `serve` is the definition of `kvstore serve`.
 pub(in crate::cli) fn run(file: &Path, directory: &Path, serve: &Command) -> Result {
     let conversion = Source::read(file).and_then(|source| Conversion::new(&source, serve));
     let mut conversion = conversion.map_err(|error| Failure::usage(format!("{error:#}")))?;
@@ -68,7 +68,7 @@ fn config(conversion: &Conversion) -> String {
          id = 1\n\
          cluster = \"1=127.0.0.1:7101\"\n\
          data-dir = \"kvstore-data\"\n\n\
-         # The addresses are Redis' own. Change them while both servers run on the same machine.\n",
+         # These are the addresses that Redis uses. Change them if both servers run on the same machine.\n",
     );
     for (name, value) in &conversion.settings {
         let _ = writeln!(text, "{name} = {value}");

@@ -34,7 +34,7 @@ pub(super) struct Conversion {
 }
 
 impl Conversion {
-    /// `serve` is that subcommand, which validates the values.
+    /// `serve` is the definition of `kvstore serve`, which is used to validate the values.
     pub(super) fn new(source: &Source, serve: &Command) -> Result<Self> {
         if let Some(sentinel) = source.last("sentinel") {
             bail!(
@@ -55,7 +55,7 @@ impl Conversion {
             if (is_last || CUMULATIVE.contains(&&*directive.name))
                 && let Err(advice) = conversion.add(directive, source, serve)
             {
-                conversion.lose(directive, &advice);
+                conversion.record_loss(directive, &advice);
             }
         }
         conversion.add_users(source);
@@ -66,8 +66,8 @@ impl Conversion {
         self.settings.insert(name, value.into());
     }
 
-    /// Values are left out, because they may be secret.
-    fn lose(&mut self, directive: &Directive, advice: &str) {
+    /// Records that a directive does not carry over. Its value is not shown, because it may be secret.
+    fn record_loss(&mut self, directive: &Directive, advice: &str) {
         let Directive { place, name, args } = directive;
         let subject = args.first().filter(|_| CUMULATIVE.contains(&&**name));
         let subject = subject.map(|first| format!(" {first}")).unwrap_or_default();
@@ -92,24 +92,28 @@ impl Conversion {
         }
         if tls != 0 {
             self.set("tls-resp", format!("{host}:{tls}"));
-            self.set("tls-client-auth", switch(source, "tls-auth-clients")?.unwrap_or(true));
+            self.set("tls-client-auth", yes_or_no(source, "tls-auth-clients")?.unwrap_or(true));
         }
-        if switch(source, "tls-replication")? == Some(true) || switch(source, "tls-cluster")? == Some(true) {
+        if yes_or_no(source, "tls-replication")? == Some(true)
+            || yes_or_no(source, "tls-cluster")? == Some(true)
+        {
             self.set("tls-peers", "require");
         }
-        if switch(source, "cluster-enabled")? == Some(true) {
+        if yes_or_no(source, "cluster-enabled")? == Some(true) {
             self.set("cluster-mode", "yes");
         }
         let has_default_user = source
             .directives
             .iter()
             .any(|it| it.name == "user" && it.args.first().is_some_and(|name| name == DEFAULT_USER));
-        // Until its rules have been applied, the default user may have full access without a password.
-        self.set("protected-mode", switch(source, "protected-mode")?.unwrap_or(true) || has_default_user);
+        // Until `setup.redis` applies its rules, the default user may have full access without a password, so
+        // protected mode must be on.
+        self.set("protected-mode", yes_or_no(source, "protected-mode")?.unwrap_or(true) || has_default_user);
         Ok(())
     }
 
-    /// A listener has one address. This picks the first that other machines can reach.
+    /// Picks one of the `bind` addresses, since a listener has only one. Prefers the first non-loopback
+    /// address.
     fn choose_host(&mut self, bind: &Directive) -> String {
         let hosts =
             bind.args.iter().flat_map(|arg| arg.split(' ')).map(|host| match host.trim_start_matches('-') {
@@ -122,12 +126,18 @@ impl Conversion {
         hosts.sort_by_key(|host| is_loopback(&format!("{host}:1")));
         let Some((host, others)) = hosts.split_first() else { return "127.0.0.1".into() };
         if !others.is_empty() {
-            self.lose(bind, &format!("a node listens on one address: {host}, and not {}", others.join(", ")));
+            self.record_loss(
+                bind,
+                &format!(
+                    "a node listens on only one address; using {host} and dropping {}",
+                    others.join(", ")
+                ),
+            );
         }
         host.clone()
     }
 
-    /// The error says why the directive does not carry over.
+    /// Converts one directive. The error says why it does not carry over.
     fn add(&mut self, directive: &Directive, source: &Source, serve: &Command) -> Result<(), String> {
         let (name, value) = (&*directive.name, directive.value());
         let path = || source.resolve(&value).display().to_string();
@@ -149,7 +159,7 @@ impl Conversion {
             ("loglevel", "warning") => self.set("log", "warn"),
             ("loglevel", "nothing") => self.set("log", "off"),
             ("log-format", "json") => self.set("log-format", "json"),
-            // Redis' stock threshold of 10 ms would log ordinary replicated writes.
+            // Redis' default threshold of 10 ms would log ordinary replicated writes.
             ("slowlog-log-slower-than", "10000") | ("log-format", "legacy") => {
                 self.omitted.insert(name.into());
             }
@@ -161,7 +171,7 @@ impl Conversion {
         Ok(())
     }
 
-    /// Adds a directive that `CONFIG` knows.
+    /// Converts a directive that is also a `CONFIG` setting.
     fn add_setting(&mut self, name: &str, value: &str, serve: &Command) -> Result<(), String> {
         let setting = Setting::find(name.as_bytes()).ok_or("kvstore has no equivalent")?;
         let checked = if matches!(setting.effect, Effect::None) { None } else { setting.check(value)? };
@@ -190,14 +200,14 @@ impl Conversion {
         for directive in definitions {
             let Some((name, rules)) = directive.args.split_first() else { continue };
             let (rules, losses) = users::convert(rules, has_all_channels);
-            losses.iter().for_each(|loss| self.lose(directive, loss));
+            losses.iter().for_each(|loss| self.record_loss(directive, loss));
             self.commands.push(["ACL", "SETUSER", name].map(String::from).into_iter().chain(rules).collect());
         }
     }
 }
 
 /// The value of a directive that takes `yes` or `no`, if it is given.
-fn switch(source: &Source, name: &str) -> Result<Option<bool>> {
+fn yes_or_no(source: &Source, name: &str) -> Result<Option<bool>> {
     let Some(directive) = source.last(name) else { return Ok(None) };
     match &*directive.value().to_ascii_lowercase() {
         "yes" => Ok(Some(true)),

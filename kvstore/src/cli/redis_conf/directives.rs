@@ -1,11 +1,11 @@
-//! What becomes of the directives of Redis and Valkey that have no counterpart. Names are glob patterns,
-//! separated by spaces.
+//! The directives of Redis and Valkey that have no counterpart in kvstore. Each list of names is a string of
+//! glob patterns, separated by spaces.
 
 use kvstore_engine::glob::matches;
 
 use crate::settings::Setting;
 
-/// Directives that have no setting in `CONFIG`, but are converted or read.
+/// Directives that are not `CONFIG` settings, but that the conversion handles itself.
 const CONVERTED: &str = "aclfile bind include log-format loglevel sentinel user";
 
 /// Directives for Redis' files, its replication, its cluster bus, its process, and tuning.
@@ -18,8 +18,8 @@ const NOT_NEEDED: &str = "active* always-show-logo aof[-_]* append* array-* auto
     slot-migration-* stop-writes-on-bgsave-error supervised syslog-facility syslog-ident tls-auto-reload-interval \
     tls-dh-params-file tls-prefer-server-ciphers tls-session-* unixsocket?*";
 
-/// Directives whose absence someone may notice: the names, the value that turns them off (as an empty
-/// value and 0 always do), and the advice.
+/// Unsupported directives that affect behavior. Each entry has the names, the value that turns the feature
+/// off, and advice for the operator. An empty value or 0 also counts as off.
 #[rustfmt::skip]
 const UNSUPPORTED: &[(&str, Option<&str>, &str)] = &[
     ("replicaof slaveof", Some("no one"), "list the nodes in 'cluster'; copy the data from Redis with 'kvstore import'"),
@@ -40,23 +40,24 @@ const UNSUPPORTED: &[(&str, Option<&str>, &str)] = &[
     ("tls-auth-clients-user", Some("off"), "a certificate does not select a user; clients must send AUTH"),
 ];
 
-fn lists(patterns: &str, name: &str) -> bool {
+fn matches_any(patterns: &str, name: &str) -> bool {
     patterns.split(' ').any(|pattern| matches(pattern.as_bytes(), name.as_bytes()))
 }
 
 /// Whether `name` is recognizably a directive of Redis.
 pub(super) fn is_known(name: &str) -> bool {
     Setting::find(name.as_bytes()).is_some()
-        || [CONVERTED, NOT_NEEDED, "tls-*"].iter().any(|patterns| lists(patterns, name))
-        || UNSUPPORTED.iter().any(|(patterns, ..)| lists(patterns, name))
+        || [CONVERTED, NOT_NEEDED, "tls-*"].iter().any(|patterns| matches_any(patterns, name))
+        || UNSUPPORTED.iter().any(|(patterns, ..)| matches_any(patterns, name))
 }
 
-/// `Ok` if the directive can be dropped unnoticed, otherwise what to do instead. `None` if it is not listed.
+/// Returns `Ok` if the directive can be dropped safely, `Err` with advice if dropping it changes behavior,
+/// and `None` if it is in neither `UNSUPPORTED` nor `NOT_NEEDED`.
 pub(super) fn omit(name: &str, value: &str) -> Option<Result<(), &'static str>> {
-    match UNSUPPORTED.iter().find(|(patterns, ..)| lists(patterns, name)) {
+    match UNSUPPORTED.iter().find(|(patterns, ..)| matches_any(patterns, name)) {
         Some(_) if matches!(value, "" | "0") => Some(Ok(())),
         Some((_, Some(neutral), _)) if value.eq_ignore_ascii_case(neutral) => Some(Ok(())),
         Some((.., advice)) => Some(Err(advice)),
-        None => lists(NOT_NEEDED, name).then_some(Ok(())),
+        None => matches_any(NOT_NEEDED, name).then_some(Ok(())),
     }
 }

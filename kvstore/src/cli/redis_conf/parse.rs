@@ -1,4 +1,4 @@
-//! Reads the directives of a `redis.conf` or an ACL file, and of the files that it names.
+//! Reads the directives of a `redis.conf` or an ACL file, and of the files that it includes.
 
 use std::{
     fmt,
@@ -64,12 +64,12 @@ impl Directive {
     }
 }
 
-/// The directives of a file and of the files that it names.
+/// The directives of a file and of the files that it includes.
 #[derive(Debug)]
 pub(super) struct Source {
     /// In the order in which Redis applies them.
     pub(super) directives: Vec<Directive>,
-    /// The directory of the first file.
+    /// The directory of the main configuration file.
     directory: PathBuf,
     files_read: usize,
 }
@@ -139,7 +139,8 @@ fn read(file: &Path) -> Result<Vec<u8>> {
     std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// Comments may be in any encoding. [`split`] rejects a directive that was not decoded exactly.
+/// Decodes lossily, because comments may be in any encoding. [`split`] rejects a directive with invalid
+/// bytes.
 fn decode(bytes: &[u8]) -> String {
     let text = decode_text(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).replace("\r\n", "\n"));
     text.replace('\r', "\n")
@@ -152,7 +153,7 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// The errors do not quote the line, which may hold a password.
+/// Splits a line into words. The errors do not quote the line, which may hold a password.
 fn split(line: &str, format: Format) -> Result<Vec<String>> {
     const NOT_TEXT: &str = "the line is not valid UTF-8";
     if line.contains(char::REPLACEMENT_CHARACTER) {

@@ -7,7 +7,7 @@ use crate::{
 
 /// The equivalent of `rules`, with passwords hashed, and a description of each rule that was left out.
 ///
-/// The result never allows more than `rules` do: if a rule that may be a restriction is not supported, the
+/// The result never allows more than `rules` do: if an unsupported rule might restrict the user, the
 /// user is disabled.
 pub(super) fn convert(rules: &[String], has_all_channels: bool) -> (Vec<String>, Vec<String>) {
     let (mut user, mut losses, mut is_disabled) = (User::new(&TABLE.catalog, 0), Vec::new(), false);

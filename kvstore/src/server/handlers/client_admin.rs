@@ -1,6 +1,6 @@
 //! The subcommands of `CLIENT` that act on other connections, which may be on any node.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use bytes::BytesMut;
 use kvstore_engine::{
@@ -30,7 +30,7 @@ pub(super) async fn run_on_all_nodes(cx: &mut Context<'_>) -> HandlerResult {
     for (_, reply) in cx.env.call_other_nodes(&cx.args.from(0).collect::<Vec<_>>()).await? {
         match Reply::of(&reply) {
             Reply::Integer(clients) => total.clients += clients.unsigned_abs(),
-            _ => total.lines.extend(reply.strip_prefix(b"$").and_then(bulk_payload).unwrap_or_default()),
+            _ => total.lines.extend(bulk_payload(&reply).unwrap_or_default()),
         }
     }
     match cx.subcommand {
@@ -43,12 +43,12 @@ pub(super) async fn run_on_all_nodes(cx: &mut Context<'_>) -> HandlerResult {
     Ok(())
 }
 
-/// `bulk` is `length CRLF payload CRLF`.
-fn bulk_payload(bulk: &[u8]) -> Option<&[u8]> {
-    bulk.splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n")
+/// The payload of `reply`, if it is a RESP bulk string.
+fn bulk_payload(reply: &[u8]) -> Option<&[u8]> {
+    reply.strip_prefix(b"$")?.splitn(2, |byte| *byte == b'\n').nth(1)?.strip_suffix(b"\r\n")
 }
 
-/// Executes a command that another node has received.
+/// Executes a `CLIENT` command that another node has forwarded.
 pub(super) fn answer(env: Env<'_>, args: Args<'_>, reply: &mut BytesMut) -> HandlerResult {
     let Outcome { clients, lines } = run(env, args, None)?;
     if lines.is_empty() {
@@ -122,7 +122,7 @@ fn list(env: Env<'_>, options: Args<'_>) -> Result<String, RequestError> {
         0 => Box::new(|_| true),
         2 if is(options.get(0), "TYPE") => type_filter(options.get(1))?,
         2.. if is(options.get(0), "ID") => {
-            let ids: Option<Vec<u64>> = options.from(1).map(positive).collect();
+            let ids: Option<BTreeSet<u64>> = options.from(1).map(positive).collect();
             let ids = ids.ok_or_else(|| invalid!("Invalid client ID"))?;
             Box::new(move |session| ids.contains(&session.id))
         }

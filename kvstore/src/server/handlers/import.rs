@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
         "apply",
         -4,
         "<id> <sequence> [<database> <count> <command> [<arg> ...] ...]",
-        "Execute commands that are numbered from <sequence> on, each at most once",
+        "Execute each command at most once; <sequence> is the number of the first",
     )
     .admin(),
     Subcommand::new("begin", 3, "<id>", "Start an import into an empty cluster, and suspend expiry").admin(),
@@ -60,15 +60,16 @@ async fn import(cx: &mut Context<'_>) -> HandlerResult {
     cx.ok()
 }
 
-/// Checks all groups first, so that a second importer cannot take over the empty groups of a running one.
+/// Checks all groups before any of them begins. Otherwise a second import could take over the groups that a
+/// running import has not written to yet.
 async fn require_empty(env: Env<'_>) -> HandlerResult {
     let count = |group| env.coordinator.inspect(group, |machine| machine.store().totals().keys);
     let counts = join_all((0..env.cluster.replicas.len()).map(count)).await;
     match counts.into_iter().sum::<Result<u64, _>>()? {
         0 => Ok(()),
         keys => Err(invalid!(
-            "the cluster must be empty, but its key count is {keys}; if these keys are left from an earlier \
-             attempt, delete them with FLUSHALL"
+            "the cluster must be empty, but its key count is {keys}; if these keys are left from an import \
+             that is no longer running, delete them with FLUSHALL"
         )),
     }
 }
@@ -123,14 +124,15 @@ fn partition(env: Env<'_>, args: Args<'_>) -> Result<Vec<Vec<Bytes>>, RequestErr
     Ok(parts)
 }
 
-/// The operation for the command in the first `count` of `args`, and its group; `None` means all groups.
+/// Returns the operation and group of the command that consists of the first `count` words of `args`. A group
+/// of `None` means all groups.
 fn route(
     env: Env<'_>,
     args: Args<'_>,
     count: usize,
 ) -> Result<(&'static Operation, Option<usize>), RequestError> {
     let describe = || args.from(0).take(count.min(2)).map(excerpt).collect::<Vec<_>>().join(" ");
-    // A script would be run again instead of having its effects applied, and could give another result.
+    // Scripts are rejected because running one again could give a different result than it did on the source.
     let operation = op::named(args.get(0)).filter(|it| it.command.takes(count) && !it.is_script());
     let operation = operation.ok_or_else(|| invalid!("'{}' is not a supported command", describe()))?;
     if operation.command.keys == Keys::NONE {

@@ -66,7 +66,7 @@ pub(super) async fn tracking(cx: &mut Context<'_>) -> HandlerResult {
     cx.session_changed()
 }
 
-/// The node of the client that invalidations are redirected to; `None` for this node.
+/// The node that the client `target` is connected to; `None` if it is this node.
 async fn find_target(env: Env<'_>, target: u64) -> Result<Option<NodeId>, RequestError> {
     if env.services.clients.contains(target) {
         return Ok(None);

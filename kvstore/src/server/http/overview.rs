@@ -33,11 +33,11 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 struct Usage {
     keys: u64,
     expiring_keys: u64,
-    /// What counts against `memory_limit`.
+    /// The memory that counts toward `memory_limit`.
     memory_bytes: u64,
     /// 0 if there is no limit.
     memory_limit: u64,
-    /// While there are any, reaching the limit is normal.
+    /// As long as some keys can be evicted, reaching the limit is normal.
     evictable_keys: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_cache: Option<ValueCacheReport>,
@@ -58,8 +58,8 @@ impl Usage {
     }
 }
 
-/// The reports of all nodes, fetched with the request's credentials, the cluster's health and recent load,
-/// and the size of the data.
+/// Returns the cluster's health, its recent load, the size of its data, and each node's report. The other
+/// nodes' reports are fetched with the request's credentials.
 pub(super) async fn cluster(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
     let given = credentials(&headers);
     let user = given.as_ref().map(|(name, password)| (&name[..], &password[..]));

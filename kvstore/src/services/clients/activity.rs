@@ -20,7 +20,7 @@ pub(crate) struct Activity {
 /// The state of a connection before or after a batch of commands. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    /// The age of the connection at that time.
+    /// The age of the connection when this was recorded.
     pub(crate) at: Duration,
     pub(crate) received: u64,
     pub(crate) sent: u64,

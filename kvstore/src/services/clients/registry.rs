@@ -24,7 +24,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct Clients {
     tuning: Arc<Tuning>,
-    /// The client IDs of this process follow this number.
+    /// This process numbers its clients from `id_base + 1`.
     id_base: AtomicU64,
     total: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
@@ -59,8 +59,8 @@ impl Clients {
     }
 
     /// Makes client IDs differ from those of other nodes and of this node's recent incarnations. In decimal,
-    /// an ID is the node, three digits of the incarnation, and a nine-digit counter. The node is taken modulo
-    /// a prime that keeps IDs below 2^53, so that JavaScript clients represent them exactly.
+    /// a client ID is the node ID, three digits of the incarnation, and a nine-digit counter. The node ID is
+    /// reduced modulo 8191 to keep client IDs below 2^53, so that JavaScript represents them exactly.
     pub(crate) fn set_id_range(&self, node: NodeId, incarnation: Incarnation) {
         self.id_base.store((node.0 % 8191 * 1000 + incarnation.0 % 1000) * 1_000_000_000, Relaxed);
     }

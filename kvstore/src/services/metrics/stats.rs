@@ -48,7 +48,7 @@ impl Stats {
         Self { filter, baseline: Mutex::default(), peak_memory: AtomicU64::default() }
     }
 
-    /// Since startup, for the reads that this node has served.
+    /// The hits of the reads that this node has served since startup.
     pub(crate) fn keyspace_hits(&self) -> u64 {
         self.filter.feed().lookups().hits()
     }
@@ -57,7 +57,7 @@ impl Stats {
         self.filter.feed().lookups().misses()
     }
 
-    /// Makes these values the zero points of the named counters and of the commands' statistics.
+    /// Records the current values of the counters and command statistics as the new baseline.
     pub(crate) fn reset(&self, counters: BTreeMap<&'static str, u64>, commands: &[CommandMetrics]) {
         let commands = commands.iter().map(|command| (command.name, CommandStats::of(command))).collect();
         *self.baseline() = Baseline { counters, commands };

@@ -38,7 +38,7 @@ pub(crate) struct Traffic(Mutex<VecDeque<Sample>>);
 struct Sample {
     second: Second,
     own: Load,
-    /// Recorded here, so that a node's share outlives that node.
+    /// The load of all nodes. Each node records it, so that a dead node's traffic stays in the history.
     cluster: Load,
 }
 

@@ -4,8 +4,9 @@
 //! bypasses the log. Messages from scripts and keyspace notifications are delivered by each node when it
 //! applies the command.
 //!
-//! Each node also sends the others its number of subscribers per name (`sharing`). They keep these counts
-//! (`remote`), so `PUBLISH` and `PUBSUB` report on the whole cluster without asking another node.
+//! Each node also sends its subscriber count for every channel and pattern to its peers (`sharing`), and
+//! stores the counts that it receives (`remote`). `PUBLISH` and `PUBSUB` can therefore report on the whole
+//! cluster without asking another node.
 
 mod broadcast;
 mod remote;

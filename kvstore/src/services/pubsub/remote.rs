@@ -1,4 +1,4 @@
-//! The number of subscribers that the other nodes have for each name.
+//! The number of subscribers that the other nodes have for each channel and pattern.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,8 +21,8 @@ type Counts = [HashMap<Bytes, u64>; 3];
 pub(crate) struct RemoteSubscribers(RwLock<BTreeMap<NodeId, Counts>>);
 
 impl RemoteSubscribers {
-    /// Applies an update from a node: `reset|change (kind name count)*`. Returns false if it is a change to
-    /// counts that this node does not have; the sender then starts again with a reset.
+    /// Applies an update from a node: `reset|change (kind name count)*`. Returns false for a `change` if
+    /// this node has no counts from the sender, which must then start again with a `reset`.
     pub(crate) fn update(&self, from: NodeId, update: Args<'_>) -> bool {
         let mut nodes = self.write();
         if update.get(0) == b"reset" {
@@ -61,7 +61,7 @@ impl RemoteSubscribers {
         self.read().values().map(of_node).sum()
     }
 
-    /// A name appears once for each node that has subscribers for it.
+    /// The subscribed channels or patterns. One that has subscribers on several nodes appears several times.
     pub(super) fn names(&self, kind: Kind) -> Vec<Bytes> {
         self.read().values().flat_map(|counts| counts[kind as usize].keys()).cloned().collect()
     }

@@ -1,7 +1,7 @@
 //! Sends this node's subscriber counts to the other nodes.
 //!
-//! Each peer has one *feed*, which sends the current count of every name that has changed since its previous
-//! request. Counts are absolute, so after any failure a new feed simply starts with a reset.
+//! One *feed* runs for each peer. It sends the current count of every channel or pattern that has changed
+//! since its previous request. After any failure, a new feed starts with a reset and sends all counts again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,11 +27,11 @@ use crate::{
 
 pub(crate) const SUBSCRIPTIONS_REQUEST: &[u8] = b"subscriptions";
 
-/// How often peers are checked for having come or gone.
+/// How often to check which peers are reachable.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// An idle feed sends an empty update this often, to learn whether its peer has dropped the counts.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// Longer names are counted only on their own node, so that a request always fits a peer message.
+/// Longer channel names and patterns are not sent to peers, so that a request always fits in a peer message.
 const MAX_NAME_BYTES: usize = 16 << 10;
 const NAMES_PER_REQUEST: usize = 256;
 
@@ -54,13 +54,13 @@ struct State {
 #[derive(Debug, Default)]
 struct Feed {
     unsent: Names,
-    /// The version that the peer has. `None` until it has caught up, so that nobody waits for a failing peer
-    /// more than once.
+    /// The latest `State::version` that the peer has acknowledged. It is `None` until a new feed's reset
+    /// succeeds, and clients do not wait for such a feed, so an unresponsive peer delays them only once.
     acknowledged: Option<u64>,
 }
 
 impl Sharing {
-    /// Records that the count of a name has changed.
+    /// Records that the subscriber count of a channel or pattern has changed.
     pub(super) fn mark(&self, kind: Kind, name: &Bytes) {
         let mut state = self.lock();
         state.version += 1;
@@ -68,14 +68,14 @@ impl Sharing {
         self.changed.send_replace(());
     }
 
-    /// Waits until every reachable peer counts the subscriptions that this node has now.
+    /// Waits until every reachable peer has this node's current subscriber counts.
     pub(crate) async fn wait_for_peers(&self) {
         let version = self.lock().version;
         let is_current = |feed: &Feed| feed.acknowledged.is_none_or(|acknowledged| acknowledged >= version);
         let _ = self.acknowledged.subscribe().wait_for(|()| self.lock().feeds.values().all(is_current)).await;
     }
 
-    /// Runs a feed for every reachable peer, and drops the counts of the other peers. Never returns.
+    /// Runs a feed for every reachable peer, and drops the counts of unreachable ones. Never returns.
     pub(crate) async fn run(&self, pubsub: &PubSub, cluster: &Cluster) {
         let (mut feeds, mut running) = (FuturesUnordered::new(), BTreeSet::new());
         let mut ticks = interval(CHECK_INTERVAL);
@@ -95,7 +95,7 @@ impl Sharing {
         }
     }
 
-    /// Returns `peer` when it is unreachable or has failed to reply.
+    /// Runs until `peer` becomes unreachable or fails to reply, and then returns its ID.
     async fn run_feed(&self, pubsub: &PubSub, calls: &Calls, peer: NodeId) -> NodeId {
         self.lock().feeds.insert(peer, Feed::default());
         let disconnected = async {
@@ -131,6 +131,7 @@ impl Sharing {
             }
             self.lock().feeds.get_mut(&peer)?.acknowledged = Some(version);
             self.acknowledged.send_replace(());
+            // Wait for a change. A node with subscribers also sends an empty update when the interval ends.
             while timeout(REFRESH_INTERVAL, changed.changed()).await.is_err() && pubsub.client_count() == 0 {}
         }
     }
@@ -144,7 +145,8 @@ fn reachable(calls: &Calls) -> Vec<NodeId> {
     calls.callees().into_iter().filter(|peer| peer.is_connected).map(|peer| peer.node).collect()
 }
 
-/// Sends at least one request. Returns false if the peer needs a reset, and `None` if it did not reply.
+/// Sends the counts of `names`, or an empty update if there are none. Returns `Some(false)` if the peer needs
+/// a reset, and `None` if it did not reply.
 async fn send_counts(
     pubsub: &PubSub,
     calls: &Calls,

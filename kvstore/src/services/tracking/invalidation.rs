@@ -53,8 +53,8 @@ impl Tracking {
         self.table().prefixes(client)
     }
 
-    /// Enables tracking for a client, or changes its options and adds prefixes. `target_node` is the node of
-    /// the client that it redirects to, unless that is this node.
+    /// Enables tracking for a client, or changes its options and adds prefixes. `target_node` is the node
+    /// that the `REDIRECT` target is connected to, or `None` if the target is local or there is none.
     pub(crate) fn enable(
         &self,
         client: u64,

@@ -11,7 +11,8 @@ pub(super) enum Invalidation {
 }
 
 impl Invalidation {
-    /// RESP2 has no pushes, so there it is a Pub/Sub message, which only the target of a redirection can get.
+    /// RESP2 has no pushes. A RESP2 client gets a Pub/Sub message instead, and only if it is a `REDIRECT`
+    /// target.
     pub(super) fn deliver(&self, session: &Session, is_redirected: bool) {
         if session.resp3 {
             session.handle.push(&self.encode(&[b"invalidate"], write::NULL));

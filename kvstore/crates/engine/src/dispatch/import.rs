@@ -55,14 +55,14 @@ fn apply(
     };
     import.lease_end = ctx.time()?.saturating_add(LEASE_MILLIS);
     ctx.store_mut().set_import(import);
-    // Every command starts with nearly the budget that it would have on its own.
-    let reserve = ctx.budget() - ctx.budget() / 16;
+    // Stop once 1/16 of the budget is spent, so that each command has nearly a full budget to itself.
+    let min_budget = ctx.budget() - ctx.budget() / 16;
     while let Some(sequence) = operands.next() {
         let (sequence, command) = (unsigned(sequence)?, operands.required()?);
         if sequence < import.next {
             continue;
         }
-        if ctx.budget() < reserve {
+        if ctx.budget() < min_budget {
             return reply_integer(reply, false);
         }
         execute(dispatch, ctx, command)?;
@@ -72,7 +72,7 @@ fn apply(
     reply_integer(reply, true)
 }
 
-/// The source sends only commands that succeeded, so any error means that the copies differ.
+/// The source sends only commands that succeeded, so any error means that the target has diverged.
 fn execute(dispatch: &dyn Dispatch, ctx: &mut Context<'_>, command: &[u8]) -> Outcome {
     let (header, code, operands) = codec::decode_with_header(command)?;
     let operation = dispatch.by_opcode(code).filter(|operation| !operation.command.name.is_empty());

@@ -2,8 +2,8 @@
 
 use super::digest::mix;
 
-/// A running import. While it lasts, the clock of the keys stays at 0, so nothing expires. The source sends a
-/// `DEL` for each key that expires there, and a command that is still on its way may extend any TTL.
+/// A running import. While it lasts, the store's clock stays at 0, so that nothing expires: a command that
+/// has not arrived yet may extend any TTL. Instead, the source sends a `DEL` for each key that expires there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Import {
     /// Chosen at random by the importer.

@@ -21,7 +21,7 @@ use crate::{
 
 /// A batch is sent when it has this size, unless a transaction is open.
 const BATCH_BYTES: usize = 512 << 10;
-/// Only a single command makes a batch larger than this. A larger transaction is applied in parts.
+/// A batch exceeds this size only if it holds a single command. A larger transaction is split across batches.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// One request to the target.
@@ -88,7 +88,7 @@ impl Decoder {
                     database = number.with_context(|| format!("invalid database {}", printable(text)))?;
                 }
                 (b"FLUSHALL" | b"FLUSHDB", _) if !self.foreign_slots.is_empty() => {
-                    bail!("this shard was flushed, which cannot be applied to a part of the target")
+                    bail!("this shard was flushed, but the target cannot flush only one shard's keys")
                 }
                 (b"RESTORE-ASKING", _) => {
                     bail!("a hash slot is migrating to this shard; do not reshard during the import")
@@ -182,7 +182,8 @@ impl Batcher {
     }
 }
 
-/// Encodes a `FUNCTION` command so that it replaces a library that an earlier attempt has created.
+/// Encodes a `FUNCTION` command. Adds `REPLACE` where needed, so that a retry does not fail because the
+/// library already exists.
 fn idempotent_function(subcommand: &[u8], args: &[&[u8]]) -> BytesMut {
     let args: Vec<&[u8]> = match args {
         [source] if is(subcommand, "LOAD") => vec![b"REPLACE", source],

@@ -29,7 +29,7 @@ pub(super) struct Applied {
     pub(super) keys: u64,
     /// The number of commands from the replication stream.
     pub(super) changes: u64,
-    /// The replication offset up to which the target is complete; `None` within the snapshot.
+    /// The replication offset up to which the stream is now applied; `None` for a batch from the snapshot.
     pub(super) offset: Option<u64>,
 }
 

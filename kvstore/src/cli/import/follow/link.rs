@@ -166,7 +166,7 @@ impl Link {
                     }
                     Ok((_, reply)) if reply.starts_with("+FULLRESYNC") => bail!(
                         "the link dropped, and the source no longer has the changes after offset {}: it has \
-                     restarted, or its 'repl-backlog-size' is too small",
+                         restarted, or its 'repl-backlog-size' is too small",
                         self.offset
                     ),
                     Ok((_, reply)) => anyhow!("the source rejected PSYNC: {}", reply.trim_start_matches('-')),

@@ -12,11 +12,11 @@ use crate::cli::backup::keys;
 
 /// How long the source must be free of writes before the cutover completes.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
-/// An older sample does not show the present state of the source.
+/// A sample older than this is too stale to show the source's current state.
 const MAX_SAMPLE_AGE: Duration = Duration::from_secs(2);
 /// The target counts as in sync below this lag.
 const MAX_SYNC_LAG: Duration = Duration::from_secs(1);
-/// Limits `Shard::backlog`. While it is full, the lag is overestimated.
+/// The capacity of `Shard::backlog`. While the backlog is full, the lag is overestimated.
 const MAX_BACKLOG_SAMPLES: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Progress {
 struct Shard {
     /// `None` while the link is down.
     replication_id: Option<String>,
-    /// The offset up to which the target is complete; `None` until the snapshot is loaded.
+    /// The offset up to which the target has applied the stream; `None` until the snapshot is loaded.
     applied: Option<u64>,
     latest: Option<Sample>,
     /// When the source was first seen at each offset that the target has not reached.
