@@ -245,7 +245,7 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.health()?;
-        // In this case the run was declared slow, so it is on a thread that may wait for the disk.
+        // In this case the run was declared slow, unless another group has filled the cache just now.
         let was_full = self.is_cache_full() && !chosen.commands.is_empty();
         if !was_full && self.store.has_unloaded_values() {
             residency::load_in_parallel(&self.store, chosen.commands);

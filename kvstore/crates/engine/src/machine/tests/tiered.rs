@@ -636,3 +636,59 @@ fn a_run_of_cold_writes_loads_its_values_in_advance_and_each_only_once() {
     let stats = tiered.cache.stats();
     assert_eq!((stats.misses, stats.hits), (40, 40));
 }
+
+#[test]
+fn a_checkpoint_of_a_newer_release_is_not_reported_as_damage() {
+    let mut tiered = Tiered::new(0);
+    let newer = (ClusterVersion::NEWEST.0 + 1).to_string();
+    assert!(tiered.machine().try_apply_one(encoded(op::UPGRADE, &[&newer])).is_err());
+    tiered.checkpoint().unwrap();
+    let error = Tiered::open(tiered.crash(), 0).err().unwrap();
+    assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{error}");
+}
+
+/// A store that panics where `MemoryBlobs` fails.
+#[derive(Debug)]
+struct Panicking(MemoryBlobs);
+
+impl BlobStore for Panicking {
+    fn put(&self, blobs: &[(BlobId, &[u8])]) -> io::Result<()> {
+        self.0.put(blobs).map_err(|error| panic!("{error}"))
+    }
+
+    fn get(&self, id: BlobId) -> io::Result<Option<Bytes>> {
+        self.0.get(id).map_err(|error| panic!("{error}"))
+    }
+
+    fn delete(&self, ids: &[BlobId]) -> io::Result<()> {
+        self.0.delete(ids)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+
+    fn list(&self, from: BlobId, limit: usize) -> io::Result<Vec<BlobId>> {
+        self.0.list(from, limit)
+    }
+
+    fn disk_usage(&self) -> io::Result<u64> {
+        self.0.disk_usage()
+    }
+}
+
+#[test]
+fn a_panic_of_the_storage_engine_counts_as_an_error() {
+    let blobs = MemoryBlobs::new();
+    let cache = ValueCache::new(Arc::new(Panicking(blobs.clone())), 0).unwrap();
+    let mut machine = Machine::open(&cache, 0, Feed::default()).unwrap();
+    blobs.fail(Fault::Put);
+    machine.run(op::SET, &["key", "value"]);
+    blobs.heal();
+    machine.checkpoint().unwrap().write_to(&mut io::sink()).unwrap();
+    drop(machine);
+    let machine = Machine::open(&cache, 0, Feed::default()).unwrap();
+    blobs.fail(Fault::Get);
+    assert!(machine.try_query(encoded(op::GET, &["key"])).is_err());
+    assert!(cache.damage(0).unwrap().contains("panicked"));
+}

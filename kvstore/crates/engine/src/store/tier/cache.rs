@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt, io, mem,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -306,7 +307,8 @@ impl Cache {
         while !self.is_stopped.load(Relaxed) {
             let is_high = self.resident_bytes() > self.high_water_mark();
             // Run both steps even if one fails: on a full disk, deleting frees space for writing.
-            let (deleted, evicted) = (self.delete_some(), if is_high { self.evict_some() } else { Ok(()) });
+            let (deleted, evicted) =
+                (self.delete_some(), if is_high { self.evict_some().map(drop) } else { Ok(()) });
             let result = evicted.and(deleted);
             match &result {
                 Ok(false) if !is_high => thread::park_timeout(INTERVAL),
@@ -322,10 +324,12 @@ impl Cache {
         }
     }
 
-    /// Unloads values until the cache is within its capacity.
+    /// Unloads values until the cache is within its capacity. Stops after the present excess, because
+    /// another group may keep the cache full for as long as it restores a snapshot.
     pub(crate) fn trim(&self) -> io::Result<()> {
-        while self.is_full() && self.resident_bytes() > 0 {
-            self.evict_some()?;
+        let (excess, mut unloaded) = (self.resident_bytes().saturating_sub(self.capacity), 0);
+        while unloaded <= excess && self.is_full() && self.resident_bytes() > 0 {
+            unloaded += self.evict_some()?;
         }
         Ok(())
     }
@@ -344,7 +348,7 @@ impl Cache {
         if self.resident_bytes() <= self.capacity.saturating_add(MAX_EXCESS_BYTES) || !interrupt::may_wait() {
             return Ok(());
         }
-        self.evict_some().map_err(|error| {
+        self.evict_some().map(drop).map_err(|error| {
             let advice = "free disk space and restart the node";
             io::Error::new(
                 error.kind(),
@@ -353,16 +357,18 @@ impl Cache {
         })
     }
 
-    fn evict_some(&self) -> io::Result<()> {
+    /// Returns about how many bytes it has unloaded.
+    fn evict_some(&self) -> io::Result<u64> {
         let _writing = self.lock_writing();
         let low_water_mark = self.high_water_mark() - (self.capacity / 32).min(WRITE_BYTES);
-        let writes = self.update(|queues| {
-            let target = low_water_mark.max(queues.bytes().saturating_sub(WRITE_BYTES));
-            queues.evict(target)
+        let (writes, clean_bytes) = self.update(|queues| {
+            let before = queues.bytes();
+            let writes = queues.evict(low_water_mark.max(before.saturating_sub(WRITE_BYTES)));
+            (writes, before - queues.bytes())
         });
         self.write_back(&writes)?;
         self.update(|queues| writes.iter().for_each(|write| queues.unload_written(write)));
-        Ok(())
+        Ok(clean_bytes + writes.iter().map(|write| write.bytes.len() as u64).sum::<u64>())
     }
 
     /// Writes every blob of `group` that is only in memory and has a number below `end`.
@@ -457,7 +463,7 @@ impl Cache {
     /// The numbers of the blobs of `group`, ascending. All later blobs get higher numbers.
     pub(super) fn list(&self, group: u32) -> io::Result<Vec<u64>> {
         let ids = kvstore_blobs::ids(&*self.blobs, group);
-        let numbers = ids.map(|id| id.map(|id| id.number)).collect::<io::Result<Vec<_>>>()?;
+        let numbers = guarded(|| ids.map(|id| id.map(|id| id.number)).collect::<io::Result<Vec<_>>>())?;
         let starts = numbers.last().map_or(0, |last| last / NUMBERS_PER_START + 1);
         self.next_number.fetch_max(starts.saturating_mul(NUMBERS_PER_START), Relaxed);
         Ok(numbers)
@@ -467,7 +473,7 @@ impl Cache {
     pub(super) fn read(&self, id: BlobId, len: Option<usize>) -> io::Result<Vec<u8>> {
         let damaged = |what| io::Error::new(io::ErrorKind::InvalidData, format!("{id} {what}"));
         let read = || {
-            let stored = self.blobs.get(id);
+            let stored = guarded(|| self.blobs.get(id));
             let stored =
                 stored.map_err(|error| io::Error::new(error.kind(), format!("cannot read {id}: {error}")))?;
             match stored.ok_or_else(|| damaged("is missing"))?.split_last_chunk() {
@@ -485,7 +491,7 @@ impl Cache {
     pub(super) fn put<'a>(&self, blobs: impl Iterator<Item = (BlobId, &'a [u8])>) -> io::Result<()> {
         let stored: Vec<_> = blobs.map(|(id, bytes)| (id, [bytes, &checksum(id, bytes)].concat())).collect();
         let stored: Vec<_> = stored.iter().map(|(id, bytes)| (*id, &bytes[..])).collect();
-        self.count_write(self.blobs.put(&stored))?;
+        self.count_write(guarded(|| self.blobs.put(&stored)))?;
         self.counters
             .written_bytes
             .fetch_add(stored.iter().map(|(_, bytes)| bytes.len() as u64).sum(), Relaxed);
@@ -494,16 +500,23 @@ impl Cache {
 
     pub(super) fn delete(&self, ids: impl Iterator<Item = BlobId>) -> io::Result<()> {
         let ids: Vec<_> = ids.collect();
-        ids.chunks(DELETE_BLOBS).try_for_each(|ids| self.count_write(self.blobs.delete(ids)))
+        ids.chunks(DELETE_BLOBS).try_for_each(|ids| self.count_write(guarded(|| self.blobs.delete(ids))))
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.count_write(self.blobs.sync())
+        self.count_write(guarded(|| self.blobs.sync()))
     }
 
     fn count_write(&self, result: io::Result<()>) -> io::Result<()> {
         result.inspect_err(|_| _ = self.counters.write_errors.fetch_add(1, Relaxed))
     }
+}
+
+/// Turns a panic of the storage engine, which corrupt files can cause, into an error. Otherwise a read would
+/// record no damage, and a write would leave its blobs marked as being written.
+fn guarded<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(call))
+        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::InvalidData, "the storage engine panicked")))
 }
 
 /// Covers the id too, so that it also detects a read that returns another blob.

@@ -68,7 +68,13 @@ impl Disk {
 
     /// Reads a blob. A failure marks the group as damaged.
     pub(super) fn read(&self, number: u64, len: Option<usize>) -> io::Result<Vec<u8>> {
-        self.cache().read(self.id(number), len).inspect_err(|error| _ = self.0.damage.set(error.to_string()))
+        self.cache().read(self.id(number), len).map_err(|error| self.damaged(error))
+    }
+
+    /// Marks the group as damaged, and returns `error`.
+    pub(super) fn damaged(&self, error: io::Error) -> io::Error {
+        let _ = self.0.damage.set(error.to_string());
+        error
     }
 
     /// Deletes a dead blob, as soon as a checkpoint after `epoch` is durable.

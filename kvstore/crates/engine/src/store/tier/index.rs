@@ -76,8 +76,11 @@ impl Index {
             let mut from =
                 SegmentReader { disk: &disk, rest: segments.iter(), current: Cursor::default(), bytes: 0 };
             let content = read(&disk, &mut from, &mut stubs);
-            // The decoder may have replaced the error of a failed read with its own.
-            let content = content.map_err(|error| disk.damage().map_or(error, invalid))?;
+            // An index with valid checksums that cannot be decoded is not damaged: a newer release wrote it.
+            let content = content.map_err(|error| match disk.damage() {
+                Some(damage) => invalid(damage),
+                None => io::Error::new(io::ErrorKind::Unsupported, error),
+            })?;
             (checkpoint, bytes) = (Some((header, content)), from.bytes);
             saved = Saved { epoch: FIRST_EPOCH, segments, superseded: vec![root] };
         }
@@ -251,7 +254,8 @@ impl StubReader {
     pub(in crate::store) fn take_blob(&mut self, from: &mut &[u8]) -> io::Result<Blob> {
         let (number, len) = (take_number(from)?, take_number(from)? as u32);
         let at = self.numbers.binary_search(&number);
-        let at = at.map_err(|_| invalid(&format!("{} is missing", self.disk.id(number))))?;
+        let at =
+            at.map_err(|_| self.disk.damaged(invalid(&format!("{} is missing", self.disk.id(number)))))?;
         Ok(self.blobs[at].get_or_insert_with(|| Blob::on_disk(&self.disk, number, len, FIRST_EPOCH)).clone())
     }
 }
@@ -271,7 +275,7 @@ pub(in crate::store) fn take_number(from: &mut &[u8]) -> io::Result<u64> {
 }
 
 pub(in crate::store) fn malformed() -> io::Error {
-    invalid("malformed checkpoint")
+    invalid("malformed checkpoint; if a newer release wrote it, upgrade this node")
 }
 
 fn invalid(message: &str) -> io::Error {
