@@ -194,12 +194,15 @@ fn scripts_and_transactions_need_the_permission_of_each_key() {
     let mut app = client(&cluster, 1, "app:word@").unwrap();
     for (line, is_allowed) in [
         ("COPY in out", true),
+        ("SET out v IFEQ old", true),
         ("XGROUP CREATE out g 0 MKSTREAM", true),
         ("XLEN out", true),
         ("XGROUP DESTROY out g", false),
         ("XRANGE out - +", false),
         ("COPY out in", false),
         ("SORT in GET secret*", false),
+        ("SET out v GET", false),
+        ("SET out v EX IFEQ GET EX 10", false),
     ] {
         let script = format!("EVAL return(redis.call(unpack(ARGV))) 0 {line}");
         let direct = ask(&mut app, &script);

@@ -298,15 +298,15 @@ fn getex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     Ok(())
 }
 
-/// `SET` needs read permission only with the `GET` option.
+/// `SET` needs read permission only with the `GET` option. The word counts in any position, even as the
+/// argument of another option, so that no arrangement of options can hide it from this check.
 fn set_key_flags(args: &mut dyn Iterator<Item = &[u8]>) -> KeyFlags {
-    let (mut options, mut flags) = (args.skip(3), key::OVERWRITE);
-    while let Some(option) = options.next() {
+    let mut flags = key::OVERWRITE;
+    for option in args.skip(3) {
         if is(option, "GET") {
             return key::READ_AND_UPDATE;
         }
         if Comparison::parse(option).is_some() {
-            options.next();
             flags = key::UPDATE;
         }
     }
