@@ -22,6 +22,12 @@ const ITEM_BYTES: usize = 32;
 const FIELD_BYTES: usize = 96;
 const FUNCTION_BYTES: usize = 96;
 
+/// The spare capacity, in objects, that each arena keeps between runs to avoid reallocation.
+const SPARE_OBJECTS: usize = 1 << 12;
+/// The spare capacity for a function library. It is small because there may be thousands of libraries, each
+/// with its own heap.
+const LIBRARY_SPARE_OBJECTS: usize = 1 << 7;
+
 /// The body of a function.
 ///
 /// `N` is the machine's representation of a native function. It is opaque to the heap.
@@ -85,6 +91,7 @@ pub(super) struct Heap<N> {
     /// The length of each arena after the standard library was built.
     library: Lengths,
     baseline: Baseline,
+    spare_objects: usize,
     /// The metatable shared by all strings.
     pub(super) string_metatable: Option<TableId>,
     /// The string for each variant of [`Known`], in declaration order.
@@ -179,6 +186,7 @@ impl<N: Copy> Heap<N> {
             chunks: Vec::new(),
             library: Lengths::default(),
             baseline: Baseline::default(),
+            spare_objects: SPARE_OBJECTS,
             string_metatable: None,
         }
     }
@@ -222,6 +230,7 @@ impl<N: Copy> Heap<N> {
         }
         let steps = self.cells.len() / 2 + tables.values().map(|table| 4 + table.places()).sum::<usize>();
         self.baseline = Baseline { lengths: self.lengths(), cells: self.cells.clone(), tables };
+        self.spare_objects = LIBRARY_SPARE_OBJECTS;
         steps
     }
 
@@ -232,16 +241,17 @@ impl<N: Copy> Heap<N> {
             arena.shrink_to(2 * len + spare);
         }
         let Baseline { lengths, cells, tables } = &self.baseline;
-        self.strings.truncate(lengths.text);
-        truncate(&mut self.tables, lengths.tables, 1 << 12);
-        truncate(&mut self.functions, lengths.functions, 1 << 12);
-        truncate(&mut self.captures, lengths.captures, 1 << 12);
-        truncate(&mut self.cells, lengths.cells, 1 << 12);
-        truncate(&mut self.threads, 0, 1 << 12);
-        truncate(&mut self.code, lengths.code, 1 << 16);
-        truncate(&mut self.constants, lengths.constants, 1 << 12);
-        truncate(&mut self.prototypes, lengths.prototypes, 1 << 12);
-        truncate(&mut self.chunks, lengths.chunks, 1 << 12);
+        let spare = self.spare_objects;
+        self.strings.truncate(lengths.text, 256 * spare);
+        truncate(&mut self.tables, lengths.tables, spare);
+        truncate(&mut self.functions, lengths.functions, spare);
+        truncate(&mut self.captures, lengths.captures, spare);
+        truncate(&mut self.cells, lengths.cells, spare);
+        truncate(&mut self.threads, 0, spare);
+        truncate(&mut self.code, lengths.code, 16 * spare);
+        truncate(&mut self.constants, lengths.constants, spare);
+        truncate(&mut self.prototypes, lengths.prototypes, spare);
+        truncate(&mut self.chunks, lengths.chunks, spare);
         self.cells.copy_from_slice(cells);
         for (id, original) in tables {
             self.tables[*id].reset_to(original);
@@ -431,5 +441,21 @@ impl<N: Copy> Heap<N> {
             Value::Thread(ThreadId(id)) => Some(id + 1),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_heap_of_a_function_library_releases_the_memory_of_a_large_call() {
+        let mut heap = Heap::<()>::new();
+        heap.set_baseline();
+        for _ in 0..10_000 {
+            heap.new_table(0, 0).unwrap();
+        }
+        heap.clear();
+        assert!(heap.tables.capacity() * size_of::<Table>() < 32 << 10);
     }
 }

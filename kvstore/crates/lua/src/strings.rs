@@ -29,10 +29,10 @@ impl Strings {
         self.bytes.len()
     }
 
-    /// Keeps the first `len` bytes, and releases most of the excess capacity after a large run.
-    pub(super) fn truncate(&mut self, len: usize) {
+    /// Keeps the first `len` bytes, and releases most of the excess capacity beyond `spare` bytes.
+    pub(super) fn truncate(&mut self, len: usize, spare: usize) {
         self.bytes.truncate(len);
-        self.bytes.shrink_to(2 * len + (1 << 20));
+        self.bytes.shrink_to(2 * len + spare);
     }
 
     pub(super) fn get(&self, text: Text) -> &[u8] {
