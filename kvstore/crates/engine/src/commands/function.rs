@@ -16,12 +16,12 @@ operations! {
 
     /// Manages function libraries.
     FUNCTION = writes(564, function::<false>).named("function", -2, Keys::NONE).flags(Flags::NOSCRIPT).slow();
-    /// Like FUNCTION, but it is no error to add a library again with the same source, or to delete a missing
-    /// one. Cluster clients send the same command to every master, and fail if any of them returns an error.
+    /// Like FUNCTION, but adding an identical library again or deleting a missing one succeeds. Cluster clients
+    /// send the same command to every master, and fail if any of them returns an error.
     FUNCTION_IDEMPOTENT = writes(566, function::<true>).slow();
-    /// The subcommands of FUNCTION that change nothing.
+    /// The read-only subcommands of FUNCTION.
     FUNCTION_READ = reads(565, inspect).slow();
-    /// Replaces the libraries with a copy from the first group, unless they are newer: `revision source*`.
+    /// Installs a copy of the first group's libraries if its revision is higher: `revision source*`.
     FUNCTION_SYNC = writes(567, sync).slow();
 }
 
@@ -74,7 +74,7 @@ fn function<const IS_IDEMPOTENT: bool>(
                 return Err(invalid(format!("Unknown option given: {}", excerpt(option))));
             }
             let name = FunctionLibrary::name_of(source).map_err(|error| verbatim(&error))?;
-            let is_repeated = IS_IDEMPOTENT && functions.with_source(source).is_some();
+            let is_repeated = IS_IDEMPOTENT && functions.find_by_source(source).is_some();
             if options.is_empty() && functions.has_library(&name) && !is_repeated {
                 return Err(invalid(format!("Library '{name}' already exists")));
             }
@@ -113,13 +113,13 @@ fn restore(
     let policy = keyword(policy.unwrap_or(b"APPEND"), policies).ok_or_else(|| {
         invalid("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
     })?;
-    // The limit of the decoder includes some overhead for each library.
+    // The decoder also counts an overhead for each library, so its limit must be higher than ours.
     let sources = payload::decode(payload, 2 * MAX_LIBRARY_SOURCE_BYTES);
     ctx.try_charge(cost::ALLOCATED_BYTES, sources.iter().flatten().map(Vec::len).sum())?;
     let sources = sources.map_err(|error| invalid(error.to_string()))?;
     for source in sources.iter().filter(|_| policy == Policy::Append) {
         let name = FunctionLibrary::name_of(source).map_err(|error| verbatim(&error))?;
-        if functions.has_library(&name) && !(is_idempotent && functions.with_source(source).is_some()) {
+        if functions.has_library(&name) && !(is_idempotent && functions.find_by_source(source).is_some()) {
             return Err(invalid(format!("Library {name} already exists")));
         }
     }
@@ -151,7 +151,7 @@ fn load(ctx: &Context<'_>, source: &[u8], log: &mut ScriptLog) -> Outcome<Arc<Fu
     loaded.map(Arc::new).map_err(|error| verbatim(&error))
 }
 
-/// The successor of `functions`, which consists of `libraries`.
+/// Builds the next revision of `functions` from `libraries`.
 fn next_revision(
     ctx: &Context<'_>,
     functions: &Functions,
@@ -166,11 +166,11 @@ fn verbatim(error: &NoScript) -> CommandError {
     CommandError::Verbatim(error.to_string())
 }
 
-/// Copying is not metered, because the first group has accepted these libraries and all groups must follow.
+/// Not metered: the first group has accepted these libraries, so no other group may reject them.
 fn sync(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let revision = integer_in::<u64>(operands.required()?).ok_or(CommandError::NotAnInteger)?;
     if revision > ctx.store().functions.revision() {
-        ctx.store_mut().functions = ctx.store().functions.copy_of(revision, operands)?;
+        ctx.store_mut().functions = ctx.store().functions.reload(revision, operands)?;
     }
     reply_ok(reply)
 }

@@ -14,6 +14,10 @@ pub(crate) const MAX_LIBRARY_SOURCE_BYTES: usize = 15 << 20;
 /// The maximum total memory use of the loaded libraries.
 const MAX_LOADED_BYTES: u64 = 256 << 20;
 
+/// The maximum total steps of the libraries' top-level code. A replica runs all of it whenever it loads a
+/// snapshot, and `FUNCTION RESTORE` must be able to run it within the budget of one command.
+const MAX_LOAD_STEPS: u64 = 5 * FunctionLibrary::LOAD_LIMITS.steps;
+
 /// An immutable set of libraries. Clones are cheap.
 ///
 /// Clients change the libraries of the first group. The other groups have copies, and accept a new copy only
@@ -25,7 +29,7 @@ pub struct Functions(Arc<Contents>);
 struct Contents {
     revision: u64,
     libraries: BTreeMap<String, Arc<FunctionLibrary>>,
-    /// The library of each function and the function's position in it, by name in lower case.
+    /// Maps each function's lowercase name to its library and its index in that library.
     by_name: BTreeMap<Vec<u8>, (Arc<FunctionLibrary>, usize)>,
     digest: u64,
 }
@@ -37,15 +41,22 @@ impl Functions {
         libraries: impl IntoIterator<Item = Outcome<Arc<FunctionLibrary>>>,
     ) -> Outcome<Self> {
         let mut contents = Contents { revision, digest: mix(revision), ..Contents::default() };
-        let (mut source_bytes, mut loaded_bytes) = (0, 0);
+        let (mut source_bytes, mut loaded_bytes, mut load_steps) = (0, 0, 0);
         for library in libraries {
             let library = library?;
             source_bytes += library.source().len();
             loaded_bytes += library.size();
+            load_steps += library.load_steps();
             if source_bytes > MAX_LIBRARY_SOURCE_BYTES || loaded_bytes > MAX_LOADED_BYTES {
                 return Err(invalid(format!(
-                    "all libraries together may have {MAX_LIBRARY_SOURCE_BYTES} bytes of source and use \
-                     {MAX_LOADED_BYTES} bytes of memory; delete one with FUNCTION DELETE"
+                    "function libraries are limited to a total of {MAX_LIBRARY_SOURCE_BYTES} bytes of source and \
+                     {MAX_LOADED_BYTES} bytes of memory; delete a library with FUNCTION DELETE"
+                )));
+            }
+            if load_steps > MAX_LOAD_STEPS {
+                return Err(invalid(format!(
+                    "the top-level code of all function libraries is limited to a total of {MAX_LOAD_STEPS} \
+                     steps; move work into the functions, or delete a library with FUNCTION DELETE"
                 )));
             }
             contents.add(&library)?;
@@ -58,16 +69,16 @@ impl Functions {
         revision: u64,
         sources: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<Self, CommandError> {
-        Self::default().copy_of(revision, sources)
+        Self::default().reload(revision, sources)
     }
 
     /// Like [`from_sources`](Self::from_sources), but reuses the libraries of `self` that have not changed.
-    pub(crate) fn copy_of<'a>(
+    pub(crate) fn reload<'a>(
         &self,
         revision: u64,
         sources: impl IntoIterator<Item = &'a [u8]>,
     ) -> Outcome<Self> {
-        let load = |source| match self.with_source(source) {
+        let load = |source| match self.find_by_source(source) {
             Some(library) => Ok(Arc::clone(library)),
             None => FunctionLibrary::load(source, &mut |_, _| {})
                 .map(Arc::new)
@@ -95,18 +106,19 @@ impl Functions {
     }
 
     /// The library that has exactly this source.
-    pub(crate) fn with_source(&self, source: &[u8]) -> Option<&Arc<FunctionLibrary>> {
+    pub(crate) fn find_by_source(&self, source: &[u8]) -> Option<&Arc<FunctionLibrary>> {
         self.0
             .libraries
             .get(&FunctionLibrary::name_of(source).ok()?)
             .filter(|library| library.source() == source)
     }
 
-    pub(crate) fn function_count(&self) -> usize {
+    /// The number of functions in all libraries.
+    pub fn function_count(&self) -> usize {
         self.0.by_name.len()
     }
 
-    /// The library of the function with this name, ignoring case, and the function's position in it.
+    /// Looks up a function by name, ignoring case. Returns its library and its index in that library.
     pub(crate) fn find(&self, name: &[u8]) -> Option<(Arc<FunctionLibrary>, usize)> {
         self.0.by_name.get(&name.to_ascii_lowercase()).cloned()
     }

@@ -122,8 +122,19 @@ fn the_memory_of_all_libraries_is_limited() {
     let mut replica = Replica::new();
     let large = |number| returning(&format!("l{number}"), "1") + " local text = ('x'):rep(60000000)";
     (0..4).for_each(|number| assert_eq!(load(&mut replica, &large(number)), format!("$2 l{number}")));
-    assert!(load(&mut replica, &large(4)).starts_with("-ERR all libraries together may have"));
+    assert!(load(&mut replica, &large(4)).starts_with("-ERR function libraries are limited to"));
     assert_eq!(load(&mut replica, &large(3)), "$2 l3");
+}
+
+#[test]
+fn the_work_of_loading_all_libraries_is_limited() {
+    // About 90% of the steps that one library may take.
+    const WORK: &str =
+        " local a, b = ('x'):rep(1000000), ('x'):rep(1000000) for _ = 1, 2900 do _ = a == b end";
+    let mut replica = Replica::new();
+    let slow = |number| returning(&format!("l{number}"), "1") + WORK;
+    (0..5).for_each(|number| assert_eq!(load(&mut replica, &slow(number)), format!("$2 l{number}")));
+    assert!(load(&mut replica, &slow(5)).starts_with("-ERR the top-level code of all function libraries"));
 }
 
 #[test]
