@@ -46,17 +46,23 @@ pub(super) fn read(server: &mut Connection, sink: &mut Sink) -> Result<()> {
             }
         }
     }
-    match server.call(&["FUNCTION", "DUMP"])? {
-        Value::Bulk(payload) => {
-            let sources =
-                rdb::functions::decode(&payload, usize::MAX).context("invalid reply to FUNCTION DUMP")?;
-            sources.iter().try_for_each(|source| sink.add_library(source))?;
-        }
-        Value::Error(error) if ErrorCode::of(&error) == ErrorCode::NoPerm => {
-            sink.report
-                .warn("FUNCTION DUMP is not allowed; if the source has functions, they are not imported");
-        }
-        _ => {}
+    read_libraries(server, sink)
+}
+
+fn read_libraries(server: &mut Connection, sink: &mut Sink) -> Result<()> {
+    let reply = server.call(&["FUNCTION", "DUMP"])?;
+    if let Value::Bulk(payload) = &reply {
+        let sources =
+            rdb::functions::decode(payload, usize::MAX).context("invalid reply to FUNCTION DUMP")?;
+        return sources.iter().try_for_each(|source| sink.add_library(source));
+    }
+    // The command is disabled or denied, or the server is older than Redis 7 and has no functions.
+    let Some(memory) = server.info("memory")? else {
+        sink.report.warn("FUNCTION DUMP is not available; any functions in the source were not imported");
+        return Ok(());
+    };
+    if memory.iter().any(|(name, count)| name == "number_of_libraries" && count != "0") {
+        sink.report.missing(format!("the function libraries; FUNCTION DUMP failed: {}", reply.to_text()));
     }
     Ok(())
 }

@@ -132,6 +132,19 @@ fn a_server_is_imported_whether_or_not_it_allows_sync() {
 }
 
 #[test]
+fn an_import_fails_if_the_source_has_libraries_but_denies_function_dump() {
+    if !has_redis() {
+        return;
+    }
+    let cluster = cluster();
+    let redis = Redis::start("user default on nopass ~* &* +@all -sync -psync -function|dump");
+    redis.load_library("l");
+    check(&cluster, redis.url(), 1, "missing: the function libraries", &Contents::new());
+    redis.run("FUNCTION FLUSH");
+    check(&cluster, redis.url(), 0, "imported 0 keys", &Contents::new());
+}
+
+#[test]
 fn an_aof_yields_the_libraries_that_remain_at_its_end() {
     if !has_redis() {
         return;
