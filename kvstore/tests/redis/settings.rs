@@ -122,3 +122,13 @@ fn zero_means_no_limit_and_timeout_closes_only_idle_clients() {
     client.send(&[command("RPUSH list a"), command("PUBLISH news b")]);
     assert_eq!((blocked.message(), subscriber.message()), (b"a".to_vec(), b"b".to_vec()));
 }
+
+#[test]
+fn a_password_that_is_not_utf_8_is_rejected_rather_than_altered() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut set = command("CONFIG SET requirepass");
+    set.push(b"secret\xff".to_vec());
+    let reply = Client::of_node(cluster.resp[0]).ask(set).to_string();
+    assert!(reply.ends_with("the value must be valid UTF-8"), "{reply}");
+    assert_eq!(Client::of_node(cluster.resp[0]).say("PING"), "+PONG");
+}

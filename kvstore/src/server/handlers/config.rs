@@ -85,13 +85,13 @@ async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
             return Err(failed("duplicate parameter"));
         }
         names.push(setting.name);
-        let new = String::from_utf8_lossy(new);
+        let new = str::from_utf8(new).map_err(|_| failed("the value must be valid UTF-8"))?;
         match setting.effect {
             Effect::Password => password = Some(new),
-            // Tools set read-only settings to the values that they already have.
+            // Some tools set a read-only setting to its current value.
             Effect::Startup if new.eq_ignore_ascii_case(&value(env, setting)) => {}
             _ => changes
-                .extend(setting.check(&new).map_err(|reason| failed(&reason))?.map(|new| (setting, new))),
+                .extend(setting.check(new).map_err(|reason| failed(&reason))?.map(|new| (setting, new))),
         }
     }
     if !changes.is_empty() {
@@ -103,7 +103,7 @@ async fn set(env: Env<'_>, args: Args<'_>) -> HandlerResult {
         if changes.is_empty() {
             return error;
         }
-        RequestError::Unknown("the other settings were changed, but requirepass may not have been; repeat it")
+        RequestError::Unknown("the other settings were changed, but requirepass may not have been; retry")
     })
 }
 
