@@ -85,7 +85,10 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
         match section {
             "Server" => server(&mut out, env, session),
             "Clients" => clients(&mut out, env.services, session),
-            "Memory" => memory(&mut out, env.services),
+            "Memory" => {
+                memory(&mut out, env.services);
+                functions(&mut out, env.cluster).await;
+            }
             "Persistence" => persistence(&mut out, env),
             "Stats" => stats(&mut out, env),
             "Replication" => replication(&mut out, env.cluster, session),
@@ -169,6 +172,17 @@ fn tiering(out: &mut Fields, cluster: &Cluster) {
     out.add("value_cache_hits", report.hits);
     out.add("value_cache_misses", report.misses);
     out.add("value_cache_miss_rate", format!("{:.4}", report.miss_rate));
+}
+
+/// Every group has a copy of the libraries, so this reports the first local replica that answers.
+async fn functions(out: &mut Fields, cluster: &Cluster) {
+    for replica in &cluster.replicas {
+        if let Ok(functions) = replica.inspect(LOCAL, |machine| machine.store().functions().clone()).await {
+            out.add("number_of_functions", functions.function_count());
+            out.add("number_of_libraries", functions.sources().len());
+            return;
+        }
+    }
 }
 
 /// Every acknowledged write is on disk, so there are never unsaved changes.

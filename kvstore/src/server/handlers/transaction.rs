@@ -98,6 +98,11 @@ pub(in crate::server) fn queue(
 ) -> HandlerResult {
     let mut add = || {
         spec.subcommand(args)?;
+        // The coordinator sees only the flags of the operation, not those of a subcommand such as
+        // `FUNCTION LOAD`.
+        if !spec.flags.has(Flags::DENYOOM) && spec.resolved(args).flags.has(Flags::DENYOOM) {
+            env.services.quota.admit()?;
+        }
         let queued = match engine_operation(env, spec, args) {
             Some(operation) => prepare_replicated(env, session, transaction, operation, args)?,
             None => prepare_local(env, transaction, spec, args)?,

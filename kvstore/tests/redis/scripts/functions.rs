@@ -166,6 +166,33 @@ fn a_function_runs_with_the_permissions_of_its_caller() {
     }
 }
 
+#[test]
+fn info_counts_functions_and_libraries() {
+    let cluster = Cluster::start(1, &["--storage", "memory", "--groups", "2"]);
+    let mut line = connect(&cluster, 1, "2");
+    ask(
+        &mut line,
+        &format!("FUNCTION LOAD \"{} redis.register_function('b', function() end)\"", library("a")),
+    );
+    let info = ask(&mut line, "INFO memory");
+    assert!(info.contains("number_of_functions:2\r\nnumber_of_libraries:1\r\n"), "{info}");
+}
+
+#[test]
+fn a_transaction_cannot_load_a_library_when_memory_is_full() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut line = connect(&cluster, 1, "2");
+    ask(&mut line, "SET k v");
+    ask(&mut line, "CONFIG SET maxmemory 1");
+    eventually("memory is full", || {
+        Some(ask(&mut line, "SET k v")).filter(|it| it.starts_with("-OOM")).ok_or(())
+    });
+    ask(&mut line, "MULTI");
+    assert_eq!(ask(&mut line, "FUNCTION FLUSH"), "+QUEUED\r\n");
+    assert!(ask(&mut line, &format!("FUNCTION LOAD \"{}\"", library("a"))).starts_with("-OOM"));
+    assert!(ask(&mut line, "EXEC").starts_with("-EXECABORT"));
+}
+
 fn versions(cluster: &Cluster, node: usize) -> redis::RedisResult<Vec<usize>> {
     let mut client = cluster.client(node)?;
     KEYS.iter().map(|key| cmd("FCALL").arg("version").arg(1).arg(key).query(&mut client)).collect()
