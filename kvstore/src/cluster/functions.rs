@@ -15,8 +15,8 @@ use super::{
 /// How often a leader checks whether its group has missed a change.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Updates the `selected` groups to the libraries that `read` finds in the first group. Returns whether all
-/// of them are now at least that recent.
+/// Reads the first group's libraries with the consistency of `read`, and copies them to the `selected`
+/// groups. Returns whether all of those groups now have that revision or a later one.
 pub(crate) async fn copy_functions(replicas: &[Replica], read: Read, selected: fn(&Replica) -> bool) -> bool {
     let [first, others @ ..] = replicas else { return true };
     if !others.iter().any(selected) {

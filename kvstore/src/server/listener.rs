@@ -91,8 +91,8 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
     }
 }
 
-/// TCP keepalive frees the connection of a client whose machine is gone. As in Redis, that takes twice
-/// `keepalive_seconds`.
+/// TCP keepalive frees the connection of a client whose machine is gone. As in Redis, detection takes
+/// 2 × `keepalive_seconds`.
 fn configure(stream: &TcpStream, keepalive_seconds: u64) {
     let _ = stream.set_nodelay(true);
     if keepalive_seconds == 0 {

@@ -79,7 +79,7 @@ impl Config {
         Ok(())
     }
 
-    /// Returns settings to each node's flag, or to their default.
+    /// Removes the overrides of `settings`, so that each node uses its flag or the default again.
     pub(crate) async fn reset(&self, settings: &[&'static Setting]) -> Result<(), RequestError> {
         self.store(&op::RESET_SETTINGS, settings.iter().map(|it| it.name.as_bytes()).collect()).await?;
         // A value that was set before cluster version 4 is not stored, so it must be removed here.
@@ -112,7 +112,8 @@ impl Config {
     /// Polls for changes. Never returns.
     pub(crate) async fn run(&self) {
         loop {
-            // The local replica comes first, so that a node without a majority uses the values that it has.
+            // Read the local replica first, so that a node that cannot reach a majority still applies the
+            // settings that it has stored.
             self.reload(LOCAL).await;
             if !self.tuning.is_loaded() {
                 self.refresh().await;
@@ -159,7 +160,7 @@ impl Config {
         self.quota.memory.reconfigure(is_limit_overridden);
         let Some(value) = value else {
             if state.overrides.remove(name).is_some() {
-                tracing::info!("{name} is '{initial}' again, after CONFIG RESET");
+                tracing::info!("CONFIG RESET has restored {name} to '{initial}'");
             }
             return;
         };

@@ -1,4 +1,4 @@
-//! The notations of settings' values. Each one maps text to a `u64` and back, with Redis' error messages.
+//! The formats of setting values. Each format maps text to a `u64` and back, with Redis' error messages.
 
 use super::{keyspace_events::KeyspaceEvents, size};
 

@@ -37,7 +37,8 @@ pub(crate) enum Effect {
     Password,
     /// The value is stored and reported, but it tunes a part of Redis that `kvstore` does not have.
     None,
-    /// Any value but the default is rejected for this reason, because it would promise different behavior.
+    /// Only the default is accepted, because `kvstore` cannot behave as another value requires. The text is
+    /// the reason given in the error.
     Fixed(&'static str),
     /// Any change is rejected. The value depends on the node's flags.
     Startup,
@@ -221,8 +222,8 @@ impl Setting {
         }
     }
 
-    /// Makes `value` take effect on this node. An invalid one, which only another release can have stored, is
-    /// ignored.
+    /// Makes `value` take effect on this node. An invalid value is ignored; only a different release can have
+    /// stored one.
     pub(crate) fn apply(&self, tuning: &Tuning, value: &str) {
         match (self.effect, self.format) {
             (Effect::Live(field), Some(format)) if let Ok(value) = format.parse(value) => {

@@ -4,7 +4,7 @@ use bytes::BufMut;
 
 use super::{packed::crc64, packs::Dialect, reader::Reader, write};
 
-/// Precedes the source of a library, here and in an RDB file.
+/// Precedes the source of a library, both in a payload and in an RDB file.
 pub(crate) const LIBRARY_OPCODE: u8 = 245;
 
 /// The RDB version of Redis 7.0, which introduced functions.

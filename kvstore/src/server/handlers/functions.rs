@@ -19,13 +19,13 @@ pub(super) const ROWS: &[Row] = &[
     Row::of(op::FCALL.command, Run::Select(fcall)).traits(Traits::SCRIPT),
     Row::of(op::FUNCTION.command, run_async!(function)).subcommands(&[
         Subcommand::new("delete", 3, "<library>", "Delete a library and its functions").flags(WRITE),
-        Subcommand::new("dump", 2, "", "Serialize all libraries for RESTORE, here or in Redis"),
+        Subcommand::new("dump", 2, "", "Serialize all libraries in Redis' format, for RESTORE"),
         Subcommand::new("flush", -2, "[ASYNC|SYNC]", "Delete all libraries").flags(WRITE),
-        Subcommand::new("kill", 2, "", "Always fails: the cost limit ends long functions"),
+        Subcommand::new("kill", 2, "", "Always fails: the cost limit aborts long functions"),
         Subcommand::new("list", -2, "[LIBRARYNAME <pattern>] [WITHCODE]", "Describe the libraries"),
         Subcommand::new("load", -3, "[REPLACE] <source>", "Create a library, and return its name")
             .flags(STORE),
-        Subcommand::new("restore", -3, "<payload> [FLUSH|APPEND|REPLACE]", "Load the result of DUMP")
+        Subcommand::new("restore", -3, "<payload> [FLUSH|APPEND|REPLACE]", "Load libraries from a DUMP")
             .flags(STORE),
         Subcommand::new("stats", 2, "", "Return the number of libraries and functions"),
     ]),
@@ -38,7 +38,7 @@ fn fcall(env: Env<'_>, _: Args<'_>) -> Run {
 async fn function(cx: &mut Context<'_>) -> HandlerResult {
     let (env, flags) = (cx.env, cx.spec.resolved(cx.args).flags);
     match env.coordinator.require("function", &op::FUNCTION).await {
-        // A cluster that is not upgraded yet has no libraries.
+        // There are no libraries before cluster version 4.
         Err(RequestError::Invalid(_)) if cx.subcommand == "list" => return cx.raw(b"*0\r\n"),
         result => result?,
     }

@@ -62,7 +62,7 @@ impl Auth {
                 let _ = self.set_user(DEFAULT_USER, &[]).await;
             }
             let warning =
-                self.warning().or_else(|| self.users.reject_initial_password().then(|| STALE_FLAG.into()));
+                self.warning().or_else(|| self.users.is_password_file_stale().then(|| STALE_FLAG.into()));
             if let Some(warning) = warning.as_ref().filter(|_| warning != logged) {
                 tracing::warn!("{warning}");
             }

@@ -139,7 +139,7 @@ impl Users {
     }
 
     /// Whether the node was started with a `--password-file` that the default user does not accept.
-    pub(crate) fn reject_initial_password(&self) -> bool {
+    pub(crate) fn is_password_file_stale(&self) -> bool {
         let rejects = |user: Arc<User>| !user.accepts(self.initial_password.0.as_bytes());
         self.has_initial_password() && self.find(DEFAULT_USER).is_some_and(rejects)
     }

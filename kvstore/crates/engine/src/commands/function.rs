@@ -16,8 +16,8 @@ operations! {
 
     /// Manages function libraries.
     FUNCTION = writes(564, function::<false>).named("function", -2, Keys::NONE).flags(Flags::NOSCRIPT).slow();
-    /// Like FUNCTION, but adding an identical library again or deleting a missing one succeeds. Cluster clients
-    /// send the same command to every master, and fail if any of them returns an error.
+    /// Like FUNCTION, but adding an identical library again or deleting a missing one succeeds. Cluster
+    /// clients send the same command to every master, and fail if any of them returns an error.
     FUNCTION_IDEMPOTENT = writes(566, function::<true>).slow();
     /// The read-only subcommands of FUNCTION.
     FUNCTION_READ = reads(565, inspect).slow();

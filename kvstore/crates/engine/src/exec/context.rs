@@ -90,7 +90,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Makes a query record its events, which can only be the calls of scripts.
+    /// Makes a query record its events. The only events of a query are the commands that its scripts call.
     pub(crate) fn recording(self, events: Option<&'a mut EventBuffer>) -> Self {
         Self { events, ..self }
     }

@@ -145,7 +145,8 @@ pub(crate) struct EventBuffer {
 
 impl EventBuffer {
     pub(crate) fn push(&mut self, event: Event) {
-        // Monitors miss calls first, so that a long script does not cause a `Reset` for other consumers.
+        // Script calls may fill only half of the buffer, so that `MONITOR` output from a long script does not
+        // cause a `Reset` for other consumers.
         let is_dropped =
             matches!(event, Event::ScriptCall { .. }) && self.bytes + event.bytes() > MAX_BUFFERED_BYTES / 2;
         if is_dropped || self.bytes > MAX_BUFFERED_BYTES {

@@ -49,8 +49,8 @@ impl Functions {
             load_steps += library.load_steps();
             if source_bytes > MAX_LIBRARY_SOURCE_BYTES || loaded_bytes > MAX_LOADED_BYTES {
                 return Err(invalid(format!(
-                    "function libraries are limited to a total of {MAX_LIBRARY_SOURCE_BYTES} bytes of source and \
-                     {MAX_LOADED_BYTES} bytes of memory; delete a library with FUNCTION DELETE"
+                    "function libraries are limited to a total of {MAX_LIBRARY_SOURCE_BYTES} bytes of source \
+                     and {MAX_LOADED_BYTES} bytes of memory; delete a library with FUNCTION DELETE"
                 )));
             }
             if load_steps > MAX_LOAD_STEPS {

@@ -50,8 +50,8 @@ impl Scripts {
         if let Some(script) = cached.script.get() {
             return Some(Ok(script.clone()));
         }
-        // The source may have been cached at an earlier cluster version. The legacy dialect accepts it either
-        // way.
+        // The source may have been cached at an earlier cluster version, so use the legacy dialect, which
+        // accepts everything that the current one does.
         let script = Script::compile_as(&cached.source, Dialect::Legacy)
             .map_err(|error| CommandError::Verbatim(error.to_string()));
         Some(script.inspect(|script| drop(cached.script.set(script.clone()))))

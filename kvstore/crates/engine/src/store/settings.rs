@@ -29,7 +29,9 @@ impl Settings {
     }
 
     pub(crate) fn remove(&mut self, names: &[String]) {
-        self.values.retain(|name, _| !names.contains(name));
+        for name in names {
+            self.values.remove(name);
+        }
         self.revision += 1;
     }
 

@@ -1,4 +1,4 @@
-//! Commands from Redis 8.2 that delete entries with regard to consumer groups.
+//! Commands from Redis 8.2 that delete entries and take consumer groups into account.
 
 use super::shared::{References, exact_id};
 use crate::commands::prelude::*;
@@ -9,7 +9,7 @@ operations! {
 
     /// Acknowledges pending entries and deletes them.
     XACKDEL = writes(559, xackdel).named("xackdel", -6, Keys::ONE).fast().access(key::UPDATE_AND_DELETE);
-    /// Deletes entries, with an option for those that consumer groups still refer to.
+    /// Deletes entries, with control over those that consumer groups still reference.
     XDELEX = writes(560, xdelex).named("xdelex", -5, Keys::ONE).fast().access(key::DELETE);
 }
 

@@ -169,8 +169,8 @@ impl Options {
         old.min(limit) / BLOCK_ENTRIES * BLOCK_ENTRIES
     }
 
-    /// With `DELREF` or `ACKED`, the IDs to trim, which are chosen and paid for before anything is changed.
-    /// `added` is the entry that `XADD` is about to append.
+    /// Selects the IDs that `DELREF` or `ACKED` will trim, and charges for them before the stream is changed.
+    /// Returns `None` without these options. `added` is the entry that `XADD` is about to append.
     fn select(&self, ctx: &Context<'_>, stream: Stream<'_>, added: Option<Id>) -> Outcome<Option<Vec<Id>>> {
         let (Some(threshold), Some(references @ (References::Delete | References::Acked))) =
             (self.threshold, self.references)

@@ -1,4 +1,4 @@
-//! Conditional writes from Redis 8 and Valkey 9, and the digest that their conditions can refer to.
+//! Conditional writes from Redis 8 and Valkey 9, and `DIGEST`, whose result `IFDEQ` and `IFDNE` compare with.
 
 use super::options::{self, Comparison, Precondition, SetOptions};
 use crate::commands::prelude::*;

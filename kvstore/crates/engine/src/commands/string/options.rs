@@ -1,4 +1,4 @@
-//! The options of `SET`, which `MSETEX` and `DELEX` share in part.
+//! The options of `SET`. `MSETEX` and `DELEX` accept some of them too.
 
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -90,7 +90,7 @@ pub(super) struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    /// An option may be repeated, but not combined with another one of its kind.
+    /// An option may be repeated, but two different conditions or two different TTL options are an error.
     #[inline]
     pub(super) fn parse(ctx: &Context<'_>, mut operands: Operands<'a>) -> Outcome<Self> {
         let mut found = Self { precondition: None, returns_old: false, ttl: TtlOption::Clear };

@@ -175,7 +175,8 @@ impl Host for Caller<'_, '_> {
             Some((command, access)) if !command.flags.has(Flags::NOSCRIPT) => {
                 Some(self.grant.is_none_or(|grant| grant.check(&command, access, arguments).is_ok()))
             }
-            // A grant covers only the commands that scripts can call.
+            // A grant lists only the commands that scripts can call. For any other known command, report
+            // whether the user is unrestricted.
             known => (known.is_some() || is_forbidden(name)).then_some(self.grant.is_none()),
         };
         let call =

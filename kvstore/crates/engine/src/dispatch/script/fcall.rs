@@ -36,8 +36,9 @@ pub(super) fn run(
 ) -> Outcome {
     let found = ctx.store().functions.find(operands.required()?);
     let (library, index) = found.ok_or_else(|| invalid("Function not found"))?;
-    let keys = number::integer(operands.required()?).ok_or_else(|| invalid("Bad number of keys provided"))?;
-    let run = Run::new(dispatch, grant, keys, operands)?;
+    let key_count =
+        number::integer(operands.required()?).ok_or_else(|| invalid("Bad number of keys provided"))?;
+    let run = Run::new(dispatch, grant, key_count, operands)?;
     let flags = library.functions()[index].flags();
     if code == FCALL_RO.code && !flags.no_writes {
         return Err(invalid("Can not execute a script with write flag using *_ro command."));

@@ -14,26 +14,28 @@ pub(super) struct Run<'a> {
     grant: Option<&'a Grant<'a>>,
     /// The keys, followed by the other arguments.
     operands: Vec<&'a [u8]>,
-    keys: usize,
+    key_count: usize,
 }
 
 impl<'a> Run<'a> {
-    /// `operands` start with the keys, of which there are `keys`.
+    /// The first `key_count` of `operands` are keys.
     pub(super) fn new(
         dispatch: &'a dyn Dispatch,
         grant: Option<&'a Grant<'a>>,
-        keys: i64,
+        key_count: i64,
         operands: Operands<'a>,
     ) -> Outcome<Self> {
-        let keys = usize::try_from(keys).map_err(|_| invalid("Number of keys can't be negative"))?;
+        let key_count =
+            usize::try_from(key_count).map_err(|_| invalid("Number of keys can't be negative"))?;
         let operands: Vec<_> = operands.collect();
-        if keys > operands.len() {
+        if key_count > operands.len() {
             return Err(invalid("Number of keys can't be greater than number of args"));
         }
-        Ok(Self { dispatch, grant, operands, keys })
+        Ok(Self { dispatch, grant, operands, key_count })
     }
 
-    /// Runs code that has these `flags`. `interpret` returns its outcome and the number of unused steps.
+    /// Calls `interpret`, which runs the script or function and returns its outcome and the number of unused
+    /// steps. `flags` are those that the script or function declares.
     pub(super) fn execute(
         &self,
         ctx: &mut Context<'_>,
@@ -42,7 +44,7 @@ impl<'a> Run<'a> {
         reply: &mut BytesMut,
         interpret: impl FnOnce(&Invocation<'_>, &mut dyn Host, &mut BytesMut) -> (Result<(), Exhausted>, u64),
     ) -> Outcome {
-        let (keys, arguments) = self.operands.split_at(self.keys);
+        let (keys, arguments) = self.operands.split_at(self.key_count);
         let work = |ctx: &mut Context<'_>| {
             let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
             let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
