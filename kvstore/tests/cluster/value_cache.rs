@@ -92,6 +92,14 @@ fn corrupt(path: &Path) {
     }
 }
 
+/// Repeats, because no read touches the files until the memtable is flushed.
+fn corrupt_until_a_read_fails(cluster: &Cluster) {
+    eventually("the corruption is found", || {
+        corrupt(&store(cluster, 1));
+        read_all(&mut cluster.connect(1), MANY_KEYS).err().ok_or("all reads succeed")
+    });
+}
+
 /// Starts a cluster whose logs are trimmed at every snapshot, so that only a snapshot can repair a node.
 fn start(size: usize, flags: &[&str]) -> Cluster {
     Cluster::start(size, &[flags, &["--snapshot-tail", "0"]].concat())
@@ -192,28 +200,25 @@ fn a_corrupt_store_is_repaired_from_another_node_while_running_and_at_startup() 
     let mut cluster = start(2, &[]);
     cluster.restart_with(1, &[&CACHE[..], &["--snapshot-tail", "0"]].concat());
     fill(&cluster, MANY_KEYS);
-    let repairs = |cluster: &Cluster| cluster.log(1).matches("the value store is repaired").count();
-    for (is_running, expected) in [(true, 1), (false, 2)] {
-        [1, 2].into_iter().for_each(|node| checkpoint(&cluster, node));
-        if !is_running {
-            cluster.kill(1);
-        }
-        eventually("the corruption is found", || {
-            corrupt(&store(&cluster, 1));
-            if !is_running {
-                cluster.start_node(1);
-                return Ok(());
-            }
-            // Until the memtable is flushed, no read touches the files.
-            read_all(&mut cluster.connect(1), MANY_KEYS).err().map(drop).ok_or("all reads succeed")
-        });
-        assert_has_all(&cluster, 1, MANY_KEYS);
+    let assert_repaired = |cluster: &Cluster, times| {
+        assert_has_all(cluster, 1, MANY_KEYS);
         eventually("the repair ends", || {
-            if repairs(&cluster) == expected { Ok(()) } else { Err(cluster.log(1)) }
+            let log = cluster.log(1);
+            if log.matches("the value store is repaired").count() == times { Ok(()) } else { Err(log) }
         });
         assert!(!cluster.data_dir(1).join("values.damaged").exists());
         cluster.wait_for_same_digests();
-    }
+    };
+    checkpoint(&cluster, 1);
+    checkpoint(&cluster, 2);
+    corrupt_until_a_read_fails(&cluster);
+    assert_repaired(&cluster, 1);
+
+    checkpoint(&cluster, 1);
+    cluster.kill(1);
+    fs::remove_dir_all(store(&cluster, 1).join("keyspaces/1/tables")).unwrap();
+    cluster.start_node(1);
+    assert_repaired(&cluster, 2);
 }
 
 #[test]
@@ -228,10 +233,7 @@ fn the_only_node_halts_on_corruption_and_does_not_start_empty() {
         if first > Some(1) { Ok(()) } else { Err(first) }
     });
     fill(&cluster, 1);
-    eventually("the corruption is found", || {
-        corrupt(&store(&cluster, 1));
-        read_all(&mut cluster.connect(1), MANY_KEYS).err().ok_or("all reads succeed")
-    });
+    corrupt_until_a_read_fails(&cluster);
     eventually("the node halts", || {
         let halted = http::get(cluster.http[0], "/livez").unwrap().status == 503;
         if halted && cluster.log(1).contains("no other node has a copy") {
@@ -241,10 +243,12 @@ fn the_only_node_halts_on_corruption_and_does_not_start_empty() {
         }
     });
     cluster.kill(1);
+    fs::remove_dir_all(store(&cluster, 1).join("keyspaces/1/tables")).unwrap();
     cluster.start_node(1);
     eventually("the node starts", || cluster.status(1));
     assert!(cmd("GET").arg(0).exec(&mut cluster.connect(1)).is_err());
     assert!(cluster.log(1).contains("the state is lost"), "{}", cluster.log(1));
+    assert!(cluster.data_dir(1).join("values.damaged/keyspaces/1/blobs").exists());
 }
 
 #[test]

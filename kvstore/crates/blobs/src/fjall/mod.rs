@@ -1,6 +1,8 @@
 //! Blobs in fjall. With key-value separation, its LSM tree holds only ids and offsets, and the blobs are in
 //! append-only files that are rewritten once enough of them is garbage.
 
+mod journal;
+
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -48,16 +50,23 @@ pub struct FjallBlobs {
 impl FjallBlobs {
     /// Opens the store in `directory`, or creates it.
     pub fn open(directory: &Path) -> io::Result<Self> {
-        let database = Database::builder(directory)
-            .cache_size(CACHE_BYTES)
-            .max_cached_files(Some(Engine::MAX_OPEN_FILES as usize - OTHER_FILES))
-            .max_journaling_size(64 << 20)
-            .journal_compression(CompressionType::None)
-            .manual_journal_persist(true)
-            // One thread flushes while the other compacts.
-            .worker_threads(2)
-            .open()
-            .map_err(to_io)?;
+        let open = || {
+            Database::builder(directory)
+                .cache_size(CACHE_BYTES)
+                .max_cached_files(Some(Engine::MAX_OPEN_FILES as usize - OTHER_FILES))
+                .max_journaling_size(64 << 20)
+                .journal_compression(CompressionType::None)
+                .manual_journal_persist(true)
+                // One thread flushes while the other compacts.
+                .worker_threads(2)
+                .open()
+        };
+        let mut database = open();
+        if matches!(database, Err(fjall::Error::JournalRecovery(_))) {
+            journal::truncate(directory)?;
+            database = open();
+        }
+        let database = database.map_err(to_io)?;
         let blobs = database.keyspace("blobs", keyspace_options).map_err(to_io)?;
         // The count of garbage is not stored, so assume that the last process left some.
         let garbage = AtomicU64::new(blobs.disk_space());

@@ -1,0 +1,71 @@
+//! Recovery from a torn journal.
+//!
+//! A power failure can leave holes in the unsynced part of the journal. fjall accepts a journal that ends early,
+//! but refuses to open one in which a complete batch has a wrong checksum.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+use fjall::Database;
+
+use super::to_io;
+
+/// Truncates the newest journal to its longest prefix that fjall accepts. The format is private, so this
+/// bisects with a scratch database.
+pub(super) fn truncate(directory: &Path) -> io::Result<()> {
+    let (journal, scratch) = (newest(directory)?, directory.join("scratch"));
+    let accepts = |len| -> io::Result<bool> {
+        let _ = fs::remove_dir_all(&scratch);
+        drop(Database::builder(&scratch).open().map_err(to_io)?);
+        io::copy(&mut File::open(&journal)?.take(len), &mut File::create(newest(&scratch)?)?)?;
+        match Database::builder(&scratch).open() {
+            Ok(_) => Ok(true),
+            Err(fjall::Error::JournalRecovery(_)) => Ok(false),
+            Err(error) => Err(to_io(error)),
+        }
+    };
+    let (mut accepted, mut rejected) = (0, journal.metadata()?.len() + 1);
+    while rejected - accepted > 1 {
+        let middle = accepted.midpoint(rejected);
+        if accepts(middle)? { accepted = middle } else { rejected = middle }
+    }
+    let _ = fs::remove_dir_all(&scratch);
+    File::options().write(true).open(journal)?.set_len(accepted)
+}
+
+/// Journals are named `NUMBER.jnl`. All but the newest were synced when they were closed.
+fn newest(directory: &Path) -> io::Result<PathBuf> {
+    let number = |path: &PathBuf| path.file_name()?.to_str()?.strip_suffix(".jnl")?.parse::<u64>().ok();
+    let paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let newest = paths.into_iter().filter(|path| number(path).is_some()).max_by_key(number);
+    newest.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the store has no journal"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BlobId, BlobStore as _, FjallBlobs};
+
+    #[test]
+    fn a_hole_in_an_unsynced_batch_loses_only_that_batch() {
+        let directory = tempfile::tempdir().unwrap();
+        let (synced, torn) = (BlobId::new(0, 1), BlobId::new(0, 2));
+        let store = FjallBlobs::open(directory.path()).unwrap();
+        store.put(&[(synced, b"synced")]).unwrap();
+        store.sync().unwrap();
+        store.put(&[(torn, &vec![1; 20_000])]).unwrap();
+        drop(store);
+        let journal = newest(directory.path()).unwrap();
+        let mut bytes = Vec::new();
+        File::open(&journal).unwrap().take(32_768).read_to_end(&mut bytes).unwrap();
+        bytes[4_096..8_192].fill(0);
+        fs::write(journal, bytes).unwrap();
+
+        let store = FjallBlobs::open(directory.path()).unwrap();
+        assert_eq!(store.get(synced).unwrap().unwrap(), "synced");
+        assert_eq!(store.get(torn).unwrap(), None);
+    }
+}
