@@ -55,7 +55,8 @@ pub trait BlobStore: Send + Sync + fmt::Debug + 'static {
     fn disk_usage(&self) -> io::Result<u64>;
 
     /// Returns the space of deleted blobs to the file system, if there is enough to be worth the work. A node
-    /// calls this about once per second, on a thread that may block for long.
+    /// calls this about once per second, on a thread that may block for long. After an error of the kind
+    /// [`io::ErrorKind::InvalidData`] it replaces the store, and after any other it reopens it.
     fn reclaim(&self) -> io::Result<()> {
         Ok(())
     }

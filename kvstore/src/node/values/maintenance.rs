@@ -1,6 +1,6 @@
 //! The background work on a running node's value store.
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use paxos::{NodeId, directory::disk_space, node::Group};
 use tokio::{task::spawn_blocking, time::sleep};
@@ -12,7 +12,7 @@ const DAMAGE_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
 /// Fewer deleted bytes than this are not worth an extra checkpoint.
 const MIN_RECLAIMABLE_BYTES: u64 = 8 << 20;
-/// A write that fails with less free space than this, or than a 20th of the disk, is blamed on a full disk.
+/// After a failed write, the node waits for this much free space, or a 20th of a small disk.
 const FULL_DISK_BYTES: u64 = 256 << 20;
 
 /// Why the node must restart.
@@ -20,16 +20,14 @@ const FULL_DISK_BYTES: u64 = 256 << 20;
 pub(in crate::node) enum Restart {
     Damaged(String),
     /// The engines accept no writes after a failed one until they are reopened.
-    DiskWasFull,
+    WriteFailed,
 }
 
 impl fmt::Display for Restart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Damaged(why) => write!(f, "to repair its value store from other nodes: {why}"),
-            Self::DiskWasFull => {
-                f.write_str("to reopen its value store, which failed while the disk was full")
-            }
+            Self::WriteFailed => f.write_str("to reopen its value store after a failed write"),
         }
     }
 }
@@ -72,8 +70,9 @@ impl Maintenance {
         loop {
             let before: Vec<_> = self.groups.iter().map(checkpointed).collect();
             sleep(CHECKPOINT_INTERVAL).await;
-            let stats = self.store.cache.stats();
-            if stats.reclaimable_bytes < (stats.disk_bytes / 4).max(MIN_RECLAIMABLE_BYTES) {
+            // The files include the index of all keys, which a checkpoint has to write again.
+            let worthwhile = (self.store.report().file_bytes / 4).max(MIN_RECLAIMABLE_BYTES);
+            if self.store.cache.stats().reclaimable_bytes < worthwhile {
                 continue;
             }
             // A busy group takes enough checkpoints by itself.
@@ -99,18 +98,19 @@ impl Maintenance {
             }
             match result {
                 Some(Ok(())) => {}
-                Some(Err(error)) => break error.to_string(),
-                None => break "the storage engine panicked".to_owned(),
+                Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    return self.request_repair(error.to_string()).await;
+                }
+                // Not evidence of damage: all nodes can run out of space together, and must keep their stores.
+                Some(Err(error)) => break error,
+                None => return self.request_repair("the storage engine panicked".to_owned()).await,
             }
         };
-        if !self.is_disk_full() {
-            return self.request_repair(error).await;
-        }
-        tracing::error!(error, "cannot write values to the full disk; free up space");
+        tracing::error!(%error, "cannot write values to disk; the node restarts as soon as the disk has free space");
         while self.is_disk_full() {
             sleep(INTERVAL).await;
         }
-        Restart::DiskWasFull
+        Restart::WriteFailed
     }
 
     fn is_disk_full(&self) -> bool {

@@ -220,6 +220,10 @@ impl BlobStore for FjallBlobs {
 
     /// fjall compacts only when writes fill its memtable, so it would keep deleted blobs on an idle node.
     fn reclaim(&self) -> io::Result<()> {
+        if let Err(failed) = self.database.persist(PersistMode::Buffer) {
+            // fjall does not say why a worker failed. If it was a corrupt file, a compaction finds that again.
+            return Err(to_io(self.blobs.major_compact().err().unwrap_or(failed)));
+        }
         if self.garbage.load(Relaxed) < (self.blobs.disk_space() / 4).max(MIN_GARBAGE_BYTES) {
             return Ok(());
         }
