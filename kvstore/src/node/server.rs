@@ -43,7 +43,7 @@ impl Servers {
         config: &Config,
         manifest: &Manifest,
         consensus: &Arc<paxos::Node>,
-        Machines { machines, feed, values }: Machines,
+        Machines { by_group, feed, values }: Machines,
         ports: Ports,
         addresses: &Addresses,
         tls: NodeTls,
@@ -51,7 +51,7 @@ impl Servers {
         let voters = manifest.initial_voters().into_iter();
         let membership = Membership::new(voters.map(|(id, address)| Member::voter(NodeId(id), address)));
         let mut groups = Vec::new();
-        for (id, machine) in (0..).zip(machines) {
+        for (id, machine) in (0..).zip(by_group) {
             // Sessions make the server's retries idempotent.
             let machine = Sessions::with_limits(machine, session_limits());
             let group = if membership.members.is_empty() {

@@ -168,7 +168,7 @@ impl Maintenance {
         {
             Ok(()) => tracing::info!("the value store is repaired"),
             Err(error) => {
-                tracing::warn!(%error, "the value store is repaired, but the old one cannot be deleted")
+                tracing::warn!(%error, "the value store is repaired, but the old one cannot be deleted");
             }
         }
     }

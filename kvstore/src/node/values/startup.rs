@@ -30,10 +30,10 @@ pub(in crate::node) enum ValueError {
     Incomplete,
 }
 
-/// One state machine per group.
+/// The state machines, and what they share.
 #[derive(Debug)]
 pub(in crate::node) struct Machines {
-    pub(in crate::node) machines: Vec<Machine>,
+    pub(in crate::node) by_group: Vec<Machine>,
     pub(in crate::node) feed: Feed,
     pub(in crate::node) values: Option<Arc<ValueStore>>,
 }
@@ -115,8 +115,8 @@ pub(in crate::node) fn open_machines(
 ) -> Result<Machines, ValueError> {
     let feed = Feed::default();
     let Some(engine) = engine else {
-        let machines = (0..groups).map(|_| Machine::with_feed(feed.clone())).collect();
-        return Ok(Machines { machines, feed, values: None });
+        let by_group = (0..groups).map(|_| Machine::with_feed(feed.clone())).collect();
+        return Ok(Machines { by_group, feed, values: None });
     };
     if capacity(config) == 0 {
         tracing::warn!("--value-cache is less than 1mb: no value stays in memory, and commands are slow");
@@ -125,8 +125,8 @@ pub(in crate::node) fn open_machines(
     let open = || -> io::Result<Machines> {
         let store = ValueStore::open(engine, &directory.store(engine), capacity(config))?;
         let machines = (0..u32::from(groups)).map(|group| Machine::open(&store.cache, group, feed.clone()));
-        let machines = machines.collect::<io::Result<_>>()?;
-        Ok(Machines { machines, feed: feed.clone(), values: Some(Arc::new(store)) })
+        let by_group = machines.collect::<io::Result<_>>()?;
+        Ok(Machines { by_group, feed: feed.clone(), values: Some(Arc::new(store)) })
     };
     // Even a store that is known to be damaged is opened first, to be sure that nothing else has it open.
     let why = match open() {
