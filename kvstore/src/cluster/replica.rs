@@ -21,6 +21,9 @@ use super::writer::{Proposal, WriteError, Writer};
 /// Reads the local replica as it is: it needs no leader, and may be stale.
 pub(crate) const LOCAL: Read = Read::Stale { at_least: Slot::ZERO };
 
+/// A replica with at most this many unapplied slots is up to date.
+const MAX_LAG_SLOTS: u64 = 64;
+
 const MAX_TOTALS_WAIT: Duration = Duration::from_millis(100);
 
 /// The handle through which the server reads, writes and administers a group.
@@ -146,6 +149,16 @@ impl Replica {
         };
         let loaded = spawn_blocking(move || catch_disk_errors(|| inspect(&copy))).await;
         loaded.unwrap_or_else(|error| Err(error.into())).map_err(|error| ReadError::Failed(error.to_string()))
+    }
+
+    /// Whether the replica has caught up since startup, and is not far behind now.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        let GroupMetrics { commit_index, applied_index, .. } = &**self.metrics();
+        self.has_caught_up() && commit_index.get() <= applied_index.get() + MAX_LAG_SLOTS
+    }
+
+    pub(crate) fn has_value_cache(&self) -> bool {
+        self.value_cache.get().is_some()
     }
 
     /// `None` until [`connect`](Self::connect) has succeeded.

@@ -96,7 +96,7 @@ impl Server {
             load: traffic.load(),
             is_full: quota.is_own_disk_full(),
             is_listening: notifier.is_listening() || quota.memory.needs_prompt_commits(&self.cluster),
-            pressure_limit: quota.memory.pressure_limit(),
+            pressure_limit: quota.memory.pressure_limit(&self.cluster),
             memory_limit: Some(self.options.room.max_memory).filter(|limit| *limit > 0),
         };
         let disconnect_clients = |reason: &str| {

@@ -118,8 +118,13 @@ impl Memory {
 
     /// A lower limit, if this node is about to be killed although `used_memory` is within the configured one.
     /// That happens when the sizes of values shift: the pages of the old size stay until their last key is gone.
-    pub(crate) fn pressure_limit(&self) -> Option<u64> {
+    pub(crate) fn pressure_limit(&self, cluster: &Cluster) -> Option<u64> {
         let (cgroup, configured) = (self.cgroup_limit?, self.configured_limit()?);
+        // A replica that is loading a snapshot has not reported the memory that it fills. With values on disk,
+        // eviction frees no memory, because the cache refills.
+        if cluster.replicas.iter().any(|replica| !replica.is_up_to_date() || replica.has_value_cache()) {
+            return None;
+        }
         limit_under_pressure(configured, self.tracker.used_memory(), cgroup::anonymous_bytes()?, cgroup)
     }
 
