@@ -74,8 +74,8 @@ async fn wait_for_first_member(
     }
 }
 
-/// Loads the backup into the first member's snapshot store, through `cache` if values are kept on disk. Nothing
-/// is stored unless the whole file is valid. Blocks.
+/// Loads the backup into the first member's snapshot store, through `cache` if values are kept on disk.
+/// Nothing is stored unless the whole file is valid. Blocks.
 pub(super) fn load(
     config: &Config,
     manifest: &Manifest,

@@ -57,8 +57,8 @@ pub(super) async fn open(
     Ok((node.map_err(Cause::Consensus)?, machines))
 }
 
-/// Opens the state machines, after applying a change of `--value-cache` and loading the backup if the manifest
-/// requires it. Blocks.
+/// Opens the state machines, after applying a change of `--value-cache` and loading the backup if the
+/// manifest requires it. Blocks.
 fn prepare_machines(
     config: &Config,
     manifest: &Manifest,

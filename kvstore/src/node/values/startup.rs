@@ -106,8 +106,8 @@ pub(in crate::node) fn with_scratch_cache<T>(
     Ok(result)
 }
 
-/// Opens the state machines at their last checkpoints, or creates empty ones if the store is damaged or the node
-/// keeps all values in memory.
+/// Opens the state machines at their last checkpoints, or creates empty ones if the store is damaged or the
+/// node keeps all values in memory.
 pub(in crate::node) fn open_machines(
     config: &Config,
     engine: Option<Engine>,

@@ -1,7 +1,7 @@
 //! Recovery from a torn journal.
 //!
-//! A power failure can leave holes in the unsynced part of the journal. fjall accepts a journal that ends early,
-//! but refuses to open one in which a complete batch has a wrong checksum.
+//! A power failure can leave holes in the unsynced part of the journal. fjall accepts a journal that ends
+//! early, but refuses to open one in which a complete batch has a wrong checksum.
 
 use std::{
     fs::{self, File},
