@@ -13,9 +13,10 @@ use crate::{BlobId, BlobStore, files};
 type Key = (u32, u64);
 
 const BLOBS: TableDefinition<'_, Key, &[u8]> = TableDefinition::new("blobs");
-/// The keys of `BLOBS` again, because listing those would read every blob.
+/// A second copy of the keys of `BLOBS`, because iterating over that table would read every blob.
 const IDS: TableDefinition<'_, Key, ()> = TableDefinition::new("ids");
-/// For the index and for pages that are not yet written. The caller has its own cache of blobs.
+/// The size of redb's cache, which is meant for its index and for unwritten pages. The caller has its own
+/// cache of blobs.
 const CACHE_BYTES: usize = 32 << 20;
 
 /// A [`BlobStore`] in a redb database. It reuses the space of deleted blobs, but its file rarely shrinks.

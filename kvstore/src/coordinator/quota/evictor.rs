@@ -21,7 +21,8 @@ use crate::cluster::{Cluster, LOCAL, Proposal, Replica};
 /// How soon the evictor notices a change of the settings or of the leader, and retries after a failure.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Eviction aims to keep this share of the limit free, and starts when half of that is used.
+/// Eviction aims to keep a headroom of `limit / HEADROOM_DIVISOR` free, and starts when half of that headroom
+/// is used.
 const HEADROOM_DIVISOR: u64 = 32;
 const MAX_HEADROOM_BYTES: u64 = 64 << 20;
 
@@ -31,7 +32,7 @@ const MIN_VICTIMS: u64 = 16;
 const MAX_VICTIMS: u64 = 4_096;
 const MAX_SAMPLE_KEYS: u64 = 32_768;
 
-/// The number of values that represent one sweep over all keys.
+/// The number of coldness values that `Distribution` keeps for one sweep over all keys.
 const DISTRIBUTION_SIZE: usize = 512;
 
 pub(super) fn is_evictor(cluster: &Cluster) -> bool {
@@ -146,8 +147,9 @@ async fn evict(replica: &Replica, revision: u64, policy: EvictionPolicy, victims
 
 /// How cold the keys of the last full sweep were.
 ///
-/// A sample is a run of neighbouring keys. Keys with the same hash tag are neighbours, so a whole sample can be
-/// hot while cold keys exist elsewhere. Comparing it with this distribution protects it.
+/// A sample is a run of neighbouring keys. Keys with the same hash tag are neighbours, so a whole sample can
+/// be hot while cold keys exist elsewhere. Comparing candidates with this distribution keeps such hot keys
+/// from being evicted.
 #[derive(Default)]
 struct Distribution {
     policy: EvictionPolicy,
@@ -169,7 +171,8 @@ impl Distribution {
         self.values.drain(..self.values.len().saturating_sub(DISTRIBUTION_SIZE));
     }
 
-    /// Twice as many keys are at least this cold as a sweep evicts.
+    /// The coldness that a victim must have. A sweep evicts one key in `samples_per_victim`, and twice that
+    /// share of the keys reaches this threshold.
     fn min_coldness(&self, samples_per_victim: u64) -> u64 {
         let mut values = Vec::from(self.values.clone());
         values.sort_unstable_by_key(|coldness| !coldness);

@@ -44,7 +44,8 @@ pub(crate) struct Memory {
     is_limit_overridden: AtomicBool,
     /// Some node runs a release that cannot evict.
     is_eviction_blocked: AtomicBool,
-    /// If a command has waited in vain: the tracker's evicted bytes at that time. Otherwise `u64::MAX`.
+    /// If a command has timed out waiting for eviction, the tracker's evicted bytes when it began to wait.
+    /// Otherwise `u64::MAX`.
     stalled_at: AtomicU64,
     /// In seconds since `started`.
     throttled_until: AtomicU64,
@@ -190,8 +191,8 @@ impl Memory {
         self.stalled_at.store(evicted, Relaxed);
     }
 
-    /// Whether this node waits for log entries that other nodes propose: evictions, or, if it is the node that
-    /// evicts, the writes that make them necessary.
+    /// Whether this node must learn of other nodes' commits without delay. A throttled node waits for
+    /// evictions, and the evictor must see the writes that make them necessary.
     pub(crate) fn needs_prompt_commits(&self, cluster: &Cluster) -> bool {
         self.started.elapsed().as_secs() < self.throttled_until.load(Relaxed)
             || self.policy().evicts() && super::evictor::is_evictor(cluster)
@@ -251,8 +252,8 @@ impl Memory {
     }
 }
 
-/// Aims to keep an eighth of the cgroup free. Keys may not be what fills it, so a quarter of the configured limit
-/// always remains.
+/// Aims to keep an eighth of the cgroup free. Something other than keys may be using the memory, so the
+/// result is at least a quarter of the configured limit.
 fn limit_under_pressure(configured: u64, used: u64, resident: u64, cgroup: u64) -> Option<u64> {
     let limit = (used + cgroup / 8 * 7).saturating_sub(resident).max(configured / 4);
     (resident > cgroup / 4 * 3 && limit < configured).then_some(limit)

@@ -127,7 +127,8 @@ impl Maintenance {
         }
     }
 
-    /// Waits while this node has the only copy of a group, since a repair could then restore nothing.
+    /// Makes the next start repair the store. Waits as long as this node has the only copy of any group,
+    /// because a repair could not fetch that group.
     async fn request_repair(&self, why: String) -> Restart {
         let is_alone = |group: &Group| matches!(&group.membership().borrow().members[..], [only] if only.node == self.node);
         if self.groups.iter().any(is_alone) {

@@ -25,13 +25,13 @@ use crate::{BlobId, BlobStore, Engine, files};
 /// Up to five memtables are in memory: the active one, two that wait for the disk, and two that are written
 /// but not yet released.
 const MEMTABLE_BYTES: u64 = 8 << 20;
-/// For the index. The caller has its own cache of blobs.
+/// The size of fjall's block cache, which is meant for its index. The caller has its own cache of blobs.
 const CACHE_BYTES: u64 = 16 << 20;
 /// The share of garbage at which a blob file is rewritten. Trades space against write amplification.
 const STALENESS: f32 = 0.4;
 /// Less garbage than this is not worth a compaction.
 const MIN_GARBAGE_BYTES: u64 = 8 << 20;
-/// Journals, and the files of a flush or a compaction.
+/// The open files reserved for journals, flushes and compactions.
 const OTHER_FILES: usize = 32;
 /// Shorter than any id, so it names no blob.
 const UNUSED_KEY: &[u8] = &[0];
@@ -93,7 +93,7 @@ impl FjallBlobs {
     /// Writes the memtable to disk. fjall also takes this opportunity to delete the files that compactions
     /// have replaced.
     fn flush(&self) -> fjall::Result<()> {
-        // fjall skips all of this for an empty memtable.
+        // fjall does not flush an empty memtable, so write a tombstone first.
         self.blobs.remove(UNUSED_KEY)?;
         self.blobs.rotate_memtable()?;
         // Bounded, because concurrent writes may seal further memtables.

@@ -20,7 +20,7 @@ fn evict(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     if victims.iter().any(|victim| victim.database >= DATABASES) {
         return Err(Malformed.into());
     }
-    // The source's later commands assume that the key exists.
+    // Commands that the import has yet to copy from its source assume that the keys still exist.
     if ctx.store().import().is_some() {
         return Err(invalid("keys cannot be evicted during 'kvstore import --follow'"));
     }

@@ -21,7 +21,8 @@ use crate::store::{
 /// would take longer than a thread switch for the whole run.
 const MAX_BLOBS_PER_WRITE: usize = 16;
 
-/// The same for a query that uses more blobs than this. It also bounds the work that a trial repeats.
+/// A query that uses more blobs than this is assumed to read the disk. This also bounds the work that a
+/// trial run duplicates.
 const MAX_BLOBS_PER_QUERY: usize = 64;
 
 /// The fewest reads that are worth a thread of their own.
@@ -33,7 +34,7 @@ const MAX_LOADERS: usize = 8;
 const BLIND_WRITES: [Opcode; 6] =
     [op::DEL.code, op::MSET.code, op::MSETNX.code, op::PSETEX.code, op::SETEX.code, op::SETNX.code];
 
-/// Queries that may read other leaves each time.
+/// Queries that choose leaves at random, so that a trial run does not predict which ones they read.
 const RANDOM_READS: [Opcode; 3] = [op::HRANDFIELD.code, op::SRANDMEMBER.code, op::ZRANDMEMBER.code];
 
 struct Call<'a> {
@@ -79,11 +80,12 @@ impl<'a> Call<'a> {
         keys.positions(args.len(), argument).map(argument).all(passes)
     }
 
-    /// The end of a list or a stream, if the command touches nothing else. Queues are usually too long to
-    /// check in full, and only their ends are hot.
+    /// The end of a list or a stream that the command uses, if it uses no other part. Queues are usually too
+    /// long to check in full, and only their ends are hot.
     fn edge(&self) -> Option<Edge> {
         let is_any = |operations: &[Operation]| operations.iter().any(|it| it.code == self.operation.code);
-        // Without a second operand, a pop takes one element. `XADD` has its trimming options there.
+        // A pop without a second operand takes one element. If the second operand of `XADD` is an ID, the
+        // command has no trimming options.
         let second = self.operands.clone().nth(1);
         let is_id = second.and_then(<[u8]>::first).is_some_and(|byte| *byte == b'*' || byte.is_ascii_digit());
         if is_any(&[op::LPUSH, op::BLPOP]) || is_any(&[op::LPOP]) && second.is_none() {
@@ -112,14 +114,14 @@ pub fn may_read_values(entry: &[u8]) -> bool {
     Call::decode(entry).is_some_and(|call| call.any(Call::may_read_values))
 }
 
-/// Whether applying `entry` may read the disk. Not for scripts, which may use undeclared keys.
+/// Whether applying `entry` may read the disk. Unreliable for scripts, which may use undeclared keys.
 pub(super) fn entry_may_miss(store: &Store, entry: &[u8]) -> bool {
     let Some(call) = Call::decode(entry) else { return false };
     // These declare no keys. `TICK` removes expired hash fields, and `UPGRADE` converts long strings.
     [op::TICK.code, op::UPGRADE.code].contains(&call.operation.code) || call.may_miss(store)
 }
 
-/// Whether answering `query` may read the disk. Not for slow queries, because it may run the query.
+/// Whether answering `query` may read the disk. This may run the query, so do not call it for slow ones.
 pub(super) fn query_may_miss(store: &Store, query: &[u8]) -> bool {
     let Some(call) = Call::decode(query) else { return false };
     let Operation { code, command, .. } = call.operation;

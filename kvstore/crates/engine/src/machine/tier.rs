@@ -31,7 +31,7 @@ pub(super) struct Tier {
 }
 
 impl Tier {
-    /// Also returns the state of the last checkpoint, and its slot.
+    /// Opens the database of `group`, and also returns the state and the slot of its last checkpoint.
     pub(super) fn open(cache: &ValueCache, group: u32, access: Access) -> io::Result<(Self, Store, Slot)> {
         let writable = |disk: &Disk| (access == Access::ReadWrite).then(|| disk.clone());
         let open = || {

@@ -19,7 +19,7 @@ const TICKS_PER_MINUTE: u64 = 60 * TICKS_PER_SECOND as u64;
 /// A bucket fills two cache lines.
 const WAYS: usize = 16;
 
-/// At this size, about one key in a thousand loses its entry.
+/// With this many entries per key, about one key in a thousand loses its entry to a full bucket.
 const ENTRIES_PER_KEY: usize = 2;
 
 pub(super) const BYTES_PER_KEY: u64 = (ENTRIES_PER_KEY * size_of::<Entry>()) as u64;
@@ -33,7 +33,7 @@ const INITIAL_COUNT: u8 = 5;
 /// Reads of a key are reported to the other nodes once per this many ticks, and when its counter grows.
 const REPORT_TICKS: u32 = 25;
 
-/// A shard drops further reports until the next tick.
+/// The most unsent reports that a shard holds. It drops further ones until these have been taken.
 const MAX_REPORTS: usize = 1_024;
 
 const TAG_BITS: u32 = 24;
@@ -162,12 +162,12 @@ impl Aging {
     }
 }
 
-/// One part of the table. `keys` in its methods is the number of keys in all shards.
+/// One part of the table. The `keys` parameter of its methods is the total number of keys on the node.
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     buckets: Vec<Bucket>,
     pub(super) aging: Aging,
-    /// The reads that the other nodes have yet to learn of.
+    /// The reads that have not been reported to the other nodes yet.
     reports: Vec<Report>,
 }
 

@@ -95,8 +95,8 @@ fn sample_all(keyspace: &Keyspace, database: u8, count: usize, cursor: &mut Curs
 }
 
 /// Keys with a TTL may be rare, so they are taken from the expiry index, at evenly spaced positions. For
-/// `volatile-ttl`, half of them are the first in the index. That alone would not do, because the index also
-/// lists hashes in which only fields expire.
+/// `volatile-ttl`, half of the sample comes from the start of the index. The other half is still needed,
+/// because the first entries may all be hashes that have expiring fields but no TTL of their own.
 fn sample_expiring(
     keyspace: &Keyspace,
     database: u8,

@@ -91,7 +91,8 @@ impl UsageTracker {
         self.0.evicted_bytes.load(Relaxed)
     }
 
-    /// Completes when the memory or the number of keys next changes while accesses are recorded.
+    /// Completes at the next change of the used memory or the number of keys. Changes are signalled only
+    /// while an eviction policy is selected.
     pub fn changed(&self) -> Notified<'_> {
         self.0.changed.notified()
     }
@@ -159,7 +160,8 @@ impl UsageTracker {
 
     /// Loads the entries of keys, given as their database and hash, into the CPU cache.
     pub(crate) fn prefetch(&self, keys: impl Iterator<Item = (u8, u64)>) {
-        // Taking a lock waits for all earlier loads, so lock first and let the cache misses overlap.
+        // Acquiring a lock stalls the CPU until earlier memory loads complete. Take all locks first, so that
+        // the cache misses overlap.
         let mut ids: Vec<_> = keys.map(|(database, hash)| KeyId::of(database, hash)).collect();
         ids.sort_unstable_by_key(|id| id.shard());
         let by_shard = ids.chunk_by(|one, next| one.shard() == next.shard());
@@ -205,7 +207,7 @@ impl UsageTracker {
         self.0.keys.fetch_add(now.keys.wrapping_sub(before.keys), Relaxed);
         self.0.expiring_keys.fetch_add(now.expiring_keys.wrapping_sub(before.expiring_keys), Relaxed);
         if self.records_accesses() {
-            // `FLUSHALL` does not forget keys one by one.
+            // `FLUSHALL` does not remove the history of each key, so clear it here.
             if self.keys() == 0 {
                 self.shards().for_each(|mut shard| shard.clear());
             }

@@ -1,7 +1,7 @@
 //! Records whose values are in blobs: how they are made, and how a checkpoint stores them.
 //!
-//! A stub is the record's kind, its digest, its form, and the references to its blobs with whatever is known
-//! about them without reading them.
+//! A stub holds the record's kind, digest and form, the references to its blobs, and the metadata that must
+//! be available without reading them, such as sizes.
 
 use std::{io, sync::OnceLock};
 
@@ -109,7 +109,7 @@ impl Record {
         }
     }
 
-    /// If the value is a single blob and that is not in memory, returns the work that loads it.
+    /// If the value is a single blob that is not in memory, returns a closure that loads it.
     pub(crate) fn loader(&self) -> Option<impl Fn() + Sync> {
         let (Body::String(blob, _) | Body::Packed(Packed { blob, .. })) = self.body()? else { return None };
         (!blob.is_cached()).then_some(move || drop(blob.load()))

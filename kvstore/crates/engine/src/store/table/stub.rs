@@ -1,5 +1,5 @@
-//! How a checkpoint stores a table: its leaves, with what their parents know about them. The branches are
-//! rebuilt from that.
+//! How a checkpoint stores a table: each leaf with its summary and first key. The branches are rebuilt from
+//! those.
 
 use std::io;
 

@@ -37,8 +37,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// On disk, a blob is followed by a CRC-32C of its id and its bytes.
 const CHECKSUM_BYTES: usize = 4;
 
-/// Blob numbers skip to a multiple of this at startup. A crash loses the newest blobs, and their numbers
-/// must not be used again.
+/// At startup, blob numbers skip to the next multiple of this value. A crash can lose the newest blobs, and
+/// the gap keeps their numbers from being reused.
 const NUMBERS_PER_START: u64 = 1 << 40;
 
 /// Holds a node's most used values in memory, and the others in a [`BlobStore`].
@@ -86,7 +86,7 @@ pub(super) struct Extent {
     pub(super) len: u32,
 }
 
-/// Why a group is damaged, once it is.
+/// The message of a group's first failed read. Empty while the group is undamaged.
 pub(super) type Damage = Arc<OnceLock<String>>;
 
 pub(crate) struct Cache {
@@ -96,7 +96,8 @@ pub(crate) struct Cache {
     queues: Mutex<Queues>,
     /// Held while values are written or deleted, so that a deletion follows the write of its blob.
     writing: Mutex<()>,
-    /// Held while waiting for `writing`, so that a thread that takes it in a loop cannot starve the others.
+    /// Held while waiting for `writing`, so that a thread that locks `writing` in a loop cannot starve the
+    /// others.
     next_writer: Mutex<()>,
     dead: Mutex<Vec<Extent>>,
     damage: Mutex<BTreeMap<u32, Damage>>,
@@ -268,13 +269,13 @@ impl Cache {
 
     pub(super) fn admit(&self, id: BlobId, ticket: &Ticket, bytes: Buffer) {
         self.counters.misses.fetch_add(1, Relaxed);
-        // Reads leave the last part of the cache to writes, which have to wait when it is full.
+        // Reads may not fill the cache completely, because writes must wait whenever it is full.
         let limit = self.capacity.midpoint(self.high_water_mark());
         self.update(|queues| queues.admit(id, ticket, bytes, limit));
         self.wake_if_needed();
     }
 
-    /// Returns whether the blob is on disk.
+    /// Removes an unreferenced blob from memory. Returns whether it is on disk or being written.
     pub(super) fn remove(&self, id: BlobId, ticket: &Ticket) -> bool {
         self.update(|queues| queues.remove(id, ticket))
     }
@@ -391,7 +392,8 @@ impl Cache {
         let result = self.put(writes.iter().map(|write| (write.id, &write.bytes[..])));
         let mut queues = lock(&self.queues);
         for write in writes {
-            // A blob that died during a failed write is still deleted, which subtracts it again.
+            // A blob that was dropped during the write is scheduled for deletion even if the write failed.
+            // The deletion subtracts its size, so count it here too.
             if !queues.end_write(write, result.is_ok()) {
                 self.count_on_disk(write.bytes.len() as u64);
             }
@@ -436,7 +438,8 @@ impl Cache {
     /// Deletes the blobs that are scheduled for deletion now.
     pub(crate) fn delete_dead(&self) -> io::Result<()> {
         let batches = lock(&self.dead).len().div_ceil(DELETE_BLOBS);
-        // Even an empty batch waits for one that the background thread has begun.
+        // Run at least one batch, even an empty one: it waits for any deletion that the background thread has
+        // in progress.
         (0..=batches).try_for_each(|_| self.delete_some().map(drop))
     }
 
@@ -460,7 +463,8 @@ impl Cache {
 
     // The blob store
 
-    /// The numbers of the blobs of `group`, ascending. All later blobs get higher numbers.
+    /// The numbers of the blobs of `group`, ascending. Also advances the counter, so that new blobs get
+    /// higher numbers.
     pub(super) fn list(&self, group: u32) -> io::Result<Vec<u64>> {
         let ids = kvstore_blobs::ids(&*self.blobs, group);
         let numbers = guarded(|| ids.map(|id| id.map(|id| id.number)).collect::<io::Result<Vec<_>>>())?;
@@ -519,7 +523,7 @@ fn guarded<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::InvalidData, "the storage engine panicked")))
 }
 
-/// Covers the id too, so that it also detects a read that returns another blob.
+/// The checksum covers the id, so it also detects a read that returns the wrong blob.
 fn checksum(id: BlobId, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let id = [id.group.into(), id.number].map(u64::to_le_bytes);
     crc32c::crc32c_append(crc32c::crc32c(id.as_flattened()), bytes).to_le_bytes()

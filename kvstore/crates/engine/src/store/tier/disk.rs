@@ -31,12 +31,12 @@ struct Inner {
 struct Retained {
     /// The newest durable checkpoint. A later one that failed may be durable as well.
     durable: Epoch,
-    /// The blobs by the last checkpoint that refers to them.
+    /// The dead blobs, grouped by the epoch of the last checkpoint that refers to them.
     extents: BTreeMap<Epoch, Vec<Extent>>,
 }
 
 impl Disk {
-    /// Also returns the numbers of the group's existing blobs, ascending.
+    /// Opens the share of `group`, and also returns the numbers of its existing blobs, ascending.
     pub(crate) fn open(cache: &ValueCache, group: u32) -> io::Result<(Self, Vec<u64>)> {
         let numbers = cache.inner().list(group)?;
         let retained = Mutex::new(Retained { durable: FIRST_EPOCH, extents: BTreeMap::new() });

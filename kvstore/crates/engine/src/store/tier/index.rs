@@ -111,8 +111,8 @@ impl Index {
         Begun { epoch: self.last_begun.fetch_add(1, Relaxed) + 1, end: self.disk.cache().next_number() }
     }
 
-    /// Writes a checkpoint, whose index comes from `write`, and deletes what only earlier ones needed. The
-    /// frozen state must stay alive until `write` is called.
+    /// Writes a checkpoint, whose index comes from `write`, and deletes the blobs that only earlier
+    /// checkpoints needed. The frozen state must stay alive until `write` is called.
     pub(crate) fn save(
         &self,
         Begun { epoch, end }: Begun,
@@ -161,7 +161,7 @@ impl Index {
         if let Err(error) =
             cache.put([(self.disk.id(root), &bytes[..])].into_iter()).and_then(|()| cache.sync())
         {
-            // Either root may survive a crash, so both keep their segments.
+            // After a crash, either the old or the new root may be current, so keep the segments of both.
             saved.superseded.extend(segments.into_iter().chain([root]));
             return Err(error);
         }

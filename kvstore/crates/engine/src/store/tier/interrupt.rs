@@ -18,7 +18,8 @@ struct WouldWait;
 enum Mode {
     Waiting,
     NotWaiting,
-    /// Like `NotWaiting`, for a read that will be repeated. It may use this many more blobs.
+    /// Like `NotWaiting`, for a trial run whose result is discarded. Holds the number of blobs that it may
+    /// still use.
     Trial(usize),
 }
 
@@ -42,8 +43,8 @@ pub(crate) fn without_waiting<T>(read: impl FnOnce() -> T) -> Option<T> {
     run_in(Mode::NotWaiting, read)
 }
 
-/// Whether `read` would have to wait for the disk, or needs more than `max_blobs` blobs. This does not count
-/// as a use of them.
+/// Whether `read` would have to wait for the disk, or needs more than `max_blobs` blobs. The cache does not
+/// count these accesses as uses.
 pub(crate) fn would_wait<T>(max_blobs: usize, read: impl FnOnce() -> T) -> bool {
     run_in(Mode::Trial(max_blobs), read).is_none()
 }

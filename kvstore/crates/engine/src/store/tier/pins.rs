@@ -16,7 +16,8 @@ pub(crate) struct Pins {
 
 type Link = OnceCell<Box<Pin>>;
 
-/// A node of a trie on the bits of the blob number. It only grows, so it can lend slices while it does.
+/// A node of a trie keyed by the bits of the blob number. Nodes are only added, so borrowed slices stay valid
+/// while further blobs are pinned.
 struct Pin {
     number: u64,
     bytes: Buffer,

@@ -1,9 +1,9 @@
 //! The contents of the value cache, and the order in which they are unloaded.
 //!
 //! The policy is S3-FIFO. A blob that is read from disk enters the short *probation* queue, and is unloaded
-//! at its end unless it was used again. A scan therefore displaces at most a tenth of the cache. The *main*
-//! queue holds blobs that were written, used again, or read again soon after they were unloaded. Each use
-//! buys a blob there another round, up to [`MAX_USES`].
+//! when it reaches the head, unless it was used again. A scan therefore displaces at most a tenth of the
+//! cache. The *main* queue holds blobs that were written, used again, or read again soon after they were
+//! unloaded. Each use lets a blob pass through that queue once more, up to [`MAX_USES`] times.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -71,7 +71,7 @@ pub(super) struct Queues {
     free: Vec<u32>,
     /// The size of each queue.
     bytes: [u64; 2],
-    /// The size of all entries ever added.
+    /// A logical clock: the total size of all entries ever added.
     clock: u64,
     /// The number of live blobs that have no entry.
     unloaded: u64,
@@ -122,7 +122,8 @@ impl Queues {
     pub(super) fn get(&mut self, id: BlobId, ticket: &Ticket) -> Option<Buffer> {
         let (clock, burst) = (self.clock, self.capacity / 256);
         let entry = self.find(id, ticket.index.load(Relaxed))?;
-        // A scan in small pages reads each leaf several times in a row. That is a single use.
+        // A scan with a small `COUNT` reads each leaf several times in a row. Such repeated reads must not
+        // promote the leaf out of probation.
         if entry.queue == Queue::Main || clock - entry.added_at > burst {
             entry.uses = MAX_USES.min(entry.uses + 1);
         }
