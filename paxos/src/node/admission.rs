@@ -197,6 +197,8 @@ pub(super) struct Limiter {
     began: Time,
     completed: usize,
     fastest: Duration,
+    /// The latency of the fastest request in the previous interval.
+    previous_fastest: Duration,
     /// When the effect of the last change to `limit` becomes measurable.
     settled_at: Time,
     /// Whether even the fastest request of the previous interval was too slow. If so, the throughput since
@@ -236,6 +238,7 @@ impl Limiter {
             began: now,
             completed: 0,
             fastest: Duration::MAX,
+            previous_fastest: Duration::ZERO,
             settled_at: now,
             was_slow: false,
             throughput: 0.0,
@@ -264,7 +267,9 @@ impl Limiter {
         self.completed = 0;
         self.throughput = rate.max(self.throughput * 0.9);
         self.adjust(now, fastest, of.open().count);
-        of.set_limit(self.limit, Duration::from_secs_f64(1.0 / self.throughput.max(1e-3)), fastest);
+        // One slow interval, as after log replay or a long command, predicts nothing about the next request.
+        let expected = fastest.min(std::mem::replace(&mut self.previous_fastest, fastest));
+        of.set_limit(self.limit, Duration::from_secs_f64(1.0 / self.throughput.max(1e-3)), expected);
         Some(self.limit)
     }
 

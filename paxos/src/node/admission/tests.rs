@@ -61,6 +61,17 @@ fn a_request_that_would_miss_its_deadline_is_rejected_unless_nothing_is_open() {
     assert_eq!(admission.retry_after(), Duration::from_secs(1));
 }
 
+#[test]
+fn only_repeated_slowness_rejects_requests_that_would_miss_their_deadline() {
+    let World { admission, mut limiter, .. } = World::new();
+    let (slow, timeout) = (Duration::from_secs(8), Some(Duration::from_secs(5)));
+    admission.admit(&requests(&[0]), None);
+    limiter.completed(&admission, Time::at(slow), 1, slow);
+    assert_eq!(admission.admit(&requests(&[0]), timeout), (1, None));
+    limiter.completed(&admission, Time::at(2 * slow), 1, slow);
+    assert_eq!(admission.admit(&requests(&[0]), timeout), (0, Some(Refusal::Deadline)));
+}
+
 /// A simulated FIFO server and its clients.
 struct World {
     admission: Admission,
