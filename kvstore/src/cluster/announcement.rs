@@ -22,7 +22,8 @@ pub(crate) struct Announcement {
     pub(crate) load: Load,
     /// The node's `--max-memory`.
     pub(crate) memory_limit: Option<u64>,
-    /// The lower limit that the node needs while it is close to being killed for its resident memory.
+    /// The reduced memory limit that the node asks for while its resident memory is close to its cgroup's
+    /// limit, so that it is not OOM-killed.
     pub(crate) pressure_limit: Option<u64>,
 }
 

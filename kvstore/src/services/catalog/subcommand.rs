@@ -6,7 +6,7 @@ use kvstore_engine::{Command, Flags, Keys};
 pub(crate) struct Subcommand {
     /// In lower case.
     pub(crate) name: &'static str,
-    /// The number of arguments, both names included; negative: at least that many.
+    /// The number of arguments, including the command and subcommand names. `-n` means at least `n`.
     pub(crate) arity: isize,
     /// The syntax of its other arguments, for `HELP`.
     pub(crate) usage: &'static str,

@@ -98,8 +98,8 @@ impl Proposals {
         self.numbered.extend(self.waiting.pop_front());
     }
 
-    /// Resumes proposing at sequence number `next` after this node becomes leader. The log already holds its
-    /// commands with lower numbers.
+    /// Resumes proposing at sequence number `next` after this node becomes leader. This node's commands with
+    /// lower numbers are already in the log.
     pub(crate) fn propose_from(&mut self, next: u64) {
         self.propose_next = next.clamp(self.first, self.end());
     }
