@@ -35,7 +35,7 @@ use crate::{
 
 /// The flags that a first cluster needs. `-h` shows only these.
 const BASIC_FLAGS: &str =
-    "config id cluster cluster-id join peer resp http data-dir password-file max-memory value-cache log";
+    "config id cluster cluster-id join peer resp http data-dir password-file max-memory log";
 
 const MAX_MEMORY_HELP: &str = "The memory limit for keys and values, such as 500mb or 2gb; 0: none; auto: derived \
     from the container's limit, if there is one. Above it, keys are evicted, or commands that add data fail with \
