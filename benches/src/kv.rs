@@ -136,8 +136,8 @@ impl Servers {
         servers
     }
 
-    /// Runs `clients` clients against the leader and returns the elapsed time. Each sends `batches` batches of
-    /// `pipeline` commands, and waits for all replies to one batch before sending the next.
+    /// Runs `clients` clients against the leader and returns the elapsed time. Each sends `batches` batches
+    /// of `pipeline` commands, and waits for all replies to one batch before sending the next.
     ///
     /// # Panics
     ///

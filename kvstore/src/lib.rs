@@ -1,7 +1,7 @@
 //! A replicated key-value store that ordinary Redis clients use unchanged.
 //!
-//! Most users run the `kvstore` program, and need only [the manual](docs). To embed a node in another program,
-//! start with [`node`].
+//! Most users run the `kvstore` program, and need only [the manual](docs). To embed a node in another
+//! program, start with [`node`].
 //!
 //! | Module | Contents |
 //! |---|---|

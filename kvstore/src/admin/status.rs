@@ -42,7 +42,8 @@ pub(crate) async fn full_report(
     FullReport { report, value_cache: cluster.value_store().map(ValueStore::report) }
 }
 
-/// The report with `data_bytes` set to 0. It does not wait for a state machine that is running a long command.
+/// The report with `data_bytes` set to 0. It does not wait for a state machine that is running a long
+/// command.
 pub(crate) async fn report_without_data_size(
     cluster: &Cluster,
     services: &Services,

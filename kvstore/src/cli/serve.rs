@@ -188,7 +188,8 @@ struct StorageOptions {
     /// Keys stay in memory. Nodes may differ in this setting, and a restart can change it
     #[arg(long, env = "KVSTORE_VALUE_CACHE", value_parser = size::parse, default_value = "0", value_name = "SIZE")]
     value_cache: u64,
-    /// The storage engine for --value-cache: fjall or redb [default: that of the data directory, or else fjall]
+    /// The storage engine for --value-cache: fjall or redb [default: that of the data directory, or else
+    /// fjall]
     #[arg(long, env = "KVSTORE_VALUE_STORAGE", value_name = "ENGINE")]
     value_storage: Option<ValueStorage>,
     /// Bootstrap the cluster from this backup; see 'kvstore backup'. Start every node in --cluster with the

@@ -54,12 +54,12 @@ impl AvailabilityMonitor {
         self.get() == Availability::Serving
     }
 
-    /// Keeps the availability up to date, and calls `on_lost` with the reason when the node stops serving. With
-    /// a zero `timeout` the node never counts as cut off.
+    /// Keeps the availability up to date, and calls `on_lost` with the reason when the node stops serving.
+    /// With a zero `timeout` the node never counts as cut off.
     ///
-    /// The test is "no leader" and not "no majority alive": a leader steps down without a majority, and a node
-    /// that reaches a majority but no leader cannot serve either. One group with a leader is enough, so that the
-    /// loss of a single group does not make every node reject the keys of the others.
+    /// The test is "no leader" and not "no majority alive": a leader steps down without a majority, and a
+    /// node that reaches a majority but no leader cannot serve either. One group with a leader is enough, so
+    /// that the loss of a single group does not make every node reject the keys of the others.
     pub(crate) async fn run(
         &self,
         replicas: &[Replica],

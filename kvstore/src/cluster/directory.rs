@@ -1,5 +1,5 @@
-//! The client addresses of all nodes. Each node writes its own to the log of the first group, so that any node
-//! can redirect clients to any other.
+//! The client addresses of all nodes. Each node writes its own to the log of the first group, so that any
+//! node can redirect clients to any other.
 
 use std::{
     collections::BTreeMap,
@@ -71,7 +71,8 @@ impl Directory {
         self.extra(node, SENTINEL_ENTRY)
     }
 
-    /// A node's addresses for clients of this kind of listener; `None` if it has none, or has not announced them.
+    /// A node's addresses for clients of this kind of listener; `None` if it has none, or has not announced
+    /// them.
     pub(crate) fn addresses(&self, node: NodeId, listener: ListenerKind) -> Option<NodeAddresses> {
         let (first, tls) = if node == self.node {
             (self.own.clone(), self.tls().clients.clone())

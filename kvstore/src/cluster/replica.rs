@@ -111,7 +111,8 @@ impl Replica {
         self.group.query_all(read, queries, max_bytes)
     }
 
-    /// Runs a closure on the state machine, between two commands. It must not read values, which may be on disk.
+    /// Runs a closure on the state machine, between two commands. It must not read values, which may be on
+    /// disk.
     pub(crate) fn inspect<T: Send + 'static, F: FnOnce(&Machine) -> T + Send + 'static>(
         &self,
         read: Read,
@@ -134,8 +135,8 @@ impl Replica {
             .unwrap_or_else(|_| *self.last_totals.borrow())
     }
 
-    /// Like [`inspect`](Self::inspect), for a closure that reads values. If one of them is on disk, the closure
-    /// runs again on a blocking thread, with a copy of the state.
+    /// Like [`inspect`](Self::inspect), for a closure that reads values. If one of them is on disk, the
+    /// closure runs again on a blocking thread, with a copy of the state.
     pub(crate) async fn inspect_values<T: Send + 'static>(
         &self,
         read: Read,
@@ -171,8 +172,8 @@ impl Replica {
         self.interleaved_reads.get().is_some()
     }
 
-    /// Waits until the replica has caught up after startup, and connects to its state machine. The events before
-    /// that point repeat what the node missed while it was down, and are not published.
+    /// Waits until the replica has caught up after startup, and connects to its state machine. The events
+    /// before that point repeat what the node missed while it was down, and are not published.
     pub(crate) async fn connect(&self) {
         let connect = |machine: &Machine| {
             machine.mark_caught_up();
@@ -219,8 +220,8 @@ impl Replica {
             && may_read_values(proposal.command())
     }
 
-    /// Loads the values that these writes will read, so that only their client waits for the disk, and not every
-    /// later command of the group. A failure is ignored here: applying the write reports it.
+    /// Loads the values that these writes will read, so that only their client waits for the disk, and not
+    /// every later command of the group. A failure is ignored here: applying the write reports it.
     async fn prefetch(&self, proposals: &[Proposal]) {
         let commands = proposals.iter().map(Proposal::command).filter(|command| may_read_values(command));
         let commands: Vec<_> = commands.map(Bytes::copy_from_slice).collect();

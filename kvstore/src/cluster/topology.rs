@@ -1,10 +1,11 @@
 //! The assignment of hash slots to nodes, in Redis Cluster's terms.
 //!
-//! The leader of a slot's group is its master, and the other members are its replicas. A node can lead one group
-//! and follow another, which Redis cannot express: a node that leads any group is a master, and never a replica.
+//! The leader of a slot's group is its master, and the other members are its replicas. A node can lead one
+//! group and follow another, which Redis cannot express: a node that leads any group is a master, and never a
+//! replica.
 //!
-//! With `--route forward`, cluster clients are shown a single master, so that a command which they send to every
-//! master is executed once.
+//! With `--route forward`, cluster clients are shown a single master, so that a command which they send to
+//! every master is executed once.
 
 use std::collections::{BTreeMap, BTreeSet};
 

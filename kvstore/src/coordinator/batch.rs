@@ -19,8 +19,8 @@ const MAX_READ_REPLY_BYTES: usize = 1 << 20;
 /// A read between writes can retain a value that a later write replaces, so their number is limited.
 const MAX_INTERLEAVED_READS: usize = 128;
 
-/// Reads, or writes, or writes to a single group with reads between them. Each group's results are in the order
-/// of its requests.
+/// Reads, or writes, or writes to a single group with reads between them. Each group's results are in the
+/// order of its requests.
 #[derive(Debug)]
 pub(crate) struct Batch {
     lanes: Vec<Lane>,
@@ -64,8 +64,8 @@ impl Batch {
         self.mixed.as_ref().map(|mixed| mixed.group)
     }
 
-    /// Whether a read of `group` can run right after the last write. All writes must go to that group, because
-    /// groups are not ordered with respect to each other.
+    /// Whether a read of `group` can run right after the last write. All writes must go to that group,
+    /// because groups are not ordered with respect to each other.
     pub(crate) fn can_interleave(&self, cluster: &Cluster, group: usize) -> bool {
         self.lanes.iter().enumerate().all(|(index, lane)| lane.writes.is_empty() != (index == group))
             && self.mixed.as_ref().is_none_or(|mixed| mixed.count < MAX_INTERLEAVED_READS)

@@ -40,7 +40,8 @@ impl Coordinator {
     }
 
     /// Right after a bootstrap or an upgrade, waits until the cluster version and the cluster time that a
-    /// command needs are available. Above the memory limit, a command that may add data also waits for eviction.
+    /// command needs are available. Above the memory limit, a command that may add data also waits for
+    /// eviction.
     pub(crate) async fn wait_until_ready(&self, operation: &Operation, operands: usize) {
         let Cluster { version, clock, settings, .. } = &*self.cluster;
         version.wait_for(required_version(operation, operands), settings.request_timeout).await;
@@ -184,8 +185,8 @@ impl Coordinator {
         }
     }
 
-    /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so several
-    /// groups can work in parallel.
+    /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so
+    /// several groups can work in parallel.
     pub(crate) fn inspect<T: Send + 'static, F: FnOnce(&Machine) -> T + Send + 'static>(
         &self,
         group: usize,
@@ -195,7 +196,8 @@ impl Coordinator {
         async move { result.await.map_err(|error| self.explain(&Failure::Read(error))) }
     }
 
-    /// Executes a write in every group, atomically in each but not across them. Returns the first group's reply.
+    /// Executes a write in every group, atomically in each but not across them. Returns the first group's
+    /// reply.
     pub(crate) async fn write_to_all(
         &self,
         operation: &Operation,
@@ -289,7 +291,8 @@ fn required_version(operation: &Operation, operands: usize) -> ClusterVersion {
     if operation.needs_time(operands) { operation.since.max(op::EXPIRE.since) } else { operation.since }
 }
 
-/// Wraps a script so that the state machine checks its calls against `grant`. `code` is its opcode in decimal.
+/// Wraps a script so that the state machine checks its calls against `grant`. `code` is its opcode in
+/// decimal.
 fn with_grant<'a: 'b, 'b>(
     script: &Operation,
     grant: &'b str,

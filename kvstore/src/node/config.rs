@@ -29,7 +29,8 @@ pub struct Config {
     pub storage: Backend,
     /// The most bytes of values to keep in memory; the others are on disk. Zero keeps all values in memory.
     pub value_cache: u64,
-    /// The engine for values on disk. The default is that of the data directory, or else the best that is built in.
+    /// The engine for values on disk. The default is that of the data directory, or else the best that is
+    /// built in.
     pub value_storage: Option<ValueStorage>,
     /// The ids and peer addresses of the initial members, to bootstrap a new cluster.
     pub cluster: Option<BTreeMap<u64, String>>,

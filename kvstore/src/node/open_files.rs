@@ -11,8 +11,8 @@ const OTHER_FILES: usize = 64;
 /// The limit on open files is not raised for more clients than this.
 const MAX_CLIENTS: u64 = 1_000_000;
 
-/// Raises the process's soft limit, and returns how many of `--max-clients` fit. The limit is raised beyond that
-/// number if it is allowed, because `CONFIG SET maxclients` may ask for more later.
+/// Raises the process's soft limit, and returns how many of `--max-clients` fit. The limit is raised beyond
+/// that number if it is allowed, because `CONFIG SET maxclients` may ask for more later.
 pub(super) fn reserve(config: &Config) -> Result<usize, Cause> {
     let (wanted, useful) = (config.max_clients, reserved(config) + MAX_CLIENTS);
     let needed = reserved(config) + wanted as u64;

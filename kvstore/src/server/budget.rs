@@ -1,8 +1,8 @@
 //! Keeps busy connections from starving the groups.
 //!
 //! Connections and groups share a thread. Hundreds of busy connections would delay heartbeats, and under the
-//! heaviest load cause elections. So all connections share a budget of commands. When it is used up they wait,
-//! in FIFO order, until the runtime has run every other ready task and polled the sockets.
+//! heaviest load cause elections. So all connections share a budget of commands. When it is used up they
+//! wait, in FIFO order, until the runtime has run every other ready task and polled the sockets.
 
 use tokio::{
     sync::{Notify, Semaphore},

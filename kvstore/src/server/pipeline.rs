@@ -1,8 +1,8 @@
 //! Executes the commands of one connection in order.
 //!
-//! Commands are collected into a batch that costs one round trip: either reads, or writes with the reads between
-//! them. Transactions, `PUBLISH` and [independent](Traits::INDEPENDENT) commands join a batch. Any other command
-//! that this node answers itself first waits for the batch to finish.
+//! Commands are collected into a batch that costs one round trip: either reads, or writes with the reads
+//! between them. Transactions, `PUBLISH` and [independent](Traits::INDEPENDENT) commands join a batch. Any
+//! other command that this node answers itself first waits for the batch to finish.
 
 use std::{
     sync::Arc,
@@ -48,7 +48,8 @@ pub(super) struct Io<'a> {
 }
 
 impl<'a> Io<'a> {
-    /// Sends the replies so far, before something that may take long. A socket error surfaces at the next write.
+    /// Sends the replies so far, before something that may take long. A socket error surfaces at the next
+    /// write.
     pub(super) fn try_flush(&mut self) {
         let _ = self.replies.try_flush(self.stream);
     }
@@ -139,8 +140,8 @@ impl Pipeline {
         }
     }
 
-    /// Accepts the parsed command at `position`. Returns false if the reply buffer is full; the command must then
-    /// be pushed again.
+    /// Accepts the parsed command at `position`. Returns false if the reply buffer is full; the command must
+    /// then be pushed again.
     pub(super) async fn push(&mut self, position: usize, io: &mut Io<'_>) -> bool {
         let is_full = self.answered > 0
             || self.pending.len() >= MAX_BATCH_COMMANDS
@@ -188,7 +189,8 @@ impl Pipeline {
         is_accepted
     }
 
-    /// `None` if the command is already dealt with: it is unknown, or the connection executes no more commands.
+    /// `None` if the command is already dealt with: it is unknown, or the connection executes no more
+    /// commands.
     fn look_up(&mut self, args: Args<'_>, io: &mut Io<'_>) -> Option<&'static CommandSpec> {
         let error = match (io.session.state, io.env.table.catalog.find(args.get(0))) {
             (ConnectionState::Open, Some(spec)) => {
@@ -435,8 +437,8 @@ impl Pipeline {
         result
     }
 
-    /// Submits the batch, and writes all pending replies. Returns false if the reply buffer fills up; the next
-    /// call continues from there.
+    /// Submits the batch, and writes all pending replies. Returns false if the reply buffer fills up; the
+    /// next call continues from there.
     pub(super) async fn flush(&mut self, io: &mut Io<'_>) -> bool {
         let env = io.env;
         match self.pending[..] {

@@ -1,14 +1,15 @@
 //! Makes it safe for a client to retry its whole pipeline.
 //!
-//! Some client libraries take `LOADING` and `CLUSTERDOWN` to mean that nothing was executed, and resend the whole
-//! pipeline, whichever command got the error. So these errors are used only while the pipeline has not written
-//! anything, and after one of them no later command of the pipeline is executed.
+//! Some client libraries take `LOADING` and `CLUSTERDOWN` to mean that nothing was executed, and resend the
+//! whole pipeline, whichever command got the error. So these errors are used only while the pipeline has not
+//! written anything, and after one of them no later command of the pipeline is executed.
 
 use std::time::{Duration, Instant};
 
 use crate::coordinator::RequestError;
 
-/// Commands that arrive this soon after such an error may belong to the same pipeline, delayed by flow control.
+/// Commands that arrive this soon after such an error may belong to the same pipeline, delayed by flow
+/// control.
 const SAME_PIPELINE: Duration = Duration::from_millis(5);
 
 /// The state of the current pipeline: the commands that a client sends without waiting for replies.

@@ -152,8 +152,8 @@ impl Socket {
         })
     }
 
-    /// Writes the last replies and sends FIN. Further input is read and discarded: closing a socket with unread
-    /// data resets the connection, which can destroy replies in flight.
+    /// Writes the last replies and sends FIN. Further input is read and discarded: closing a socket with
+    /// unread data resets the connection, which can destroy replies in flight.
     pub(super) async fn close(&mut self) -> io::Result<()> {
         let deadline = Instant::now() + MAX_LINGER;
         let mut is_shut_down = false;

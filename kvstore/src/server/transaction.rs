@@ -93,8 +93,8 @@ impl Transaction {
         }
     }
 
-    /// The operands of the engine's `EXEC`: the number of watched keys, the database, name and revision of each,
-    /// and the commands.
+    /// The operands of the engine's `EXEC`: the number of watched keys, the database, name and revision of
+    /// each, and the commands.
     pub(super) fn operands(&self) -> Vec<Bytes> {
         let number = |number: u64| Bytes::from(number.to_string());
         let watched = self

@@ -1,8 +1,8 @@
 //! Backups of a running cluster.
 //!
 //! The node that is asked reads each group linearizably, so the backup contains every write that was
-//! acknowledged before it began, and is consistent within each group. It is written from a copy-on-write clone of
-//! the state, by a thread that runs only as fast as the client reads.
+//! acknowledged before it began, and is consistent within each group. It is written from a copy-on-write
+//! clone of the state, by a thread that runs only as fast as the client reads.
 
 use std::{
     io::{self, Write},

@@ -43,7 +43,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Wakes the first client, which wakes the next one when it leaves. `XREAD` consumes nothing, so all are woken.
+    /// Wakes the first client, which wakes the next one when it leaves. `XREAD` consumes nothing, so all are
+    /// woken.
     fn wake(&self) {
         let count = if self.awaited == Awaited::Stream { usize::MAX } else { 1 };
         self.waiting.iter().take(count).for_each(|(_, wakeup)| wakeup.notify_one());

@@ -1,7 +1,7 @@
 //! Stores the changes of `CONFIG SET` in the first group, and applies them to this node.
 //!
-//! A stored value overrides the node's flag, which overrides the default. Before cluster version 4 nothing can
-//! be stored, so a change applies only to the node that receives it, until that node restarts.
+//! A stored value overrides the node's flag, which overrides the default. Before cluster version 4 nothing
+//! can be stored, so a change applies only to the node that receives it, until that node restarts.
 
 use std::{
     collections::BTreeMap,

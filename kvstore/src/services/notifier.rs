@@ -1,5 +1,5 @@
-//! Distributes the state machines' events to subscribers, blocked clients and tracking clients. It runs in its
-//! own task, so the state machines never wait for it.
+//! Distributes the state machines' events to subscribers, blocked clients and tracking clients. It runs in
+//! its own task, so the state machines never wait for it.
 
 use std::sync::{
     Arc,

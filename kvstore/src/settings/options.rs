@@ -39,8 +39,8 @@ pub struct QuotaLimits {
     #[arg(long, env = "KVSTORE_MAX_MEMORY", value_parser = size::parse, default_value = "0")]
     #[arg(value_name = "SIZE", help_heading = "Memory and disk")]
     pub max_memory: u64,
-    /// Minimum free space on the disk of --data-dir, such as 500mb or 2gb. Below it, commands that add data fail
-    /// with -MISCONF; reads and deletes still work [default: what the log and the next snapshots need]
+    /// Minimum free space on the disk of --data-dir, such as 500mb or 2gb. Below it, commands that add data
+    /// fail with -MISCONF; reads and deletes still work [default: what the log and the next snapshots need]
     #[arg(long, env = "KVSTORE_MIN_FREE_DISK", value_parser = size::parse)]
     #[arg(value_name = "SIZE", help_heading = "Memory and disk")]
     pub min_free_disk: Option<u64>,
@@ -49,8 +49,8 @@ pub struct QuotaLimits {
 /// Rolling upgrades.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct UpgradeOptions {
-    /// Keep rollback to the previous release possible. While any node runs with this flag, the cluster version
-    /// is not raised, and commands that need a newer one are rejected
+    /// Keep rollback to the previous release possible. While any node runs with this flag, the cluster
+    /// version is not raised, and commands that need a newer one are rejected
     #[arg(long, env = "KVSTORE_HOLD_LEVEL", help_heading = "Upgrades")]
     pub hold_level: bool,
 }
@@ -58,8 +58,8 @@ pub struct UpgradeOptions {
 /// Access control before the cluster has stored any user.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AccessOptions {
-    /// File with the password of the user `default` in a new cluster. It has no effect once the cluster stores
-    /// users: use ACL SETUSER then
+    /// File with the password of the user `default` in a new cluster. It has no effect once the cluster
+    /// stores users: use ACL SETUSER then
     #[arg(long, env = "KVSTORE_PASSWORD_FILE", value_name = "FILE", help_heading = "Access")]
     pub password_file: Option<PathBuf>,
     /// The password in that file.

@@ -1,4 +1,5 @@
-//! A full cache under faults. It runs apart from the other workloads, whose checks assume that no key is lost.
+//! A full cache under faults. It runs apart from the other workloads, whose checks assume that no key is
+//! lost.
 
 use std::time::Duration;
 

@@ -126,7 +126,8 @@ fn keys_that_are_read_on_a_follower_survive_eviction_by_the_next_leader() {
     let [reader, other] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     assert_eq!(connect(&cluster, reader).say("CONFIG SET lfu-log-factor 0 lfu-decay-time 0"), "+OK");
     fill(&mut connect(&cluster, leader), "hot", 100, "");
-    // A write counts twice on a node that fetches a peer's history at startup, just before it applies the write.
+    // A write counts twice on a node that fetches a peer's history at startup, just before it applies the
+    // write.
     wait_for_reply(&mut connect(&cluster, other), "OBJECT FREQ hot99", |count| (5..8).contains(&count));
     for name in ["STRLEN", "TOUCH", "STRLEN"] {
         assert_eq!(count(&mut connect(&cluster, reader), name, "hot", 100), 100);

@@ -15,7 +15,8 @@ fn run(client: &mut Client, steps: &[Step]) {
     }
 }
 
-/// Rounds that work on `key`, written `@`. Each one checks that it sees the writes before it, and no later one.
+/// Rounds that work on `key`, written `@`. Each one checks that it sees the writes before it, and no later
+/// one.
 fn mixes(key: &str, rounds: usize) -> Vec<Vec<Step>> {
     let step = |line: String, reply: String| (line.replace('@', key), reply);
     let bulk = |number: usize| format!("${} \"{number}\"", number.to_string().len());
@@ -61,7 +62,8 @@ fn a_mixed_pipeline_costs_one_commit_on_the_leader_and_on_a_follower() {
     for node in [leader, leader % 3 + 1] {
         let mut client = Client::of_node(cluster.resp[node - 1]);
         let applied = || cluster.status(node).unwrap()["groups"][0]["applied"].as_u64().unwrap();
-        // A node interleaves reads once it has caught up, and its own first entries count too: hence the retries.
+        // A node interleaves reads once it has caught up, and its own first entries count too: hence the
+        // retries.
         let mut attempt = 0;
         eventually("each pipeline is committed as a whole", || {
             attempt += 1;

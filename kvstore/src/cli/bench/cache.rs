@@ -153,8 +153,8 @@ impl User {
     }
 }
 
-/// Maps a uniform number in `0..1` to a key below `keys`, of which 0 is the most popular. It inverts the integral
-/// of `x^-exponent`, which approximates Zipf's law without a table.
+/// Maps a uniform number in `0..1` to a key below `keys`, of which 0 is the most popular. It inverts the
+/// integral of `x^-exponent`, which approximates Zipf's law without a table.
 fn zipf(keys: u64, exponent: f64, uniform: f64) -> u64 {
     let (low, high, power) = (0.5_f64, keys as f64 + 0.5, 1.0 - exponent);
     let rank = if power.abs() < 1e-9 {

@@ -1,12 +1,12 @@
 //! Cluster time: this node's estimate of what most voters' clocks show.
 //!
-//! Commands carry the cluster time of the node that received them, and TTLs run on it. With correct system clocks a key
-//! never expires early, because every timestamp is then the true time at which it was taken: not before the client sent
-//! the command, and never in the future.
+//! Commands carry the cluster time of the node that received them, and TTLs run on it. With correct system
+//! clocks a key never expires early, because every timestamp is then the true time at which it was taken: not
+//! before the client sent the command, and never in the future.
 //!
-//! Delays and pauses cannot change that, because nothing here is a point estimate. A peer's clock is known as an interval
-//! that contains it, and a wall clock reading is bracketed by two monotonic readings. A delay only widens these intervals,
-//! and the local wall clock is used as it is whenever it lies inside them.
+//! Delays and pauses cannot change that, because nothing here is a point estimate. A peer's clock is known as
+//! an interval that contains it, and a wall clock reading is bracketed by two monotonic readings. A delay
+//! only widens these intervals, and the local wall clock is used as it is whenever it lies inside them.
 //!
 //! [`Clock`] is a pure state machine; `system` feeds it readings.
 
@@ -39,7 +39,8 @@ impl Interval {
     }
 }
 
-/// A wall clock reading, with the monotonic clock before and after it. The process may be paused between any two of them.
+/// A wall clock reading, with the monotonic clock before and after it. The process may be paused between any
+/// two of them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub(super) before: Micros,
@@ -55,7 +56,8 @@ pub(super) struct Sample {
     pub(super) voters: usize,
     /// Whether this node is one of them.
     pub(super) is_voter: bool,
-    /// The clocks of the other reachable voters, at some instant between `reading.before` and `reading.after`.
+    /// The clocks of the other reachable voters, at some instant between `reading.before` and
+    /// `reading.after`.
     pub(super) peers: Vec<Interval>,
     /// The latest time in the log, read before `reading`; 0 if unknown.
     pub(super) logged: Micros,
@@ -74,7 +76,8 @@ pub(super) struct Clock {
 
 #[derive(Clone, Copy, Debug)]
 struct Calibration {
-    /// The bounds of cluster time minus monotonic time. A wall clock that jumps cannot take cluster time outside them.
+    /// The bounds of cluster time minus monotonic time. A wall clock that jumps cannot take cluster time
+    /// outside them.
     offset: Interval,
     /// A time that was already in use at the monotonic time `since`. Cluster time never steps back: while it
     /// is ahead of the majority, it advances from this value at 90% of normal speed.
@@ -103,7 +106,8 @@ impl Clock {
         self.is_tied || self.calibration.is_none()
     }
 
-    /// Follows the median of the voters' clocks. Without a majority, cluster time continues on the monotonic clock.
+    /// Follows the median of the voters' clocks. Without a majority, cluster time continues on the monotonic
+    /// clock.
     pub(super) fn synchronize(&mut self, sample: &Sample) {
         let Some([lower, upper]) = sample.medians() else {
             return;
@@ -127,8 +131,8 @@ impl Clock {
 }
 
 impl Sample {
-    /// Bounds on the lower and the upper median of the voters' clocks, which coincide if their number is odd. `None`
-    /// without a majority of usable clocks.
+    /// Bounds on the lower and the upper median of the voters' clocks, which coincide if their number is odd.
+    /// `None` without a majority of usable clocks.
     fn medians(&self) -> Option<[Interval; 2]> {
         // Monotonic readings are rounded down to whole microseconds.
         let duration = self.reading.after - self.reading.before + 1;

@@ -94,8 +94,8 @@ pub(super) fn interval(bounds: &RangeInclusive<Duration>) -> Interval {
     Interval { earliest: micros(*bounds.start()), latest: micros(*bounds.end()) }
 }
 
-/// The millisecond that a command carries. It is rounded down, so the log is never ahead of cluster time; the state
-/// machine keeps a key until its last millisecond has passed.
+/// The millisecond that a command carries. It is rounded down, so the log is never ahead of cluster time; the
+/// state machine keeps a key until its last millisecond has passed.
 pub(super) fn timestamp(time: Micros) -> u64 {
     u64::try_from(time / 1_000).unwrap_or_default()
 }

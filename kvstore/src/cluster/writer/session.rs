@@ -124,7 +124,8 @@ impl<P: Proposer> Writer<P> {
         }
     }
 
-    /// Like [`write`](Self::write), but for a single command, which is proposed when the future is first polled.
+    /// Like [`write`](Self::write), but for a single command, which is proposed when the future is first
+    /// polled.
     pub(crate) async fn write_one(&self, proposal: Proposal, timeout: Duration) -> WriteResult {
         let now = Instant::now();
         let deadline = now + timeout;
@@ -278,7 +279,8 @@ fn renumber<'a, P: Proposer>(
     }
 }
 
-/// Unix time in milliseconds. The wall clock is read only once, because sessions depend on elapsed time alone.
+/// Unix time in milliseconds. The wall clock is read only once, because sessions depend on elapsed time
+/// alone.
 fn stamp_ms(at: Instant) -> u64 {
     static ORIGIN: LazyLock<(Instant, Duration)> = LazyLock::new(|| {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);

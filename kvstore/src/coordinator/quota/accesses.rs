@@ -1,5 +1,5 @@
-//! Shares the access history between nodes. Reads are not in the log, so each node broadcasts those that it has
-//! served. Any node can therefore take over eviction. A lost message only makes some keys look colder.
+//! Shares the access history between nodes. Reads are not in the log, so each node broadcasts those that it
+//! has served. Any node can therefore take over eviction. A lost message only makes some keys look colder.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Chooses keys to evict, and proposes their removal.
 //!
-//! The leader of the first group does this for all groups. Every node has a replica of each, so it can compare
-//! keys across groups, and no two nodes evict for the same excess. Eviction starts slightly below the limit, so
-//! that writes normally do not wait for it.
+//! The leader of the first group does this for all groups. Every node has a replica of each, so it can
+//! compare keys across groups, and no two nodes evict for the same excess. Eviction starts slightly below the
+//! limit, so that writes normally do not wait for it.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -109,8 +109,8 @@ impl Evictor {
     }
 }
 
-/// The coldest candidates, each with its group: at most one in `samples_per_victim`, and no more than are needed
-/// to free `bytes`. They are sorted by position, which makes their removal faster.
+/// The coldest candidates, each with its group: at most one in `samples_per_victim`, and no more than are
+/// needed to free `bytes`. They are sorted by position, which makes their removal faster.
 fn choose(
     mut candidates: Vec<(usize, Candidate)>,
     samples_per_victim: u64,

@@ -118,11 +118,12 @@ impl Memory {
     }
 
     /// A lower limit, if this node is about to be killed although `used_memory` is within the configured one.
-    /// That happens when the sizes of values shift: the pages of the old size stay until their last key is gone.
+    /// That happens when the sizes of values shift: the pages of the old size stay until their last key is
+    /// gone.
     pub(crate) fn pressure_limit(&self, cluster: &Cluster) -> Option<u64> {
         let (cgroup, configured) = (self.cgroup_limit?, self.configured_limit()?);
-        // A replica that is loading a snapshot has not reported the memory that it fills. With values on disk,
-        // eviction frees no memory, because the cache refills.
+        // A replica that is loading a snapshot has not reported the memory that it fills. With values on
+        // disk, eviction frees no memory, because the cache refills.
         if cluster.replicas.iter().any(|replica| !replica.is_up_to_date() || replica.has_value_cache()) {
             return None;
         }
@@ -172,8 +173,8 @@ impl Memory {
         self.excess() > 0 && self.expects_relief()
     }
 
-    /// Waits for eviction, at most for `limit`. If nothing is evicted in that time, memory counts as full until
-    /// something is.
+    /// Waits for eviction, at most for `limit`. If nothing is evicted in that time, memory counts as full
+    /// until something is.
     pub(crate) async fn wait(&self, limit: Duration) {
         self.waits.increment();
         self.throttled_until.store(self.started.elapsed().as_secs() + THROTTLED_SECONDS, Relaxed);

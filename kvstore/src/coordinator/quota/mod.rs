@@ -1,5 +1,5 @@
-//! Memory and disk quotas. While one is exceeded, commands that add data are rejected; reads and deletes work.
-//! An eviction policy frees memory instead.
+//! Memory and disk quotas. While one is exceeded, commands that add data are rejected; reads and deletes
+//! work. An eviction policy frees memory instead.
 
 mod accesses;
 mod disk;

@@ -1,8 +1,8 @@
 //! Measures the disk periodically, and reacts when it fills up.
 //!
 //! A write must be stored by the leader and a majority of the voters, so this node rejects writes when the
-//! leader or a majority is full. A leader with a full disk transfers leadership if others have space. A follower
-//! with a full disk falls behind.
+//! leader or a majority is full. A leader with a full disk transfers leadership if others have space. A
+//! follower with a full disk falls behind.
 
 use std::{
     path::Path,

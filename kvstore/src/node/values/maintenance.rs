@@ -63,8 +63,8 @@ impl Maintenance {
         }
     }
 
-    /// A deleted value stays on disk while the last checkpoint refers to it. A command such as `FLUSHALL` adds
-    /// too little to the log to cause the next checkpoint.
+    /// A deleted value stays on disk while the last checkpoint refers to it. A command such as `FLUSHALL`
+    /// adds too little to the log to cause the next checkpoint.
     async fn checkpoint(&self) {
         let checkpointed = |group: &Group| group.metrics().snapshot_index.get();
         loop {
@@ -101,7 +101,8 @@ impl Maintenance {
                 Some(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                     return self.request_repair(error.to_string()).await;
                 }
-                // Not evidence of damage: all nodes can run out of space together, and must keep their stores.
+                // Not evidence of damage: all nodes can run out of space together, and must keep their
+                // stores.
                 Some(Err(error)) => break error,
                 None => return self.request_repair("the storage engine panicked".to_owned()).await,
             }

@@ -1,6 +1,7 @@
 //! The `KV.*` commands for operators. They reply with JSON.
 //!
-//! `KV.LEADER`, `KV.MEMBER` and `KV.SNAPSHOT` act on all groups in parallel, or on the one that `GROUP n` names.
+//! `KV.LEADER`, `KV.MEMBER` and `KV.SNAPSHOT` act on all groups in parallel, or on the one that `GROUP n`
+//! names.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,8 +1,9 @@
 //! Blocking commands, such as `BLPOP`.
 //!
-//! The replicated state knows nothing of blocked clients: there, such a command pops what is available or replies
-//! with a null. A client that gets nothing is queued on its keys, on this node only. When a write to one of them
-//! is applied, the client probes the local replica, and proposes its command only if an element is available.
+//! The replicated state knows nothing of blocked clients: there, such a command pops what is available or
+//! replies with a null. A client that gets nothing is queued on its keys, on this node only. When a write to
+//! one of them is applied, the client probes the local replica, and proposes its command only if an element
+//! is available.
 //!
 //! No element is lost, and none is delivered twice:
 //!

@@ -153,7 +153,8 @@ fn memory(out: &mut Fields, services: &Services) {
     out.add_size("used_memory", used);
     out.add_size("used_memory_rss", resident);
     out.add_size("used_memory_peak", services.stats.observe_memory(used));
-    // An empty Redis uses about 1 MiB. Without this floor, an empty node would report a ratio in the millions.
+    // An empty Redis uses about 1 MiB. Without this floor, an empty node would report a ratio in the
+    // millions.
     out.add("mem_fragmentation_ratio", format_args!("{:.2}", resident as f64 / used.max(1 << 20) as f64));
     out.add_size("maxmemory", services.tuning.max_memory.get());
     out.add("maxmemory_policy", services.quota.memory.policy());

@@ -1,5 +1,5 @@
-//! `EVAL` and `SCRIPT`. The engine runs scripts; this module decides whether one needs a log entry, and keeps the
-//! script caches of all groups in step.
+//! `EVAL` and `SCRIPT`. The engine runs scripts; this module decides whether one needs a log entry, and keeps
+//! the script caches of all groups in step.
 
 use std::sync::Arc;
 

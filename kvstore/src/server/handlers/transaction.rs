@@ -1,8 +1,8 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 //!
-//! The queue belongs to the connection. `EXEC` turns it into one command, so a transaction has one log entry and
-//! one outcome, whichever node the client uses and whatever happens to the leader. The revisions of the watched
-//! keys are part of that command, which is executed only if none has changed.
+//! The queue belongs to the connection. `EXEC` turns it into one command, so a transaction has one log entry
+//! and one outcome, whichever node the client uses and whatever happens to the leader. The revisions of the
+//! watched keys are part of that command, which is executed only if none has changed.
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Keys, Operation, Reply, database_index, op};

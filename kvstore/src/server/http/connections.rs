@@ -1,4 +1,5 @@
-//! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody out.
+//! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody
+//! out.
 
 use std::{collections::VecDeque, net::SocketAddr, pin::pin, time::Duration};
 

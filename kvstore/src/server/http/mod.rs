@@ -1,5 +1,5 @@
-//! HTTP for operators and their tools: the web page at `/`, and `/livez`, `/readyz`, `/metrics`, `/status` and
-//! `/cluster`.
+//! HTTP for operators and their tools: the web page at `/`, and `/livez`, `/readyz`, `/metrics`, `/status`
+//! and `/cluster`.
 
 mod connections;
 mod login;

@@ -58,7 +58,8 @@ impl User {
         user
     }
 
-    /// Parses what [`to_stored`](Self::to_stored) of any release wrote. It never fails: an invalid rule is logged.
+    /// Parses what [`to_stored`](Self::to_stored) of any release wrote. It never fails: an invalid rule is
+    /// logged.
     pub(crate) fn from_stored(catalog: &'static Catalog, name: &str, text: &str) -> Self {
         let mut user = Self::new(catalog, 0);
         // A pattern may end with `)`, but only a selector starts with `(`.

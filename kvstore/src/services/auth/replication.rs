@@ -160,8 +160,8 @@ impl Auth {
         Ok(())
     }
 
-    /// Whether these credentials give access to the HTTP routes that need it: the user must be allowed `INFO`.
-    /// A request without credentials counts as the default user's.
+    /// Whether these credentials give access to the HTTP routes that need it: the user must be allowed
+    /// `INFO`. A request without credentials counts as the default user's.
     pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> bool {
         let (name, password) = credentials.unwrap_or((DEFAULT_USER, ""));
         let Some(user) = self.http_user(name).await.filter(|user| user.accepts(password.as_bytes())) else {
@@ -174,7 +174,8 @@ impl Auth {
         self.users.catalog.find(b"info").is_some_and(|info| user.may_run(info))
     }
 
-    /// Monitoring must work on a node that starts without a majority, so this falls back to the local replica.
+    /// Monitoring must work on a node that starts without a majority, so this falls back to the local
+    /// replica.
     async fn http_user(&self, name: &str) -> Option<Arc<User>> {
         if self.users.are_known() {
             return self.users.find(name);

@@ -1,7 +1,7 @@
 //! The queue of push messages for one client.
 //!
-//! Other tasks add to the outbox and never wait. The connection's task empties it between two replies, as fast
-//! as the client reads. A slow client therefore costs a bounded amount of memory, and delays nobody.
+//! Other tasks add to the outbox and never wait. The connection's task empties it between two replies, as
+//! fast as the client reads. A slow client therefore costs a bounded amount of memory, and delays nobody.
 
 use std::{
     collections::VecDeque,

@@ -1,5 +1,5 @@
-//! The statistics of `INFO`. `CONFIG RESETSTAT` only records a baseline to subtract from the counters, because
-//! Prometheus reads the same counters and needs them to be monotonic.
+//! The statistics of `INFO`. `CONFIG RESETSTAT` only records a baseline to subtract from the counters,
+//! because Prometheus reads the same counters and needs them to be monotonic.
 
 use std::{
     collections::BTreeMap,

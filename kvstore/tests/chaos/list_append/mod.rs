@@ -2,7 +2,8 @@
 //! reveals the order of the appends before it, so [`history`] can check strict serializability without a
 //! search.
 //!
-//! Clients use `MULTI`, scripts and plain pipelines, and send `SELECT` and `MULTI` without waiting for their replies.
+//! Clients use `MULTI`, scripts and plain pipelines, and send `SELECT` and `MULTI` without waiting for their
+//! replies.
 
 mod history;
 

@@ -141,8 +141,8 @@ impl Drop for Load {
     }
 }
 
-/// Compares the type, value and TTL of every key. Redis 7.0 does not replicate `entries-read`, so that and the
-/// `lag` that derives from it are left out.
+/// Compares the type, value and TTL of every key. Redis 7.0 does not replicate `entries-read`, so that and
+/// the `lag` that derives from it are left out.
 #[track_caller]
 fn assert_same(copy: Contents, original: Contents) {
     let comparable = |contents: Contents| {

@@ -21,7 +21,8 @@ fn listening(flags: &[&str]) -> (Cluster, Vec<Client>) {
     }
     for from in &cluster.resp {
         let mut publisher = Client::of_node(*from);
-        // A node drops messages for a peer that it is not connected to yet, and does not count its subscribers.
+        // A node drops messages for a peer that it is not connected to yet, and does not count its
+        // subscribers.
         eventually("all nodes are connected", || {
             let count = publisher.ask(command("PUBSUB NUMSUB news")).items[1].number();
             if count == Some(3) { Ok(()) } else { Err(count) }

@@ -1,9 +1,9 @@
 //! A deterministic cluster simulator.
 //!
-//! It runs the protocol core on a network that drops, duplicates, delays and reorders messages, with disks that
-//! lose unsynced writes, clocks that drift, and nodes that crash or pause. It checks the protocol's invariants
-//! after every write, message and applied slot. A seed always gives the same run. Time is virtual, so one
-//! CPU second simulates minutes.
+//! It runs the protocol core on a network that drops, duplicates, delays and reorders messages, with disks
+//! that lose unsynced writes, clocks that drift, and nodes that crash or pause. It checks the protocol's
+//! invariants after every write, message and applied slot. A seed always gives the same run. Time is virtual,
+//! so one CPU second simulates minutes.
 //!
 //! ```
 //! use paxos::testing::sim::{Checking, Options, run};
@@ -16,8 +16,8 @@
 //!
 //! Implement [`Workload`], or [`TypedWorkload`] for a typed service, to create your machine and generate its
 //! clients' requests. Call [`run`] for many seeds, or build a program with [`command_line`], which runs seeds
-//! on all cores, traces a run and shrinks it. The simulator checks that all replicas give the same replies and
-//! have the same [digest](crate::StateMachine::digest), including replicas restored from a snapshot. The
+//! on all cores, traces a run and shrinks it. The simulator checks that all replicas give the same replies
+//! and have the same [digest](crate::StateMachine::digest), including replicas restored from a snapshot. The
 //! example `simulate_your_machine` does this for a small bank.
 //!
 //! Your machine must accept empty commands, which [`Fault::Oddities`] proposes. It may fail or panic on an

@@ -73,8 +73,8 @@ impl FjallBlobs {
         Ok(Self { directory: directory.to_owned(), blobs, database, garbage, unsealed: Mutex::new(0) })
     }
 
-    /// Seals a full memtable, after waiting for the disk if it is behind. fjall leaves sealing to its workers, so
-    /// the memtable would grow without bound while they are busy.
+    /// Seals a full memtable, after waiting for the disk if it is behind. fjall leaves sealing to its
+    /// workers, so the memtable would grow without bound while they are busy.
     fn throttle(&self, added: u64) -> fjall::Result<()> {
         let mut unsealed = self.unsealed.lock().unwrap_or_else(PoisonError::into_inner);
         *unsealed += added;
@@ -221,7 +221,8 @@ impl BlobStore for FjallBlobs {
     /// fjall compacts only when writes fill its memtable, so it would keep deleted blobs on an idle node.
     fn reclaim(&self) -> io::Result<()> {
         if let Err(failed) = self.database.persist(PersistMode::Buffer) {
-            // fjall does not say why a worker failed. If it was a corrupt file, a compaction finds that again.
+            // fjall does not say why a worker failed. If it was a corrupt file, a compaction finds that
+            // again.
             return Err(to_io(self.blobs.major_compact().err().unwrap_or(failed)));
         }
         if self.garbage.load(Relaxed) < (self.blobs.disk_space() / 4).max(MIN_GARBAGE_BYTES) {

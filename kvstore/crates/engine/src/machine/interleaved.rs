@@ -1,8 +1,8 @@
 //! Reads that run between two log entries.
 //!
-//! In a pipeline such as `SET`, `GET`, `SET`, the read must see the first write and not the second. Instead of
-//! committing twice, the server tags the first write and registers the read with its local replica, which runs
-//! it right after applying that write. The read never enters the log, and other replicas ignore the tag.
+//! In a pipeline such as `SET`, `GET`, `SET`, the read must see the first write and not the second. Instead
+//! of committing twice, the server tags the first write and registers the read with its local replica, which
+//! runs it right after applying that write. The read never enters the log, and other replicas ignore the tag.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -90,8 +90,8 @@ pub struct ReadBatch {
 }
 
 impl ReadBatch {
-    /// Adds a query after the write at `position`, which must not precede that of an earlier call. Returns the
-    /// tag that this write must carry as its [`client`](crate::codec::Header::client).
+    /// Adds a query after the write at `position`, which must not precede that of an earlier call. Returns
+    /// the tag that this write must carry as its [`client`](crate::codec::Header::client).
     pub fn push(&self, position: u16, query: Bytes) -> u64 {
         lock(&self.reads).queue.push_back((position, Read::Waiting(query)));
         self.id | u64::from(position)

@@ -44,7 +44,8 @@ pub struct Header {
     pub client: Option<u64>,
 }
 
-/// As the [client](Header::client) of a query: it does not count as an access to its keys (`CLIENT NO-TOUCH`).
+/// As the [client](Header::client) of a query: it does not count as an access to its keys
+/// (`CLIENT NO-TOUCH`).
 pub const NO_TOUCH: u64 = 0;
 
 /// Whether the bytes use a format that only a newer release knows.

@@ -58,8 +58,8 @@ impl fmt::Debug for UsageTracker {
 }
 
 impl UsageTracker {
-    /// The size of one report. The result of [`take_reports`](Self::take_reports) can be split at any multiple
-    /// of it.
+    /// The size of one report. The result of [`take_reports`](Self::take_reports) can be split at any
+    /// multiple of it.
     pub const REPORT_BYTES: usize = Report::BYTES;
 
     /// The number of parts in which the history is exported.

@@ -1,7 +1,7 @@
 //! A pipe whose buffer is on disk, so that its writer never waits for its reader.
 //!
-//! The buffer is a queue of unlinked temporary files. Each is freed once it has been read, or when the process
-//! ends.
+//! The buffer is a queue of unlinked temporary files. Each is freed once it has been read, or when the
+//! process ends.
 
 use std::{
     collections::VecDeque,

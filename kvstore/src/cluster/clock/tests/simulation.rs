@@ -1,5 +1,6 @@
-//! Three nodes compete for a lock, with the real heartbeats, [`Clock`] and state machine. Any amount of time may pass
-//! before each clock reading, and heartbeats and commands wait in queues for as long as the seed decides.
+//! Three nodes compete for a lock, with the real heartbeats, [`Clock`] and state machine. Any amount of time
+//! may pass before each clock reading, and heartbeats and commands wait in queues for as long as the seed
+//! decides.
 //!
 //! `KVSTORE_CLOCK_SEEDS` sets the number of seeds.
 
