@@ -21,7 +21,8 @@
 //!
 //! Frame and record checksums cannot be reused, because they cover more than the payload and the core never
 //! sees them. `mix` is a bijection in each argument, so a change confined to one word of a payload always
-//! changes the hash, except that 0 maps to 1. The four lanes allow instruction-level parallelism.
+//! changes the hash. The only exception is that results of 0 and 1 collide, because 0 is replaced by 1. The
+//! four lanes allow instruction-level parallelism.
 
 use crate::types::{Entry, GroupId, Slot};
 

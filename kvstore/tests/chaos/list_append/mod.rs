@@ -51,8 +51,8 @@ enum Form {
     Pipeline,
 }
 
-/// Half of the lists are in database 1. The others are in database 0 and need no `SELECT`, because a failed
-/// `SELECT` would mask a failed `MULTI`.
+/// Half of the lists are in database 1. The others are in database 0, so that some transactions run without
+/// a `SELECT`, whose failure would mask a failed `MULTI`.
 fn database_of(key: Key) -> u64 {
     key % 2
 }

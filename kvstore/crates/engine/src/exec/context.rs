@@ -192,7 +192,7 @@ impl<'a> Context<'a> {
         &self.pins
     }
 
-    /// Call this between commands, so that a script holds no more values than its largest command.
+    /// Call this between commands, so that a script pins the values of only one command at a time.
     #[inline]
     pub(crate) fn release_pins(&mut self) {
         self.pins.release();
@@ -259,7 +259,7 @@ impl<'a> Context<'a> {
         self.meter.remaining()
     }
 
-    /// Removes the cost limit. Only for a store that no client waits for.
+    /// Removes the cost limit. Use this only on a store that serves no clients, as when replaying an AOF.
     pub(crate) fn lift_cost_limit(&self) {
         // Commands multiply the remaining budget, so keep it far below `u64::MAX` to avoid overflow.
         self.meter.set_remaining(1 << 48);
@@ -330,7 +330,8 @@ impl<'a> Context<'a> {
         self.store().accesses().filter(|_| self.is_read_only || matches!(self.access, Access::Exclusive(_)))
     }
 
-    /// The tracker, if the reply may depend on it. Its content differs between nodes.
+    /// The tracker, for use in a reply. A replicated command gets `None`, because the tracker's content
+    /// differs between nodes.
     pub(crate) fn access_history(&self) -> Option<&UsageTracker> {
         self.accesses().filter(|_| !self.is_replicated)
     }
