@@ -122,7 +122,13 @@ fn write_set(ctx: &Context<'_>, reply: &mut BytesMut, mut names: Vec<&[u8]>) -> 
 fn smembers(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let members = ctx.set_members(operands.required()?)?;
     ctx.try_charge(cost::MEMBER_VISIT, members.len())?;
-    write_set(ctx, reply, members.iter().collect())
+    if members.is_intset() {
+        return write_set(ctx, reply, members.iter().collect());
+    }
+    charge_selection(ctx, members.len(), members.bytes(), || members.scan(<[u8]>::len))?;
+    write::set(reply, members.len());
+    members.scan(|name| write::bulk(reply, name)).for_each(drop);
+    Ok(())
 }
 
 fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -132,14 +138,9 @@ fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(operands, false)?;
-    let (next, found) = scan.page(
-        ctx,
-        Set::of(record.tables(ctx.pins()))
-            .walk(scan.position())
-            .map(|(position, name)| (position, (name, ()))),
-        |()| 0,
-    )?;
-    write_page(ctx, reply, next, found.iter().map(|(name, ())| *name))
+    let (members, mut page) = (Set::of(record.tables(ctx.pins())), scan.page(ctx));
+    let found: Vec<_> = members.walk(scan.position(), |at, name| page.choose(at, name, 0)).collect();
+    write_page(ctx, reply, page.finish()?, found.into_iter())
 }
 
 fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -157,6 +158,9 @@ fn spop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let (price, items) = alternatives[usize::from(rebuilding < one_by_one)];
     ctx.try_charge(price, items)?;
     let chosen = distinct_positions(ctx, members.len(), count);
+    if wanted.is_some() {
+        check_selection(ctx, count, members.bytes(), || chosen.iter().map(|at| members.length_at(*at)))?;
+    }
     let popped: Vec<_> = chosen.iter().filter_map(|at| members.at(*at)).collect();
     match (wanted, popped.first()) {
         (Some(_), _) => write_set(ctx, reply, popped)?,
@@ -182,6 +186,7 @@ fn srandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     let wanted = negatable(wanted)?;
     let members = ctx.set_members(key)?;
     let chosen = sample_positions(ctx, members.len(), wanted)?;
+    check_selection(ctx, chosen.len(), members.bytes(), || chosen.iter().map(|at| members.length_at(*at)))?;
     let chosen: Vec<_> = chosen.into_iter().filter_map(|at| members.at(at)).collect();
     write_strings(ctx, reply, write::array, chosen.into_iter())
 }
@@ -196,37 +201,51 @@ fn charge_members(ctx: &Context<'_>, set: Set<'_>, price: Price, passes: usize) 
 enum SetOperation {
     Union,
     Difference,
-    /// Holds the maximum number of members in the result.
-    Intersection(usize),
+    Intersection,
 }
 
 impl SetOperation {
-    /// The distinct members of the result.
-    fn of<'a, 'k>(
+    /// Looks up the sets and charges for combining them.
+    fn inputs<'a, 'k>(
         self,
         ctx: &'a Context<'_>,
         keys: impl Iterator<Item = &'k [u8]>,
-    ) -> Outcome<Vec<&'a [u8]>> {
+    ) -> Outcome<Vec<Set<'a>>> {
         let mut sets = keys.map(|key| ctx.set_members(key)).collect::<Result<Vec<_>, _>>()?;
         match self {
             Self::Union => {
                 sets.iter().try_for_each(|set| charge_members(ctx, *set, cost::SET_UNION_MEMBER, 1))?;
-                let mut found = HashSet::new();
-                return Ok(sets.into_iter().flat_map(Set::iter).filter(|name| found.insert(*name)).collect());
+                return Ok(sets);
             }
             Self::Difference => {}
             // Look up the members of the smallest set in the others.
-            Self::Intersection(_) => sets.sort_by_key(|set| set.len()),
+            Self::Intersection => sets.sort_by_key(|set| set.len()),
+        }
+        if let Some((first, others)) = sets.split_first() {
+            charge_members(ctx, *first, cost::MEMBER_LOOKUP, others.len().max(1))?;
+        }
+        Ok(sets)
+    }
+
+    /// Whether a member of the first input is in the result.
+    fn includes(self, name: &[u8], others: &[Set<'_>]) -> bool {
+        match self {
+            Self::Union => true,
+            Self::Difference => !others.iter().any(|set| set.contains(name)),
+            Self::Intersection => others.iter().all(|set| set.contains(name)),
+        }
+    }
+
+    /// The distinct members of the result.
+    fn of<'a>(self, ctx: &'a Context<'_>, keys: Operands<'_>) -> Outcome<Vec<&'a [u8]>> {
+        let sets = self.inputs(ctx, keys)?;
+        if self == Self::Union {
+            let mut found = HashSet::new();
+            return Ok(sets.into_iter().flat_map(Set::iter).filter(|name| found.insert(*name)).collect());
         }
         let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
-        charge_members(ctx, *first, cost::MEMBER_LOOKUP, others.len().max(1))?;
-        let all = first.iter();
-        Ok(match self {
-            Self::Intersection(max) => {
-                all.filter(|name| others.iter().all(|set| set.contains(name))).take(max).collect()
-            }
-            _ => all.filter(|name| !others.iter().any(|set| set.contains(name))).collect(),
-        })
+        let found = first.select(|name| self.includes(name, others).then_some(()).into());
+        Ok(found.map(|(name, ())| name).collect())
     }
 
     fn reply_with(self, ctx: &Context<'_>, keys: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -259,7 +278,7 @@ fn sdiff(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
 }
 
 fn sinter(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    SetOperation::Intersection(usize::MAX).reply_with(ctx, operands, reply)
+    SetOperation::Intersection.reply_with(ctx, operands, reply)
 }
 
 fn sunionstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -271,7 +290,7 @@ fn sdiffstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
 }
 
 fn sinterstore(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    SetOperation::Intersection(usize::MAX).store(ctx, operands, reply, "sinterstore")
+    SetOperation::Intersection.store(ctx, operands, reply, "sinterstore")
 }
 
 fn sintercard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -286,6 +305,10 @@ fn sintercard(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
 
         max = or_unlimited(at_least(0, limit, "LIMIT can't be negative")?);
     }
-    let found = SetOperation::Intersection(max).of(ctx, operands.take(count))?;
-    reply_count(reply, found.len() as u64)
+    let sets = SetOperation::Intersection.inputs(ctx, operands.take(count))?;
+    let common = sets.split_first().map_or(0, |(first, others)| {
+        let members = first.scan(|name| SetOperation::Intersection.includes(name, others));
+        members.filter(|is_common| *is_common).take(max).count()
+    });
+    reply_count(reply, common as u64)
 }

@@ -438,7 +438,12 @@ impl<'a> Context<'a> {
         self.charge(cost::PACKED_BYTES, self.find(key, kind)?.map_or(0, copied));
         // A pinned leaf is shared, so the write would copy it.
         self.release_pins();
-        Ok(self.keyspace_mut().modify(key, kind, work))
+        let keyspace = self.keyspace_mut();
+        let disk = keyspace.disk().cloned();
+        Ok(keyspace.modify(key, kind, |tables| {
+            tables.spill_to(disk);
+            work(tables)
+        }))
     }
 
     pub(crate) fn update_list<T>(

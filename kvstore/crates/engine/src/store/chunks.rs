@@ -4,13 +4,18 @@
 //! write also copies the chunks that it touches and the branches above them. Chunks that were never written
 //! read as zeros and take no memory.
 
-use std::{fmt, io, iter, ops::Range, sync::OnceLock};
+use std::{
+    borrow::Cow,
+    fmt, io, iter,
+    ops::{Deref, Range},
+    sync::OnceLock,
+};
 
 use triomphe::Arc;
 
 use super::{
     digest::{BLOCK_BYTES, blocks_digest},
-    tier::{Disk, Page, Pins, StubReader, StubWriter, malformed, take_number},
+    tier::{Disk, Lease, Page, Pins, StubReader, StubWriter, malformed, take_number},
 };
 use crate::spec::put_varint;
 
@@ -35,6 +40,32 @@ pub(super) fn split_at_chunks(range: Range<usize>) -> impl Iterator<Item = Range
         .map(move |index| range.start.max(index * CHUNK_BYTES)..range.end.min((index + 1) * CHUNK_BYTES))
 }
 
+/// A part of a string. If it is on disk, it may leave memory once this is dropped.
+pub(crate) struct Piece<'a>(pub(super) Lease<'a>, pub(super) Range<usize>);
+
+impl<'a> Piece<'a> {
+    /// Keeps the bytes in memory until the command ends.
+    pub(crate) fn keep(&self) -> &'a [u8] {
+        self.0.keep(self)
+    }
+
+    #[inline]
+    pub(super) fn into_cow(self) -> Cow<'a, [u8]> {
+        match self.0 {
+            Lease::Pinned(bytes) => bytes[self.1].into(),
+            Lease::Unpinned { .. } => self.to_vec().into(),
+        }
+    }
+}
+
+impl Deref for Piece<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0[self.1.clone()]
+    }
+}
+
 #[derive(Clone, Default)]
 enum Node {
     #[default]
@@ -54,10 +85,11 @@ const fn position(index: usize, height: u32) -> usize {
 }
 
 impl Node {
-    fn chunk<'a>(&'a self, index: usize, height: u32, pins: &'a Pins) -> &'a [u8] {
+    fn chunk<'a>(&'a self, index: usize, height: u32, pins: &'a Pins) -> Lease<'a> {
         match self {
-            Self::Zeros => &ZEROS,
-            Self::Chunk(chunk) => chunk.read(pins),
+            Self::Zeros => Lease::Pinned(&ZEROS),
+            Self::Chunk(Page::Owned(chunk)) => Lease::Pinned(chunk),
+            Self::Chunk(Page::Blob(blob)) => pins.lease(blob),
             Self::Branch { children, .. } => children[position(index, height)].chunk(index, height - 1, pins),
         }
     }
@@ -146,9 +178,9 @@ impl Chunks {
     }
 
     /// The bytes in `range`, which must lie within the string and within one chunk.
-    pub(super) fn piece<'a>(&'a self, range: Range<usize>, pins: &'a Pins) -> &'a [u8] {
-        &self.root.chunk(range.start / CHUNK_BYTES, self.height, pins)[range.start % CHUNK_BYTES..]
-            [..range.len()]
+    pub(super) fn piece<'a>(&'a self, range: Range<usize>, pins: &'a Pins) -> Piece<'a> {
+        let start = range.start % CHUNK_BYTES;
+        Piece(self.root.chunk(range.start / CHUNK_BYTES, self.height, pins), start..start + range.len())
     }
 
     /// The chunks that are not all zeros, each with its index. Reads no blob.
@@ -223,7 +255,7 @@ impl Chunks {
         for range in split_at_chunks(offset..offset + bytes.len()) {
             let new = &bytes[range.start - offset..range.end - offset];
             // This also keeps chunks of zeros unallocated.
-            if self.piece(range.clone(), &Pins::default()) == new {
+            if *self.piece(range.clone(), &Pins::default()) == *new {
                 continue;
             }
             let (index, start) = (range.start / CHUNK_BYTES, range.start % CHUNK_BYTES);
@@ -255,12 +287,9 @@ impl Chunks {
     /// [`Record::value`](super::Record::value), whose signature requires it.
     pub(super) fn contiguous(&self) -> &[u8] {
         self.contiguous.get_or_init(|| {
-            let pins = Pins::bulk();
-            split_at_chunks(0..self.len)
-                .map(|range| self.piece(range, &pins))
-                .collect::<Vec<_>>()
-                .concat()
-                .into()
+            let (pins, mut bytes) = (Pins::bulk(), Vec::with_capacity(self.len));
+            split_at_chunks(0..self.len).for_each(|range| bytes.extend_from_slice(&self.piece(range, &pins)));
+            bytes.into()
         })
     }
 

@@ -42,7 +42,7 @@ pub(crate) use self::{
     sample::Victim,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},
-    table::{Edge, Row, Rows, Table},
+    table::{Choice, Edge, Row, Rows, Table},
     tables::{Tables, TablesRef},
     tier::Pins,
     tracker::{Share, UsageTracker},

@@ -3,8 +3,8 @@
 use std::{borrow::Cow, cmp::Ordering, ops::Range};
 
 use super::{
-    chunks::{CHUNK_BYTES, Chunks, split_at_chunks},
-    tier::{Blob, Disk, Pins},
+    chunks::{CHUNK_BYTES, Chunks, Piece, split_at_chunks},
+    tier::{Blob, Disk, Lease, Pins},
 };
 
 /// From cluster version 4 on, a string longer than this is stored in chunks, and its digest is computed by
@@ -59,24 +59,32 @@ impl<'a> StringRef<'a> {
 
     /// The part of `range` that lies within the string, as offsets and bytes. All strings are split at the
     /// same offsets, the multiples of [`CHUNK_BYTES`].
-    pub(crate) fn pieces(self, range: Range<usize>) -> impl Iterator<Item = (usize, &'a [u8])> + Clone {
-        split_at_chunks(range.start..range.end.min(self.len())).map(move |range| match self {
-            Self::Flat(bytes) => (range.start, &bytes[range]),
-            Self::Blob(blob, pins) => (range.start, &pins.get(blob)[range]),
-            Self::Chunked(chunks, pins) => (range.start, chunks.piece(range, pins)),
-        })
+    pub(crate) fn pieces(self, range: Range<usize>) -> impl Iterator<Item = (usize, Piece<'a>)> {
+        split_at_chunks(range.start..range.end.min(self.len())).map(move |it| (it.start, self.piece(it)))
+    }
+
+    /// `range` must lie within the string, and within one chunk if there are any.
+    #[inline]
+    fn piece(self, range: Range<usize>) -> Piece<'a> {
+        match self {
+            Self::Flat(bytes) => Piece(Lease::Pinned(bytes), range),
+            Self::Blob(blob, pins) => Piece(pins.lease(blob), range),
+            Self::Chunked(chunks, pins) => chunks.piece(range, pins),
+        }
     }
 
     /// The part of `range` that lies within the string. Copies it if it spans several chunks.
     pub(crate) fn read(self, range: Range<usize>) -> Cow<'a, [u8]> {
-        if let Some(bytes) = self.as_flat() {
-            return bytes.get(range.start..range.end.min(bytes.len())).unwrap_or_default().into();
+        let range = range.start..range.end.min(self.len());
+        if range.is_empty() {
+            return Cow::Borrowed(&[]);
         }
-        let mut pieces = self.pieces(range).map(|(_, piece)| piece);
-        if pieces.clone().nth(1).is_none() {
-            return pieces.next().unwrap_or_default().into();
+        if !matches!(self, Self::Chunked(..)) || range.start / CHUNK_BYTES == (range.end - 1) / CHUNK_BYTES {
+            return self.piece(range).into_cow();
         }
-        pieces.collect::<Vec<_>>().concat().into()
+        let mut bytes = Vec::with_capacity(range.len());
+        self.pieces(range).for_each(|(_, piece)| bytes.extend_from_slice(&piece));
+        bytes.into()
     }
 
     /// The whole string. The caller must bound its length, because chunks are copied.
@@ -91,10 +99,12 @@ impl<'a> StringRef<'a> {
 
 impl Ord for StringRef<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self.as_flat(), other.as_flat()) {
-            (Some(one), Some(other)) => one.cmp(other),
-            _ => self.pieces(0..self.len()).cmp(other.pieces(0..other.len())),
+        if let (Some(one), Some(other)) = (self.as_flat(), other.as_flat()) {
+            return one.cmp(other);
         }
+        let pairs = self.pieces(0..self.len()).zip(other.pieces(0..other.len()));
+        let mut orders = pairs.map(|((_, one), (_, other))| one.cmp(&other));
+        orders.find(|order| order.is_ne()).unwrap_or_else(|| self.len().cmp(&other.len()))
     }
 }
 

@@ -11,7 +11,7 @@
 //! rollback treat tables as opaque. Anything derived from the rows alone is the same on every replica. The
 //! distribution of rows over tree nodes is not, and must never affect a reply.
 
-use std::ops::{Index, IndexMut};
+use std::ops::{Index, IndexMut, Range};
 
 use super::{
     digest::mix,
@@ -21,12 +21,18 @@ use super::{
 };
 use crate::spec::{put_varint, take_varint};
 
+/// A command moves the leaves that it has changed into blobs after this many edits, so that it does not hold
+/// all of them. An edit changes a few leaves at most.
+const EDITS_PER_SEAL: usize = 128;
+
 /// The mutable tables of a collection.
 #[derive(Clone, Debug)]
 pub(crate) struct Tables {
     all: Vec<Table>,
-    /// Whether any table has been borrowed mutably.
-    is_changed: bool,
+    /// How often a table has been borrowed mutably.
+    edits: usize,
+    /// Where changed leaves go while the command is still running.
+    disk: Option<Disk>,
     /// The leaves that were read since the last write.
     pins: Pins,
 }
@@ -41,8 +47,7 @@ impl Index<usize> for Tables {
 
 impl IndexMut<usize> for Tables {
     fn index_mut(&mut self, table: usize) -> &mut Table {
-        self.is_changed = true;
-        self.pins.release();
+        self.begin_edit();
         &mut self.all[table]
     }
 }
@@ -54,7 +59,7 @@ impl Tables {
     }
 
     pub(super) fn of(tables: Vec<Table>) -> Self {
-        Self { all: tables, is_changed: false, pins: Pins::default() }
+        Self { all: tables, edits: 0, disk: None, pins: Pins::default() }
     }
 
     /// Decodes a packed value.
@@ -64,7 +69,33 @@ impl Tables {
     }
 
     pub(super) const fn is_changed(&self) -> bool {
-        self.is_changed
+        self.edits > 0
+    }
+
+    pub(crate) fn spill_to(&mut self, disk: Option<Disk>) {
+        self.disk = disk;
+    }
+
+    /// Whether the leaves go to disk, so that a whole table may not fit in memory.
+    pub(crate) const fn is_tiered(&self) -> bool {
+        self.disk.is_some()
+    }
+
+    #[inline]
+    fn begin_edit(&mut self) {
+        self.edits += 1;
+        self.pins.release();
+        if let Some(disk) = &self.disk
+            && self.edits.is_multiple_of(EDITS_PER_SEAL)
+        {
+            self.all.iter_mut().for_each(|table| table.seal(disk));
+        }
+    }
+
+    /// Removes sorted and disjoint ranges of positions from a table, in one pass over its leaves.
+    pub(crate) fn remove_all(&mut self, table: usize, ranges: impl Iterator<Item = Range<usize>>) {
+        self.begin_edit();
+        self.all[table].remove_all(ranges, self.disk.as_ref());
     }
 
     /// A read-only view.

@@ -6,7 +6,7 @@
 
 use std::{borrow::Cow, collections::BTreeSet, ops::Range};
 
-use crate::store::{Row, Rows, Table, Tables, TablesRef, key_hash};
+use crate::store::{Choice, Row, Rows, Table, Tables, TablesRef, key_hash};
 
 /// Maximum number of members in the small encoding.
 const MAX_SMALL_MEMBERS: usize = 128;
@@ -70,8 +70,17 @@ impl<'a> Dictionary<'a> {
         }
     }
 
+    /// Like [`get`](Self::get), but maps the value, which does not stay in memory.
+    pub(super) fn map_value<T>(self, name: &[u8], map: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        if self.is_small {
+            self.get(name).map(map)
+        } else {
+            self.rows.map_keyed(&self.key(name), |row| map(row.value))
+        }
+    }
+
     pub(super) fn contains(self, name: &[u8]) -> bool {
-        self.get(name).is_some()
+        self.map_value(name, |_| ()).is_some()
     }
 
     const fn hash_bytes(self) -> usize {
@@ -81,6 +90,29 @@ impl<'a> Dictionary<'a> {
     /// The member at a position.
     pub(super) fn at(self, position: usize) -> Option<Row<'a>> {
         self.rows.at(position).map(|row| without_hash(row, self.hash_bytes()))
+    }
+
+    pub(super) fn name_at(self, position: usize) -> Option<&'a [u8]> {
+        self.rows.key_at(position)?.get(self.hash_bytes()..)
+    }
+
+    /// See [`Rows::map_at`].
+    pub(super) fn map_at<T>(self, position: usize, map: impl FnOnce(Row<'_>) -> T) -> Option<T> {
+        self.rows.map_at(position, |row| map(without_hash(row, self.hash_bytes())))
+    }
+
+    /// Maps all members. See [`Rows::scan`].
+    pub(super) fn scan<T>(self, mut map: impl FnMut(Row<'_>) -> T) -> impl Iterator<Item = T> {
+        let hash_bytes = self.hash_bytes();
+        self.rows.scan(0..self.len(), move |row| map(without_hash(row, hash_bytes)))
+    }
+
+    /// The members that `choose` takes. See [`Rows::select`].
+    pub(super) fn select<T>(
+        self,
+        mut choose: impl FnMut(Row<'_>) -> Choice<T>,
+    ) -> impl Iterator<Item = (Row<'a>, T)> {
+        self.walk(0, move |_, row| choose(row))
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = Row<'a>> + Clone {
@@ -93,17 +125,23 @@ impl<'a> Dictionary<'a> {
         self.rows.range(positions).map(move |row| without_hash(row, hash_bytes))
     }
 
-    /// Iterates from the cursor `from`, yielding each member with its scan position. A small dictionary
-    /// ignores the cursor and reports every member at position 0.
-    pub(super) fn walk(self, from: u64) -> impl Iterator<Item = (u64, Row<'a>)> {
+    /// Like [`select`](Self::select), but starts at the cursor `from`, and passes each member's scan
+    /// position. A small dictionary ignores the cursor and reports every member at position 0.
+    pub(super) fn walk<T>(
+        self,
+        from: u64,
+        mut choose: impl FnMut(u64, Row<'_>) -> Choice<T>,
+    ) -> impl Iterator<Item = (Row<'a>, T)> {
         let (hash_bytes, unused_bits) = (self.hash_bytes(), u64::BITS - POSITION_BITS);
         let first = (from << unused_bits).to_be_bytes();
-        let position = if self.is_small { 0 } else { self.rows.find(&first).unwrap_or_else(|at| at) };
-        self.rows.from(position).map(move |row| {
+        let start =
+            if self.is_small || from == 0 { 0 } else { self.rows.find(&first).unwrap_or_else(|at| at) };
+        let chosen = self.rows.select(start..self.len(), move |row| {
             let hash = row.key.first_chunk().filter(|_| hash_bytes > 0);
             let cursor = hash.map_or(0, |hash| u64::from_be_bytes(*hash) >> unused_bits);
-            (cursor, without_hash(row, hash_bytes))
-        })
+            choose(cursor, without_hash(row, hash_bytes))
+        });
+        chosen.map(move |(row, value)| (without_hash(row, hash_bytes), value))
     }
 
     /// Whether the content calls for the small encoding.
@@ -182,12 +220,10 @@ impl DictionaryMut<'_> {
         let was_small = members.is_small;
         if positions.len() * COPIES_PER_REMOVAL < members.len() {
             positions.iter().rev().for_each(|at| self.0[MEMBERS].remove(*at..at + 1));
-            return self.reencode(was_small);
+        } else {
+            self.0.remove_all(MEMBERS, positions.iter().map(|at| *at..at + 1));
         }
-        let rest = members.iter().enumerate().filter(|(at, _)| !positions.contains(at));
-        let rest: Vec<_> = rest.map(|(_, row)| row).collect();
-        let rest = build_table(&rest);
-        self.0[MEMBERS] = rest;
+        self.reencode(was_small);
     }
 
     /// Switches encoding if the content requires it.
@@ -224,7 +260,10 @@ mod tests {
     fn scanned(members: Dictionary<'_>, page: usize) -> Vec<Vec<u8>> {
         let (mut found, mut from) = (Vec::new(), 0);
         loop {
-            let rest: Vec<_> = members.walk(from).collect();
+            let rest: Vec<_> = members
+                .walk(from, |cursor, _| Choice::Take(cursor))
+                .map(|(row, cursor)| (cursor, row))
+                .collect();
             let Some(end) = rest.iter().skip(page).find(|(cursor, _)| *cursor > rest[page - 1].0) else {
                 found.extend(rest.into_iter().map(|(_, row)| row.key.to_vec()));
                 return found;

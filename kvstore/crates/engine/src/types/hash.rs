@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::dictionary::{Dictionary, DictionaryMut};
 use crate::spec::{put_varint, take_varint};
-use crate::store::{FIELD_EXPIRY_TABLE, Row, Rows, Tables, TablesRef};
+use crate::store::{Choice, FIELD_EXPIRY_TABLE, Row, Rows, Tables, TablesRef};
 
 /// A field of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +63,26 @@ impl<'a> Hash<'a> {
         Some(Field::of(Row { key: name, value })).filter(|field| field.is_live(self.clock))
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = Field<'a>> + Clone {
-        self.members.iter().map(Field::of).filter(move |field| field.is_live(self.clock))
+    /// Like [`get`](Self::get), but maps the field, which does not stay in memory.
+    pub(crate) fn map_field<T>(self, name: &[u8], map: impl FnOnce(Field<'_>) -> T) -> Option<T> {
+        self.members.map_value(name, |value| {
+            Some(Field::of(Row { key: name, value })).filter(|field| field.is_live(self.clock)).map(map)
+        })?
+    }
+
+    pub(crate) fn contains(self, name: &[u8]) -> bool {
+        self.map_field(name, |_| ()).is_some()
+    }
+
+    /// An upper bound on the total size of the names and values.
+    pub(crate) fn bytes(self) -> usize {
+        self.members.bytes()
+    }
+
+    /// Maps all fields. See [`Rows::scan`].
+    pub(crate) fn scan<T>(self, mut map: impl FnMut(Field<'_>) -> T) -> impl Iterator<Item = T> {
+        let live = move |row: Row<'_>| Some(Field::of(row)).filter(|it| it.is_live(self.clock)).map(&mut map);
+        self.members.scan(live).flatten()
     }
 
     /// The fields in a range of positions, including expired ones.
@@ -72,19 +90,48 @@ impl<'a> Hash<'a> {
         self.members.range(positions).map(Field::of)
     }
 
-    /// The fields at the given positions. Scans all fields if any are [`expired`](Self::expired).
-    pub(crate) fn at(self, positions: &[usize]) -> Vec<Field<'a>> {
+    /// Converts positions below [`len`](Self::len) into positions that also count the
+    /// [`expired`](Self::expired) fields. Scans the fields if there are any of those.
+    pub(crate) fn locate(self, positions: &mut [usize]) {
         if self.expired() == 0 {
-            return positions.iter().filter_map(|at| self.members.at(*at).map(Field::of)).collect();
+            return;
         }
-        let live: Vec<_> = self.iter().collect();
-        positions.iter().filter_map(|at| live.get(*at).copied()).collect()
+        let mut ascending: Vec<_> = positions.iter_mut().collect();
+        ascending.sort_unstable();
+        let stored = self.members.scan(|row| Field::of(row).is_live(self.clock)).enumerate();
+        let mut live = stored.filter(|(_, is_live)| *is_live).map(|(at, _)| at).enumerate().peekable();
+        for position in ascending {
+            while live.next_if(|(at, _)| at < position).is_some() {}
+            *position = live.peek().map_or(self.members.len(), |(_, stored)| *stored);
+        }
+    }
+
+    /// The field at a position from [`locate`](Self::locate).
+    pub(crate) fn at(self, position: usize) -> Option<Field<'a>> {
+        self.members.at(position).map(Field::of)
+    }
+
+    /// Like [`at`](Self::at), but the value does not stay in memory.
+    pub(crate) fn name_at(self, position: usize) -> Option<&'a [u8]> {
+        self.members.name_at(position)
+    }
+
+    /// Like [`at`](Self::at), but maps the field, which does not stay in memory.
+    pub(crate) fn map_at<T>(self, position: usize, map: impl FnOnce(Field<'_>) -> T) -> Option<T> {
+        self.members.map_at(position, |row| map(Field::of(row)))
     }
 
     /// Like [`Dictionary::walk`], but skips expired fields.
-    pub(crate) fn walk(self, from: u64) -> impl Iterator<Item = (u64, Field<'a>)> {
-        let all = self.members.walk(from).map(|(position, row)| (position, Field::of(row)));
-        all.filter(move |(_, field)| field.is_live(self.clock))
+    pub(crate) fn walk(
+        self,
+        from: u64,
+        mut choose: impl FnMut(u64, Field<'_>) -> Choice<()>,
+    ) -> impl Iterator<Item = Field<'a>> {
+        let chosen = self.members.walk(from, move |position, row| match Field::of(row) {
+            field if field.is_live(self.clock) => choose(position, field),
+            _ => Choice::Skip,
+        });
+        chosen.map(|(row, ())| Field::of(row))
     }
 }
 
@@ -204,11 +251,13 @@ mod tests {
                 let value = &number.to_be_bytes()[..];
                 prop_assert_eq!(fields.get(name), Some(Field { name, value, expires_at: *expires_at }));
             }
-            let mut names: Vec<_> = fields.iter().map(|field| field.name).collect();
+            let mut names: Vec<_> = fields.scan(|field| field.name.to_vec()).collect();
+            let mut twice_backwards: Vec<usize> = (0..2 * model.len()).rev().map(|at| at / 2).collect();
+            fields.locate(&mut twice_backwards);
+            let located = twice_backwards.iter().rev().filter_map(|at| fields.name_at(*at));
+            prop_assert!(located.eq(names.iter().flat_map(|name| [name, name])));
             names.sort_unstable();
-            prop_assert!(names.into_iter().eq(model.keys()));
-            let all: Vec<usize> = (0..model.len()).collect();
-            prop_assert!(fields.at(&all).into_iter().eq(fields.iter()));
+            prop_assert!(names.iter().eq(model.keys()));
             HashMut { tables: &mut tables, clock }.remove_expired( usize::MAX);
             prop_assert_eq!(Dictionary::of(tables.view()).len(), model.len());
             let next = model.values().filter_map(|(_, expires_at)| *expires_at).min();

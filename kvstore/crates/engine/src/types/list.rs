@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::store::{Kind, Pins, Row, Rows, Table, Tables, TablesRef};
+use crate::store::{Edge, Kind, Row, Rows, Table, Tables, TablesRef};
 
 /// Index of the table that holds the elements.
 const ELEMENTS: usize = 0;
@@ -44,21 +44,35 @@ impl<'a> List<'a> {
         self.0.is_empty()
     }
 
-    pub(crate) fn at(self, position: usize) -> Option<&'a [u8]> {
-        self.0.at(position).map(|row| row.value)
+    /// An upper bound on the total size of the elements.
+    pub(crate) fn bytes(self) -> usize {
+        self.0.bytes()
     }
 
-    pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
-        self.0.iter().map(|row| row.value)
+    pub(crate) fn at(self, position: usize) -> Option<&'a [u8]> {
+        self.0.at(position).map(|row| row.value)
     }
 
     pub(crate) fn range(self, positions: Range<usize>) -> impl Iterator<Item = &'a [u8]> {
         self.0.range(positions).map(|row| row.value)
     }
 
-    /// Iterates backwards over the elements before `position`.
-    pub(crate) fn back_from(self, position: usize) -> impl Iterator<Item = &'a [u8]> {
-        self.0.back_from(position).map(|row| row.value)
+    /// Maps the elements in a range of positions. See [`Rows::scan`].
+    pub(crate) fn scan<T>(
+        self,
+        positions: Range<usize>,
+        mut map: impl FnMut(&[u8]) -> T,
+    ) -> impl Iterator<Item = T> {
+        self.0.scan(positions, move |row| map(row.value))
+    }
+
+    /// Like [`scan`](Self::scan), in reverse order.
+    pub(crate) fn scan_back<T>(
+        self,
+        positions: Range<usize>,
+        mut map: impl FnMut(&[u8]) -> T,
+    ) -> impl Iterator<Item = T> {
+        self.0.scan_back(positions, move |row| map(row.value))
     }
 }
 
@@ -67,7 +81,7 @@ impl<'a> List<'a> {
 pub(crate) enum Work {
     /// In place, with this many insertions or removals.
     Edited(usize),
-    /// By copying this many elements into a new table.
+    /// By building a new table from this many elements.
     Rebuilt(usize),
 }
 
@@ -96,31 +110,22 @@ impl ListMut<'_> {
             }
             return Work::Edited(count);
         }
-        let new: Vec<Row<'_>> = elements.map(|value| Row { key: b"", value }).collect();
-        let pins = Pins::default();
-        *table = match end {
-            End::Left => Table::of_rows(new.into_iter().rev().chain(table.rows(&pins).iter())),
-            End::Right => Table::of_rows(table.rows(&pins).iter().chain(new)),
-        };
+        let new = elements.map(|value| Row { key: b"", value });
+        match end {
+            End::Left => table.extend(Edge::First, new.collect::<Vec<_>>().into_iter().rev()),
+            End::Right => table.extend(Edge::Last, new),
+        }
         Work::Rebuilt(table.len())
     }
 
     /// Removes ranges of positions, which must be sorted and disjoint.
     pub(crate) fn remove(&mut self, ranges: &[Range<usize>]) -> Work {
-        let table = &mut self.0[ELEMENTS];
-        let length = table.len();
+        let length = self.0[ELEMENTS].len();
         if !is_rebuild_faster(length, ranges.len()) {
-            ranges.iter().rev().for_each(|range| table.remove(range.clone()));
+            ranges.iter().rev().for_each(|range| self.0[ELEMENTS].remove(range.clone()));
             return Work::Edited(ranges.len());
         }
-        let mut removed = ranges.iter().cloned().flatten().peekable();
-        let pins = Pins::default();
-        let kept = table
-            .rows(&pins)
-            .iter()
-            .enumerate()
-            .filter(|(position, _)| removed.next_if_eq(position).is_none());
-        *table = Table::of_rows(kept.map(|(_, row)| row));
+        self.0.remove_all(ELEMENTS, ranges.iter().cloned());
         Work::Rebuilt(length)
     }
 }

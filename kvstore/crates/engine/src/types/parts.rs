@@ -8,7 +8,7 @@ use super::{
     hash::Hash,
     list::List,
     set::Set,
-    stream::{Group, Id, Pending, Stream},
+    stream::{Entry, Group, Id, Pending, Stream},
     zset::SortedSet,
 };
 use crate::store::{Kind, Pins, Record};
@@ -54,10 +54,9 @@ impl From<Id> for StreamId {
 fn stream_parts(record: &Record) -> impl Iterator<Item = Part> {
     let empty = (record.element_count() == 0).then_some(Part::EmptyStream);
     let entries = record.read_leaves(|tables, rows| {
-        let entries = Stream::of(tables).entries().from(rows.start).take(rows.len());
-        entries
-            .map(|entry| Part::Entry(entry.id().into(), entry.fields().1.map(<[u8]>::to_vec).collect()))
-            .collect()
+        let part =
+            |entry: Entry<'_>| Part::Entry(entry.id().into(), entry.fields().1.map(<[u8]>::to_vec).collect());
+        Stream::of(tables).entries().scan(rows, part).collect()
     });
     let pins = Pins::bulk();
     let stream = Stream::of(record.tables(&pins));

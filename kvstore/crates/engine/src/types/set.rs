@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Range};
 use kvstore_resp::number;
 
 use super::dictionary::{Dictionary, DictionaryMut, build_table};
-use crate::store::{Kind, Row, Tables, TablesRef};
+use crate::store::{Choice, Kind, Row, Tables, TablesRef};
 
 /// A read-only view of a set.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,25 @@ impl<'a> Set<'a> {
     }
 
     pub(crate) fn at(self, position: usize) -> Option<&'a [u8]> {
-        self.0.at(position).map(|row| row.key)
+        self.0.name_at(position)
+    }
+
+    /// The length of the member at a position, or 0 if there is none.
+    pub(crate) fn length_at(self, position: usize) -> usize {
+        self.0.map_at(position, |row| row.key.len()).unwrap_or_default()
+    }
+
+    /// See [`Dictionary::scan`].
+    pub(crate) fn scan<T>(self, mut map: impl FnMut(&[u8]) -> T) -> impl Iterator<Item = T> {
+        self.0.scan(move |row| map(row.key))
+    }
+
+    /// See [`Dictionary::select`].
+    pub(crate) fn select<T>(
+        self,
+        mut choose: impl FnMut(&[u8]) -> Choice<T>,
+    ) -> impl Iterator<Item = (&'a [u8], T)> {
+        self.0.select(move |row| choose(row.key)).map(|(row, value)| (row.key, value))
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
@@ -42,8 +60,12 @@ impl<'a> Set<'a> {
     }
 
     /// See [`Dictionary::walk`].
-    pub(crate) fn walk(self, from: u64) -> impl Iterator<Item = (u64, &'a [u8])> {
-        self.0.walk(from).map(|(position, row)| (position, row.key))
+    pub(crate) fn walk(
+        self,
+        from: u64,
+        mut choose: impl FnMut(u64, &[u8]) -> Choice<()>,
+    ) -> impl Iterator<Item = &'a [u8]> {
+        self.0.walk(from, move |position, row| choose(position, row.key)).map(|(row, ())| row.key)
     }
 
     pub(crate) fn is_intset(self) -> bool {

@@ -259,29 +259,51 @@ impl<'a> Entries<'a> {
         self.0.at(position).map(Entry)
     }
 
-    /// Iterates over the entries, starting at `position`.
-    pub(crate) fn from(self, position: usize) -> impl Iterator<Item = Entry<'a>> + Clone {
-        self.0.from(position).map(Entry)
+    /// Maps the entries in a range of positions. See [`Rows::scan`].
+    pub(crate) fn scan<T>(
+        self,
+        positions: Range<usize>,
+        mut map: impl FnMut(Entry<'_>) -> T,
+    ) -> impl Iterator<Item = T> {
+        self.0.scan(positions, move |row| map(Entry(row)))
     }
 
-    /// Iterates backwards over the entries before `position`.
-    pub(crate) fn back_from(self, position: usize) -> impl Iterator<Item = Entry<'a>> {
-        self.0.back_from(position).map(Entry)
+    /// Like [`scan`](Self::scan), in reverse order.
+    pub(crate) fn scan_back<T>(
+        self,
+        positions: Range<usize>,
+        mut map: impl FnMut(Entry<'_>) -> T,
+    ) -> impl Iterator<Item = T> {
+        self.0.scan_back(positions, move |row| map(Entry(row)))
+    }
+
+    pub(crate) fn ids(self) -> impl Iterator<Item = Id> {
+        self.0.scan(0..self.len(), Id::of)
+    }
+
+    /// The [size](Entry::bytes) of each entry in a range of positions.
+    pub(crate) fn sizes(self, positions: Range<usize>) -> impl Iterator<Item = usize> {
+        self.0.scan(positions, |row| Entry(row).bytes())
+    }
+
+    /// The positions of up to `max` entries, starting at `first`.
+    pub(crate) fn positions(self, first: usize, max: usize) -> Range<usize> {
+        first..first.saturating_add(max).min(self.len())
     }
 }
 
 /// An item of the pending entries list of a group or consumer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pending<'a>(Row<'a>);
+pub(crate) struct Pending(Id, Delivery);
 
-impl Pending<'_> {
-    pub(crate) fn id(self) -> Id {
-        Id::of(self.0)
+impl Pending {
+    pub(crate) const fn id(self) -> Id {
+        self.0
     }
 
     /// Only a group's list stores the delivery state. For a consumer's list, use [`Stream::delivery`].
-    pub(crate) fn delivery(self) -> Delivery {
-        Delivery::decode(self.0.value)
+    pub(crate) const fn delivery(self) -> Delivery {
+        self.1
     }
 }
 
@@ -309,8 +331,18 @@ impl<'a> Stream<'a> {
         id.next().map_or(self.entries().len(), |next| self.before(next))
     }
 
-    pub(crate) fn entry(self, id: Id) -> Option<Entry<'a>> {
-        self.entries().at(self.entries().0.find(&id.key()).ok()?)
+    /// Maps the entry with `id`, which does not stay in memory.
+    pub(crate) fn map_entry<T>(self, id: Id, map: impl FnOnce(Entry<'_>) -> T) -> Option<T> {
+        self.entries().0.map_keyed(&id.key(), |row| map(Entry(row)))
+    }
+
+    /// The [size](Entry::bytes) of the entry with `id`.
+    pub(crate) fn entry_bytes(self, id: Id) -> Option<usize> {
+        self.entries().0.map_keyed(&id.key(), |row| Entry(row).bytes())
+    }
+
+    pub(crate) fn contains(self, id: Id) -> bool {
+        self.entry_bytes(id).is_some()
     }
 
     /// The ID of the first remaining entry.
@@ -380,13 +412,13 @@ impl<'a> Stream<'a> {
         owner: Owner,
         first: Id,
         last: Id,
-    ) -> impl Iterator<Item = Pending<'a>> + Clone {
+    ) -> impl Iterator<Item = Pending> + use<'a> {
         let rows = self.0.table(PENDING);
         let from = insertion_point(rows, &owner.key(&first.key()));
         let upto = rows
             .find(&owner.key(&last.key()))
             .map_or_else(|insertion_point| insertion_point, |insertion_point| insertion_point + 1);
-        rows.range(from..upto.max(from)).map(Pending)
+        rows.scan(from..upto.max(from), |row| Pending(Id::of(row), Delivery::decode(row.value)))
     }
 
     /// The greatest pending ID of a group or consumer.
@@ -398,7 +430,7 @@ impl<'a> Stream<'a> {
 
     /// The delivery state of an entry, if it is pending in `group`.
     pub(crate) fn delivery(self, group: &Group, id: Id) -> Option<Delivery> {
-        self.0.table(PENDING).get(&group.owner.key(&id.key())).map(Delivery::decode)
+        self.0.table(PENDING).map_keyed(&group.owner.key(&id.key()), |row| Delivery::decode(row.value))
     }
 
     /// Whether any group has yet to receive or to acknowledge this ID.
@@ -439,7 +471,7 @@ impl StreamMut<'_> {
 
     /// Removes an entry and records the gap that it leaves. Returns whether it existed.
     pub(crate) fn delete_entry(&mut self, id: Id) -> bool {
-        let exists = self.view().entry(id).is_some();
+        let exists = self.view().contains(id);
         if exists {
             self.remove_entry(id);
             let metadata = self.view().metadata();

@@ -33,14 +33,15 @@ const fn bytes_of(bits: &Range<usize>) -> Range<usize> {
 
 /// The number of set bits in a range, which must lie within the string.
 pub(crate) fn count_ones(value: StringRef<'_>, bits: &Range<usize>) -> u64 {
-    let count = |(_, piece): (usize, &[u8])| {
+    let count = |piece: &[u8]| {
         let (eights, rest) = piece.as_chunks::<8>();
         eights.iter().map(|eight| u64::from_ne_bytes(*eight).count_ones()).sum::<u32>()
             + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()
     };
     let bytes = bytes_of(bits);
     let outside = (bytes.start * 8..bits.start).chain(bits.end..bytes.end * 8);
-    let all: u64 = value.pieces(bytes).filter(|(_, piece)| !is_zero(piece)).map(count).map(u64::from).sum();
+    let pieces = value.pieces(bytes).filter(|(_, piece)| !is_zero(piece));
+    let all: u64 = pieces.map(|(_, piece)| u64::from(count(&piece))).sum();
     all - outside.filter(|offset| is_set(value, *offset)).count() as u64
 }
 
@@ -49,13 +50,13 @@ pub(crate) fn first_bit(value: StringRef<'_>, bits: &Range<usize>, wanted: bool)
     static ONES: [u8; CHUNK_BYTES] = [0xff; CHUNK_BYTES];
     let other_byte = if wanted { 0 } else { 0xff };
     let is_skipped = |piece: &[u8]| if wanted { is_zero(piece) } else { ONES.starts_with(piece) };
-    let pieces = value.pieces(bytes_of(bits)).filter(|(_, piece)| !is_skipped(piece));
-    let bytes =
-        pieces.flat_map(|(start, piece)| (start..).zip(piece)).filter(|(_, byte)| **byte != other_byte);
-    let mut offsets = bytes.flat_map(|(at, byte)| {
-        (at * 8..at * 8 + 8).filter(move |offset| (byte & mask(*offset) != 0) == wanted)
-    });
-    offsets.find(|offset| bits.contains(offset))
+    value.pieces(bytes_of(bits)).filter(|(_, piece)| !is_skipped(piece)).find_map(|(start, piece)| {
+        let bytes = (start..).zip(piece.iter()).filter(|(_, byte)| **byte != other_byte);
+        let mut offsets = bytes.flat_map(|(at, byte)| {
+            (at * 8..at * 8 + 8).filter(move |offset| (byte & mask(*offset) != 0) == wanted)
+        });
+        offsets.find(|offset| bits.contains(offset))
+    })
 }
 
 /// An operation of `BITOP`.
@@ -79,7 +80,7 @@ impl Bitwise {
         let end = if self == Self::And { shortest.len() } else { longest.len() };
         let mut bytes = Vec::new();
         for (offset, piece) in longest.pieces(0..end) {
-            piece.clone_into(&mut bytes);
+            (*piece).clone_into(&mut bytes);
             for other in others.iter().take_while(|other| other.len() > offset) {
                 self.combine(&mut bytes, &other.read(offset..offset + piece.len()));
             }

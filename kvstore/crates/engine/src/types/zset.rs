@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use crate::spec::{Outcome, invalid};
-use crate::store::{Kind, Row, Rows, Table, Tables, TablesRef, key_hash};
+use crate::store::{Choice, Kind, Row, Rows, Table, Tables, TablesRef, key_hash};
 
 /// Maximum number of members in the small encoding.
 const MAX_SMALL_MEMBERS: usize = 128;
@@ -22,6 +22,12 @@ const SCORES: usize = 1;
 /// The number of hash bits in a scan cursor. Clients that use doubles for all numbers can represent 53 bits
 /// exactly.
 const POSITION_BITS: u32 = 53;
+
+/// The number of members that a bulk change copies at a time.
+const BATCH_MEMBERS: usize = 64;
+
+/// If values are on disk, `SCORES` is rebuilt in memory only up to this size.
+const MAX_SORTED_BYTES: usize = 256 << 10;
 
 /// The size of the score prefix in a row key.
 pub(crate) const SCORE_BYTES: usize = 8;
@@ -87,9 +93,12 @@ impl<'a> SortedSet<'a> {
     /// The score of a member, if it exists.
     pub(crate) fn score(self, member: &[u8]) -> Option<f64> {
         if self.len() <= MAX_SMALL_MEMBERS {
-            return self.iter().find(|(name, _)| *name == member).map(|(_, score)| score);
+            return self
+                .scan(0..self.len(), |(name, score)| (name == member).then_some(score))
+                .flatten()
+                .next();
         }
-        self.scores.get(&hashed_key(member)).map(|score| score_of(split(score).0))
+        self.scores.map_keyed(&hashed_key(member), |row| score_of(split(row.value).0))
     }
 
     /// The rank and score of a member.
@@ -137,6 +146,11 @@ impl<'a> SortedSet<'a> {
         self.ranks.at(rank).map(|row| decode_rank_key(row.key))
     }
 
+    /// The length of the member at `rank`, or 0 if there is none.
+    pub(crate) fn length_at(self, rank: usize) -> usize {
+        self.ranks.map_at(rank, |row| split(row.key).1.len()).unwrap_or_default()
+    }
+
     pub(crate) fn iter(self) -> impl Iterator<Item = Scored<'a>> + Clone {
         self.ranks.iter().map(|row| decode_rank_key(row.key))
     }
@@ -146,24 +160,53 @@ impl<'a> SortedSet<'a> {
         self.ranks.range(ranks).map(|row| decode_rank_key(row.key))
     }
 
-    /// The members in a range of ranks, in reverse order.
-    pub(crate) fn back(self, ranks: Range<usize>) -> impl Iterator<Item = Scored<'a>> {
-        self.ranks.back_from(ranks.end).take(ranks.len()).map(|row| decode_rank_key(row.key))
+    /// Maps the members in a range of ranks. See [`Rows::scan`].
+    pub(crate) fn scan<T>(
+        self,
+        ranks: Range<usize>,
+        mut map: impl FnMut(Scored<'_>) -> T,
+    ) -> impl Iterator<Item = T> {
+        self.ranks.scan(ranks, move |row| map(decode_rank_key(row.key)))
     }
 
-    /// Iterates from the cursor `from`, yielding each member with its scan position. The order is independent
-    /// of the scores, so a cursor stays valid across writes. A small set ignores the cursor and reports every
-    /// member at position 0.
-    pub(crate) fn walk(self, from: u64) -> impl Iterator<Item = (u64, Scored<'a>)> {
-        const UNUSED_BITS: u32 = u64::BITS - POSITION_BITS;
-        let small = if self.len() <= MAX_SMALL_MEMBERS { self.ranks } else { Rows::default() };
+    /// Like [`scan`](Self::scan), in reverse order.
+    pub(crate) fn scan_back<T>(
+        self,
+        ranks: Range<usize>,
+        mut map: impl FnMut(Scored<'_>) -> T,
+    ) -> impl Iterator<Item = T> {
+        self.ranks.scan_back(ranks, move |row| map(decode_rank_key(row.key)))
+    }
 
-        let position = self.scores.find(&(from << UNUSED_BITS).to_be_bytes()).unwrap_or_else(|at| at);
-        let large = self.scores.from(position).map(|row| {
+    /// The members in a range of ranks that `choose` takes. See [`Rows::select`].
+    pub(crate) fn select<T>(
+        self,
+        ranks: Range<usize>,
+        mut choose: impl FnMut(Scored<'_>) -> Choice<T>,
+    ) -> impl Iterator<Item = (&'a [u8], T)> {
+        let chosen = self.ranks.select(ranks, move |row| choose(decode_rank_key(row.key)));
+        chosen.map(|(row, value)| (split(row.key).1, value))
+    }
+
+    /// The members that `choose` takes, given their scan positions and names, from the cursor `from` on. The
+    /// order is independent of the scores, so a cursor stays valid across writes. A small set ignores the
+    /// cursor and reports every member at position 0.
+    pub(crate) fn walk(
+        self,
+        from: u64,
+        mut choose: impl FnMut(u64, &[u8]) -> Choice<()>,
+    ) -> impl Iterator<Item = Scored<'a>> {
+        const UNUSED_BITS: u32 = u64::BITS - POSITION_BITS;
+        let is_small = self.len() <= MAX_SMALL_MEMBERS;
+        let rows = if is_small { self.ranks } else { self.scores };
+        let start = self.scores.find(&(from << UNUSED_BITS).to_be_bytes()).unwrap_or_else(|at| at);
+        let chosen = rows.select(start..rows.len(), move |row| {
             let (hash, member) = split(row.key);
-            (u64::from_be_bytes(hash) >> UNUSED_BITS, (member, score_of(split(row.value).0)))
+            choose(if is_small { 0 } else { u64::from_be_bytes(hash) >> UNUSED_BITS }, member)
         });
-        small.iter().map(|row| (0, decode_rank_key(row.key))).chain(large)
+        chosen.map(move |(row, ())| {
+            (split(row.key).1, score_of(split(if is_small { row.key } else { row.value }).0))
+        })
     }
 }
 
@@ -248,18 +291,32 @@ impl SortedSetMut<'_> {
         // Either delete the removed members from `SCORES` or rebuild it from the rest, whichever is less
         // work.
         if len > MAX_SMALL_MEMBERS && ranks.len() <= len / 2 {
-            let removed: Vec<_> =
-                self.view().range(ranks.clone()).map(|(member, _)| hashed_key(member)).collect();
-            removed.iter().for_each(|key| _ = self.0[SCORES].unset(key));
+            self.edit_scores(ranks.clone(), |scores, key, _| _ = scores.unset(key));
             self.0[RANKS].remove(ranks);
             if self.view().len() <= MAX_SMALL_MEMBERS {
                 self.0[SCORES] = Table::default();
             }
         } else {
             self.0[RANKS].remove(ranks);
-            if len > MAX_SMALL_MEMBERS {
+            let rest = self.view();
+            if self.0.is_tiered() && rest.len() > MAX_SMALL_MEMBERS && rest.bytes() > MAX_SORTED_BYTES {
+                self.0[SCORES] = Table::default();
+                self.edit_scores(0..len, |scores, key, score| _ = scores.set(key, &ordered(score)));
+            } else if len > MAX_SMALL_MEMBERS {
                 self.rebuild_scores();
             }
+        }
+    }
+
+    /// Calls `edit` with the `SCORES` table, the key in it and the score, for the members in a range of
+    /// ranks.
+    fn edit_scores(&mut self, ranks: Range<usize>, edit: impl Fn(&mut Table, &[u8], f64)) {
+        let end = ranks.end.min(self.view().len());
+        for start in (ranks.start..end).step_by(BATCH_MEMBERS) {
+            let ranks = start..end.min(start + BATCH_MEMBERS);
+            let batch: Vec<_> =
+                self.view().scan(ranks, |(member, score)| (hashed_key(member), score)).collect();
+            batch.iter().for_each(|(key, score)| edit(&mut self.0[SCORES], key, *score));
         }
     }
 
@@ -327,21 +384,20 @@ mod tests {
 
     /// The members returned by a full scan whose pages have at least nine members.
     fn found_by_scan(zset: SortedSet<'_>) -> Model {
-        let (mut found, mut from) = (Model::new(), 0);
-        loop {
-            let mut rest = zset.walk(from).peekable();
+        let (mut found, mut next) = (Model::new(), Some(0));
+        while let Some(from) = next.take() {
             let (mut last, mut count) = (from, 0);
-            while let Some((cursor, (member, score))) =
-                rest.next_if(|(cursor, _)| count < 9 || *cursor == last)
-            {
-                found.insert(member.to_vec(), score);
+            let page = zset.walk(from, |cursor, _| {
+                if count >= 9 && cursor != last {
+                    next = Some(cursor);
+                    return Choice::Stop;
+                }
                 (last, count) = (cursor, count + 1);
-            }
-            match rest.peek() {
-                Some((next, _)) => from = *next,
-                None => return found,
-            }
+                Choice::Take(())
+            });
+            found.extend(page.map(|(member, score)| (member.to_vec(), score)));
         }
+        found
     }
 
     fn check(tables: &Tables, model: &Model) -> Result<(), TestCaseError> {
@@ -350,7 +406,9 @@ mod tests {
         prop_assert_eq!(&found_by_scan(zset), model);
         let third = members.len() / 3..members.len();
         prop_assert!(zset.range(third.clone()).eq(members[third.clone()].iter().copied()));
-        prop_assert!(zset.back(third.clone()).eq(members[third].iter().rev().copied()));
+        let mut expected = members[third.clone()].iter().rev().copied();
+        prop_assert!(zset.scan_back(third, |it| Some(it) == expected.next()).all(|is_equal| is_equal));
+        prop_assert_eq!(expected.next(), None);
         for (rank, (member, score)) in members.iter().enumerate().step_by(7) {
             prop_assert_eq!(zset.rank(member), Some((rank, *score)));
             let below = members.iter().filter(|(_, other)| other < score).count();

@@ -40,7 +40,7 @@ pub(crate) fn write_range(reply: &mut BytesMut, string: StringRef<'_>, range: Ra
     let len = range.len();
     match string.as_flat() {
         Some(bytes) => write::bulk(reply, &bytes[range]),
-        None => write::bulk_of_pieces(reply, len, string.pieces(range).map(|(_, piece)| piece)),
+        None => write::bulk_of_pieces(reply, len, string.pieces(range).map(|(_, piece)| piece.keep())),
     }
     Ok(())
 }
@@ -69,6 +69,13 @@ pub(crate) fn check_reply_size<'a>(
 
 /// Like [`check_reply_size`], given the lengths of the strings.
 pub(crate) fn check_reply_lengths(ctx: &Context<'_>, lengths: impl Iterator<Item = usize>) -> Outcome<usize> {
+    let count = check_limit(ctx, lengths)?;
+    ctx.try_charge(cost::MEMBER_VISIT, count)?;
+    Ok(count)
+}
+
+/// Counts the strings of a reply, given their lengths. Fails if they exceed the size limit.
+fn check_limit(ctx: &Context<'_>, lengths: impl Iterator<Item = usize>) -> Outcome<usize> {
     let (mut count, mut bytes) = (0, 0);
     for len in lengths {
         (count, bytes) = (count + 1, bytes + len + FRAME_BYTES);
@@ -76,8 +83,33 @@ pub(crate) fn check_reply_lengths(ctx: &Context<'_>, lengths: impl Iterator<Item
     check_reply_bytes(ctx, bytes, |max| {
         format!("the result would have {bytes} bytes, it may have {max}; ask for less at once")
     })?;
-    ctx.try_charge(cost::MEMBER_VISIT, count)?;
     Ok(count)
+}
+
+/// Fails like [`check_reply_size`] if `count` strings from a collection of `stored_bytes` exceed the size
+/// limit. Call this before reading them into memory. It measures them only if the collection is that large,
+/// so it is not sufficient for a reply that can repeat a string.
+pub(crate) fn check_selection<I: Iterator<Item = usize>>(
+    ctx: &Context<'_>,
+    count: usize,
+    stored_bytes: usize,
+    lengths: impl FnOnce() -> I,
+) -> Outcome {
+    if stored_bytes + count * FRAME_BYTES > ctx.limits().reply_bytes {
+        check_limit(ctx, lengths())?;
+    }
+    Ok(())
+}
+
+/// Like [`check_reply_size`], for a [selection](check_selection) that repeats no string.
+pub(crate) fn charge_selection<I: Iterator<Item = usize>>(
+    ctx: &Context<'_>,
+    count: usize,
+    stored_bytes: usize,
+    lengths: impl FnOnce() -> I,
+) -> Outcome {
+    check_selection(ctx, count, stored_bytes, lengths)?;
+    ctx.try_charge(cost::MEMBER_VISIT, count)
 }
 
 /// Calls `header` with the number of strings, then writes the strings. See [`check_reply_size`].

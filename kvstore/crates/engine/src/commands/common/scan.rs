@@ -9,6 +9,7 @@ use super::{
 };
 use crate::exec::{Context, cost};
 use crate::spec::{CommandError, Operands, Outcome, glob, invalid};
+use crate::store::Choice;
 
 /// The default `COUNT` of a scan.
 pub(crate) const DEFAULT_SCAN_COUNT: u64 = 10;
@@ -38,9 +39,6 @@ pub(crate) fn matches_pattern(ctx: &Context<'_>, pattern: &[u8], key: &[u8]) -> 
     ctx.charge(cost::GLOB_STEPS, (max - left).next_multiple_of(steps_per_unit) as usize);
     found.ok_or_else(|| invalid("the pattern takes too long; name fewer keys with it, or use fewer stars"))
 }
-
-/// The next cursor, and the names and values of a page.
-type MemberPage<'a, V> = (u64, Vec<(&'a [u8], V)>);
 
 /// The cursor and options of `HSCAN`, `SSCAN` or `ZSCAN`.
 pub(crate) struct MemberScan<'a> {
@@ -87,33 +85,52 @@ impl<'a> MemberScan<'a> {
         self.from
     }
 
-    /// Takes one page from `members`, which yields scan positions with names and values. The next cursor is 0
-    /// after the last page.
-    ///
-    /// A member that exists throughout the scan is returned, regardless of concurrent writes.
-    pub(crate) fn page<'m, V>(
-        &self,
-        ctx: &Context<'_>,
-        members: impl Iterator<Item = (u64, (&'m [u8], V))>,
-        value_bytes: impl Fn(&V) -> usize,
-    ) -> Outcome<MemberPage<'m, V>> {
-        let (mut next, mut seen, mut bytes, mut found) = (self.from, 0, 0, Vec::new());
-        for (position, (name, value)) in members {
-            // The cursor cannot distinguish members with the same position, so they share a page.
-            if position > next {
-                next = position;
-                if seen >= self.count || bytes >= MAX_PAGE_BYTES {
-                    return Ok((next, found));
-                }
-            }
-            seen += 1;
-            ctx.charge(cost::MEMBER_VISIT, 1);
-            if self.pattern.map_or(Ok(true), |pattern| matches_pattern(ctx, pattern, name))? {
-                bytes += name.len() + value_bytes(&value);
-                found.push((name, value));
+    pub(crate) const fn page<'p>(&'p self, ctx: &'p Context<'p>) -> MemberPage<'p> {
+        MemberPage { ctx, scan: self, position: self.from, seen: 0, bytes: 0, next: Ok(0) }
+    }
+}
+
+/// Chooses the members of one page. A member that exists throughout the scan is returned, regardless of
+/// concurrent writes.
+pub(crate) struct MemberPage<'a> {
+    ctx: &'a Context<'a>,
+    scan: &'a MemberScan<'a>,
+    /// The scan position of the last member seen.
+    position: u64,
+    seen: u64,
+    bytes: usize,
+    next: Outcome<u64>,
+}
+
+impl MemberPage<'_> {
+    /// Decides about the next member in scan order.
+    pub(crate) fn choose(&mut self, position: u64, name: &[u8], value_bytes: usize) -> Choice<()> {
+        // The cursor cannot distinguish members with the same position, so they share a page.
+        if position > self.position {
+            self.position = position;
+            if self.seen >= self.scan.count || self.bytes >= MAX_PAGE_BYTES {
+                self.next = Ok(position);
+                return Choice::Stop;
             }
         }
-        Ok((0, found))
+        self.seen += 1;
+        self.ctx.charge(cost::MEMBER_VISIT, 1);
+        match self.scan.pattern.map_or(Ok(true), |pattern| matches_pattern(self.ctx, pattern, name)) {
+            Ok(true) => {
+                self.bytes += name.len() + value_bytes;
+                Choice::Take(())
+            }
+            Ok(false) => Choice::Skip,
+            Err(error) => {
+                self.next = Err(error);
+                Choice::Stop
+            }
+        }
+    }
+
+    /// The next cursor, which is 0 after the last page.
+    pub(crate) fn finish(self) -> Outcome<u64> {
+        self.next
     }
 }
 

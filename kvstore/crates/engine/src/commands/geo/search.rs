@@ -212,14 +212,16 @@ impl<'a> Search<'a> {
         let mut matches = Vec::new();
         'area: for scores in area.scores() {
             let ranks = zset.below(scores.start, false)..zset.below(scores.end, false);
-            for (member, score) in zset.range(ranks) {
+            let locate = |score| {
                 ctx.try_charge(cost::GEO_CANDIDATE, 1)?;
                 let point = Point::of(score);
-                if let Some(distance) = area.distance(point) {
-                    matches.push(Match { member, score, point, distance: distance / self.unit });
-                    if self.takes_any && matches.len() >= max {
-                        break 'area;
-                    }
+                Outcome::Ok(area.distance(point).map(|distance| (score, point, distance)))
+            };
+            for (member, found) in zset.select(ranks, |(_, score)| locate(score).transpose().into()) {
+                let (score, point, distance) = found?;
+                matches.push(Match { member, score, point, distance: distance / self.unit });
+                if self.takes_any && matches.len() >= max {
+                    break 'area;
                 }
             }
         }

@@ -136,16 +136,19 @@ fn hget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
 fn hmget(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let fields = ctx.hash(operands.required()?)?;
     ctx.try_charge(cost::MEMBER_LOOKUP, operands.clone().count())?;
-    let values = operands.map(|name| fields.get(name).map(|field| field.value));
-    check_reply_size(ctx, values.clone().map(Option::unwrap_or_default))?;
-    write::array(reply, values.clone().count());
-    values.for_each(|value| write_optional(reply, value));
+    let length = |name| fields.map_field(name, |field| field.value.len()).unwrap_or_default();
+    write::array(reply, check_reply_lengths(ctx, operands.clone().map(length))?);
+    for name in operands {
+        if fields.map_field(name, |field| write::bulk(reply, field.value)).is_none() {
+            write::null(reply);
+        }
+    }
     Ok(())
 }
 
 fn hexists(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let fields = ctx.hash(operands.required()?)?;
-    reply_integer(reply, fields.get(operands.required()?).is_some())
+    reply_integer(reply, fields.contains(operands.required()?))
 }
 
 fn hstrlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -158,20 +161,33 @@ fn hlen(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     reply_count(reply, ctx.hash(operands.required()?)?.len() as u64)
 }
 
-fn hgetall(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+/// Calls `header` with the number of fields, then writes the `strings` of each.
+fn write_fields<const N: usize>(
+    ctx: &Context<'_>,
+    mut operands: Operands<'_>,
+    reply: &mut BytesMut,
+    header: impl FnOnce(&mut BytesMut, usize),
+    strings: impl Fn(Field<'_>) -> [&[u8]; N],
+) -> Outcome {
     let fields = ctx.hash(operands.required()?)?;
-    let strings = fields.iter().flat_map(|field| [field.name, field.value]);
-    write_strings(ctx, reply, |reply, strings| write::map(reply, strings / 2), strings)
+    let count = fields.len();
+    let lengths = || fields.scan(|field| strings(field).map(<[u8]>::len)).flatten();
+    charge_selection(ctx, N * count, fields.bytes(), lengths)?;
+    header(reply, count);
+    fields.scan(|field| strings(field).map(|string| write::bulk(reply, string))).for_each(drop);
+    Ok(())
 }
 
-fn hkeys(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let fields = ctx.hash(operands.required()?)?;
-    write_strings(ctx, reply, write::array, fields.iter().map(|field| field.name))
+fn hgetall(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write_fields(ctx, operands, reply, write::map, |field| [field.name, field.value])
 }
 
-fn hvals(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    let fields = ctx.hash(operands.required()?)?;
-    write_strings(ctx, reply, write::array, fields.iter().map(|field| field.value))
+fn hkeys(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write_fields(ctx, operands, reply, write::array, |field| [field.name])
+}
+
+fn hvals(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    write_fields(ctx, operands, reply, write::array, |field| [field.value])
 }
 
 fn hscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -181,20 +197,20 @@ fn hscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(operands, true)?;
-    let fields = Hash::of(record.tables(ctx.pins()), ctx.clock()).walk(scan.position());
-    let fields = fields.map(|(position, field)| (position, (field.name, field.value)));
-    let (next, found) = scan.page(ctx, fields, |value| value.len())?;
-    let values = !scan.without_values;
-    let strings = found.iter().flat_map(|(name, value)| [Some(*name), values.then_some(*value)]);
-    write_page(ctx, reply, next, strings.flatten())
+    let (fields, mut page) = (Hash::of(record.tables(ctx.pins()), ctx.clock()), scan.page(ctx));
+    let found = fields.walk(scan.position(), |at, field| page.choose(at, field.name, field.value.len()));
+    let (found, values) = (found.collect::<Vec<_>>(), !scan.without_values);
+    let strings = found.iter().flat_map(|field| [Some(field.name), values.then_some(field.value)]);
+    write_page(ctx, reply, page.finish()?, strings.flatten())
 }
 
 fn hrandfield(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     let Some(wanted) = operands.next() else {
         let fields = ctx.hash(key)?;
-        let chosen = fields.at(&[ctx.random_below(fields.len())]);
-        return reply_optional(reply, chosen.first().map(|field| field.name));
+        let mut chosen = [ctx.random_below(fields.len())];
+        fields.locate(&mut chosen);
+        return reply_optional(reply, fields.name_at(chosen[0]));
     };
     let wanted = negatable(wanted)?;
     let with_values = operands.next();
@@ -208,11 +224,18 @@ fn hrandfield(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     if fields.expired() > 0 {
         ctx.charge(cost::HASH_FIELD_SKIP, fields.len());
     }
-    let chosen = fields.at(&sample_positions(ctx, fields.len(), wanted)?);
-    let chosen = chosen.iter();
+    let mut chosen = sample_positions(ctx, fields.len(), wanted)?;
+    fields.locate(&mut chosen);
+    let per_field = 1 + usize::from(with_values.is_some());
+    check_selection(ctx, per_field * chosen.len(), fields.bytes(), || {
+        let lengths = |at: &usize| fields.map_at(*at, |field| [field.name.len(), field.value.len()]);
+        chosen.iter().filter_map(lengths).flat_map(|lengths| lengths.into_iter().take(per_field))
+    })?;
     if with_values.is_none() {
-        return write_strings(ctx, reply, write::array, chosen.map(|field| field.name));
+        let names: Vec<_> = chosen.into_iter().filter_map(|at| fields.name_at(at)).collect();
+        return write_strings(ctx, reply, write::array, names.into_iter());
     }
-    let strings = chosen.flat_map(|field| [field.name, field.value]);
+    let chosen: Vec<_> = chosen.into_iter().filter_map(|at| fields.at(at)).collect();
+    let strings = chosen.iter().flat_map(|field| [field.name, field.value]);
     write_strings(ctx, reply, |reply, strings| write::pairs(reply, strings / 2), strings)
 }

@@ -84,7 +84,7 @@ fn expire(
     let results = ctx.update_hash(key, |hash| {
         let mut results = Vec::new();
         for name in names {
-            let present = hash.view().get(name).map(|field| field.expires_at);
+            let present = hash.view().map_field(name, |field| field.expires_at);
             let is_allowed =
                 |present| condition.is_none_or(|condition| condition.allows(present, expires_at as i64));
             results.push(match present {
@@ -122,7 +122,7 @@ pub(super) fn charge_rewrites<'a>(
     let fields = ctx.hash(key)?;
     ctx.try_charge(
         cost::MEMBER_BYTES,
-        names.filter_map(|name| fields.get(name)).map(|field| field.value.len()).sum(),
+        names.filter_map(|name| fields.map_field(name, |field| field.value.len())).sum(),
     )
 }
 
@@ -162,7 +162,7 @@ fn hpersist(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Bytes
     let results = ctx.update_hash(key, |hash| {
         let mut results = Vec::new();
         for name in names {
-            results.push(match hash.view().get(name).map(|field| field.expires_at) {
+            results.push(match hash.view().map_field(name, |field| field.expires_at) {
                 None => MISSING,
                 Some(None) => HAD_NONE,
                 Some(_) => {
@@ -192,7 +192,7 @@ fn reply_expiries(
     ctx.try_charge(cost::MEMBER_LOOKUP, names.clone().count())?;
     write::array(reply, names.clone().count());
     for name in names {
-        match fields.get(name).map(|field| field.expires_at) {
+        match fields.map_field(name, |field| field.expires_at) {
             None => write::integer(reply, MISSING),
             Some(None) => write::integer(reply, -1),
             Some(Some(expires_at)) => write::count(reply, results(expires_at)),

@@ -118,7 +118,8 @@ fn get_and_change(
 ) -> Outcome {
     charge_rewrites(ctx, key, names.iter().copied())?;
     let fields = ctx.hash(key)?;
-    check_reply_size(ctx, names.iter().map(|name| fields.get(name).map_or(&[][..], |field| field.value)))?;
+    let length = |name: &&[u8]| fields.map_field(name, |field| field.value.len()).unwrap_or_default();
+    check_reply_lengths(ctx, names.iter().map(length))?;
     write::array(reply, names.len());
     let is_affected = |field: Field<'_>| match ttl {
         FieldTtl::Keep => false,
@@ -126,7 +127,7 @@ fn get_and_change(
         FieldTtl::ExpireAt(_) | FieldTtl::Delete => true,
     };
     // A command that changes nothing must not abort transactions that watch the key.
-    if !names.iter().any(|name| fields.get(name).is_some_and(is_affected)) {
+    if !names.iter().any(|name| fields.map_field(name, is_affected) == Some(true)) {
         names.iter().for_each(|name| write_optional(reply, fields.get(name).map(|field| field.value)));
         return Ok(());
     }
@@ -157,7 +158,7 @@ fn hsetex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let (pairs, ttl) = (fields.as_chunks::<2>().0, ttl.unwrap_or(FieldTtl::Clear));
     let stored = ctx.hash(key)?;
     ctx.try_charge(cost::MEMBER_WRITE, pairs.len())?;
-    if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| stored.get(name).is_some() != wanted)) {
+    if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| stored.contains(name) != wanted)) {
         return reply_integer(reply, 0);
     }
     ctx.update_hash(key, |hash| {

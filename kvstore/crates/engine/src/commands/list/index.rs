@@ -75,7 +75,7 @@ fn linsert(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     let (pivot, element) = (operands.required()?, operands.required()?);
     let offset = keyword(side, [("BEFORE", 0), ("AFTER", 1)]).ok_or(CommandError::Syntax)?;
     let list = ctx.list(key)?;
-    let found = list.iter().position(|element| element == pivot);
+    let found = list.scan(0..list.len(), |element| element == pivot).position(|is_equal| is_equal);
     charge_search(ctx, found.unwrap_or(list.len()), pivot.len());
     let Some(resolved) = found else {
         return reply_integer(reply, if list.is_empty() { 0 } else { -1 });
@@ -86,29 +86,29 @@ fn linsert(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     reply_count(reply, length as u64)
 }
 
-/// The positions of matching elements, searching from one end: skips `skipped` matches, returns at most
-/// `wanted`, and visits at most `max` elements.
+/// Reports the positions of matching elements, searching from one end: skips `skipped` matches, reports at
+/// most `wanted`, and visits at most `max` elements.
 fn find(
     ctx: &Context<'_>,
     list: List<'_>,
     element: &[u8],
     from: End,
     (skipped, wanted, max): (usize, usize, usize),
-) -> Vec<usize> {
-    let mut walked = 0;
+    mut report: impl FnMut(usize),
+) {
+    let (positions, mut walked) = (from.positions(list.len(), max), 0);
     let is_equal = |candidate: &[u8]| {
         walked += 1;
         (candidate == element).then_some(walked - 1)
     };
-    let found = match from {
-        End::Left => list.iter().take(max).filter_map(is_equal).skip(skipped).take(wanted).collect(),
+    match from {
+        End::Left => list.scan(positions, is_equal).flatten().skip(skipped).take(wanted).for_each(report),
         End::Right => {
-            let found = list.back_from(list.len()).take(max).filter_map(is_equal).skip(skipped).take(wanted);
-            found.map(|distance| list.len() - 1 - distance).collect()
+            let found = list.scan_back(positions, is_equal).flatten().skip(skipped).take(wanted);
+            found.for_each(|distance| report(list.len() - 1 - distance));
         }
-    };
+    }
     charge_search(ctx, walked, element.len());
-    found
 }
 
 fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -136,7 +136,8 @@ fn lpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
     let from = if rank < 0 { End::Right } else { End::Left };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let limits = (skipped, count.map_or(1, or_unlimited), or_unlimited(max));
-    let found = find(ctx, ctx.list(key)?, element, from, limits);
+    let mut found = Vec::new();
+    find(ctx, ctx.list(key)?, element, from, limits, |position| found.push(position));
     if count.is_none() {
         let Some(position) = found.first() else { return reply_null(reply) };
         return reply_count(reply, *position as u64);
@@ -151,14 +152,19 @@ fn lrem(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let (count, element) = (negatable(operands.required()?)?, operands.required()?);
     let from = if count < 0 { End::Right } else { End::Left };
     let wanted = or_unlimited(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
-    let mut found = find(ctx, ctx.list(key)?, element, from, (0, wanted, usize::MAX));
-    write::count(reply, found.len() as u64);
-    if found.is_empty() {
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    find(ctx, ctx.list(key)?, element, from, (0, wanted, usize::MAX), |position| match runs.last_mut() {
+        Some(run) if run.end == position => run.end += 1,
+        Some(run) if run.start == position + 1 => run.start -= 1,
+        _ => runs.push(position..position + 1),
+    });
+    write::count(reply, runs.iter().map(|run| run.len() as u64).sum());
+    if runs.is_empty() {
         return Ok(());
     }
-    found.sort_unstable();
-    let runs: Vec<Range<usize>> =
-        found.chunk_by(|one, next| one + 1 == *next).map(|run| run[0]..run[0] + run.len()).collect();
+    if from == End::Right {
+        runs.reverse();
+    }
     remove_elements(ctx, key, &runs, "lrem")
 }
 

@@ -22,16 +22,18 @@ pub(super) fn write_elements(
     positions: Range<usize>,
     from: End,
 ) -> Outcome {
-    let bytes: usize = list.range(positions.clone()).map(|element| element.len() + FRAME_BYTES).sum();
     charge_search(ctx, positions.len(), 0);
-    check_reply_bytes(ctx, bytes, |max| {
-        format!("the elements have {bytes} bytes, one reply may have {max}; ask for fewer at once")
-    })?;
+    if list.bytes() + positions.len() * FRAME_BYTES > ctx.limits().reply_bytes {
+        let bytes: usize = list.scan(positions.clone(), |element| element.len() + FRAME_BYTES).sum();
+        check_reply_bytes(ctx, bytes, |max| {
+            format!("the elements have {bytes} bytes, one reply may have {max}; ask for fewer at once")
+        })?;
+    }
     write::array(reply, positions.len());
-    let mut write = |element| write::bulk(reply, element);
+    let write = |element: &[u8]| write::bulk(reply, element);
     match from {
-        End::Left => list.range(positions).for_each(&mut write),
-        End::Right => list.back_from(positions.end).take(positions.len()).for_each(&mut write),
+        End::Left => list.scan(positions, write).for_each(drop),
+        End::Right => list.scan_back(positions, write).for_each(drop),
     }
     Ok(())
 }

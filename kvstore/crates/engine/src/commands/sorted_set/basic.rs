@@ -140,10 +140,11 @@ fn zscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
         return write_page(ctx, reply, 0, [].into_iter());
     };
     let scan = scan.with(operands, false)?;
-    let (next, found) =
-        scan.page(ctx, SortedSet::of(record.tables(ctx.pins())).walk(scan.position()), |_| SCORE_BYTES)?;
+    let (zset, mut page) = (SortedSet::of(record.tables(ctx.pins())), scan.page(ctx));
+    let found = zset.walk(scan.position(), |at, member| page.choose(at, member, SCORE_BYTES));
     let convert = |(member, score)| (member, number::decimal(score));
-    let found: Vec<_> = found.into_iter().map(convert).collect();
+    let found: Vec<_> = found.map(convert).collect();
+    let next = page.finish()?;
     write_page(ctx, reply, next, found.iter().flat_map(|(member, score)| [*member, score.as_bytes()]))
 }
 
@@ -162,6 +163,7 @@ fn zrandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     }
     let zset = ctx.zset(key)?;
     let chosen = sample_positions(ctx, zset.len(), wanted)?;
+    check_selection(ctx, chosen.len(), zset.bytes(), || chosen.iter().map(|rank| zset.length_at(*rank)))?;
     let chosen: Vec<_> = chosen.into_iter().filter_map(|rank| zset.at(rank)).collect();
     write_members(ctx, reply, chosen.into_iter(), option.is_some())
 }

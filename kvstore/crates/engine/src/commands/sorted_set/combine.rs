@@ -64,6 +64,22 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// The members for which `score` returns a new score, with that score.
+    fn select(self, score: impl Fn(Scored<'_>) -> Option<f64>) -> Vec<Scored<'a>> {
+        match self {
+            Self::Scored(zset) => zset.select(0..zset.len(), |member| score(member).into()).collect(),
+            Self::Plain(members) => members.select(|member| score((member, 1.0)).into()).collect(),
+        }
+    }
+
+    /// The number of members that [`select`](Self::select) returns, up to `max`.
+    fn count(self, score: impl Fn(Scored<'_>) -> Option<f64>, max: usize) -> usize {
+        match self {
+            Self::Scored(zset) => zset.scan(0..zset.len(), score).flatten().take(max).count(),
+            Self::Plain(members) => members.scan(|member| score((member, 1.0))).flatten().take(max).count(),
+        }
+    }
+
     fn members(self) -> Box<dyn Iterator<Item = Scored<'a>> + 'a> {
         match self {
             Self::Scored(zset) => Box::new(zset.iter()),
@@ -160,19 +176,19 @@ impl<'a> Request<'a> {
                 return Err(CommandError::Syntax);
             }
         }
+        if combination != Combination::Difference {
+            // Sort by size, to look up the members of the smallest input in the others. The order also
+            // affects how floating-point sums are rounded.
+            found.sources.sort_by_key(|(source, _)| source.len());
+        }
         Ok(found)
     }
 
     /// The members of the result, ordered by score.
-    fn members(mut self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
-        if self.combination != Combination::Difference {
-            // Sort by size, to look up the members of the smallest input in the others. The order also
-            // affects how floating-point sums are rounded.
-            self.sources.sort_by_key(|(source, _)| source.len());
-        }
+    fn members(self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
         let mut found = match self.combination {
             Combination::Union => self.union(ctx)?,
-            _ => self.selection(ctx)?,
+            _ => self.candidates(ctx)?.select(|member| self.score(member)),
         };
         found.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(other.0)));
         Ok(found)
@@ -193,25 +209,27 @@ impl<'a> Request<'a> {
         Ok(found.into_iter().map(|(member, score)| (member, score + 0.0)).collect())
     }
 
-    /// The intersection or difference: the members of the first input that all or none of the others contain.
-    fn selection(&self, ctx: &Context<'_>) -> Outcome<Vec<Scored<'a>>> {
-        let Some(((first, weight), others)) = self.sources.split_first() else { return Ok(Vec::new()) };
-        ctx.try_charge(cost::MEMBER_LOOKUP, first.len().saturating_mul(others.len() + 1))?;
-        ctx.try_charge(cost::MEMBER_BYTES, first.bytes().saturating_mul(others.len() + 1))?;
-        let chosen = |(member, score): Scored<'a>| {
-            let mut score = number_or_zero(score * weight);
-            for (source, weight) in others {
-                match (source.score(member), self.combination) {
-                    (Some(other), Combination::Intersection) => {
-                        score = self.aggregate.of(score, other * weight);
-                    }
-                    (None, Combination::Difference) => {}
-                    _ => return None,
-                }
+    /// The first input, which contains the intersection or difference. Charges for looking its members up.
+    fn candidates(&self, ctx: &Context<'_>) -> Outcome<Source<'a>> {
+        let (first, _) = self.sources.first().ok_or(CommandError::Syntax)?;
+        ctx.try_charge(cost::MEMBER_LOOKUP, first.len().saturating_mul(self.sources.len()))?;
+        ctx.try_charge(cost::MEMBER_BYTES, first.bytes().saturating_mul(self.sources.len()))?;
+        Ok(*first)
+    }
+
+    /// The score of a candidate in the intersection or difference, if all or none of the other inputs contain
+    /// it.
+    fn score(&self, (member, score): Scored<'_>) -> Option<f64> {
+        let ((_, weight), others) = self.sources.split_first()?;
+        let mut score = number_or_zero(score * weight);
+        for (source, weight) in others {
+            match (source.score(member), self.combination) {
+                (Some(other), Combination::Intersection) => score = self.aggregate.of(score, other * weight),
+                (None, Combination::Difference) => {}
+                _ => return None,
             }
-            Some((member, score + 0.0))
-        };
-        Ok(first.members().filter_map(chosen).take(self.limit).collect())
+        }
+        Some(score + 0.0)
     }
 }
 
@@ -241,7 +259,7 @@ fn zdiff(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
 
 fn zintercard(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let request = Request::parse(ctx, operands, Combination::Intersection, Output::Count, "zintercard")?;
-    reply_count(reply, request.members(ctx)?.len() as u64)
+    reply_count(reply, request.candidates(ctx)?.count(|member| request.score(member), request.limit) as u64)
 }
 
 fn store(

@@ -92,12 +92,13 @@ fn popped(ctx: &mut Context<'_>, key: &[u8], end: End, count: usize) -> Outcome<
         return Ok(Vec::new());
     }
     ctx.try_charge(cost::ZSET_WRITE, count)?;
+    let ranks = if end == End::Min { 0..count } else { len - count..len };
+    charge_selection(ctx, count, zset.bytes(), || zset.scan(ranks.clone(), |(member, _)| member.len()))?;
     let own = |(member, score): Scored<'_>| (member.to_vec(), score);
-    let (ranks, event, popped): (_, _, Vec<_>) = match end {
-        End::Min => (0..count, "zpopmin", zset.range(0..count).map(own).collect()),
-        End::Max => (len - count..len, "zpopmax", zset.back(len - count..len).map(own).collect()),
+    let (event, popped) = match end {
+        End::Min => ("zpopmin", zset.scan(ranks.clone(), own).collect()),
+        End::Max => ("zpopmax", zset.scan_back(ranks.clone(), own).collect()),
     };
-    check_reply_size(ctx, popped.iter().map(|(member, _)| &member[..]))?;
     ctx.update_zset(key, |zset| zset.remove_ranks(ranks))?;
     ctx.notify(Classes::ZSET, event, key);
     ctx.notify_if_deleted(key);

@@ -198,7 +198,8 @@ impl<'a> Query<'a> {
     fn reply_range(&self, ctx: &Context<'_>, key: &[u8], reply: &mut BytesMut) -> Outcome {
         let zset = ctx.zset(key)?;
         let ranks = self.ranks(zset, ctx.version());
-        let count = check_reply_size(ctx, zset.range(ranks.clone()).map(|(member, _)| member))?;
+        let count = ranks.len();
+        charge_selection(ctx, count, zset.bytes(), || zset.scan(ranks.clone(), |(member, _)| member.len()))?;
         if self.with_scores {
             write::pairs(reply, count);
         } else {
@@ -211,9 +212,9 @@ impl<'a> Query<'a> {
             }
         };
         if self.is_reversed {
-            zset.back(ranks).for_each(write);
+            zset.scan_back(ranks, write).for_each(drop);
         } else {
-            zset.range(ranks).for_each(write);
+            zset.scan(ranks, write).for_each(drop);
         }
         Ok(())
     }

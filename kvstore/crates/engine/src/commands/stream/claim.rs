@@ -92,7 +92,7 @@ fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let claim = Claim::parse(operands.skip(ids.len()), idle, now)?;
     ctx.try_charge(cost::STREAM_CLAIM, ids.len())?;
     if !claim.just_ids {
-        charge_entries(ctx, ids.iter().filter_map(|id| stream.entry(*id)))?;
+        charge_entries(ctx, ids.iter().filter_map(|id| stream.entry_bytes(*id)))?;
     }
     let mut entries = BytesMut::new();
     let (is_new, count) = ctx.update_stream(key, |writer| {
@@ -104,16 +104,17 @@ fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         let mut count = 0;
         for id in ids {
             let stream = writer.view();
-            let Some(entry) = stream.entry(id) else {
+            let delivery = claim.of(stream.delivery(&group, id), &consumer, now);
+            let written = stream.map_entry(id, |entry| match delivery {
+                None => {}
+                Some(_) if claim.just_ids => write_id(&mut entries, id),
+                Some(_) => write_entry(&mut entries, entry),
+            });
+            if written.is_none() {
                 writer.acknowledge(&group, id);
                 continue;
-            };
-            let Some(delivery) = claim.of(stream.delivery(&group, id), &consumer, now) else { continue };
-            if claim.just_ids {
-                write_id(&mut entries, id);
-            } else {
-                write_entry(&mut entries, entry);
             }
+            let Some(delivery) = delivery else { continue };
             writer.deliver(&group, id, &delivery);
             consumer.active = Some(now);
             count += 1;
@@ -164,9 +165,11 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         left -= 1;
         ctx.try_charge(cost::STREAM_PENDING_READ, 1)?;
         let (id, delivery) = (item.id(), item.delivery());
-        match stream.entry(id) {
+        match stream.entry_bytes(id) {
             None => deleted.push(id),
-            Some(entry) if now.saturating_sub(delivery.at) >= min_idle => claimed.push((entry, delivery)),
+            Some(bytes) if now.saturating_sub(delivery.at) >= min_idle => {
+                claimed.push((id, delivery.count, bytes));
+            }
             Some(_) => {}
         }
     }
@@ -177,21 +180,20 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
     write_id(reply, next);
     write::array(reply, claimed.len());
     if just_ids {
-        claimed.iter().for_each(|(entry, _)| write_id(reply, entry.id()));
+        claimed.iter().for_each(|(id, ..)| write_id(reply, *id));
     } else {
-        charge_entries(ctx, claimed.iter().map(|(entry, _)| *entry))?;
-        claimed.iter().for_each(|(entry, _)| write_entry(reply, *entry));
+        charge_entries(ctx, claimed.iter().map(|(.., bytes)| *bytes))?;
+        claimed.iter().for_each(|(id, ..)| _ = stream.map_entry(*id, |entry| write_entry(reply, entry)));
     }
     write::array(reply, deleted.len());
     deleted.iter().for_each(|id| write_id(reply, *id));
-    let claimed: Vec<_> = claimed.into_iter().map(|(entry, delivery)| (entry.id(), delivery.count)).collect();
     let is_new = ctx.update_stream(key, |writer| {
         let (mut consumer, is_new) = find_or_create_consumer(writer, &group, name, now)?;
         if !claimed.is_empty() {
             consumer.active = Some(now);
         }
         writer.set_consumer(&group, name, &consumer);
-        for (id, count) in claimed {
+        for (id, count, _) in claimed {
             let count = count.wrapping_add(u64::from(!just_ids));
             writer.deliver(&group, id, &Delivery { consumer: consumer.owner, at: now, count });
         }

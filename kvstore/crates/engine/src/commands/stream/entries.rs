@@ -7,7 +7,7 @@ use super::shared::{
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
 use crate::spec::ClusterVersion;
-use crate::types::{Entry, Id, Stream, StreamMut, encode_fields, unsigned};
+use crate::types::{Id, Stream, StreamMut, encode_fields, unsigned};
 
 operations! {
     group = "stream";
@@ -184,7 +184,7 @@ impl Options {
         let length = stream.entries().len() + usize::from(added.is_some());
         let limit = if self.is_approximate { self.limit.unwrap_or(DEFAULT_LIMIT) } else { 0 };
         let mut selected = Vec::new();
-        for id in stream.entries().from(0).map(Entry::id).chain(added) {
+        for id in stream.entries().ids().chain(added) {
             let is_old = match threshold {
                 Threshold::Length(max) => length - selected.len() > max,
                 Threshold::Id(min) => id < min,
@@ -271,7 +271,7 @@ fn xtrim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
 fn xdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
     let Some(stream) = ctx.stream(key)? else { return reply_integer(reply, 0) };
-    let ids = existing_ids(operands, |id| stream.entry(id).is_some())?;
+    let ids = existing_ids(operands, |id| stream.contains(id))?;
     if let Some(greatest) = ids.last() {
         ctx.try_charge(cost::STREAM_WRITE, ids.len())?;
         ctx.update_stream(key, |writer| {
@@ -325,13 +325,13 @@ fn range(ctx: &Context<'_>, mut operands: Operands<'_>, is_reversed: bool, reply
     let (from, upto) = (stream.before(first), stream.up_to(last));
     let count = upto.saturating_sub(from).min(max);
     let from = if is_reversed { upto - count } else { from };
-    let entries = stream.entries().from(from).take(count);
-    charge_entries(ctx, entries.clone())?;
+    let (entries, positions) = (stream.entries(), from..from + count);
+    charge_entries(ctx, entries.sizes(positions.clone()))?;
     write::array(reply, count);
     if is_reversed {
-        stream.entries().back_from(upto).take(count).for_each(|entry| write_entry(reply, entry));
+        entries.scan_back(positions, |entry| write_entry(reply, entry)).for_each(drop);
     } else {
-        entries.for_each(|entry| write_entry(reply, entry));
+        entries.scan(positions, |entry| write_entry(reply, entry)).for_each(drop);
     }
     Ok(())
 }
@@ -352,20 +352,20 @@ fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
             }
             _ => exact_id(id, 0)?,
         };
-        let (from, end) = (stream.up_to(after), stream.entries().len());
-        if from < end {
-            found.push((key, stream.entries().from(from).take(request.max)));
+        let positions = stream.entries().positions(stream.up_to(after), request.max);
+        if !positions.is_empty() {
+            found.push((key, stream.entries(), positions));
         }
     }
-    charge_entries(ctx, found.iter().flat_map(|(_, entries)| entries.clone()))?;
+    charge_entries(ctx, found.iter().flat_map(|(_, entries, positions)| entries.sizes(positions.clone())))?;
     if found.is_empty() {
         return reply_null_array(reply);
     }
     write::lists(reply, found.len());
-    for (key, entries) in found {
+    for (key, entries, positions) in found {
         write::bulk(reply, key);
-        write::array(reply, entries.clone().count());
-        entries.for_each(|entry| write_entry(reply, entry));
+        write::array(reply, positions.len());
+        entries.scan(positions, |entry| write_entry(reply, entry)).for_each(drop);
     }
     Ok(())
 }

@@ -254,7 +254,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
         ctx.try_charge(cost::MEMBER_BYTES, group.len() + consumer.len())?;
         if ctx.is_metered() && !named.insert(key) {
             // An earlier read of this key changes what this one returns, so charge for the whole stream.
-            charge_entries(ctx, stream.entries().from(0))?;
+            charge_entries(ctx, stream.entries().sizes(0..stream.entries().len()))?;
             ctx.try_charge(cost::STREAM_PENDING_WRITE, stream.entries().len().min(request.max))?;
         }
         let after = match *id {
@@ -266,12 +266,12 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
         if let Some(after) = after {
             let consumer = stream.consumer(&found, consumer).unwrap_or_default();
             let pending = pending_after(stream, &consumer, after).take(max);
-            charge_entries(ctx, pending.filter_map(|id| stream.entry(id)))?;
+            charge_entries(ctx, pending.filter_map(|id| stream.entry_bytes(id)))?;
             left -= pending_after(stream, &consumer, after).take(max).count();
         } else {
-            let entries = stream.entries().from(stream.up_to(found.last)).take(max);
-            charge_entries(ctx, entries.clone())?;
-            left -= entries.count();
+            let positions = stream.entries().positions(stream.up_to(found.last), max);
+            charge_entries(ctx, stream.entries().sizes(positions.clone()))?;
+            left -= positions.len();
         }
         reads.push(StreamRead { key, after, max });
     }
@@ -328,8 +328,7 @@ fn deliver_entries(
         write::bulk(lists, read.key);
         write::array(lists, ids.len());
         for id in ids {
-            if let Some(entry) = stream.entry(id) {
-                write_entry(lists, entry);
+            if stream.map_entry(id, |entry| write_entry(lists, entry)).is_some() {
                 let count = stream.delivery(&group, id).unwrap_or_default().count.wrapping_add(1);
                 deliveries.push((id, count));
             } else {
@@ -348,10 +347,13 @@ fn deliver_entries(
         write::bulk(lists, read.key);
         write::array(lists, count);
         let progress = ReadProgress::of(stream, version);
-        for entry in stream.entries().from(first).take(count) {
+        let written = stream.entries().scan(first..first + count, |entry| {
             write_entry(lists, entry);
-            progress.advance(&mut group, entry.id());
-            deliveries.push((entry.id(), 1));
+            entry.id()
+        });
+        for id in written {
+            progress.advance(&mut group, id);
+            deliveries.push((id, 1));
         }
         writer.set_group(group_name, &group);
         if request.no_ack {

@@ -125,11 +125,11 @@ fn describe_stream(
     write_count(reply, "entries-added", metadata.added);
     write_named_id(reply, "recorded-first-entry-id", stream.first_id());
     if let Some(max) = max {
-        let shown = entries.from(0).take(max);
-        charge_entries(ctx, shown.clone())?;
+        let shown = entries.positions(0, max);
+        charge_entries(ctx, entries.sizes(shown.clone()))?;
         write::bulk(reply, b"entries");
-        write::array(reply, entries.len().min(max));
-        shown.for_each(|entry| write_entry(reply, entry));
+        write::array(reply, shown.len());
+        entries.scan(shown, |entry| write_entry(reply, entry)).for_each(drop);
         write::bulk(reply, b"groups");
         write::array(reply, stream.groups().len());
         let progress = ReadProgress::of(stream, ctx.version());
@@ -139,7 +139,7 @@ fn describe_stream(
     }
     write_count(reply, "groups", stream.groups().len() as u64);
     for (name, entry) in
-        [("first-entry", entries.at(0)), ("last-entry", entries.back_from(entries.len()).next())]
+        [("first-entry", entries.at(0)), ("last-entry", entries.at(entries.len().saturating_sub(1)))]
     {
         write::bulk(reply, name.as_bytes());
         match entry {

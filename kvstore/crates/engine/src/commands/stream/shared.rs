@@ -68,11 +68,11 @@ pub(super) fn write_entry(reply: &mut BytesMut, entry: Entry<'_>) {
     fields.for_each(|field| write::bulk(reply, field));
 }
 
-/// Charges for replying with these entries. Fails if they exceed the size limit or the budget.
-pub(super) fn charge_entries<'a>(ctx: &Context<'_>, entries: impl Iterator<Item = Entry<'a>>) -> Outcome {
+/// Charges for replying with entries of these sizes. Fails if they exceed the size limit or the budget.
+pub(super) fn charge_entries(ctx: &Context<'_>, sizes: impl Iterator<Item = usize>) -> Outcome {
     let (mut count, mut bytes) = (0, 0);
-    for entry in entries {
-        (count, bytes) = (count + 1, bytes + entry.bytes());
+    for size in sizes {
+        (count, bytes) = (count + 1, bytes + size);
         check_reply_bytes(ctx, bytes, |max| {
             format!("the entries have more than {max} bytes, the most of one reply; ask for fewer with COUNT")
         })?;

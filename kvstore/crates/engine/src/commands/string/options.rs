@@ -12,7 +12,7 @@ const DIGEST_DIGITS: usize = 16;
 pub(super) fn digest(ctx: &Context<'_>, string: StringRef<'_>) -> Outcome<String> {
     ctx.try_charge(cost::STRING_PASS, string.len())?;
     let mut hasher = Xxh3Default::new();
-    string.pieces(0..string.len()).for_each(|(_, piece)| hasher.update(piece));
+    string.pieces(0..string.len()).for_each(|(_, piece)| hasher.update(&piece));
     Ok(format!("{:0DIGEST_DIGITS$x}", hasher.digest()))
 }
 

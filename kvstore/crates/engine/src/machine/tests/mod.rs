@@ -1,5 +1,6 @@
 //! Tests of the whole state machine.
 
+mod bounded;
 mod budgets;
 mod databases;
 mod events;

@@ -1,8 +1,10 @@
 //! The counted, copy-on-write B-tree from which collections are built.
 
 mod node;
+mod rebuild;
 mod rows;
 mod run;
+mod scan;
 mod separator;
 mod stub;
 mod summary;
@@ -13,5 +15,6 @@ mod tree;
 pub(crate) use self::{
     rows::Rows,
     run::Row,
+    scan::Choice,
     tree::{Edge, Table},
 };

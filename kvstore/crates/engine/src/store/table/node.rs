@@ -56,7 +56,7 @@ impl Target<'_> {
         let (mut at, is_gap) = match self {
             Self::At(at) => (at, false),
             Self::Before(at) => (at, true),
-            Self::Keyed(key) => return (child_index(children, key), self),
+            Self::Keyed(key) => return (child_index(children, key, &Pins::default()), self),
         };
         let mut index = 0;
         // A row inserted between two children is appended to the left one.
@@ -79,7 +79,7 @@ pub(super) enum Node {
 pub(super) struct Child {
     pub(super) node: Node,
     pub(super) summary: Summary,
-    /// The key of the subtree's first row.
+    /// Stands for the key of the subtree's first row.
     pub(super) first: Separator,
     /// Whether all leaves of the subtree are known to be blobs.
     pub(super) is_sealed: bool,
@@ -105,10 +105,17 @@ impl Child {
 
     /// Updates `first` after the node has changed.
     fn refresh(&mut self) {
-        let pins = Pins::default();
-        let first = self.node.first_key(&pins);
-        if *self.first != *first {
-            self.first = Separator::from(first);
+        self.first.update(self.node.first_key(&Pins::default()));
+    }
+
+    /// Whether the key of the first row is at most `key`, according to the row itself.
+    #[inline(never)]
+    fn starts_at_or_before(&self, key: &[u8], pins: &Pins) -> bool {
+        let is_at_most = |run: &[u8]| Run(run).next().is_none_or(|row| compare(row.key, key).is_le());
+        match &self.node {
+            Node::Leaf(Page::Owned(run)) => is_at_most(run),
+            Node::Leaf(Page::Blob(blob)) => is_at_most(&pins.lease(blob)),
+            Node::Branch(children) => children.first().is_none_or(|it| it.starts_at_or_before(key, pins)),
         }
     }
 
@@ -160,6 +167,7 @@ impl Node {
         }
     }
 
+    /// The key of the first row. A branch knows only the prefix in its separator.
     pub(super) fn first_key<'a>(&'a self, pins: &'a Pins) -> &'a [u8] {
         match self {
             Self::Leaf(run) => Run(run.read(pins)).next().unwrap_or_default().key,
@@ -356,8 +364,9 @@ pub(super) fn leaves(children: &[Child]) -> impl Iterator<Item = (&Child, &Page)
 }
 
 /// The index of the child that contains, or would contain, `key`.
-pub(super) fn child_index(children: &[Child], key: &[u8]) -> usize {
-    children.partition_point(|child| child.first.is_at_most(key)).saturating_sub(1)
+pub(super) fn child_index(children: &[Child], key: &[u8], pins: &Pins) -> usize {
+    let later = children.get(1..).unwrap_or_default();
+    later.partition_point(|it| it.first.is_at_most(key).unwrap_or_else(|| it.starts_at_or_before(key, pins)))
 }
 
 /// Searches a run for `key`. Returns its position or insertion point, the byte offset, and the row if it

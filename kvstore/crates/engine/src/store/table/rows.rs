@@ -1,12 +1,12 @@
 //! Read access to the rows of a [`Table`](super::Table), or of a small table packed into its record.
 
-use std::{iter, ops::Range, slice};
+use std::{ops::Range, slice};
 
 use super::{
     node::{Child, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, child_index, leaves, search},
     run::{Row, Run},
 };
-use crate::store::tier::{Blob, Page, Pins};
+use crate::store::tier::{Blob, Lease, Page, Pins};
 
 /// The storage behind a `Rows` view.
 #[derive(Clone, Copy, Debug)]
@@ -14,12 +14,6 @@ enum Storage<'a> {
     Run(&'a [u8]),
     /// A leaf that is read only when one of its rows is needed.
     Blob(&'a Blob, &'a Pins),
-    Branch(&'a [Child], &'a Pins),
-}
-
-/// A node whose content is in memory.
-enum Loaded<'a> {
-    Run(&'a [u8]),
     Branch(&'a [Child], &'a Pins),
 }
 
@@ -59,13 +53,14 @@ impl<'a> Rows<'a> {
         Self::of(&child.node, child.summary.rows, pins)
     }
 
+    /// The rows of a leaf, which this pins. Empty for a branch.
     #[inline]
-    fn load(self) -> Loaded<'a> {
-        match self.storage {
-            Storage::Run(run) => Loaded::Run(run),
-            Storage::Blob(blob, pins) => Loaded::Run(pins.get(blob)),
-            Storage::Branch(children, pins) => Loaded::Branch(children, pins),
-        }
+    fn run(self) -> Run<'a> {
+        Run(match self.storage {
+            Storage::Run(run) => run,
+            Storage::Blob(blob, pins) => pins.get(blob),
+            Storage::Branch(..) => &[],
+        })
     }
 
     pub(crate) const fn len(self) -> usize {
@@ -92,37 +87,61 @@ impl<'a> Rows<'a> {
             .filter(|bytes| self.rows == 1 || *bytes <= MAX_LEAF_BYTES)
     }
 
-    /// The row at a position.
-    pub(crate) fn at(self, position: usize) -> Option<Row<'a>> {
-        self.from(position).next()
+    /// The bytes of a leaf. Empty for a branch.
+    #[inline]
+    pub(super) fn lease(self) -> Lease<'a> {
+        match self.storage {
+            Storage::Run(run) => Lease::Pinned(run),
+            Storage::Blob(blob, pins) => pins.lease(blob),
+            Storage::Branch(..) => Lease::Pinned(&[]),
+        }
     }
 
-    /// Iterates over the rows, starting at `position`.
-    pub(crate) fn from(self, position: usize) -> impl Iterator<Item = Row<'a>> + Clone {
-        let (mut unvisited, mut at, mut rows) = (Vec::new(), position, self);
-        let run = loop {
-            match rows.load() {
-                Loaded::Run(run) => {
-                    let mut run = Run(run);
-                    run.by_ref().take(at).for_each(drop);
-                    break run;
-                }
-                Loaded::Branch(children, pins) => {
-                    let mut rest = children.iter();
-                    let child = rest.find(|child| {
-                        let is_target = at < child.summary.rows;
-                        at -= if is_target { 0 } else { child.summary.rows };
-                        is_target
-                    });
-                    unvisited.push((rest, pins));
-                    match child {
-                        Some(child) => rows = Self::of_child(child, pins),
-                        None => break Run::default(),
-                    }
-                }
+    /// Finds the leaf that contains `position`, and the position within it. Reports each branch on the way,
+    /// with the index of the chosen child.
+    #[inline]
+    fn descend(self, position: usize, mut pass: impl FnMut(&'a [Child], usize, &'a Pins)) -> (Self, usize) {
+        let (mut rows, mut at) = (if position < self.rows { self } else { Self::default() }, position);
+        while let Storage::Branch(children, pins) = rows.storage {
+            let mut index = 0;
+            while at >= children[index].summary.rows {
+                (at, index) = (at - children[index].summary.rows, index + 1);
             }
-        };
-        Forward { run, unvisited }
+            pass(children, index, pins);
+            rows = Self::of_child(&children[index], pins);
+        }
+        (rows, at)
+    }
+
+    #[inline]
+    fn visit_at<T>(self, position: usize, visit: impl FnOnce(Row<'_>, &Lease<'a>) -> T) -> Option<T> {
+        let (leaf, at) = self.descend(position, |_, _, _| {});
+        let leaf = leaf.lease();
+        Run(&leaf).nth(at).map(|row| visit(row, &leaf))
+    }
+
+    /// The row at a position.
+    pub(crate) fn at(self, position: usize) -> Option<Row<'a>> {
+        self.visit_at(position, |row, leaf| row.kept(leaf))
+    }
+
+    /// The key of the row at a position. Its value does not stay in memory.
+    pub(crate) fn key_at(self, position: usize) -> Option<&'a [u8]> {
+        self.visit_at(position, |row, leaf| leaf.keep(row.key))
+    }
+
+    /// Maps the row at a position, which does not stay in memory.
+    pub(crate) fn map_at<T>(self, position: usize, map: impl FnOnce(Row<'_>) -> T) -> Option<T> {
+        self.visit_at(position, |row, _| map(row))
+    }
+
+    /// Iterates over the rows, starting at `position`. Pins every leaf that it passes; see also
+    /// [`scan`](Self::scan).
+    pub(crate) fn from(self, position: usize) -> impl Iterator<Item = Row<'a>> + Clone {
+        let (path, leaf, at) = Path::from(self, position);
+        let mut run = leaf.run();
+        run.by_ref().take(at).for_each(drop);
+        Forward { run, path }
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = Row<'a>> + Clone {
@@ -131,11 +150,8 @@ impl<'a> Rows<'a> {
 
     /// Visits all rows in order. Holds one leaf at a time, and adds none to the cache.
     pub(crate) fn visit_all<E>(self, mut visit: impl FnMut(Row<'_>) -> Result<(), E>) -> Result<(), E> {
-        match self.load() {
-            Loaded::Run(run) => Run(run).try_for_each(visit),
-            Loaded::Branch(children, _) => leaves(children)
-                .try_for_each(|(_, page)| Run(page.read(&Pins::bulk())).try_for_each(&mut visit)),
-        }
+        let Storage::Branch(children, _) = self.storage else { return self.run().try_for_each(visit) };
+        leaves(children).try_for_each(|(_, page)| Run(page.read(&Pins::bulk())).try_for_each(&mut visit))
     }
 
     /// Iterates over the rows in a range of positions.
@@ -143,61 +159,70 @@ impl<'a> Rows<'a> {
         self.from(range.start).take(range.len())
     }
 
-    /// Iterates backwards over the rows before `position`.
-    pub(crate) fn back_from(self, position: usize) -> impl Iterator<Item = Row<'a>> {
-        let mut waiting = vec![(self, position.min(self.rows))];
-        let mut last = Vec::new();
-        iter::from_fn(move || {
-            while last.is_empty() {
-                let (rows, upto) = waiting.pop()?;
-                match rows.load() {
-                    Loaded::Run(run) => last.extend(Run(run).take(upto)),
-                    Loaded::Branch(children, pins) => {
-                        let mut left = upto;
-                        for child in children {
-                            waiting.push((Self::of_child(child, pins), left.min(child.summary.rows)));
-                            left = left.saturating_sub(child.summary.rows);
-                            if left == 0 {
-                                break;
-                            }
-                        }
-                    }
-                }
-            }
-            last.pop()
-        })
+    /// In a keyed table, finds the leaf where `key` belongs. Reports the children before it at each level.
+    #[inline]
+    fn leaf_of(self, key: &[u8], mut pass: impl FnMut(&[Child])) -> Lease<'a> {
+        let mut rows = self;
+        while let Storage::Branch(children, pins) = rows.storage {
+            let (passed, rest) = children.split_at(child_index(children, key, pins));
+            pass(passed);
+            rows = rest.first().map(|child| Self::of_child(child, pins)).unwrap_or_default();
+        }
+        rows.lease()
     }
 
     /// In a keyed table, the position of the row with `key`, or its insertion point.
     pub(crate) fn find(self, key: &[u8]) -> Result<usize, usize> {
-        let (mut before, mut rows) = (0, self);
-        loop {
-            match rows.load() {
-                Loaded::Run(run) => {
-                    let (at, _, row) = search(run, key);
-                    return row.map(|_| before + at).ok_or(before + at);
-                }
-                Loaded::Branch(children, pins) => {
-                    let (passed, rest) = children.split_at(child_index(children, key));
-                    before += passed.iter().map(|child| child.summary.rows).sum::<usize>();
-                    let Some(child) = rest.first() else {
-                        return Err(before);
-                    };
-                    rows = Self::of_child(child, pins);
-                }
-            }
-        }
+        let mut before = 0;
+        let leaf =
+            self.leaf_of(key, |passed| before += passed.iter().map(|it| it.summary.rows).sum::<usize>());
+        let (at, _, row) = search(&leaf, key);
+        row.map(|_| before + at).ok_or(before + at)
     }
 
     /// In a keyed table, the value of the row with `key`.
     pub(crate) fn get(self, key: &[u8]) -> Option<&'a [u8]> {
-        let mut rows = self;
+        let leaf = self.leaf_of(key, |_| {});
+        search(&leaf, key).2.map(|row| leaf.keep(row.value))
+    }
+
+    /// In a keyed table, maps the row with `key`, which does not stay in memory.
+    pub(crate) fn map_keyed<T>(self, key: &[u8], map: impl FnOnce(Row<'_>) -> T) -> Option<T> {
+        search(&self.leaf_of(key, |_| {}), key).2.map(map)
+    }
+}
+
+/// The unvisited children at each level of a walk over the leaves, deepest last.
+#[derive(Clone, Default)]
+pub(super) struct Path<'a>(Vec<(slice::Iter<'a, Child>, &'a Pins)>);
+
+impl<'a> Path<'a> {
+    /// Starts a forward walk. Also returns the leaf that contains `position`, and the position within it.
+    #[inline]
+    pub(super) fn from(rows: Rows<'a>, position: usize) -> (Self, Rows<'a>, usize) {
+        let mut path = Self::default();
+        let (leaf, at) = rows.descend(position, |all, at, pins| path.0.push((all[at + 1..].iter(), pins)));
+        (path, leaf, at)
+    }
+
+    /// Like [`from`](Self::from), for a backward walk.
+    pub(super) fn back_from(rows: Rows<'a>, position: usize) -> (Self, Rows<'a>, usize) {
+        let mut path = Self::default();
+        let (leaf, at) = rows.descend(position, |all, at, pins| path.0.push((all[..at].iter(), pins)));
+        (path, leaf, at)
+    }
+
+    /// The next leaf. `next` takes a child from the end that suits the direction of the walk.
+    pub(super) fn step(
+        &mut self,
+        next: impl Fn(&mut slice::Iter<'a, Child>) -> Option<&'a Child>,
+    ) -> Option<Rows<'a>> {
         loop {
-            match rows.load() {
-                Loaded::Run(run) => return search(run, key).2.map(|row| row.value),
-                Loaded::Branch(children, pins) => {
-                    rows = Self::of_child(children.get(child_index(children, key))?, pins);
-                }
+            let &mut (ref mut children, pins) = self.0.last_mut()?;
+            match next(children) {
+                None => _ = self.0.pop(),
+                Some(Child { node: Node::Branch(children), .. }) => self.0.push((children.iter(), pins)),
+                Some(leaf) => return Some(Rows::of_child(leaf, pins)),
             }
         }
     }
@@ -206,8 +231,7 @@ impl<'a> Rows<'a> {
 #[derive(Clone)]
 struct Forward<'a> {
     run: Run<'a>,
-    /// The unvisited children at each level, deepest last.
-    unvisited: Vec<(slice::Iter<'a, Child>, &'a Pins)>,
+    path: Path<'a>,
 }
 
 impl<'a> Iterator for Forward<'a> {
@@ -218,12 +242,7 @@ impl<'a> Iterator for Forward<'a> {
             if let Some(row) = self.run.next() {
                 return Some(row);
             }
-            let &mut (ref mut children, pins) = self.unvisited.last_mut()?;
-            match children.next().map(|child| &child.node) {
-                None => _ = self.unvisited.pop(),
-                Some(Node::Leaf(run)) => self.run = Run(run.read(pins)),
-                Some(Node::Branch(children)) => self.unvisited.push((children.iter(), pins)),
-            }
+            self.run = self.path.step(Iterator::next)?.run();
         }
     }
 }

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use bytes::BufMut;
 
 use crate::spec::{put_varint, take_varint};
+use crate::store::tier::Lease;
 
 /// Compares keys lexicographically. Keys are short and most start with a hash, score or timestamp, so
 /// comparing the leading words as integers is faster than comparing bytes.
@@ -32,6 +33,12 @@ impl Row<'_> {
     pub(crate) fn bytes(&self) -> usize {
         let length = |bytes: &[u8]| bytes.len().checked_ilog2().map_or(1, |bits| bits as usize / 7 + 1);
         length(self.key) + length(self.value) + self.key.len() + self.value.len()
+    }
+
+    /// Extends the lifetime of a row of `leaf`.
+    #[inline]
+    pub(super) fn kept<'a>(self, leaf: &Lease<'a>) -> Row<'a> {
+        Row { key: leaf.keep(self.key), value: leaf.keep(self.value) }
     }
 
     pub(super) fn write_to(&self, run: &mut impl BufMut) {

@@ -1,4 +1,4 @@
-//! How a checkpoint stores a table: each leaf with its summary and first key. The branches are rebuilt from
+//! How a checkpoint stores a table: each leaf with its summary and separator. The branches are rebuilt from
 //! those.
 
 use std::io;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use triomphe::Arc;
 
 use super::{
-    node::{Child, MAX_CHILDREN, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, Target, leaves},
+    node::{Child, MAX_CHILDREN, Node, Target, leaves},
     rows::Rows,
     run::Row,
     summary::Summary,
@@ -41,22 +41,6 @@ impl Table {
         table
     }
 
-    /// Bulk-loads a table, which is much faster than pushing the rows one at a time.
-    pub(crate) fn of_rows<'a>(rows: impl IntoIterator<Item = Row<'a>>) -> Self {
-        let (mut level, mut run, mut count) = (Vec::new(), Vec::new(), 0);
-        let leaf = |run: &mut Vec<u8>| Child::new(Node::Leaf(Page::new(std::mem::take(run))));
-        for row in rows {
-            if count == MAX_LEAF_ROWS || count > 0 && run.len() + row.bytes() > MAX_LEAF_BYTES {
-                level.push(leaf(&mut run));
-                count = 0;
-            }
-            row.write_to(&mut run);
-            count += 1;
-        }
-        level.push(leaf(&mut run));
-        Self::of_leaves(level)
-    }
-
     pub(super) fn of_leaves(mut level: Vec<Child>) -> Self {
         while level.len() > 1 {
             let branches =
@@ -71,7 +55,7 @@ impl Table {
         Rows::of(&self.root, self.summary.rows, pins)
     }
 
-    /// The key of the first row, or an empty one. Reads no blob.
+    /// The first row's key or a [prefix](super::separator) of it, or an empty key. Reads no blob.
     pub(in crate::store) fn first_key<'a>(&'a self, pins: &'a Pins) -> &'a [u8] {
         self.root.first_key(pins)
     }
@@ -172,7 +156,7 @@ impl Table {
     }
 
     /// Collapses root branches that have a single child.
-    fn collapse_root(&mut self) {
+    pub(super) fn collapse_root(&mut self) {
         while let Node::Branch(children) = &mut self.root
             && children.len() == 1
             && let Some(only) = Arc::make_mut(children).pop()

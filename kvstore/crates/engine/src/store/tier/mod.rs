@@ -16,6 +16,7 @@ pub(super) use self::{
     blob::Blob,
     index::{malformed, put_bytes, take_bytes, take_number},
     page::Page,
+    pins::Lease,
     queues::Buffer,
 };
 pub(crate) use self::{

@@ -1,0 +1,125 @@
+//! Bulk loads and bulk changes, which are much faster than editing the rows one at a time.
+
+use std::{iter, mem, ops::Range, slice};
+
+use super::{
+    node::{Child, MAX_LEAF_BYTES, MAX_LEAF_ROWS, Node, leaves},
+    run::{Row, Run},
+    separator::Separator,
+    tree::{Edge, Table},
+};
+use crate::store::tier::{Disk, Page, Pins};
+
+/// A table that fits in this many leaves is repacked by a bulk change. A larger one shares the leaves that do
+/// not change with its new version, without reading them.
+const MAX_REPACKED_LEAVES: usize = 16;
+
+/// Packs rows into leaves.
+#[derive(Default)]
+struct Builder<'a> {
+    leaves: Vec<Child>,
+    /// The unfinished leaf.
+    run: Vec<u8>,
+    rows: usize,
+    /// Where finished leaves go.
+    disk: Option<&'a Disk>,
+}
+
+impl Builder<'_> {
+    fn push(&mut self, row: Row<'_>) {
+        if self.rows == MAX_LEAF_ROWS || self.run.len() + row.bytes() > MAX_LEAF_BYTES {
+            self.finish_leaf();
+        }
+        row.write_to(&mut self.run);
+        self.rows += 1;
+    }
+
+    fn finish_leaf(&mut self) {
+        if mem::take(&mut self.rows) > 0 {
+            let mut leaf = Child::new(Node::Leaf(Page::new(mem::take(&mut self.run))));
+            self.disk.inspect(|disk| leaf.seal(disk));
+            self.leaves.push(leaf);
+        }
+    }
+
+    /// Appends the rows of `table`, except for sorted and disjoint ranges of positions.
+    fn copy(&mut self, table: &Table, removed: impl Iterator<Item = Range<usize>>) {
+        let mut removed = removed.filter(|range| !range.is_empty()).peekable();
+        // The first range that ends after `position`.
+        let mut next_removed = |position| {
+            while removed.next_if(|range| range.end <= position).is_some() {}
+            removed.peek().cloned().unwrap_or(usize::MAX..usize::MAX)
+        };
+        let (node, summary) = (table.root.clone(), table.summary);
+        let root = Child { node, summary, first: Separator::from(&[][..]), is_sealed: false };
+        let (shares_leaves, mut positions) = (table.shares_leaves(), 0..0);
+        for (leaf, page) in leaves(slice::from_ref(&root)) {
+            positions = positions.end..positions.end + leaf.summary.rows;
+            let range = next_removed(positions.start);
+            if shares_leaves && positions.end <= range.start {
+                self.finish_leaf();
+                self.leaves.push(leaf.clone());
+            } else if positions.start < range.start || range.end < positions.end {
+                let pins = Pins::default();
+                for (position, row) in positions.clone().zip(Run(page.read(&pins))) {
+                    if position < next_removed(position).start {
+                        self.push(row);
+                    }
+                }
+            }
+        }
+    }
+
+    fn finish(mut self) -> Table {
+        self.finish_leaf();
+        let mut table = Table::of_leaves(self.leaves);
+        table.collapse_root();
+        table
+    }
+}
+
+impl Table {
+    pub(crate) fn of_rows<'a>(rows: impl IntoIterator<Item = Row<'a>>) -> Self {
+        let mut builder = Builder::default();
+        rows.into_iter().for_each(|row| builder.push(row));
+        builder.finish()
+    }
+
+    /// Adds `rows`, in their order, before the first row or after the last one.
+    pub(crate) fn extend<'a>(&mut self, edge: Edge, rows: impl Iterator<Item = Row<'a>>) {
+        let mut builder = Builder::default();
+        match edge {
+            Edge::First => {
+                rows.for_each(|row| builder.push(row));
+                builder.copy(self, iter::empty());
+            }
+            Edge::Last => {
+                builder.copy(self, iter::empty());
+                rows.for_each(|row| builder.push(row));
+            }
+        }
+        *self = builder.finish();
+    }
+
+    /// Removes sorted and disjoint ranges of positions. Moves each new leaf to `disk` once it is full.
+    pub(in crate::store) fn remove_all(
+        &mut self,
+        ranges: impl Iterator<Item = Range<usize>>,
+        disk: Option<&Disk>,
+    ) {
+        let shared_leaves = self.shares_leaves();
+        let mut builder = Builder { disk, ..Builder::default() };
+        builder.copy(self, ranges);
+        *self = builder.finish();
+        // What is left may fit in a record.
+        if shared_leaves && !self.shares_leaves() {
+            self.extend(Edge::Last, iter::empty());
+        }
+    }
+
+    fn shares_leaves(&self) -> bool {
+        let is_large = self.summary.rows > MAX_REPACKED_LEAVES * MAX_LEAF_ROWS
+            || self.summary.bytes > MAX_REPACKED_LEAVES * MAX_LEAF_BYTES;
+        is_large && self.run().is_none()
+    }
+}
