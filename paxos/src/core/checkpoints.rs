@@ -25,6 +25,10 @@ const PINNED_PER_SNAPSHOT_BYTE: u64 = 4;
 /// How many election timeouts to wait before retrying a failed save. Periodic saves are not delayed.
 const RETRY_TIMEOUTS: u32 = 8;
 
+/// The wait after a failed full snapshot doubles at most this many times. An attempt may fill the disk before
+/// it fails, so it must not be repeated at a high rate.
+const MAX_RETRY_DOUBLINGS: u32 = 6;
+
 /// The state of a replica that takes checkpoints.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Checkpoints {
@@ -36,7 +40,12 @@ pub(super) struct Checkpoints {
     wants_full: bool,
     /// The save in progress is a full snapshot.
     saves_full: bool,
+    /// When to retry a failed checkpoint.
     retry_at: Time,
+    /// No full snapshot is started before this time.
+    retry_full_at: Time,
+    /// The consecutive failures of full snapshots, up to [`MAX_RETRY_DOUBLINGS`].
+    full_failures: u32,
     transfers: BTreeMap<NodeId, Transfer>,
     /// The slot of an obsolete snapshot that has not yet been returned by
     /// [`Replica::take_obsolete_snapshots`].
@@ -111,11 +120,22 @@ impl Checkpoints {
     }
 
     pub(super) fn delay_retry(&mut self, now: Time, election_timeout: Duration) {
-        self.retry_at = now.plus(election_timeout * RETRY_TIMEOUTS);
+        let delay = election_timeout * RETRY_TIMEOUTS;
+        if self.saves_full {
+            self.retry_full_at = now.plus(delay.saturating_mul(1 << self.full_failures));
+            self.full_failures = (self.full_failures + 1).min(MAX_RETRY_DOUBLINGS);
+        } else {
+            self.retry_at = now.plus(delay);
+        }
+    }
+
+    fn may_save_full(&self, now: Time) -> bool {
+        now >= self.retry_at.max(self.retry_full_at)
     }
 
     /// Records that a full snapshot is durable in the store.
     pub(super) fn note_full(&mut self, upto: Slot) {
+        self.full_failures = 0;
         if self.full.is_none_or(|full| full.upto <= upto) {
             self.full = Some(Full { upto, bytes: None });
         }
@@ -169,7 +189,7 @@ impl Base {
             _ => checkpoints.usable_full(trimmed),
         };
         if served.is_none() {
-            let can_save = self.config.snapshots && !lacks_state && self.now >= checkpoints.retry_at;
+            let can_save = self.config.snapshots && !lacks_state && checkpoints.may_save_full(self.now);
             if !can_save || applied < upto.max(Slot(1)) {
                 self.send(peer, NoChunk::Gone.message(upto));
                 return None;
@@ -303,5 +323,23 @@ mod tests {
         assert!(pins(Some(1), 1_024) && !pins(Some(1), 1_025));
         assert!(pins(Some(1_000), 4_000) && !pins(Some(1_000), 4_001));
         assert!(pins(None, 100_000), "the size of the snapshot is not known yet");
+    }
+
+    #[test]
+    fn failed_full_snapshots_back_off_up_to_a_bound_and_do_not_delay_checkpoints() {
+        let (mut checkpoints, now) = (Checkpoints::default(), Time::default());
+        let fail = |checkpoints: &mut Checkpoints| {
+            checkpoints.wants_full = true;
+            checkpoints.begin_save();
+            checkpoints.delay_retry(now, Duration::from_secs(1));
+            checkpoints.end_save();
+            (0..1_000)
+                .find(|seconds| checkpoints.may_save_full(now.plus(Duration::from_secs(*seconds))))
+                .unwrap()
+        };
+        assert_eq!([(); 8].map(|()| fail(&mut checkpoints)), [8, 16, 32, 64, 128, 256, 512, 512]);
+        checkpoints.note_full(SNAPSHOT);
+        assert_eq!(fail(&mut checkpoints), 8);
+        assert!(checkpoints.is_due(SNAPSHOT, now));
     }
 }
