@@ -9,7 +9,7 @@ use crate::{
     snapshot::{CheckpointStore, Found, SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::{MachineError, SnapshotSource, StateMachine},
     storage::RecoveredGroup,
-    types::Slot,
+    types::{ChosenMembership, Slot},
 };
 
 /// Ends every message that rejects a database.
@@ -40,6 +40,15 @@ pub(crate) struct Opened {
     /// Set if the machine's state, which reaches this slot, came from another log of the group. The machine
     /// must not be queried or given commands until a peer's snapshot has replaced that state.
     pub(crate) distrusted: Option<Slot>,
+    /// The membership in this log's checkpoint. It is valid even if the database is behind the checkpoint.
+    pub(crate) checkpointed: Option<ChosenMembership>,
+}
+
+impl Opened {
+    /// The membership that was chosen at `at`, if the checkpoint has it and the log no longer does.
+    pub(crate) fn trimmed_membership(&self, at: Slot, trimmed: Slot) -> Option<ChosenMembership> {
+        self.checkpointed.clone().filter(|chosen| chosen.at == at && Slot::ZERO < at && at <= trimmed)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -74,10 +83,14 @@ pub(crate) fn open(
         return open_distrusted(store, own, log, machine);
     }
     database.set_provenance(own)?;
-    let (mut checkpoint, mut found) = (None, Found::default());
+    let (mut checkpoint, mut checkpointed, mut found) = (None, None, Found::default());
     if let Some(checkpoints) = store.and_then(SnapshotStore::checkpoints) {
-        match reopen(checkpoints, own, log.trimmed, machine) {
-            Ok(header) => checkpoint = header,
+        match try_reopen(checkpoints, own, log.trimmed, machine) {
+            Ok(Some((header, is_usable))) => {
+                checkpointed = Some(header.membership.clone());
+                checkpoint = is_usable.then_some(header);
+            }
+            Ok(None) => {}
             Err(OpenError::Snapshot(SnapshotError::Damaged { upto, detail, .. })) => {
                 found.damaged.push((upto, detail));
             }
@@ -90,7 +103,7 @@ pub(crate) fn open(
             checkpoints.remove_snapshots(own.group, header.upto)?;
         }
     }
-    let mut opened = open_snapshot(store, own, found, machine)?;
+    let mut opened = Opened { checkpointed, ..open_snapshot(store, own, found, machine)? };
     if opened.found.newest.is_none() {
         opened.is_checkpoint = checkpoint.is_some();
         opened.found.newest = checkpoint;
@@ -106,6 +119,18 @@ pub(crate) fn reopen<E: From<SnapshotError> + From<MachineError>>(
     trimmed: Slot,
     machine: &mut dyn StateMachine,
 ) -> Result<Option<SnapshotHeader>, E> {
+    let reopened = try_reopen::<E>(checkpoints, own, trimmed, machine)?;
+    Ok(reopened.and_then(|(header, is_usable)| is_usable.then_some(header)))
+}
+
+/// Like [`reopen`], but returns the header of any checkpoint of this log, and whether the replica can start
+/// from it.
+fn try_reopen<E: From<SnapshotError> + From<MachineError>>(
+    checkpoints: &dyn CheckpointStore,
+    own: Provenance,
+    trimmed: Slot,
+    machine: &mut dyn StateMachine,
+) -> Result<Option<(SnapshotHeader, bool)>, E> {
     let (Some(database), Some((header, mut from))) =
         (machine.persistent(), checkpoints.open_checkpoint(own.group)?)
     else {
@@ -114,13 +139,16 @@ pub(crate) fn reopen<E: From<SnapshotError> + From<MachineError>>(
     let mut provenance = [0; Provenance::BYTES];
     from.read_exact(&mut provenance).map_err(|error| SnapshotError::io("reading a checkpoint", error))?;
     let (group, upto) = (own.group, header.upto);
-    if provenance != own.to_bytes() || upto < trimmed {
+    if provenance != own.to_bytes() {
         return Ok(None);
+    }
+    if upto < trimmed {
+        return Ok(Some((header, false)));
     }
     database.reopen(upto, &mut from).map_err(|MachineError(why)| {
         MachineError(format!("group {group} could not be reopened from its checkpoint at slot {upto}: {why}"))
     })?;
-    Ok((machine.applied() >= upto).then_some(header))
+    Ok(Some((header, machine.applied() >= upto)))
 }
 
 /// Restores a machine that is behind the newest full snapshot.
@@ -171,7 +199,7 @@ fn open_distrusted(
             database.set_provenance(own.detached())?;
         }
     }
-    Ok(Opened { found: Found { newest: None, ..found }, is_checkpoint: false, distrusted: Some(reaches) })
+    Ok(Opened { found: Found { newest: None, ..found }, distrusted: Some(reaches), ..Opened::default() })
 }
 
 fn describe(other: Provenance) -> String {

@@ -300,10 +300,11 @@ impl Node {
         membership: Membership,
         recovered: &RecoveredGroup,
         mut machine: Box<dyn AnyMachine>,
-        Opened { found, is_checkpoint, distrusted }: Opened,
+        opened: Opened,
     ) -> Result<Group, NodeError> {
         let mut damaged = recovered.damaged.iter().copied().collect();
-        let in_force = self.load_membership(group, &membership, recovered, &found, &mut damaged).await?;
+        let in_force = self.load_membership(group, &membership, recovered, &opened, &mut damaged).await?;
+        let Opened { found, is_checkpoint, distrusted, .. } = opened;
         let newest = newest_slot(&found);
         let is_persistent = machine.persistent().is_some();
         if let Some(slot) = distrusted {
@@ -369,7 +370,7 @@ impl Node {
         if in_force.at > Slot::ZERO && in_force.membership.version == 0 {
             tracing::error!(
                 %group, %node, slot = %in_force.at,
-                "the membership entry is damaged; this node does not vote until it is repaired"
+                "the membership entry is damaged or lost; this node cannot lead until a peer has supplied it"
             );
         }
     }
@@ -453,22 +454,25 @@ impl Node {
     }
 
     /// Loads the membership in effect at the stored commit index. Returns `first` if the membership has never
-    /// changed, the snapshot's membership if the snapshot covers the latest change, and an empty membership
-    /// if the change's log entry is damaged or lost.
+    /// changed, that of a snapshot or checkpoint that covers the latest change, and an empty membership if the
+    /// change's log entry is damaged or lost.
     async fn load_membership(
         &self,
         group: GroupId,
         first: &Membership,
         recovered: &RecoveredGroup,
-        snapshots: &Found,
+        opened: &Opened,
         damaged: &mut BTreeSet<Slot>,
     ) -> Result<ChosenMembership, NodeError> {
         let at = recovered.hard_state.membership;
         if at == Slot::ZERO {
             return Ok(ChosenMembership::first(first.clone()));
         }
-        if let Some(header) = snapshots.newest.as_ref().filter(|header| at <= header.upto) {
+        if let Some(header) = opened.found.newest.as_ref().filter(|header| at <= header.upto) {
             return Ok(header.membership.clone());
+        }
+        if let Some(chosen) = opened.trimmed_membership(at, recovered.trimmed) {
+            return Ok(chosen);
         }
         let is_lost = at <= recovered.trimmed || damaged.contains(&at);
         let loaded = if is_lost { Loaded::default() } else { self.load(group, at, at).await? };

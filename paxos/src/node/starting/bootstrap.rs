@@ -117,5 +117,5 @@ fn save_first(
         snapshots::save(store, &header, machine.snapshot()?, Cancel::default())?;
     }
     let found = Found { newest: Some(header), ..Found::default() };
-    Ok(Opened { found, is_checkpoint, distrusted: None })
+    Ok(Opened { found, is_checkpoint, ..Opened::default() })
 }

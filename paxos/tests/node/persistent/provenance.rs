@@ -136,11 +136,29 @@ async fn a_sole_member_with_an_outdated_database_says_what_to_do() {
     let database = Database::default();
     cluster.spawn(1).await.add_group(GROUP, members([1]), database.clone()).await.unwrap();
     cluster.write(1, 0..10).await;
+    // The entry that records the member's disk is trimmed along with the rows.
+    eventually(async || (cluster.group(1).membership().borrow().version > 1).then_some(())).await;
     let older = Database::with(database.contents());
     cluster.write(1, 10..100).await;
     cluster.crash(1).await;
     let why = cluster.spawn(1).await.add_group(GROUP, members([1]), older).await.unwrap_err().to_string();
     assert!(why.contains("older than the last checkpoint") && why.contains("bootstrap_group"), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lost_its_database_takes_a_trimmed_membership_from_its_checkpoint() {
+    let mut cluster = Cluster::with_rows(10).await;
+    sleep(Duration::from_secs(10)).await;
+    cluster.write(1, 10..100).await;
+    let membership = cluster.group(3).membership().borrow().clone();
+    assert!(membership.version > 1, "the log has recorded the members' disks");
+    cluster.crash(3).await;
+    cluster.host(3).database = Database::default();
+    cluster.network.cut_off(3);
+    let status = cluster.start(3).await.unwrap().status().await.replica;
+    assert_eq!((status.lacks_snapshot, status.membership), (true, membership));
+    cluster.network.reconnect(3);
+    cluster.assert_rows(0..100).await;
 }
 
 #[tokio::test(start_paused = true)]

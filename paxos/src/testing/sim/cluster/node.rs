@@ -247,8 +247,9 @@ impl<W: Workload> Cluster<'_, W> {
     ) -> Result<Instance<W::Machine>, Violation> {
         self.observe_damage_at_start(node, group);
         let seed = self.random.bits();
-        let (machine, Opened { found, is_checkpoint, distrusted }) = self.open_machine(node, group)?;
-        let snapshot = found.newest;
+        let (machine, opened) = self.open_machine(node, group)?;
+        let Opened { is_checkpoint, distrusted, .. } = opened;
+        let snapshot = opened.found.newest.clone();
         let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
         let Node { id, storage, disk, .. } = &self.nodes[node];
         let now = self.nodes[node].clock(self.now);
@@ -267,7 +268,9 @@ impl<W: Workload> Cluster<'_, W> {
             identity: Identity { cluster: CLUSTER, node: *id, storage: *storage },
             incarnation,
             seed,
-            membership: state.membership(first),
+            membership: opened
+                .trimmed_membership(state.hard.membership, state.trimmed)
+                .unwrap_or_else(|| state.membership(first)),
             hard_state: state.hard,
             trimmed: state.trimmed,
             tail,
