@@ -2,6 +2,9 @@
 //!
 //! A power failure can leave holes in the unsynced part of the journal. fjall accepts a journal that ends
 //! early, but refuses to open one in which a complete batch has a wrong checksum.
+//!
+//! Such a hole cannot be told from corruption of synced data. The caller detects that loss, because it finds
+//! an older checkpoint than its log requires, or a checkpoint that refers to missing blobs.
 
 use std::{
     fs::{self, File},
@@ -12,6 +15,9 @@ use std::{
 use fjall::Database;
 
 use super::to_io;
+
+/// A copy of the last journal that was truncated.
+const REJECTED: &str = "rejected-journal";
 
 /// Truncates the newest journal to its longest prefix that fjall accepts. The format is private, so this
 /// bisects with a scratch database.
@@ -33,6 +39,13 @@ pub(super) fn truncate(directory: &Path) -> io::Result<()> {
         if accepts(middle)? { accepted = middle } else { rejected = middle }
     }
     let _ = fs::remove_dir_all(&scratch);
+    let copy = directory.join(REJECTED);
+    fs::copy(&journal, &copy)?;
+    File::open(&copy)?.sync_all()?;
+    tracing::warn!(
+        journal = %journal.display(), offset = accepted, copy = %copy.display(),
+        "truncating the value store's journal at a wrong checksum; unless the power failed, check the disk"
+    );
     File::options().write(true).open(journal)?.set_len(accepted)
 }
 
@@ -62,10 +75,12 @@ mod tests {
         let mut bytes = Vec::new();
         File::open(&journal).unwrap().take(32_768).read_to_end(&mut bytes).unwrap();
         bytes[4_096..8_192].fill(0);
-        fs::write(journal, bytes).unwrap();
+        fs::write(journal, &bytes).unwrap();
+        fs::write(directory.path().join(REJECTED), "an earlier copy").unwrap();
 
         let store = FjallBlobs::open(directory.path()).unwrap();
         assert_eq!(store.get(synced).unwrap().unwrap(), "synced");
         assert_eq!(store.get(torn).unwrap(), None);
+        assert!(fs::read(directory.path().join(REJECTED)).unwrap() == bytes);
     }
 }
