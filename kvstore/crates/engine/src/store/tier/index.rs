@@ -73,12 +73,18 @@ impl Index {
         let (mut saved, mut checkpoint, mut bytes) = (Saved::default(), None, 0);
         if let Some(&root) = stubs.numbers.iter().rfind(|number| is_root(**number)) {
             let (header, segments) = decode_root(&disk.read(root, None)?)?;
-            let mut from =
-                SegmentReader { disk: &disk, rest: segments.iter(), current: Cursor::default(), bytes: 0 };
+            let mut from = SegmentReader {
+                disk: &disk,
+                rest: segments.iter(),
+                current: Cursor::default(),
+                bytes: 0,
+                failure: None,
+            };
             let content = read(&disk, &mut from, &mut stubs);
             // An index with valid checksums that cannot be decoded is not damaged: a newer release wrote it.
             let content = content.map_err(|error| match disk.damage() {
-                Some(damage) => invalid(damage),
+                // A failed read keeps its kind, because it may succeed the next time.
+                Some(damage) => io::Error::new(from.failure.unwrap_or(io::ErrorKind::InvalidData), damage),
                 None => io::Error::new(io::ErrorKind::Unsupported, error),
             })?;
             (checkpoint, bytes) = (Some((header, content)), from.bytes);
@@ -213,6 +219,7 @@ struct SegmentReader<'a> {
     rest: std::slice::Iter<'a, u64>,
     current: Cursor<Vec<u8>>,
     bytes: u64,
+    failure: Option<io::ErrorKind>,
 }
 
 impl Read for SegmentReader<'_> {
@@ -220,7 +227,9 @@ impl Read for SegmentReader<'_> {
         if self.current.position() == self.current.get_ref().len() as u64
             && let Some(number) = self.rest.next()
         {
-            self.current = Cursor::new(self.disk.read(*number, None)?);
+            let segment =
+                self.disk.read(*number, None).inspect_err(|error| self.failure = Some(error.kind()))?;
+            self.current = Cursor::new(segment);
             self.bytes += self.current.get_ref().len() as u64;
         }
         self.current.read(to)
@@ -280,4 +289,26 @@ pub(in crate::store) fn malformed() -> io::Error {
 
 fn invalid(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kvstore_blobs::{MemoryBlobs, Operation};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_read_of_a_segment_is_not_reported_as_corruption() {
+        let blobs = MemoryBlobs::new();
+        let cache = ValueCache::new(Arc::new(blobs.clone()), 0).unwrap();
+        let index = Index::open(&cache, 0, |_, _, _| Ok(())).unwrap().index;
+        index.save(index.begin(), b"header", |to, _| to.write_all(b"index")).unwrap();
+        let opened = Index::open(&cache, 0, |_, from, _| {
+            blobs.fail(Operation::Get);
+            io::read_to_string(from)
+        });
+        assert_eq!(opened.err().map(|error| error.kind()), Some(io::ErrorKind::Other));
+    }
 }
