@@ -15,7 +15,7 @@ mod role;
 mod sentinel;
 mod socket;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod transaction;
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::{
 /// A pipeline of this many `ECHO` commands exceeds the kernel's socket buffers.
 const LONG: usize = 20_000;
 
-pub(super) fn settings() -> Settings {
+pub(crate) fn settings() -> Settings {
     Settings {
         node: NodeId(1),
         cluster: "test".into(),

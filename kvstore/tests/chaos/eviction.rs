@@ -15,6 +15,8 @@ use crate::{
     run::{NODES, TIMEOUT, agree, directory},
 };
 
+/// Nodes with and without `--value-cache` must evict the same keys.
+const STORAGE: &str = if cfg!(feature = "fjall") { "wal_with_fjall,wal" } else { "wal" };
 const MAX_MEMORY: u64 = 100_000;
 /// Ten times as many as fit.
 const KEYS: u32 = 1_000;
@@ -96,7 +98,7 @@ fn replicas_stay_equal_and_within_the_limit_while_they_evict() {
     for seed in first..first + number("KVSTORE_CHAOS_SEEDS", 1) {
         block_on(async {
             let (directory, mut nemesis) = (directory(), Nemesis::new(seed));
-            let mut nodes = Nodes::start(NODES, 0, directory.path(), "wal").await;
+            let mut nodes = Nodes::start(NODES, 0, directory.path(), STORAGE).await;
             if let Err(text) = evict_under_faults(&mut nodes, &mut nemesis, seed).await {
                 panic!(
                     "seed {seed}: {text}\nkept: {}\n{}",

@@ -113,7 +113,7 @@ async fn wait_until_serving_with_full_disk(run: &mut Run, node: usize) -> Result
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let works = timeout(ATTEMPT_TIMEOUT, run.wait_until_serving()).await;
-        if works == Ok(Ok(())) || run.storage != "wal" && run.nodes.has_exited(node) {
+        if works == Ok(Ok(())) || !run.storage.starts_with("wal") && run.nodes.has_exited(node) {
             return Ok(());
         }
         if Instant::now() > deadline {
@@ -144,8 +144,8 @@ async fn write_through(run: &Run, node: usize) -> Result<(), String> {
     }
 }
 
-fn a_disk_fills_up(storage: &str) {
-    for (victim, seed) in [(Victim::Follower, 1), (Victim::Leader, 2)] {
+fn a_disk_fills_up(storage: &str, victims: &[Victim]) {
+    for (&victim, seed) in victims.iter().zip(1..) {
         let directory = run::directory();
         let disks = (1..=run::NODES).map(|node| SmallDisk::mount(&nodes::data_dir(directory.path(), node)));
         let disks = match disks.collect::<Result<Vec<_>, _>>() {
@@ -164,17 +164,23 @@ fn a_disk_fills_up(storage: &str) {
 #[cfg(feature = "wal")]
 #[test]
 fn wal_survives_a_full_disk() {
-    a_disk_fills_up("wal");
+    a_disk_fills_up("wal", &[Victim::Follower, Victim::Leader]);
 }
 
 #[cfg(feature = "leveldb")]
 #[test]
 fn leveldb_survives_a_full_disk() {
-    a_disk_fills_up("leveldb");
+    a_disk_fills_up("leveldb", &[Victim::Follower, Victim::Leader]);
 }
 
 #[cfg(feature = "sqlite")]
 #[test]
 fn sqlite_survives_a_full_disk() {
-    a_disk_fills_up("sqlite");
+    a_disk_fills_up("sqlite", &[Victim::Follower, Victim::Leader]);
+}
+
+#[cfg(all(feature = "wal", feature = "fjall"))]
+#[test]
+fn wal_with_fjall_survives_a_full_disk() {
+    a_disk_fills_up("wal_with_fjall", &[Victim::Leader]);
 }

@@ -136,7 +136,7 @@ impl Nodes {
         command
             .args(flags)
             .args(["--cluster-id", "chaos"])
-            .args(storage_flags(&self.storage))
+            .args(storage_flags(&self.storage, node))
             .args(["--resp", &self.resp[node - 1], "--http", &self.http[node - 1]])
             .args(["--data-dir", &data_dir, "--exit-with-stdin"])
             .stdin(Stdio::piped())
@@ -272,8 +272,10 @@ impl Drop for Nodes {
 }
 
 /// `storage` is a log backend, or `BACKEND_with_ENGINE` for nodes that keep every value on disk. Those take
-/// frequent checkpoints, so that faults interrupt them, and nodes that were down need a snapshot.
-fn storage_flags(storage: &str) -> Vec<&str> {
+/// frequent checkpoints, so that faults interrupt them, and nodes that were down need a snapshot. A list
+/// that is separated by commas assigns its items to the nodes in turn.
+fn storage_flags(storage: &str, node: usize) -> Vec<&str> {
+    let storage = storage.split(',').cycle().nth(node - 1).expect("at least one item");
     let Some((backend, engine)) = storage.split_once("_with_") else { return vec!["--storage", storage] };
     let checkpoints = ["--snapshot-entries", "100", "--snapshot-tail", "100"];
     [&["--storage", backend, "--value-cache", "1", "--value-storage", engine][..], &checkpoints].concat()

@@ -148,7 +148,11 @@ fn flush(cluster: &Cluster) {
 
 /// Starts a cluster and waits until its cluster version supports databases and TTLs.
 fn cluster() -> Cluster {
-    let cluster = Cluster::start(1, &["--groups", "2"]);
+    cluster_with(&[])
+}
+
+fn cluster_with(flags: &[&str]) -> Cluster {
+    let cluster = Cluster::start(1, &[&["--groups", "2"], flags].concat());
     for key in ["a", "b", "c", "d"] {
         let set = || {
             redis::cmd("SET")
@@ -373,10 +377,11 @@ fn rdb_files_of_newer_versions_are_imported() {
 }
 
 /// Each server ran the commands in `every-type.txt`, with its compact encodings limited to four elements, and
-/// saved the fixture. Redis 8.8 also has a vector set.
+/// saved the fixture. Redis 8.8 also has a vector set. The importing node keeps every value on disk.
 #[test]
 fn every_type_and_encoding_of_current_servers_is_imported_or_named() {
-    let (cluster, fixtures) = (cluster(), Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures"));
+    let cluster = cluster_with(if cfg!(feature = "fjall") { &["--value-cache", "1"] } else { &[] });
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/rdb/fixtures");
     let commands = std::fs::read_to_string(fixtures.join("every-type.txt")).expect("a file");
     run_commands(&mut cluster.connect(1), &commands.trim().replace('\n', ";"));
     let expected = contents(&cluster);

@@ -121,13 +121,17 @@ impl Memory {
     /// That happens when the sizes of values shift: the pages of the old size stay until their last key is
     /// gone.
     pub(crate) fn pressure_limit(&self, cluster: &Cluster) -> Option<u64> {
+        self.pressure_limit_with(cluster, cgroup::anonymous_bytes)
+    }
+
+    fn pressure_limit_with(&self, cluster: &Cluster, resident: fn() -> Option<u64>) -> Option<u64> {
         let (cgroup, configured) = (self.cgroup_limit?, self.configured_limit()?);
         // A replica that is loading a snapshot has not reported the memory that it fills. With values on
         // disk, eviction frees no memory, because the cache refills.
         if cluster.replicas.iter().any(|replica| !replica.is_up_to_date() || replica.has_value_cache()) {
             return None;
         }
-        limit_under_pressure(configured, self.tracker.used_memory(), cgroup::anonymous_bytes()?, cgroup)
+        limit_under_pressure(configured, self.tracker.used_memory(), resident()?, cgroup)
     }
 
     /// Every voter stores all keys, so the lowest limit applies to all of them.
@@ -275,5 +279,35 @@ mod tests {
         ] {
             assert_eq!(limit_under_pressure(400, used, resident, 800), expected, "{used} {resident}");
         }
+    }
+
+    #[cfg(all(feature = "memory", feature = "fjall"))]
+    #[tokio::test]
+    async fn a_node_that_is_catching_up_or_keeps_values_on_disk_never_lowers_the_limit() {
+        use kvstore_engine::{Machine, session_limits};
+        use paxos::{GroupId, Member, Membership, Node, sessions::Sessions, storage::Owner};
+        use paxos_transports::tcp::{Tcp, TcpConfig};
+
+        use crate::{server::tests::settings, settings::ClusterMode, values::ValueStore};
+
+        let (settings, directory) = (settings(), tempfile::tempdir().unwrap());
+        let owner = Owner { cluster: settings.cluster_id, node: settings.node };
+        let storage = paxos_backends::open(paxos_backends::Backend::Memory, directory.path(), owner).unwrap();
+        let node =
+            Node::builder(storage, Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap()).spawn().await.unwrap();
+        let members = Membership::new([Member::voter(settings.node, "127.0.0.1:1")]);
+        let machine = Sessions::with_limits(Machine::default(), session_limits());
+        let group = node.add_group(GroupId(0), members, machine).await.unwrap();
+        let cluster = Cluster::new(settings, ClusterMode::No, vec![group]);
+        let memory = Memory { cgroup_limit: Some(800), ..Memory::default() };
+        memory.tuning.max_memory.set(400);
+        let limit = || memory.pressure_limit_with(&cluster, || Some(790));
+
+        assert_eq!(limit(), None);
+        cluster.replicas[0].connect().await;
+        assert_eq!(limit(), Some(100));
+        let store = ValueStore::open(kvstore_blobs::Engine::Fjall, directory.path(), 0).unwrap();
+        cluster.set_value_store(Arc::new(store));
+        assert_eq!(limit(), None);
     }
 }
