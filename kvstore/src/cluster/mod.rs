@@ -6,6 +6,7 @@ mod announcement;
 mod availability;
 mod calls;
 mod clock;
+mod copies;
 mod directory;
 mod expiry;
 mod functions;
@@ -23,6 +24,7 @@ pub(crate) use self::{
     announcement::Announcement,
     availability::Availability,
     calls::{Callee, Calls, Incoming},
+    copies::COPIES_REQUEST,
     functions::copy_functions,
     load::Load,
     peers::Peers,

@@ -134,6 +134,11 @@ pub(super) enum Cause {
     #[error("group {0} cannot start: {1}")]
     Group(u32, NodeError),
     #[error(
+        "the value store was damaged and is now in {store}, but group {group} cannot be rebuilt; if this node \
+         is the only member, restore a backup ({error})"
+    )]
+    Unrepairable { group: u32, store: PathBuf, error: StorageError },
+    #[error(
         "--join: no node of the cluster answers ({0}); pass the peer address of one of them, as in \
          127.0.0.1:7101"
     )]

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use kvstore_engine::{NodeAddresses, session_limits};
-use paxos::{GroupId, Member, Membership, NodeId, Read, node::Group, sessions::Sessions};
+use paxos::{
+    GroupId, Member, Membership, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions,
+};
 use tokio::sync::SetOnce;
 
 use super::{
@@ -22,6 +24,7 @@ use crate::{
     resp::Limits,
     server::{self, Server, http},
     settings::{Settings, Tuning},
+    values::ValueDirectory,
 };
 
 pub(super) const MAX_HTTP_CONNECTIONS: usize = http::MAX_CONNECTIONS;
@@ -59,7 +62,7 @@ impl Servers {
             } else {
                 consensus.add_group(GroupId(id), membership.clone(), machine).await
             };
-            groups.push(group.map_err(|error| Cause::Group(id, error))?);
+            groups.push(group.map_err(|error| group_error(config, id, error))?);
         }
 
         let settings = Settings {
@@ -91,7 +94,7 @@ impl Servers {
         if let Some(store) = values {
             server.cluster.set_value_store(Arc::clone(&store));
             let (data_dir, groups, restart) = (config.data_dir.clone(), groups.clone(), Arc::clone(&restart));
-            let maintenance = Maintenance { node: NodeId(config.id), data_dir, store, groups };
+            let maintenance = Maintenance { cluster: Arc::clone(&server.cluster), data_dir, store, groups };
             background.spawn(async move { drop(restart.set(maintenance.run().await)) });
         }
         let (clients, timeout) = (
@@ -130,5 +133,14 @@ impl Servers {
     /// Makes `/readyz` and the status report say that the node is stopping.
     pub(super) fn mark_stopping(&self) {
         self.server.services.metrics.stopping.set(1);
+    }
+}
+
+fn group_error(config: &Config, group: u32, error: NodeError) -> Cause {
+    match (ValueDirectory::new(&config.data_dir).damaged(), error) {
+        (Some(store), NodeError::Storage(error @ StorageError::Corrupt(_))) => {
+            Cause::Unrepairable { group, store, error }
+        }
+        (_, error) => Cause::Group(group, error),
     }
 }

@@ -77,6 +77,23 @@ fn checkpoint(cluster: &Cluster, node: usize) {
     });
 }
 
+/// With its whole log, node 1 would rebuild its store by itself.
+fn trim(cluster: &Cluster) {
+    let group = |name: &str| cluster.status(1).unwrap()["groups"][0][name].as_u64();
+    let written = group("applied");
+    eventually("the log is trimmed", || {
+        cmd("INCR").arg("trimmed").exec(&mut cluster.connect(1)).unwrap();
+        checkpoint(cluster, 1);
+        if group("first_slot") > written { Ok(()) } else { Err(group("first_slot")) }
+    });
+    // The trim becomes durable with the next write.
+    cmd("INCR").arg("trimmed").exec(&mut cluster.connect(1)).unwrap();
+}
+
+fn wait_for_log(cluster: &Cluster, node: usize, text: &str) {
+    eventually(text, || Some(cluster.log(node)).filter(|log| !log.contains(text)).map_or(Ok(()), Err));
+}
+
 fn store(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.data_dir(node).join("values-fjall")
 }
@@ -222,33 +239,81 @@ fn a_corrupt_store_is_repaired_from_another_node_while_running_and_at_startup() 
 }
 
 #[test]
-fn the_only_node_halts_on_corruption_and_does_not_start_empty() {
+fn the_only_copy_is_not_set_aside_for_a_node_that_is_joining() {
     let mut cluster = start(1, &CACHE);
+    let version = || fs::read(store(&cluster, 1).join("keyspaces/1/current")).unwrap();
+    let unflushed = version();
     fill(&cluster, MANY_KEYS);
-    // With its whole log, the node would rebuild the store by itself.
-    eventually("the log is trimmed", || {
-        checkpoint(&cluster, 1);
-        fill(&cluster, 1);
-        let first = cluster.status(1).unwrap()["groups"][0]["first_slot"].as_u64();
-        if first > Some(1) { Ok(()) } else { Err(first) }
+    trim(&cluster);
+    eventually("a memtable is flushed", || if version() == unflushed { Err(()) } else { Ok(()) });
+    corrupt(&store(&cluster, 1).join("keyspaces/1/blobs"));
+    // The snapshot for this node is the first to read the corrupt values.
+    cluster.join_node();
+    wait_for_log(&cluster, 1, "no reachable node has a copy");
+    eventually("the node halts", || match http::get(cluster.http[0], "/livez").unwrap().status {
+        503 => Ok(()),
+        other => Err(other),
     });
-    fill(&cluster, 1);
-    corrupt_until_a_read_fails(&cluster);
-    eventually("the node halts", || {
-        let halted = http::get(cluster.http[0], "/livez").unwrap().status == 503;
-        if halted && cluster.log(1).contains("no other node has a copy") {
-            Ok(())
-        } else {
-            Err(cluster.log(1))
-        }
-    });
+    let members = cluster.status(1).unwrap()["groups"][0]["members"].clone();
+    assert_eq!(members.as_array().unwrap().len(), 2, "{members}");
+    assert!(["values.damaged", "values.repair"].iter().all(|name| !cluster.data_dir(1).join(name).exists()));
+    assert_eq!(http::get(cluster.http[1], "/status").unwrap().status, 401, "the new node has no users yet");
+}
+
+#[test]
+fn the_only_node_does_not_start_without_the_values_that_its_journal_has_lost() {
+    let mut cluster = start(1, &CACHE);
+    fill(&cluster, 16);
+    trim(&cluster);
     cluster.kill(1);
-    fs::remove_dir_all(store(&cluster, 1).join("keyspaces/1/tables")).unwrap();
+    let (journal, damaged) = (store(&cluster, 1).join("0.jnl"), cluster.data_dir(1).join("values.damaged"));
+    let (mut bytes, value) = (fs::read(&journal).unwrap(), value(8));
+    let at = bytes.windows(32).position(|window| window == &value[..32]).unwrap();
+    bytes[at] ^= 1;
+    // The rest of the file is preallocated, and only slows down the recovery.
+    bytes.truncate(2 << 20);
+    fs::write(&journal, &bytes).unwrap();
     cluster.start_node(1);
-    eventually("the node starts", || cluster.status(1));
-    assert!(cmd("GET").arg(0).exec(&mut cluster.connect(1)).is_err());
-    assert!(cluster.log(1).contains("the state is lost"), "{}", cluster.log(1));
-    assert!(cluster.data_dir(1).join("values.damaged/keyspaces/1/blobs").exists());
+    assert!(!cluster.ends_well(1));
+    let log = cluster.log(1);
+    assert!(log.contains("truncating") && log.contains("older than the last checkpoint"), "{log}");
+    let rejected = fs::read(store(&cluster, 1).join("rejected-journal")).unwrap();
+    assert!(rejected == bytes);
+
+    // A store that cannot be opened is set aside, and can be moved back.
+    bytes[at] ^= 1;
+    fs::write(&journal, &bytes).unwrap();
+    let version = fs::read(store(&cluster, 1).join("version")).unwrap();
+    fs::write(store(&cluster, 1).join("version"), "corrupt").unwrap();
+    cluster.start_node(1);
+    assert!(!cluster.ends_well(1));
+    assert!(cluster.log(1).contains("is the only member, restore a backup"), "{}", cluster.log(1));
+    fs::write(damaged.join("version"), version).unwrap();
+    fs::remove_dir_all(store(&cluster, 1)).unwrap();
+    fs::rename(damaged, store(&cluster, 1)).unwrap();
+    cluster.start_node(1);
+    assert_has_all(&cluster, 1, 16);
+}
+
+#[test]
+fn a_node_that_has_lost_its_users_does_not_serve_clients_without_a_password() {
+    let mut cluster = start(2, &CACHE);
+    let mut admin = cluster.connect(1);
+    eventually("a password", || cmd("ACL").arg(&["SETUSER", "default", ">word"]).exec(&mut admin));
+    eventually("the log is trimmed", || {
+        cmd("INCR").arg("key").exec(&mut admin).unwrap();
+        cmd("KV.SNAPSHOT").arg("SAVE").exec(&mut admin).unwrap();
+        let status: String = cmd("KV.STATUS").query(&mut admin).unwrap();
+        if status.contains(r#""first_slot":1,"#) { Err(status) } else { Ok(()) }
+    });
+    cmd("INCR").arg("key").exec(&mut admin).unwrap();
+    (1..=2).for_each(|node| cluster.kill(node));
+    fs::remove_dir_all(store(&cluster, 1)).unwrap();
+    cluster.start_node(1);
+    let get = |path| eventually("HTTP is served", || http::get(cluster.http[0], path)).status;
+    assert_eq!(["/livez", "/readyz", "/status", "/metrics", "/cluster"].map(get), [200, 503, 401, 401, 401]);
+    let error = cmd("CLIENT").arg("LIST").exec(&mut cluster.connect(1)).unwrap_err();
+    assert!(error.to_string().contains("not loaded its users"), "{error}");
 }
 
 #[test]

@@ -2,10 +2,16 @@
 
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
-use paxos::{NodeId, directory::disk_space, node::Group};
-use tokio::{task::spawn_blocking, time::sleep};
+use paxos::{directory::disk_space, node::Group};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
-use crate::values::{ValueDirectory, ValueStore};
+use crate::{
+    cluster::Cluster,
+    values::{ValueDirectory, ValueStore},
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const DAMAGE_INTERVAL: Duration = Duration::from_millis(100);
@@ -14,6 +20,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
 const MIN_RECLAIMABLE_BYTES: u64 = 8 << 20;
 /// After a failed write, the node waits for this much free space, or a 20th of a small disk.
 const FULL_DISK_BYTES: u64 = 256 << 20;
+/// Limits the rate of restarts if writes keep failing although the disk has free space.
+const MIN_UPTIME: Duration = Duration::from_mins(1);
 
 /// Why the node must restart.
 #[derive(Clone, Debug)]
@@ -33,7 +41,7 @@ impl fmt::Display for Restart {
 }
 
 pub(in crate::node) struct Maintenance {
-    pub(in crate::node) node: NodeId,
+    pub(in crate::node) cluster: Arc<Cluster>,
     pub(in crate::node) data_dir: PathBuf,
     pub(in crate::node) store: Arc<ValueStore>,
     pub(in crate::node) groups: Vec<Group>,
@@ -88,7 +96,7 @@ impl Maintenance {
 
     /// Reclaims space until the engine fails.
     async fn reclaim(&self) -> Restart {
-        let mut write_errors = 0;
+        let (started, mut write_errors) = (Instant::now(), 0);
         let error = loop {
             sleep(INTERVAL).await;
             let mut result = self.blocking(|store| store.blobs.reclaim()).await;
@@ -107,8 +115,17 @@ impl Maintenance {
                 None => return self.request_repair("the storage engine panicked".to_owned()).await,
             }
         };
-        tracing::error!(%error, "cannot write values to disk; the node restarts as soon as the disk has free space");
-        while self.is_disk_full() {
+        let mut was_full = self.is_disk_full();
+        if was_full {
+            tracing::error!(%error, "cannot write values to disk; the node restarts as soon as the disk has free space");
+        } else {
+            tracing::error!(
+                %error,
+                "cannot write values, although the disk has free space; check the disk and its quota. The node \
+                 restarts within a minute"
+            );
+        }
+        while !may_restart(self.is_disk_full(), &mut was_full, started.elapsed()) {
             sleep(INTERVAL).await;
         }
         Restart::WriteFailed
@@ -128,17 +145,18 @@ impl Maintenance {
         }
     }
 
-    /// Makes the next start repair the store. Waits as long as this node has the only copy of any group,
+    /// Makes the next start repair the store. Waits as long as this node may have the only copy of any group,
     /// because a repair could not fetch that group.
     async fn request_repair(&self, why: String) -> Restart {
-        let is_alone = |group: &Group| matches!(&group.membership().borrow().members[..], [only] if only.node == self.node);
-        if self.groups.iter().any(is_alone) {
-            tracing::error!(
-                why,
-                "the value store is damaged, and no other node has a copy; restore a backup"
-            );
-        }
-        while self.groups.iter().any(is_alone) {
+        let mut is_logged = false;
+        while !self.cluster.copies.withdraw(&self.cluster).await {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::error!(
+                    why,
+                    "the value store is damaged, and no reachable node has a copy; start the other nodes, or \
+                     restore a backup"
+                );
+            }
             sleep(INTERVAL).await;
         }
         let directory = ValueDirectory::new(&self.data_dir);
@@ -173,5 +191,27 @@ impl Maintenance {
                 tracing::warn!(%error, "the value store is repaired, but the old one cannot be deleted");
             }
         }
+    }
+}
+
+/// Whether to restart now after a failed write. Freed space is a reason to expect that the next write succeeds.
+fn may_restart(is_full: bool, was_full: &mut bool, uptime: Duration) -> bool {
+    *was_full |= is_full;
+    !is_full && (*was_full || uptime >= MIN_UPTIME)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_write_causes_a_restart_when_space_is_freed_and_otherwise_once_per_minute() {
+        let restarts_at = |full: std::ops::Range<u64>| {
+            let mut was_full = false;
+            (2..1_000).find(|second| {
+                may_restart(full.contains(second), &mut was_full, Duration::from_secs(*second))
+            })
+        };
+        assert_eq!([0..0, 0..5, 10..20, 0..100].map(restarts_at), [60, 5, 20, 100].map(Some));
     }
 }

@@ -1,0 +1,79 @@
+//! Whether other nodes have the data that this node is about to discard.
+//!
+//! Being a member is not enough: a node that is joining, repairing or far behind may be waiting for a
+//! snapshot from this one.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use bytes::BytesMut;
+use futures_util::future::join_all;
+use kvstore_engine::ClusterVersion;
+use paxos::{NodeId, Role, Slot, node::GroupStatus};
+
+use super::{calls::Callee, state::Cluster};
+use crate::resp::write;
+
+/// The reply has one integer per group: the slot that the node's copy has reached, or 0 if it has none.
+pub(crate) const COPIES_REQUEST: &[u8] = b"copies";
+
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    is_withdrawn: AtomicBool,
+}
+
+impl Copies {
+    /// Stops offering this node's copies, and returns whether every group has one on another live member. The
+    /// order matters: two damaged nodes must not rely on each other.
+    pub(crate) async fn withdraw(&self, cluster: &Cluster) -> bool {
+        self.is_withdrawn.store(true, Relaxed);
+        let ask = |Callee { node, .. }| async move {
+            let reply = cluster.calls.call(node, &[COPIES_REQUEST]).await;
+            (node, decode(&reply.unwrap_or_default()))
+        };
+        let copies = join_all(cluster.calls.callees().into_iter().map(ask)).await;
+        // Older releases cannot be asked. They have no value store, and catch up before they become voters.
+        let older = cluster.peers.announcing(|peer| peer.version < ClusterVersion::V4);
+        cluster.statuses().await.iter().enumerate().all(|(group, GroupStatus { replica, .. })| {
+            replica.membership.members.iter().any(|member| {
+                member.role == Role::Voter && older.contains(&member.node)
+                    || can_replace(&copies, member.node, group, replica.trimmed)
+            })
+        })
+    }
+
+    /// Answers [`COPIES_REQUEST`].
+    pub(crate) async fn report(&self, cluster: &Cluster, reply: &mut BytesMut) {
+        let statuses = cluster.statuses().await;
+        let is_offered = !self.is_withdrawn.load(Relaxed);
+        write::array(reply, statuses.len());
+        for status in statuses {
+            let is_intact = is_offered && status.halted.is_none() && !status.replica.lacks_snapshot;
+            write::count(reply, if is_intact { status.applied.0 } else { 0 });
+        }
+    }
+}
+
+/// Empty for an error reply.
+fn decode(reply: &[u8]) -> Vec<Slot> {
+    let slot = |line: &str| line.strip_prefix(':')?.parse().ok().map(Slot);
+    String::from_utf8_lossy(reply).lines().skip(1).map_while(slot).collect()
+}
+
+/// Whether `node` can send a snapshot from which a log that is trimmed up to `trimmed` continues.
+fn can_replace(copies: &[(NodeId, Vec<Slot>)], node: NodeId, group: usize, trimmed: Slot) -> bool {
+    let copy = copies.iter().find(|(owner, _)| *owner == node).and_then(|(_, slots)| slots.get(group));
+    copy.is_some_and(|slot| *slot >= trimmed.max(Slot(1)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_must_reach_the_trimmed_part_of_the_log() {
+        let copies = [(NodeId(2), decode(b"*2\r\n:10\r\n:0\r\n")), (NodeId(3), decode(b"-ERR unknown\r\n"))];
+        let can = |node, group, trimmed| can_replace(&copies, NodeId(node), group, Slot(trimmed));
+        assert!(can(2, 0, 0) && can(2, 0, 10));
+        assert!(!can(2, 0, 11) && !can(2, 1, 0) && !can(2, 2, 0) && !can(3, 0, 0) && !can(4, 0, 0));
+    }
+}
