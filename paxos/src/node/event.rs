@@ -65,7 +65,11 @@ pub(super) enum Event {
         took: Option<Duration>,
     },
     /// A parallel read has ended.
-    ViewClosed(Executed),
+    ViewClosed {
+        executed: Executed,
+        /// Its thread takes no further read.
+        is_last: bool,
+    },
     /// The entries that the replica requested, starting at `from`.
     Loaded {
         from: Slot,

@@ -1,7 +1,10 @@
 //! A group's state machine and its ordered queue of work: applying runs of chosen entries, taking snapshots
 //! and restoring them. Violations of the state machine contract are detected here.
 
-use std::{any::Any, boxed::Box, collections::VecDeque, format, mem, string::String, sync::Arc, vec::Vec};
+use std::{
+    any::Any, boxed::Box, cell::OnceCell, collections::VecDeque, format, mem, string::String, sync::Arc,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -77,6 +80,9 @@ pub(super) struct SharedReader {
     pub(super) max_views: usize,
 }
 
+/// The reader over a frozen copy of one state, made on first use. `None` if the machine cannot make one.
+pub(super) type FrozenReader = OnceCell<Option<SharedReader>>;
+
 impl SharedReader {
     /// Calls `open`, and treats a panic as if the machine had no reader.
     fn open(open: impl FnOnce() -> Option<Arc<dyn ParallelReader>>) -> Option<Self> {
@@ -87,7 +93,7 @@ impl SharedReader {
         })
     }
 
-    pub(super) fn accepts(&self, queries: &[Bytes]) -> bool {
+    fn accepts(&self, queries: &[Bytes]) -> bool {
         caught("accepts panicked", || self.inner.accepts(queries)).unwrap_or(false)
     }
 }
@@ -288,9 +294,11 @@ impl Machine {
         reader.accepts(queries).then(|| reader.clone())
     }
 
-    /// A reader over a copy of the current state. `None` if the machine has none, or is lent out.
-    pub(super) fn freeze_reader(&self) -> Option<SharedReader> {
-        SharedReader::open(|| self.inner.as_ref()?.freeze_reader())
+    /// A reader over a copy of the current state, if the machine can make one that accepts these queries.
+    /// The copy is made at most once, and kept in `frozen`.
+    pub(super) fn frozen_reader_for(&self, queries: &[Bytes], frozen: &FrozenReader) -> Option<SharedReader> {
+        let reader = frozen.get_or_init(|| SharedReader::open(|| self.inner.as_ref()?.freeze_reader()));
+        reader.as_ref().filter(|reader| reader.accepts(queries)).cloned()
     }
 
     /// Whether the machine declares one of the queries slow. `false` while it is lent out.
@@ -339,14 +347,13 @@ impl Machine {
         self.spare = Run { bytes: 0, ..run };
     }
 
-    /// Executes queries on this thread and appends their answers. `None` if the machine is lent out, or
-    /// declares one of them slow.
+    /// Executes queries on this thread and appends their answers. `None` if the machine is lent out.
     pub(super) fn query_inline(
         &self,
         queries: &Queries,
         answers: &mut Vec<Bytes>,
     ) -> Option<Result<(), Failure>> {
-        let machine = self.inner.as_deref().filter(|machine| !machine.declares_slow_query(queries.all()))?;
+        let machine = self.inner.as_deref()?;
         Some(match queries.inspection() {
             Some(inspection) => inspection.run(machine),
             None => query::on_machine(machine, queries.all(), queries.max_answer_bytes(), answers),

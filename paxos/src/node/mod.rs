@@ -47,6 +47,7 @@ mod offload;
 mod outbox;
 mod prometheus;
 mod query;
+mod read_queue;
 mod removing;
 mod request;
 mod router;

@@ -47,7 +47,7 @@ impl Driver {
                 }
                 self.queried(executed, &postponed);
             }
-            Event::ViewClosed(executed) => self.view_closed(executed),
+            Event::ViewClosed { executed, is_last } => self.view_closed(executed, is_last),
             Event::Loaded { from, loaded } => {
                 self.note_damage(now, &loaded);
                 self.step(now, Input::Loaded { from, entries: loaded.entries });

@@ -9,13 +9,7 @@
 //!
 //! A read stays in `Waiting` until it is answered, so it counts against the admission limits while it runs.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    iter, mem,
-    time::Duration,
-    vec,
-    vec::Vec,
-};
+use std::{collections::BTreeSet, iter, mem, sync::Arc, time::Duration, vec, vec::Vec};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -26,8 +20,9 @@ use crate::{
     error::ReadError,
     node::{
         event::Event,
-        machine::SharedReader,
+        machine::{FrozenReader, SharedReader},
         query::{Executed, Failure, Job},
+        read_queue::{ParallelRead, ReadQueue},
         request::{Queries, Read, ReadRequest},
         waiting::Waiter,
     },
@@ -37,16 +32,16 @@ use crate::{
 /// The maximum number of reads in one serial batch.
 const MAX_BATCH_READS: usize = 64;
 
-/// The reads that run on other threads or wait for a thread. Tokens are assigned in increasing order, so
-/// these sorted collections act as FIFO queues.
+/// The reads that run on other threads or wait for a thread.
 #[derive(Default)]
 pub(super) struct Reads {
-    parallel: BTreeMap<Token, SharedReader>,
+    parallel: Arc<ReadQueue>,
+    /// Tokens are assigned in increasing order, so this is a FIFO queue.
     serial: BTreeSet<Token>,
-    running: BTreeSet<Token>,
+    /// The reads that other threads have or may take, including those in `parallel`.
+    dispatched: BTreeSet<Token>,
     /// The running reads whose deadline has passed.
     overdue: BTreeSet<Token>,
-    open_views: usize,
     /// Whether a serial batch was the last to use the machine. If so, the machine's next queued step runs
     /// before another batch.
     pub(super) yields_to_apply: bool,
@@ -71,6 +66,8 @@ impl Driver {
             return;
         }
         let mut completed = Completed::NONE;
+        // The state does not change during this call, so one frozen copy serves all slow reads.
+        let frozen = FrozenReader::new();
         while let Some((token, request)) = self.waiting.next_read(self.machine.applied()) {
             // A query can be arbitrarily expensive, and a long iteration would delay heartbeats.
             let since = *iteration.answering_since.get_or_insert(iteration.clock_read_at);
@@ -86,7 +83,13 @@ impl Driver {
                 && let Some(reader) = self.machine.reader_for(queries.all())
             {
                 self.waiting.dequeue_read(token);
-                self.reads.parallel.insert(token, reader);
+                self.queue_parallel_read(token, reader);
+            } else if self.machine.declares_slow_query(queries.all()) {
+                match self.machine.frozen_reader_for(queries.all(), &frozen) {
+                    Some(reader) => self.queue_parallel_read(token, reader),
+                    None => _ = self.reads.serial.insert(token),
+                }
+                self.waiting.dequeue_read(token);
             } else if !self.offload_queries.is_on(iteration.clock_read_at)
                 && let Some(result) = self.machine.query_inline(queries, &mut answers)
             {
@@ -101,29 +104,26 @@ impl Driver {
             self.reads.spare_answers = answers;
         }
         self.note_completed(&completed, iteration.clock_read_at);
-        self.freeze_for_slow_reads();
+        self.freeze_for_slow_reads(&frozen);
         self.start_parallel_reads();
         self.start_serial_reads(iteration.now);
     }
 
-    /// Moves the reads that are declared slow from the serial queue to a frozen copy of the state, if the
-    /// machine can make one.
-    fn freeze_for_slow_reads(&mut self) {
+    /// Moves slow reads from the serial queue to a frozen copy of the state, if the machine can make one.
+    /// These arrived while the machine was lent out, so it could not declare them slow then.
+    fn freeze_for_slow_reads(&mut self, frozen: &FrozenReader) {
         if self.machine.is_lent() {
             return;
         }
-        let mut frozen = None;
         // The next serial batch can take only this many reads, so the others are examined later.
         let mut kept = 0;
         let mut moved = Vec::new();
         for &token in &self.reads.serial {
             if let Some(ReadRequest { queries, .. }) = self.waiting.read(token)
                 && self.machine.declares_slow_query(queries.all())
-                && let Some(reader) = frozen.get_or_insert_with(|| self.machine.freeze_reader())
-                && reader.accepts(queries.all())
+                && let Some(reader) = self.machine.frozen_reader_for(queries.all(), frozen)
             {
-                self.reads.parallel.insert(token, reader.clone());
-                moved.push(token);
+                moved.push((token, reader));
             } else {
                 kept += 1;
                 if kept == MAX_BATCH_READS {
@@ -131,21 +131,33 @@ impl Driver {
                 }
             }
         }
-        for token in moved {
+        for (token, reader) in moved {
             self.reads.serial.remove(&token);
+            self.queue_parallel_read(token, reader);
+        }
+    }
+
+    fn queue_parallel_read(&mut self, token: Token, reader: SharedReader) {
+        if let Some(job) = self.dispatch_read(token) {
+            self.reads.parallel.push(ParallelRead { job, reader });
         }
     }
 
     fn start_parallel_reads(&mut self) {
-        while !self.machine.is_restore_next()
-            && let Some(next) = self.reads.parallel.first_entry()
-            && self.reads.open_views < next.get().max_views
+        while !self.reads.dispatched.is_empty()
+            && !self.machine.is_restore_next()
+            && let Some(read) = self.reads.parallel.take()
         {
-            let (token, reader) = next.remove_entry();
-            let Some(job) = self.start_read(token) else { continue };
+            if self.forget_if_abandoned(read.job.token) {
+                self.reads.parallel.skip();
+                continue;
+            }
             self.machine.retain_state();
-            self.reads.open_views += 1;
-            self.spawn_blocking(move || Event::ViewClosed(job.on_reader(&*reader.inner)));
+            let (queue, shared) = (self.reads.parallel.clone(), self.shared.clone());
+            self.spawn_blocking(move || {
+                let finished = |executed| shared.notify(Event::ViewClosed { executed, is_last: false });
+                Event::ViewClosed { executed: queue.run(read, finished), is_last: true }
+            });
         }
     }
 
@@ -156,7 +168,7 @@ impl Driver {
         let Some(machine) = self.machine.lend() else { return };
         self.reads.yields_to_apply = true;
         let tokens: Vec<_> = iter::from_fn(|| self.reads.serial.pop_first()).take(MAX_BATCH_READS).collect();
-        let jobs: Vec<_> = tokens.into_iter().filter_map(|token| self.start_read(token)).collect();
+        let jobs: Vec<_> = tokens.into_iter().filter_map(|token| self.dispatch_read(token)).collect();
         let is_declared_slow = jobs.iter().any(|job| machine.declares_slow_query(&job.queries));
         if is_declared_slow {
             self.waiting.pause_timeouts(now);
@@ -177,14 +189,23 @@ impl Driver {
         });
     }
 
-    /// Marks a queued read as running. `None` if its caller has gone.
-    fn start_read(&mut self, token: Token) -> Option<Job> {
-        let queries = &self.waiting.read(token)?.queries;
-        if queries.is_abandoned() {
+    /// Forgets a read if its caller has gone, and returns whether it did.
+    fn forget_if_abandoned(&mut self, token: Token) -> bool {
+        let is_abandoned = self.waiting.read(token).is_none_or(|read| read.queries.is_abandoned());
+        if is_abandoned {
+            self.reads.dispatched.remove(&token);
             self.waiting.remove(token, &self.shared.admissions);
+        }
+        is_abandoned
+    }
+
+    /// Copies a read for another thread. `None` if its caller has gone.
+    fn dispatch_read(&mut self, token: Token) -> Option<Job> {
+        if self.forget_if_abandoned(token) {
             return None;
         }
-        self.reads.running.insert(token);
+        let queries = &self.waiting.read(token)?.queries;
+        self.reads.dispatched.insert(token);
         Some(Job {
             token,
             queries: queries.all().to_vec(),
@@ -193,10 +214,11 @@ impl Driver {
         })
     }
 
-    /// A parallel read has finished.
-    pub(super) fn view_closed(&mut self, executed: Executed) {
-        self.reads.open_views -= 1;
-        self.machine.release_state();
+    /// A parallel read has finished, and so has its thread if `is_last`.
+    pub(super) fn view_closed(&mut self, executed: Executed, is_last: bool) {
+        if is_last {
+            self.machine.release_state();
+        }
         self.queried([executed], &[]);
     }
 
@@ -204,7 +226,7 @@ impl Driver {
     pub(super) fn queried(&mut self, executed: impl IntoIterator<Item = Executed>, postponed: &[Token]) {
         let mut completed = Completed::NONE;
         for Executed { token, answers } in executed {
-            self.reads.running.remove(&token);
+            self.reads.dispatched.remove(&token);
             self.reads.overdue.remove(&token);
             match answers {
                 Ok(mut answers) => self.complete_read(token, Ok(&mut answers), &mut completed),
@@ -213,7 +235,7 @@ impl Driver {
         }
         self.note_completed(&completed, Instant::now());
         for &token in postponed {
-            self.reads.running.remove(&token);
+            self.reads.dispatched.remove(&token);
             self.reads.serial.insert(token);
             if self.reads.overdue.remove(&token) {
                 self.expire_read(token);
@@ -223,7 +245,8 @@ impl Driver {
 
     /// Dispatches the queued reads again, because a restored machine may have a different reader, or none.
     pub(super) fn requeue_reads(&mut self) {
-        for token in mem::take(&mut self.reads.parallel).into_keys() {
+        for token in self.reads.parallel.drain() {
+            self.reads.dispatched.remove(&token);
             self.waiting.enqueue_read(token);
         }
     }
@@ -231,10 +254,10 @@ impl Driver {
     /// Expires a read whose slot is known and whose deadline has passed. A query that has started is left to
     /// finish.
     pub(super) fn expire_read(&mut self, token: Token) {
-        if self.reads.running.contains(&token) {
+        if self.reads.dispatched.contains(&token) && !self.reads.parallel.remove(token) {
             self.reads.overdue.insert(token);
         } else {
-            self.reads.parallel.remove(&token);
+            self.reads.dispatched.remove(&token);
             self.reads.serial.remove(&token);
             self.reject(token, Rejection::Expired);
         }
