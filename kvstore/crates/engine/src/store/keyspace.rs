@@ -1,6 +1,6 @@
 //! The keys and values of one database, organized by hash slot.
 
-use std::{collections::HashSet, hint::black_box};
+use std::{hint::black_box, mem};
 
 use triomphe::Arc;
 
@@ -14,6 +14,7 @@ use super::{
     string::{MAX_FLAT_BYTES, StringRef},
     tables::Tables,
     tier::{Blob, Disk, Pins},
+    undo::{Mark, Undo, UndoLog},
 };
 use crate::spec::{HASH_SLOTS, hash_slot};
 
@@ -45,10 +46,7 @@ pub struct Keyspace {
     pub revision: u64,
     /// The state of the key before the most recent write.
     pub(crate) previous: Previous,
-    /// The undo log. `Some` while writes may have to be rolled back.
-    undo_log: Option<Vec<UndoEntry>>,
-    /// Keys that the innermost scope has saved. Filled only once the undo log is too long to search.
-    saved_keys: HashSet<Box<[u8]>>,
+    undo_log: UndoLog,
     /// The longest string that is stored in one piece. Unlimited before cluster version 4, where the digest
     /// of a string can only be computed from all its bytes.
     max_flat_bytes: usize,
@@ -95,8 +93,7 @@ impl Default for Keyspace {
             clock: 0,
             revision: 0,
             previous: Previous::default(),
-            undo_log: None,
-            saved_keys: HashSet::new(),
+            undo_log: UndoLog::default(),
             max_flat_bytes: usize::MAX,
             scratch: Vec::new(),
             disk: None,
@@ -502,11 +499,10 @@ impl Keyspace {
 
     /// Removes all keys, keeping the revision and the clock.
     pub fn clear(&mut self) {
-        let mut empty = self.empty_like();
-        empty.undo_log = self.undo_log.take();
-        let old = std::mem::replace(self, empty);
-        if let Some(undo_log) = &mut self.undo_log {
-            return undo_log.push(UndoEntry::All(Box::new(old)));
+        let empty = Self { undo_log: mem::take(&mut self.undo_log), ..self.empty_like() };
+        let old = mem::replace(self, empty);
+        if self.undo_log.is_active() {
+            return self.undo_log.push(Undo::All(Box::new(old)));
         }
         old.discard();
     }
@@ -541,45 +537,26 @@ impl Keyspace {
 
     /// Begins a scope whose writes can be rolled back.
     pub(crate) fn begin(&mut self) -> Mark {
-        self.saved_keys = HashSet::new();
-        let mark = Mark(self.undo_log.as_ref().map(Vec::len));
-        match &mut self.undo_log {
-            Some(undo_log) => undo_log.push(UndoEntry::Scope),
-            None => self.undo_log = Some(Vec::new()),
-        }
-        mark
+        self.undo_log.begin()
     }
 
     /// Whether the undo log is active.
-    pub(crate) fn has_undo_log(&self) -> bool {
-        self.undo_log.is_some()
+    pub(crate) const fn has_undo_log(&self) -> bool {
+        self.undo_log.is_active()
     }
 
-    /// Saves the current record of `key` if the undo log is active. Skips a key that this scope saved
-    /// recently: one version is enough, and each saved version forces the next write to copy part of the
-    /// value.
+    /// Saves the current record of `key`, if a rollback would need it.
     fn save(&mut self, key: &[u8]) {
-        let Some(undo_log) = &self.undo_log else { return };
-        let mut recent = undo_log.iter().rev().take(RECENT_KEYS).map_while(|undo_log| match undo_log {
-            UndoEntry::Record(key, _) => Some(&**key),
-            UndoEntry::All(_) | UndoEntry::Scope => None,
-        });
-        if recent.any(|saved| saved == key) || self.saved_keys.contains(key) {
-            return;
+        if self.undo_log.needs(key) {
+            self.undo_log.push(Undo::Record(key.into(), self.stored(key).cloned()));
         }
-        if undo_log.len() >= RECENT_KEYS {
-            self.saved_keys.insert(key.into());
-        }
-        let before = self.stored(key).cloned();
-        self.undo_log.get_or_insert_default().push(UndoEntry::Record(key.into(), before));
     }
 
-    /// Commits the writes made after `since`.
+    /// Commits the writes made after `since`. An enclosing scope can still roll them back.
     pub(crate) fn commit(&mut self, since: Mark) {
         if since == Mark::OUTERMOST {
-            self.saved_keys = HashSet::new();
-            for undo_log in self.undo_log.take().into_iter().flatten() {
-                if let UndoEntry::All(before) = undo_log {
+            for undo in self.undo_log.end(since) {
+                if let Undo::All(before) = undo {
                     before.discard();
                 }
             }
@@ -588,22 +565,20 @@ impl Keyspace {
 
     /// Rolls back the writes made after `since`.
     pub(crate) fn rollback(&mut self, since: Mark) {
-        let mut undo_log = self.undo_log.take().unwrap_or_default();
-        while undo_log.len() > since.0.unwrap_or_default()
-            && let Some(last) = undo_log.pop()
-        {
-            match last {
-                UndoEntry::Scope => {}
-                UndoEntry::Record(key, None) => _ = self.take(&key),
-                UndoEntry::Record(key, Some(record)) => self.put_record(&key, record),
-                UndoEntry::All(mut before) => {
+        // The log is set aside, so that the writes below are not logged.
+        let mut undo_log = mem::take(&mut self.undo_log);
+        for undo in undo_log.end(since).into_iter().rev() {
+            match undo {
+                Undo::Scope => {}
+                Undo::Record(key, None) => _ = self.take(&key),
+                Undo::Record(key, Some(record)) => self.put_record(&key, record),
+                Undo::All(mut before) => {
                     before.copy_clock_from(self);
                     *self = *before;
                 }
             }
         }
-        self.saved_keys = HashSet::new();
-        self.undo_log = since.0.map(|_| undo_log);
+        self.undo_log = undo_log;
     }
 }
 
@@ -621,29 +596,6 @@ pub(crate) struct Expired {
     pub(crate) keys: Vec<Box<[u8]>>,
     /// The hashes that lost fields.
     pub(crate) hashes: Vec<Box<[u8]>>,
-}
-
-#[derive(Clone, Debug)]
-enum UndoEntry {
-    /// The previous record of a key, or `None` if the key did not exist.
-    Record(Box<[u8]>, Option<Record>),
-    /// The whole keyspace before it was cleared.
-    All(Box<Keyspace>),
-    /// Marks the start of a nested scope.
-    Scope,
-}
-
-/// How many of the scope's latest undo entries are searched to see whether a key is already saved. Once the
-/// undo log has this many entries, further keys are also recorded in `saved_keys`.
-const RECENT_KEYS: usize = 16;
-
-/// A savepoint: the length of the undo log when a scope began, or `None` for the outermost scope.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mark(Option<usize>);
-
-impl Mark {
-    pub(super) const OUTERMOST: Self = Self(None);
-    pub(super) const BEGINNING: Self = Self(Some(0));
 }
 
 #[cfg(test)]

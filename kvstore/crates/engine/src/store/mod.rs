@@ -26,6 +26,7 @@ mod table;
 pub(crate) mod tables;
 pub(crate) mod tier;
 pub(crate) mod tracker;
+mod undo;
 pub(crate) mod users;
 
 pub(crate) use self::{

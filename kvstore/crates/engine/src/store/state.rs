@@ -10,12 +10,13 @@ use super::{
     digest::{key_hash, mix, record_digest},
     functions::Functions,
     import::Import,
-    keyspace::{Keyspace, Mark},
+    keyspace::Keyspace,
     record::Record,
     scripts::Scripts,
     settings::Settings,
     tier::{Disk, ValueCache},
     tracker::UsageTracker,
+    undo::Mark,
     users::Users,
 };
 use crate::spec::{ClusterVersion, CommandError, Outcome, Shards};
