@@ -10,12 +10,22 @@ use crate::{
     store::{Store, tier::catch_disk_errors},
 };
 
+/// The most queries that run at once if all of them need only the CPU.
+const MAX_VIEWS: usize = 8;
+
+/// The same if they may wait for the disk. A disk reaches its throughput only with many reads in flight.
+const MAX_COLD_VIEWS: usize = 32;
+
 /// Answers slow queries on other threads while the machine continues to apply commands.
 pub(super) struct Reader(pub(super) Store, pub(super) Feed);
 
 impl ParallelReader for Reader {
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
         Ok(Box::new(self))
+    }
+
+    fn max_views(&self) -> usize {
+        if self.0.has_unloaded_values() { MAX_COLD_VIEWS } else { MAX_VIEWS }
     }
 }
 

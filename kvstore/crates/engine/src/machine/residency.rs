@@ -14,16 +14,16 @@ use crate::op;
 use crate::spec::{Header, Keys, Opcode, Operands, codec};
 use crate::store::{
     Edge, Record, Store,
-    tier::{catch_disk_errors, would_wait},
+    tier::{catch_disk_errors, load_at_most, would_wait},
 };
-
-/// A write to a value of more blobs than this is assumed to read the disk. Checking them for each command
-/// would take longer than a thread switch for the whole run.
-const MAX_BLOBS_PER_WRITE: usize = 16;
 
 /// A query that uses more blobs than this is assumed to read the disk. This also bounds the work that a
 /// trial run duplicates.
 const MAX_BLOBS_PER_QUERY: usize = 64;
+
+/// A prefetch stops after this much. Its copy of the store keeps every page that it changes in memory, and
+/// the cache would not keep much more for the write anyway.
+const MAX_PREFETCH_BYTES: usize = 16 << 20;
 
 /// The fewest reads that are worth a thread of their own.
 const READS_PER_LOADER: usize = 8;
@@ -45,7 +45,11 @@ struct Call<'a> {
 
 impl<'a> Call<'a> {
     fn decode(entry: &'a [u8]) -> Option<Self> {
-        let (header, code, operands) = codec::decode_with_header(entry).ok()?;
+        let (header, mut code, mut operands) = codec::decode_with_header(entry).ok()?;
+        if code == op::EVAL_AS.code {
+            // The script of a restricted user follows the user's grant and the script's own opcode.
+            code = str::from_utf8(operands.nth(1)?).ok()?.parse().ok()?;
+        }
         Some(Self { header, operation: registry::by_opcode(code)?, operands })
     }
 
@@ -80,8 +84,8 @@ impl<'a> Call<'a> {
         keys.positions(args.len(), argument).map(argument).all(passes)
     }
 
-    /// The end of a list or a stream that the command uses, if it uses no other part. Queues are usually too
-    /// long to check in full, and only their ends are hot.
+    /// The end of a list or a stream that the command uses, if it uses no other part. Usually only the ends
+    /// of a long queue are in memory.
     fn edge(&self) -> Option<Edge> {
         let is_any = |operations: &[Operation]| operations.iter().any(|it| it.code == self.operation.code);
         // A pop without a second operand takes one element. If the second operand of `XADD` is an ID, the
@@ -101,7 +105,7 @@ impl<'a> Call<'a> {
         self.any(|call| {
             let is_cached = |record: &Record| match call.edge() {
                 Some(edge) => record.is_cached_at(edge),
-                None => record.is_cached(MAX_BLOBS_PER_WRITE),
+                None => record.is_cached(),
             };
             call.may_read_values() && !call.all_records(store, is_cached)
         })
@@ -126,11 +130,11 @@ pub(super) fn query_may_miss(store: &Store, query: &[u8]) -> bool {
     let Some(call) = Call::decode(query) else { return false };
     let Operation { code, command, .. } = call.operation;
     // Transactions and other internal operations do not declare their keys.
-    if !command.name.is_empty() && call.all_records(store, |record| record.is_cached(1)) {
+    if !command.name.is_empty() && call.all_records(store, Record::is_cached) {
         return false;
     }
     if *code == op::GET.code || RANDOM_READS.contains(code) {
-        return !call.all_records(store, |record| record.is_cached(MAX_BLOBS_PER_QUERY));
+        return true;
     }
     // Only the command knows which leaves it needs, so try it.
     would_wait(MAX_BLOBS_PER_QUERY, || {
@@ -185,11 +189,12 @@ impl Prefetch {
         let Self { mut store, entries } = self;
         store.set_disk(None);
         store.tracker = OnceLock::new();
-        // A failed read marks the group as damaged, which halts it.
-        let _ = catch_disk_errors(|| {
+        let apply = || {
             for entry in entries {
                 let _ = apply_entry(&mut store, &mut EventBuffer::default(), &entry, &mut BytesMut::new());
             }
-        });
+        };
+        // A failed read marks the group as damaged, which halts it.
+        let _ = catch_disk_errors(|| load_at_most(MAX_PREFETCH_BYTES, apply));
     }
 }

@@ -59,6 +59,8 @@ pub struct Machine {
     interleaved: InterleavedReads,
     /// What the store's tracker currently counts for this machine.
     reported: Cell<Share>,
+    /// Whether the last call of `may_be_slow` returned false, so that `apply` may be in the event loop.
+    is_declared_fast: Cell<bool>,
     /// `None` if all values are in memory.
     tier: Option<Tier>,
 }
@@ -234,9 +236,11 @@ impl StateMachine for Machine {
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
-        is_slow(command)
+        let may_be_slow = is_slow(command)
             || self.is_cache_full()
-            || self.store.has_unloaded_values() && residency::entry_may_miss(&self.store, command)
+            || self.store.has_unloaded_values() && residency::entry_may_miss(&self.store, command);
+        self.is_declared_fast.set(!may_be_slow);
+        may_be_slow
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
@@ -245,9 +249,11 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.health()?;
-        // In this case the run was declared slow, unless another group has filled the cache just now.
-        let was_full = self.is_cache_full() && !chosen.commands.is_empty();
-        if !was_full && self.store.has_unloaded_values() {
+        // Another group may have filled the cache since the run was declared fast. The next run then waits
+        // for the disk instead.
+        let may_wait = !self.is_declared_fast.get() && !chosen.commands.is_empty();
+        let was_full = may_wait && self.is_cache_full();
+        if may_wait && !was_full && self.store.has_unloaded_values() {
             residency::load_in_parallel(&self.store, chosen.commands);
         }
         match catch_disk_errors(|| self.apply_run(chosen, replies)) {

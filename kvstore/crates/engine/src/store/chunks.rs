@@ -15,7 +15,7 @@ use triomphe::Arc;
 
 use super::{
     digest::{BLOCK_BYTES, blocks_digest},
-    tier::{Disk, Lease, Page, Pins, StubReader, StubWriter, malformed, take_number},
+    tier::{Blob, Disk, Lease, Page, PageWriter, Pins, StubReader, StubWriter, malformed, take_number},
 };
 use crate::spec::put_varint;
 
@@ -118,12 +118,20 @@ impl Node {
         }
     }
 
-    fn seal(&mut self, disk: &Disk) {
+    fn any_blob(&self) -> Option<&Blob> {
+        match self {
+            Self::Zeros => None,
+            Self::Chunk(chunk) => chunk.blob(),
+            Self::Branch { children, .. } => children.iter().find_map(Self::any_blob),
+        }
+    }
+
+    fn seal(&mut self, to: &PageWriter<'_>) {
         match self {
             Self::Chunk(chunk) if chunk.owned().is_some_and(is_zero) => *self = Self::Zeros,
-            Self::Chunk(chunk) => chunk.seal(disk),
+            Self::Chunk(chunk) => chunk.seal(to),
             Self::Branch { children, is_sealed: is_sealed @ false } => {
-                Arc::make_mut(children).iter_mut().for_each(|child| child.seal(disk));
+                Arc::make_mut(children).iter_mut().for_each(|child| child.seal(to));
                 *is_sealed = true;
             }
             Self::Zeros | Self::Branch { .. } => {}
@@ -221,7 +229,13 @@ impl Chunks {
 
     /// Moves the chunks that have changed into blobs.
     pub(super) fn seal(&mut self, disk: &Disk) {
-        self.root.seal(disk);
+        let to = PageWriter::new(disk, self.any_blob());
+        self.root.seal(&to);
+    }
+
+    /// The blob of some chunk, if any chunk is a blob.
+    pub(super) fn any_blob(&self) -> Option<&Blob> {
+        self.root.any_blob()
     }
 
     pub(super) fn write_stub(&self, stubs: StubWriter, to: &mut Vec<u8>) {

@@ -1,6 +1,6 @@
 //! Machines that keep their values on disk.
 
-use std::{io, sync::Arc};
+use std::{cell::Cell, io, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_blobs::{BlobId, BlobStore, MemoryBlobs, Operation as Fault};
@@ -447,6 +447,17 @@ fn prefetched_writes_read_nothing_when_they_are_applied() {
 }
 
 #[test]
+fn a_prefetch_gives_up_before_it_holds_much_of_a_large_value() {
+    let mut tiered = Tiered::new(0);
+    let element = vec![b'x'; 1 << 20];
+    (0..24).for_each(|_| _ = tiered.replica.call(&[b"RPUSH", b"list", &element]));
+    tiered.cache.inner().trim().unwrap();
+    let prefetch = tiered.replica.machine.prefetch(&[tiered.encode("LREM list 0 absent")]).unwrap();
+    assert_eq!(tiered.reads(|_| prefetch.run()), 16);
+    assert_eq!(tiered.ask("LREM list 0 absent"), ":0");
+}
+
+#[test]
 fn a_cold_read_between_two_writes_does_not_delay_the_second() {
     let mut tiered = Tiered::new(0);
     tiered.fill("key", 1);
@@ -621,6 +632,74 @@ fn a_push_or_pop_leaves_the_event_loop_only_if_its_end_of_the_queue_is_on_disk()
 }
 
 #[test]
+fn a_write_to_a_large_value_stays_in_the_event_loop_while_all_its_pages_are_cached() {
+    let fields = (0..10_000).map(|at| format!("{at} v{at}")).collect::<Vec<_>>().join(" ");
+    let cases = [
+        (format!("HSET large {fields}"), "HGETALL large", "HSET large 7 x"),
+        (format!("SET large {}", value(1).repeat(200)), "GET large", "SETRANGE large 7 x"),
+    ];
+    for (create, read_all, write) in cases {
+        let mut tiered = Tiered::new(0);
+        tiered.fill("cold", 10);
+        tiered.ask(&create);
+        let is_slow = |it: &Tiered| it.replica.machine.may_be_slow(&it.encode(write));
+        let mut tiered = tiered.restart(1 << 20);
+        tiered.ask(write);
+        assert!(is_slow(&tiered), "{write}");
+        tiered.ask(read_all);
+        tiered.ask(write);
+        assert!(!is_slow(&tiered) && tiered.replica.machine.prefetch(&[tiered.encode(write)]).is_none());
+        // New values displace its pages.
+        for round in 0..6 {
+            tiered.fill(&format!("new{round}:"), 1_000);
+            tiered.cache.inner().catch_up().unwrap();
+        }
+        assert!(is_slow(&tiered), "{write}");
+    }
+}
+
+#[test]
+fn a_copy_that_shares_pages_is_not_taken_for_cached_after_a_restart() {
+    let mut tiered = Tiered::new(0);
+    tiered.add_samples();
+    tiered.ask("LSET shared 2500 x");
+    for (read, other) in [("list", "shared"), ("shared", "list")] {
+        tiered = tiered.restart(1 << 20);
+        tiered.ask(&format!("LRANGE {read} 0 -1"));
+        let write = format!("LSET {other} 2500 y");
+        assert!(tiered.replica.machine.may_be_slow(&tiered.encode(&write)), "{write}");
+    }
+}
+
+#[test]
+fn the_declared_keys_of_a_restricted_users_script_are_prefetched() {
+    let mut tiered = Tiered::new(0);
+    tiered.fill("key", 1);
+    let script =
+        ["+ ~*", &op::EVAL.code.to_string(), "return redis.call('APPEND', KEYS[1], 'x')", "1", "key0"];
+    let entry = encoded(op::EVAL_AS, &script);
+    assert!(may_read_values(&entry) && tiered.machine().prefetch(&[entry]).is_some());
+}
+
+#[test]
+fn a_run_that_was_declared_fast_does_not_wait_when_another_group_fills_the_cache() {
+    thread_local!(static WRITES: Cell<u32> = const { Cell::new(0) });
+    // Failing writes keep the cache full, and show which thread attempts them.
+    let blobs = Hooked(MemoryBlobs::new(), |_| WRITES.set(WRITES.get() + 1));
+    blobs.0.fail(Fault::Put);
+    let cache = ValueCache::new(Arc::new(blobs), 4 * KIB).unwrap();
+    let [mut machine, mut other] = [0, 1].map(|group| Machine::open(&cache, group, Feed::default()).unwrap());
+    let entry = encoded(op::SET, &["small", "1"]);
+    assert!(!machine.may_be_slow(&entry));
+    other.run(op::SET, &["large", &value(1).repeat(8)]);
+    machine.try_apply_one(entry.clone()).unwrap();
+    assert_eq!(WRITES.get(), 0);
+    assert!(machine.may_be_slow(&entry));
+    machine.try_apply_one(entry).unwrap();
+    assert_eq!(WRITES.get(), 1);
+}
+
+#[test]
 fn a_run_of_cold_writes_loads_its_values_in_advance_and_each_only_once() {
     let mut tiered = Tiered::new(0);
     tiered.fill("key", 40);
@@ -647,17 +726,17 @@ fn a_checkpoint_of_a_newer_release_is_not_reported_as_damage() {
     assert_eq!(error.kind(), io::ErrorKind::Unsupported, "{error}");
 }
 
-/// A store that panics where `MemoryBlobs` fails.
+/// A store that calls a function whenever a put or a get fails.
 #[derive(Debug)]
-struct Panicking(MemoryBlobs);
+struct Hooked(MemoryBlobs, fn(&io::Error));
 
-impl BlobStore for Panicking {
+impl BlobStore for Hooked {
     fn put(&self, blobs: &[(BlobId, &[u8])]) -> io::Result<()> {
-        self.0.put(blobs).map_err(|error| panic!("{error}"))
+        self.0.put(blobs).inspect_err(self.1)
     }
 
     fn get(&self, id: BlobId) -> io::Result<Option<Bytes>> {
-        self.0.get(id).map_err(|error| panic!("{error}"))
+        self.0.get(id).inspect_err(self.1)
     }
 
     fn delete(&self, ids: &[BlobId]) -> io::Result<()> {
@@ -680,7 +759,7 @@ impl BlobStore for Panicking {
 #[test]
 fn a_panic_of_the_storage_engine_counts_as_an_error() {
     let blobs = MemoryBlobs::new();
-    let cache = ValueCache::new(Arc::new(Panicking(blobs.clone())), 0).unwrap();
+    let cache = ValueCache::new(Arc::new(Hooked(blobs.clone(), |error| panic!("{error}"))), 0).unwrap();
     let mut machine = Machine::open(&cache, 0, Feed::default()).unwrap();
     blobs.fail(Fault::Put);
     machine.run(op::SET, &["key", "value"]);

@@ -87,15 +87,15 @@ impl Record {
         }
     }
 
-    /// Whether the whole value is in memory. False if that would take more than `max_blobs` checks.
-    pub(crate) fn is_cached(&self, max_blobs: usize) -> bool {
-        let mut checks = 0..max_blobs;
-        let mut is_cached = |blob: &Blob| checks.next().is_some() && blob.is_cached();
+    /// Whether the whole value is known to be in memory.
+    pub(crate) fn is_cached(&self) -> bool {
         match self.body() {
             None => true,
-            Some(Body::String(blob, _) | Body::Packed(Packed { blob, .. })) => is_cached(blob),
-            Some(Body::Chunks(chunks)) => chunks.pages().filter_map(|(_, page)| page.blob()).all(is_cached),
-            Some(Body::Tables(tables)) => tables.iter().flat_map(Table::blobs).all(is_cached),
+            Some(Body::String(blob, _) | Body::Packed(Packed { blob, .. })) => blob.is_cached(),
+            Some(Body::Chunks(chunks)) => chunks.any_blob().is_none_or(Blob::are_siblings_cached),
+            Some(Body::Tables(tables)) => {
+                tables.iter().filter_map(Table::any_blob).all(Blob::are_siblings_cached)
+            }
         }
     }
 
@@ -105,7 +105,7 @@ impl Record {
             Some(Body::Tables(tables)) => {
                 tables.first().and_then(|table| table.blob_at(edge)).is_none_or(Blob::is_cached)
             }
-            _ => self.is_cached(1),
+            _ => self.is_cached(),
         }
     }
 
@@ -163,9 +163,11 @@ impl Record {
                 value_bytes: take_number(from)? as u32,
                 field_expiry: take_number(from)?,
             }),
-            CHUNKS => Body::Chunks(Box::new(Chunks::read_stub(stubs, from)?)),
+            CHUNKS => Body::Chunks(Box::new(stubs.read_pages(|stubs| Chunks::read_stub(stubs, from))?)),
             TABLES => Body::Tables(
-                (0..kind.tables()).map(|_| Table::read_stub(stubs, from)).collect::<Result<_, _>>()?,
+                (0..kind.tables())
+                    .map(|_| stubs.read_pages(|stubs| Table::read_stub(stubs, from)))
+                    .collect::<Result<_, _>>()?,
             ),
             _ => return Err(malformed()),
         };

@@ -12,7 +12,7 @@ use super::{
     separator::Separator,
     summary::Summary,
 };
-use crate::store::tier::{Disk, Page, Pins};
+use crate::store::tier::{Page, PageWriter, Pins};
 
 /// Maximum number of rows in a leaf.
 pub(super) const MAX_LEAF_ROWS: usize = 64;
@@ -92,13 +92,13 @@ impl Child {
     }
 
     /// Moves the leaves that have changed into blobs.
-    pub(super) fn seal(&mut self, disk: &Disk) {
+    pub(super) fn seal(&mut self, to: &PageWriter<'_>) {
         if self.is_sealed {
             return;
         }
         match &mut self.node {
-            Node::Leaf(page) => page.seal(disk),
-            Node::Branch(children) => Arc::make_mut(children).iter_mut().for_each(|child| child.seal(disk)),
+            Node::Leaf(page) => page.seal(to),
+            Node::Branch(children) => Arc::make_mut(children).iter_mut().for_each(|child| child.seal(to)),
         }
         self.is_sealed = true;
     }

@@ -8,7 +8,7 @@ use super::{
     separator::Separator,
     tree::{Edge, Table},
 };
-use crate::store::tier::{Disk, Page, Pins};
+use crate::store::tier::{Disk, Page, PageWriter, Pins};
 
 /// A table that fits in this many leaves is repacked by a bulk change. A larger one shares the leaves that do
 /// not change with its new version, without reading them.
@@ -22,7 +22,7 @@ struct Builder<'a> {
     run: Vec<u8>,
     rows: usize,
     /// Where finished leaves go.
-    disk: Option<&'a Disk>,
+    writer: Option<PageWriter<'a>>,
 }
 
 impl Builder<'_> {
@@ -37,7 +37,7 @@ impl Builder<'_> {
     fn finish_leaf(&mut self) {
         if mem::take(&mut self.rows) > 0 {
             let mut leaf = Child::new(Node::Leaf(Page::new(mem::take(&mut self.run))));
-            self.disk.inspect(|disk| leaf.seal(disk));
+            self.writer.iter().for_each(|writer| leaf.seal(writer));
             self.leaves.push(leaf);
         }
     }
@@ -108,7 +108,8 @@ impl Table {
         disk: Option<&Disk>,
     ) {
         let shared_leaves = self.shares_leaves();
-        let mut builder = Builder { disk, ..Builder::default() };
+        let writer = disk.map(|disk| PageWriter::new(disk, self.any_blob()));
+        let mut builder = Builder { writer, ..Builder::default() };
         builder.copy(self, ranges);
         *self = builder.finish();
         // What is left may fit in a record.

@@ -82,7 +82,8 @@ fn an_earlier_version_of_a_table_owns_only_the_rows_that_were_copied() {
 
 #[test]
 fn a_long_write_moves_the_leaves_that_it_has_changed_into_blobs() {
-    let owned = |table: &Table| table.leaf_lengths().count() - table.blobs().count();
+    let owned =
+        |table: &Table| node::leaves(table.children()).filter(|(_, page)| page.blob().is_none()).count();
     let mut tables = Tables::new(Kind::List);
     tables.spill_to(Some(disk()));
     (0..1_000).for_each(|_| tables[0].push(b"", &[7; 2_000]));

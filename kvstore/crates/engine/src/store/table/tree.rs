@@ -10,7 +10,7 @@ use super::{
     run::Row,
     summary::Summary,
 };
-use crate::store::tier::{Blob, Disk, Page, Pins};
+use crate::store::tier::{Blob, Disk, Page, PageWriter, Pins};
 
 /// Rows ordered either by key or only by position. Either all rows of a table have keys, or none does.
 #[derive(Clone, Debug)]
@@ -86,16 +86,19 @@ impl Table {
         }
     }
 
-    pub(in crate::store) fn blobs(&self) -> impl Iterator<Item = &Blob> {
-        leaves(self.children()).filter_map(|(_, page)| page.blob())
+    /// The blob of some leaf, if any leaf is a blob.
+    pub(in crate::store) fn any_blob(&self) -> Option<&Blob> {
+        self.blob_at(Edge::First).or_else(|| leaves(self.children()).find_map(|(_, page)| page.blob()))
     }
 
     /// Moves the leaves that have changed into blobs.
     pub(in crate::store) fn seal(&mut self, disk: &Disk) {
-        if let Node::Branch(children) = &mut self.root
-            && children.iter().any(|child| !child.is_sealed)
-        {
-            Arc::make_mut(children).iter_mut().for_each(|child| child.seal(disk));
+        if self.children().iter().all(|child| child.is_sealed) {
+            return;
+        }
+        let to = PageWriter::new(disk, self.any_blob());
+        if let Node::Branch(children) = &mut self.root {
+            Arc::make_mut(children).iter_mut().for_each(|child| child.seal(&to));
         }
     }
 

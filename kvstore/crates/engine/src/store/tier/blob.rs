@@ -10,9 +10,9 @@ use triomphe::Arc;
 
 use super::{
     cache::Extent,
-    disk::{Disk, Epoch},
+    disk::{Disk, Epoch, FIRST_EPOCH},
     interrupt,
-    queues::{Buffer, Ticket},
+    queues::{Buffer, Ticket, UnloadedPages},
 };
 
 /// An immutable byte string in the cache, on disk, or both. Its bytes are deleted once the last clone is
@@ -29,29 +29,48 @@ struct Inner {
     ticket: Ticket,
 }
 
-const _: () = assert!(size_of::<Inner>() == 32, "there is one for each value and each leaf");
+const _: () = assert!(size_of::<Inner>() == 40, "there is one for each value and each leaf");
 
 impl Blob {
     /// Puts `bytes` into the cache, which writes them to disk when it unloads them.
     pub(in crate::store) fn new(disk: &Disk, bytes: Buffer) -> Self {
+        Self::with_siblings(disk, None, bytes)
+    }
+
+    pub(super) fn with_siblings(disk: &Disk, siblings: Option<UnloadedPages>, bytes: Buffer) -> Self {
         let cache = disk.cache();
         cache.make_space().unwrap_or_else(|error| interrupt::fail(error));
         // Values and rows are far smaller than 4 GiB.
-        let blob = Self::with_number(disk, cache.next_number(), bytes.len() as u32, 0);
+        let blob = Self::with_number(disk, siblings, cache.next_number(), bytes.len() as u32, 0);
         cache.insert(blob.id(), &blob.0.ticket, bytes);
         blob
     }
 
-    /// A blob that the checkpoint of `epoch` left on disk.
-    pub(super) fn on_disk(disk: &Disk, number: u64, len: u32, epoch: Epoch) -> Self {
-        let blob = Self::with_number(disk, number, len, epoch);
-        disk.cache().adopt(len);
+    /// A blob of the checkpoint from which its group was opened.
+    pub(super) fn on_disk(disk: &Disk, siblings: Option<UnloadedPages>, number: u64, len: u32) -> Self {
+        let blob = Self::with_number(disk, siblings, number, len, FIRST_EPOCH);
+        disk.cache().adopt(&blob.0.ticket, len);
         blob
     }
 
-    fn with_number(disk: &Disk, number: u64, len: u32, epoch: Epoch) -> Self {
+    fn with_number(
+        disk: &Disk,
+        siblings: Option<UnloadedPages>,
+        number: u64,
+        len: u32,
+        epoch: Epoch,
+    ) -> Self {
         let (disk, epoch) = (disk.clone(), epoch.into());
-        Self(Arc::new(Inner { disk, number, len, epoch, ticket: Ticket::default() }))
+        Self(Arc::new(Inner { disk, number, len, epoch, ticket: Ticket::new(siblings) }))
+    }
+
+    pub(super) fn siblings(&self) -> Option<&UnloadedPages> {
+        self.0.ticket.siblings.as_ref()
+    }
+
+    /// Whether all pages of the table or string that this is a page of are known to be in memory.
+    pub(in crate::store) fn are_siblings_cached(&self) -> bool {
+        self.siblings().is_some_and(UnloadedPages::is_zero)
     }
 
     fn id(&self) -> BlobId {
@@ -76,7 +95,8 @@ impl Blob {
 
     /// The bytes, from the cache or else from disk into the cache.
     pub(in crate::store) fn load(&self) -> Buffer {
-        if interrupt::count_in_trial() {
+        interrupt::count_blob(self.len());
+        if interrupt::is_trial() {
             return self.peek();
         }
         let (cache, ticket) = (self.0.disk.cache(), &self.0.ticket);

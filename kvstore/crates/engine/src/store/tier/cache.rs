@@ -281,8 +281,8 @@ impl Cache {
     }
 
     /// Counts a blob that was on disk at startup.
-    pub(super) fn adopt(&self, len: u32) {
-        self.update(Queues::adopt);
+    pub(super) fn adopt(&self, ticket: &Ticket, len: u32) {
+        self.update(|queues| queues.count_unloaded(ticket.siblings.as_ref()));
         self.count_on_disk(len.into());
     }
 
@@ -350,7 +350,7 @@ impl Cache {
             return Ok(());
         }
         self.evict_some().map(drop).map_err(|error| {
-            let advice = "free disk space and restart the node";
+            let advice = "free disk space and restart";
             io::Error::new(
                 error.kind(),
                 format!("the value cache is full and cannot be written: {error}; {advice}"),

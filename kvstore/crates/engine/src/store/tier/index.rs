@@ -18,6 +18,7 @@ use super::{
     blob::Blob,
     cache::{ValueCache, is_root, lock},
     disk::{Disk, Epoch, FIRST_EPOCH},
+    queues::UnloadedPages,
 };
 use crate::spec::{put_varint, take_varint};
 
@@ -69,7 +70,8 @@ impl Index {
         read: impl FnOnce(&Disk, &mut dyn Read, &mut StubReader) -> io::Result<T>,
     ) -> io::Result<Opened<T>> {
         let (disk, numbers) = Disk::open(cache, group)?;
-        let mut stubs = StubReader { disk: disk.clone(), blobs: vec![None; numbers.len()], numbers };
+        let mut stubs =
+            StubReader { disk: disk.clone(), blobs: vec![None; numbers.len()], numbers, siblings: None };
         let (mut saved, mut checkpoint, mut bytes) = (Saved::default(), None, 0);
         if let Some(&root) = stubs.numbers.iter().rfind(|number| is_root(**number)) {
             let (header, segments) = decode_root(&disk.read(root, None)?)?;
@@ -257,15 +259,30 @@ pub(crate) struct StubReader {
     numbers: Vec<u64>,
     /// For each of `numbers`, its handle once a stub has referred to it.
     blobs: Vec<Option<Blob>>,
+    /// Set while the pages of a table or a long string are decoded.
+    siblings: Option<UnloadedPages>,
 }
 
 impl StubReader {
+    /// Runs `read`, which decodes the pages of one table or long string.
+    pub(in crate::store) fn read_pages<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        self.siblings = Some(UnloadedPages::default());
+        let value = read(self);
+        self.siblings = None;
+        value
+    }
+
     pub(in crate::store) fn take_blob(&mut self, from: &mut &[u8]) -> io::Result<Blob> {
         let (number, len) = (take_number(from)?, take_number(from)? as u32);
         let at = self.numbers.binary_search(&number);
         let at =
             at.map_err(|_| self.disk.damaged(invalid(&format!("{} is missing", self.disk.id(number)))))?;
-        Ok(self.blobs[at].get_or_insert_with(|| Blob::on_disk(&self.disk, number, len, FIRST_EPOCH)).clone())
+        if let Some(shared) = &self.blobs[at] {
+            // The pages of this value now have two counters. Neither covers them all, so neither may reach 0.
+            shared.siblings().into_iter().chain(&self.siblings).for_each(UnloadedPages::increment);
+            return Ok(shared.clone());
+        }
+        Ok(self.blobs[at].insert(Blob::on_disk(&self.disk, self.siblings.clone(), number, len)).clone())
     }
 }
 

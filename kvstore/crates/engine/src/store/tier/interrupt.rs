@@ -12,15 +12,17 @@ use std::{
 
 struct Failed(io::Error);
 
-struct WouldWait;
+struct Abandoned;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Mode {
     Waiting,
     NotWaiting,
     /// Like `NotWaiting`, for a trial run whose result is discarded. Holds the number of blobs that it may
     /// still use.
     Trial(usize),
+    /// Like `Waiting`, for a run whose result is discarded. Holds the bytes that it may still load.
+    Prefetch(usize),
 }
 
 thread_local! {
@@ -49,13 +51,19 @@ pub(crate) fn would_wait<T>(max_blobs: usize, read: impl FnOnce() -> T) -> bool 
     run_in(Mode::Trial(max_blobs), read).is_none()
 }
 
+/// Runs `work`, and abandons it once it has loaded `max_bytes` of values. A store that it modifies must be
+/// discarded.
+pub(crate) fn load_at_most(max_bytes: usize, work: impl FnOnce()) {
+    run_in(Mode::Prefetch(max_bytes), work);
+}
+
 fn run_in<T>(mode: Mode, read: impl FnOnce() -> T) -> Option<T> {
     let before = MODE.replace(mode);
     let result = catch_unwind(AssertUnwindSafe(read));
     MODE.set(before);
     match result {
         Ok(result) => Some(result),
-        Err(payload) if payload.is::<WouldWait>() => None,
+        Err(payload) if payload.is::<Abandoned>() => None,
         Err(other) => resume_unwind(other),
     }
 }
@@ -65,22 +73,26 @@ pub(crate) fn is_trial() -> bool {
     matches!(MODE.get(), Mode::Trial(_))
 }
 
-/// Inside [`would_wait`], counts a blob and returns true.
-pub(super) fn count_in_trial() -> bool {
-    let Mode::Trial(left) = MODE.get() else { return false };
-    MODE.set(Mode::Trial(left.checked_sub(1).unwrap_or_else(|| resume_unwind(Box::new(WouldWait)))));
-    true
+/// Counts the use of a blob against the limit of [`would_wait`] or [`load_at_most`], and unwinds to that call
+/// if it is exceeded.
+pub(super) fn count_blob(bytes: usize) {
+    let left = match MODE.get() {
+        Mode::Trial(left) => left.checked_sub(1).map(Mode::Trial),
+        Mode::Prefetch(left) => (left > 0).then(|| Mode::Prefetch(left.saturating_sub(bytes))),
+        Mode::Waiting | Mode::NotWaiting => return,
+    };
+    MODE.set(left.unwrap_or_else(|| resume_unwind(Box::new(Abandoned))));
 }
 
 /// False inside [`without_waiting`] and [`would_wait`].
 pub(super) fn may_wait() -> bool {
-    MODE.get() == Mode::Waiting
+    matches!(MODE.get(), Mode::Waiting | Mode::Prefetch(_))
 }
 
 /// Unwinds to the enclosing [`without_waiting`] or [`would_wait`], if there is one.
 pub(super) fn before_waiting() {
     if !may_wait() {
-        resume_unwind(Box::new(WouldWait));
+        resume_unwind(Box::new(Abandoned));
     }
 }
 

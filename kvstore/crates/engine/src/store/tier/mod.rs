@@ -15,7 +15,7 @@ mod queues;
 pub(super) use self::{
     blob::Blob,
     index::{malformed, put_bytes, take_bytes, take_number},
-    page::Page,
+    page::{Page, PageWriter},
     pins::Lease,
     queues::Buffer,
 };
@@ -23,6 +23,6 @@ pub(crate) use self::{
     cache::ValueCache,
     disk::Disk,
     index::{Begun, Index, Opened, StubReader, StubWriter},
-    interrupt::{catch_disk_errors, is_trial, without_waiting, would_wait},
+    interrupt::{catch_disk_errors, is_trial, load_at_most, without_waiting, would_wait},
     pins::Pins,
 };

@@ -9,7 +9,7 @@ use super::{
     disk::Disk,
     index::{StubReader, StubWriter, put_bytes, take_bytes, take_number},
     pins::Pins,
-    queues::Buffer,
+    queues::{Buffer, UnloadedPages},
 };
 use crate::spec::put_varint;
 
@@ -18,6 +18,19 @@ use crate::spec::put_varint;
 pub(in crate::store) enum Page {
     Owned(Buffer),
     Blob(Blob),
+}
+
+/// Where the changed pages of one table or long string go.
+pub(in crate::store) struct PageWriter<'a> {
+    disk: &'a Disk,
+    siblings: UnloadedPages,
+}
+
+impl<'a> PageWriter<'a> {
+    /// `unchanged` is any page of the value that is a blob already.
+    pub(in crate::store) fn new(disk: &'a Disk, unchanged: Option<&Blob>) -> Self {
+        Self { disk, siblings: unchanged.and_then(Blob::siblings).cloned().unwrap_or_default() }
+    }
 }
 
 impl Page {
@@ -83,9 +96,9 @@ impl Page {
     }
 
     /// Moves the bytes into a blob.
-    pub(in crate::store) fn seal(&mut self, disk: &Disk) {
+    pub(in crate::store) fn seal(&mut self, to: &PageWriter<'_>) {
         if let Self::Owned(bytes) = self {
-            *self = Self::Blob(Blob::new(disk, bytes.clone()));
+            *self = Self::Blob(Blob::with_siblings(to.disk, Some(to.siblings.clone()), bytes.clone()));
         }
     }
 

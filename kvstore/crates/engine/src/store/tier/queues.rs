@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use kvstore_blobs::BlobId;
 use triomphe::Arc;
 
+use crate::store::footprint::allocation;
+
 pub(crate) type Buffer = Arc<Vec<u8>>;
 
 /// The memory of an entry in addition to its bytes.
@@ -20,13 +22,40 @@ const MAX_USES: u8 = 3;
 /// The most entries that one call visits, which bounds the time for which it holds the cache's lock.
 const MAX_VISITS: usize = 1_024;
 
-/// The part of a blob's handle that belongs to the cache. It is accessed only under the cache's lock.
+/// The part of a blob's handle that belongs to the cache. It is modified only under the cache's lock.
 #[derive(Default)]
 pub(super) struct Ticket {
     /// The index of the blob's entry. It is stale if that entry has another id.
     index: AtomicU32,
     /// The clock in KiB when the blob was last read from disk, or 0.
     read_at: AtomicU32,
+    /// `None` unless the blob is a page of a larger value.
+    pub(super) siblings: Option<UnloadedPages>,
+}
+
+impl Ticket {
+    pub(super) fn new(siblings: Option<UnloadedPages>) -> Self {
+        Self { siblings, ..Self::default() }
+    }
+}
+
+/// The number of pages of one table or long string that are not in memory. It shows in constant time that a
+/// large value is fully cached. Copies of the value share it, so it may count too many pages.
+#[derive(Clone, Default)]
+pub(super) struct UnloadedPages(Arc<AtomicU32>);
+
+impl UnloadedPages {
+    pub(super) fn is_zero(&self) -> bool {
+        self.0.load(Relaxed) == 0
+    }
+
+    pub(super) fn increment(&self) {
+        self.0.fetch_add(1, Relaxed);
+    }
+
+    fn decrement(&self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
 }
 
 /// Each queue is a circular list, whose sentinel is the entry at this index.
@@ -49,6 +78,7 @@ struct Entry {
     id: BlobId,
     /// `None` in a sentinel or a free entry.
     bytes: Option<Buffer>,
+    siblings: Option<UnloadedPages>,
     /// The clock when the entry was added.
     added_at: u64,
     previous: u32,
@@ -77,8 +107,11 @@ pub(super) struct Queues {
     unloaded: u64,
 }
 
+/// The memory that caching `bytes` takes. Blobs are freed in no particular order, which leaves holes in the
+/// allocator's pages, and mimalloc reuses a full page only once an eighth of it is free.
 fn size(bytes: &Buffer) -> u64 {
-    bytes.capacity() as u64 + ENTRY_BYTES
+    let block = allocation(bytes.capacity()) as u64;
+    block + block / 8 + ENTRY_BYTES
 }
 
 impl Queues {
@@ -86,6 +119,7 @@ impl Queues {
         let sentinel = |queue| Entry {
             id: BlobId::new(0, 0),
             bytes: None,
+            siblings: None,
             added_at: 0,
             previous: queue as u32,
             next: queue as u32,
@@ -106,8 +140,15 @@ impl Queues {
     }
 
     /// Counts a blob that is only on disk.
-    pub(super) const fn adopt(&mut self) {
+    pub(super) fn count_unloaded(&mut self, siblings: Option<&UnloadedPages>) {
         self.unloaded += 1;
+        siblings.inspect(|siblings| siblings.increment());
+    }
+
+    /// Stops counting a blob that was only on disk.
+    fn uncount_unloaded(&mut self, ticket: &Ticket) {
+        self.unloaded -= 1;
+        ticket.siblings.iter().for_each(UnloadedPages::decrement);
     }
 
     fn find(&mut self, id: BlobId, index: u32) -> Option<&mut Entry> {
@@ -144,7 +185,7 @@ impl Queues {
         let before = ticket.read_at.swap(now, Relaxed);
         let is_recent = before != 0 && u64::from(now.wrapping_sub(before)) <= self.capacity >> 10;
         self.add(id, ticket, bytes, if is_recent { Queue::Main } else { Queue::Probation }, State::Clean);
-        self.unloaded -= 1;
+        self.uncount_unloaded(ticket);
     }
 
     fn add(&mut self, id: BlobId, ticket: &Ticket, bytes: Buffer, queue: Queue, state: State) {
@@ -152,6 +193,7 @@ impl Queues {
         let entry = Entry {
             id,
             bytes: Some(bytes),
+            siblings: ticket.siblings.clone(),
             added_at: self.clock,
             previous: 0,
             next: 0,
@@ -172,7 +214,7 @@ impl Queues {
     pub(super) fn remove(&mut self, id: BlobId, ticket: &Ticket) -> bool {
         let index = ticket.index.load(Relaxed);
         let Some(state) = self.find(id, index).map(|entry| entry.state) else {
-            self.unloaded -= 1;
+            self.uncount_unloaded(ticket);
             return true;
         };
         self.discard(index);
@@ -259,13 +301,15 @@ impl Queues {
     }
 
     fn unload(&mut self, index: u32) {
+        let siblings = self.entries[index as usize].siblings.take();
+        self.count_unloaded(siblings.as_ref());
         self.discard(index);
-        self.unloaded += 1;
     }
 
     fn discard(&mut self, index: u32) {
         self.unlink(index);
-        self.entries[index as usize].bytes = None;
+        let entry = &mut self.entries[index as usize];
+        (entry.bytes, entry.siblings) = (None, None);
         self.free.push(index);
     }
 
