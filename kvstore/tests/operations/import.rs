@@ -272,6 +272,33 @@ fn a_large_collection_is_imported_and_an_oversized_element_is_reported() {
     assert_eq!(redis::cmd("LLEN").arg("b").query(&mut cluster.connect(1)), Ok(17));
 }
 
+#[test]
+fn an_append_only_file_is_replayed_through_a_value_cache() {
+    let cluster = Cluster::start(1, &["--value-cache", "1mb"]);
+    let value = |key: usize| key.to_string().repeat(4_000);
+    let mut aof = redis::pipe();
+    (0..300).for_each(|key| _ = aof.set(key, value(key)).rpush("list", value(key)));
+    (0..300).for_each(|key| _ = aof.append(key, "end"));
+    let [file, spool] =
+        ["aof", "spool"].map(|name| cluster.directory.path().join(name).display().to_string());
+    std::fs::write(&file, aof.get_packed_pipeline()).expect("a file");
+    let import = || kvstore(&cluster, &["import", &file, "--value-cache", "64kb", "--spool-dir", &spool]);
+    let refused = output_text(&import());
+    assert!(refused.contains("choose another --spool-dir"), "{refused}");
+
+    std::fs::create_dir(&spool).expect("a directory");
+    let imported = import();
+    assert!(imported.status.success(), "{}", output_text(&imported));
+    assert_eq!(std::fs::read_dir(&spool).expect("the directory").count(), 0);
+    let mut client = cluster.connect(1);
+    for key in 0..300 {
+        assert!(redis::cmd("GET").arg(key).query(&mut client) == Ok(value(key) + "end"), "key {key}");
+    }
+    let list: Vec<String> =
+        redis::cmd("LRANGE").arg(&["list", "0", "-1"]).query(&mut client).expect("a list");
+    assert!(list.into_iter().eq((0..300).map(value)));
+}
+
 /// Too long to fit in one command or in one backup record.
 const LONG_BYTES: usize = 20 << 20;
 

@@ -1,4 +1,4 @@
-//! Replays an append-only file (AOF) in memory, and imports the keys that result.
+//! Replays an append-only file (AOF) on a private dataset, and imports the keys that result.
 //!
 //! Sending its commands to the target would be wrong in several ways: a key whose first TTL has passed would
 //! vanish before the command that extends it, a retried `INCR` would count twice, `RENAME` could span two
@@ -7,7 +7,7 @@
 use std::{fmt, io::BufRead};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use kvstore_engine::Replay;
+use kvstore_engine::{Replay, ValueCache};
 
 use super::{
     command_reader::{Command, CommandReader},
@@ -46,8 +46,13 @@ impl fmt::Display for LostTail {
 }
 
 impl Aof {
-    pub(super) fn new() -> Self {
-        Self { dataset: Replay::new(unix_millis()), database: 0, has_commands: false }
+    /// Without `cache`, all values stay in memory.
+    pub(super) fn new(cache: Option<&ValueCache>) -> Result<Self> {
+        let mut dataset = Replay::new(unix_millis());
+        if let Some(cache) = cache {
+            dataset.spill_to(cache, 0)?;
+        }
+        Ok(Self { dataset, database: 0, has_commands: false })
     }
 
     pub(super) const fn has_commands(&self) -> bool {

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::BytesMut;
+use kvstore_engine::ValueCache;
 
 use super::{
     aof::Aof,
@@ -34,15 +35,16 @@ const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const LONE_BASE: &str = "all writes since the last AOF rewrite: this is only the base file of an append-only \
     file; import the directory with the manifest";
 
-pub(super) fn read(path: &Path, sink: &mut Sink) -> Result<()> {
+/// `cache` holds the values of an append-only file while it is replayed.
+pub(super) fn read(path: &Path, cache: Option<&ValueCache>, sink: &mut Sink) -> Result<()> {
     if path == Path::new("-") {
-        return read_stream(io::stdin().lock(), None, sink);
+        return read_stream(io::stdin().lock(), None, cache, sink);
     }
     if path.is_dir() {
-        return read_multi_part(&manifest::find(path)?, sink);
+        return read_multi_part(&manifest::find(path)?, cache, sink);
     }
     if manifest::is_manifest(path) {
-        return read_multi_part(path, sink);
+        return read_multi_part(path, cache, sink);
     }
     let file = File::open(path)?;
     if let Some(manifest) = manifest::listing(path) {
@@ -50,20 +52,20 @@ pub(super) fn read(path: &Path, sink: &mut Sink) -> Result<()> {
             "this is one part of an append-only file; all parts in {} were read",
             manifest.display()
         ));
-        return read_multi_part(&manifest, sink);
+        return read_multi_part(&manifest, cache, sink);
     }
     ensure!(
         !has_suffix(path, ".incr.aof"),
         "it is only an incremental part of an append-only file; import the directory with the manifest"
     );
-    read_stream(file, Some(path), sink)
+    read_stream(file, Some(path), cache, sink)
 }
 
 fn has_suffix(path: &Path, suffix: &str) -> bool {
     path.to_string_lossy().ends_with(suffix)
 }
 
-fn read_multi_part(manifest: &Path, sink: &mut Sink) -> Result<()> {
+fn read_multi_part(manifest: &Path, cache: Option<&ValueCache>, sink: &mut Sink) -> Result<()> {
     // Open all files up front, since a running Redis deletes them after a rewrite.
     let mut files = Vec::new();
     for path in manifest::files(manifest)? {
@@ -72,7 +74,7 @@ fn read_multi_part(manifest: &Path, sink: &mut Sink) -> Result<()> {
             File::open(&path).with_context(|| format!("cannot open {name}, which the manifest lists"))?;
         files.push((name, file));
     }
-    let mut aof = Aof::new();
+    let mut aof = Aof::new(cache)?;
     let last = files.len();
     for ((name, file), number) in files.into_iter().zip(1..) {
         let lost_tail =
@@ -87,7 +89,12 @@ fn read_multi_part(manifest: &Path, sink: &mut Sink) -> Result<()> {
 }
 
 /// Reads a single file. `path` is `None` for standard input.
-fn read_stream(mut from: impl Read, path: Option<&Path>, sink: &mut Sink) -> Result<()> {
+fn read_stream(
+    mut from: impl Read,
+    path: Option<&Path>,
+    cache: Option<&ValueCache>,
+    sink: &mut Sink,
+) -> Result<()> {
     let mut head = Vec::new();
     from.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
     let mut from = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head.clone()).chain(from));
@@ -104,13 +111,13 @@ fn read_stream(mut from: impl Read, path: Option<&Path>, sink: &mut Sink) -> Res
             if !header.is_aof_preamble() && !path.is_some_and(has_commands_after_snapshot) {
                 return read_rdb(from, sink);
             }
-            let aof = replay_single(from, sink)?;
+            let aof = replay_single(from, cache, sink)?;
             if header.is_aof_base() && !aof.has_commands() && !is_base {
                 sink.report.missing(LONE_BASE);
             }
             aof.finish(sink)
         }
-        [b'*' | b'#', ..] => replay_single(from, sink)?.finish(sink),
+        [b'*' | b'#', ..] => replay_single(from, cache, sink)?.finish(sink),
         [b'k', ..] => read_backup(from, sink),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => bail!("it is UTF-16 text; save JSON lines as UTF-8"),
         [0x1f, 0x8b, ..] => bail!("it is compressed; use 'gzip -dc FILE | kvstore import -'"),
@@ -124,8 +131,8 @@ fn read_stream(mut from: impl Read, path: Option<&Path>, sink: &mut Sink) -> Res
     }
 }
 
-fn replay_single(from: impl BufRead, sink: &mut Sink) -> Result<Aof> {
-    let mut aof = Aof::new();
+fn replay_single(from: impl BufRead, cache: Option<&ValueCache>, sink: &mut Sink) -> Result<Aof> {
+    let mut aof = Aof::new(cache)?;
     if let Some(lost_tail) = aof.replay(from, sink)? {
         sink.report.missing(format!("{lost_tail}: the file is truncated"));
     }

@@ -15,6 +15,7 @@ mod manifest;
 mod report;
 mod rewrite;
 mod scan;
+mod scratch;
 mod server;
 mod sink;
 mod target;

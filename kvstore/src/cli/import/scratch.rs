@@ -1,0 +1,39 @@
+//! A temporary value store, for replaying an append-only file that is larger than memory.
+
+use std::path::Path;
+
+use kvstore_blobs::Engine;
+use kvstore_engine::ValueCache;
+use tempfile::TempDir;
+
+use crate::{
+    cli::failure::{Failure, Result},
+    values::ValueStore,
+};
+
+/// Dropping it deletes the files, even if the cache is still in use.
+pub(super) struct Scratch {
+    store: ValueStore,
+    _directory: TempDir,
+}
+
+impl Scratch {
+    /// Creates a store in a new directory under `parent`, with a cache of `capacity` bytes.
+    pub(super) fn create(parent: &Path, capacity: u64) -> Result<Self> {
+        let engine = Engine::ALL.iter().copied().find(|engine| engine.is_built_in());
+        let engine =
+            engine.ok_or_else(|| Failure::usage("--value-cache needs a build with --features fjall"))?;
+        let failed = |error| {
+            let parent = parent.display();
+            Failure::error(format!("cannot keep values in {parent}: {error}; choose another --spool-dir"))
+        };
+        let directory =
+            tempfile::Builder::new().prefix("kvstore-import-").tempdir_in(parent).map_err(failed)?;
+        let store = ValueStore::open(engine, &directory.path().join("values"), capacity).map_err(failed)?;
+        Ok(Self { store, _directory: directory })
+    }
+
+    pub(super) fn cache(&self) -> ValueCache {
+        self.store.cache.clone()
+    }
+}
