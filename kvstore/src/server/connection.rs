@@ -3,13 +3,13 @@
 use std::{
     pin::{Pin, pin},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use paxos_transports::tcp::Stream;
 use tokio::{
     sync::futures::Notified,
-    time::{Instant, timeout, timeout_at},
+    time::{timeout, timeout_at},
 };
 
 use super::{
@@ -95,7 +95,7 @@ struct Connection<'a> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        self.report_usage();
+        self.report_usage(Instant::now());
         self.env.stop_pushes(&self.session);
         self.env.services.clients.remove(&self.session);
     }
@@ -107,9 +107,10 @@ impl Connection<'_> {
         let mut wakeup = pin!(handle.wakeup.notified());
         let (mut is_drained, mut drain_deadline) = (false, None);
         loop {
-            self.report_usage();
-            let is_done = self.execute().await;
-            self.pipeline.share_subscriptions(self.env).await;
+            let is_done = !self.parse() || self.execute().await;
+            if let Some(shared) = self.pipeline.share_subscriptions(self.env) {
+                shared.await;
+            }
             let has_pushes =
                 !self.session.is_closed() && handle.outbox.take(self.session.resp3, &mut self.socket.replies);
             let is_stalled = has_pushes || !is_done;
@@ -120,14 +121,14 @@ impl Connection<'_> {
             if is_stalled && self.socket.replies.has_capacity() {
                 continue;
             }
-            self.report_usage();
+            self.report_usage(Instant::now());
             self.report_backlog();
             is_drained = is_done && handle.is_draining();
             let is_answered = is_done && self.socket.is_empty();
             let exchange = self.exchange(is_stalled, wakeup.as_mut());
             let event = if is_drained {
                 let deadline = *drain_deadline.get_or_insert_with(|| Instant::now() + DRAIN_GRACE);
-                let Ok(event) = timeout_at(deadline, exchange).await else { continue };
+                let Ok(event) = timeout_at(deadline.into(), exchange).await else { continue };
                 event?
             } else {
                 exchange.await?
@@ -145,25 +146,33 @@ impl Connection<'_> {
         }
     }
 
-    /// Executes buffered commands while the reply buffer has capacity; returns whether none is left.
-    async fn execute(&mut self) -> bool {
-        let Self { env, budget, session, socket, parser, next, protocol_error, pipeline, .. } = self;
+    /// Parses more input once all parsed commands are answered. Returns whether there is anything to execute.
+    fn parse(&mut self) -> bool {
         // Let replies grow only to the size of the input, so that a backlog is kept in its smaller form: as
         // replies for writes, as unexecuted commands for reads.
-        socket.replies.limit = socket.input.len();
-        if parser.is_empty() && protocol_error.is_none() {
-            *protocol_error = parser.parse_some(&mut socket.input, MAX_PARSED_COMMANDS).err();
-            if parser.is_empty() && protocol_error.is_none() {
-                return true;
+        self.socket.replies.limit = self.socket.input.len();
+        if self.parser.is_empty() && self.protocol_error.is_none() {
+            self.protocol_error = self.parser.parse_some(&mut self.socket.input, MAX_PARSED_COMMANDS).err();
+            if self.parser.is_empty() && self.protocol_error.is_none() {
+                return false;
             }
-            pipeline.restart_timer();
+            let now = self.pipeline.restart_timer();
+            self.report_usage(now);
         }
+        true
+    }
+
+    /// Executes parsed commands while the reply buffer has capacity; returns whether no input is left.
+    async fn execute(&mut self) -> bool {
+        let Self { env, budget, session, socket, parser, next, protocol_error, pipeline, .. } = self;
         let Socket { stream, input, replies, .. } = socket;
         let mut io = Io { env: *env, session, parser, input, replies, stream };
         while *next < parser.len() && !io.session.is_closed() {
             if next.is_multiple_of(COMMANDS_PER_SLICE) {
                 budget.spend((parser.len() - *next).min(COMMANDS_PER_SLICE)).await;
-                pipeline.share_subscriptions(*env).await;
+                if let Some(shared) = pipeline.share_subscriptions(*env) {
+                    shared.await;
+                }
                 io.try_flush();
             }
             if !pipeline.push(*next, &mut io).await {
@@ -203,11 +212,11 @@ impl Connection<'_> {
         }
     }
 
-    fn report_usage(&self) {
+    fn report_usage(&self, now: Instant) {
         let (Socket { input, replies, received, .. }, transaction) =
             (&self.socket, self.pipeline.transaction());
         let usage = Usage {
-            at: self.session.age(),
+            at: Some(now),
             received: *received,
             sent: replies.sent,
             input: input.len(),

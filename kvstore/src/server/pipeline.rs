@@ -119,8 +119,10 @@ impl Pipeline {
         }
     }
 
-    pub(super) fn restart_timer(&mut self) {
+    /// Returns the current time.
+    pub(super) fn restart_timer(&mut self) -> Instant {
         self.started = Instant::now();
+        self.started
     }
 
     /// Ends the pipeline: the client has all replies and has sent nothing more.
@@ -132,12 +134,14 @@ impl Pipeline {
         &self.local.transaction
     }
 
-    /// Waits until the other nodes have counted this client's subscription changes. Call it before sending
-    /// replies, so that a confirmed subscription is visible on every node.
-    pub(super) async fn share_subscriptions(&mut self, env: Env<'_>) {
-        if std::mem::take(&mut self.local.has_changed_subscriptions) {
-            env.services.pubsub.sharing.wait_for_peers().await;
-        }
+    /// If this client's subscriptions have changed, a future that waits until the other nodes have counted
+    /// them. Await it before sending replies, so that a confirmed subscription is visible on every node.
+    pub(super) fn share_subscriptions<'a>(
+        &mut self,
+        env: Env<'a>,
+    ) -> Option<impl Future<Output = ()> + use<'a>> {
+        let has_changed = std::mem::take(&mut self.local.has_changed_subscriptions);
+        has_changed.then(|| env.services.pubsub.sharing.wait_for_peers())
     }
 
     /// Accepts the parsed command at `position`. Returns false if the reply buffer is full; the command must
@@ -407,7 +411,9 @@ impl Pipeline {
         let forwards_pushes =
             may_block && !(spec.flags.has(Flags::READONLY) && io.session.tracking.is_some());
         if may_block {
-            self.share_subscriptions(env).await;
+            if let Some(shared) = self.share_subscriptions(env) {
+                shared.await;
+            }
             io.try_flush();
         }
         let (resp3, handle) = (io.session.resp3, Arc::clone(&io.session.handle));

@@ -5,7 +5,7 @@ use std::{
         Mutex, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
-    time::Duration,
+    time::Instant,
 };
 
 /// Only the connection's own task writes to this.
@@ -20,8 +20,8 @@ pub(crate) struct Activity {
 /// The state of a connection before or after a batch of commands. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    /// The age of the connection when this was recorded.
-    pub(crate) at: Duration,
+    /// When this was recorded; `None` until the connection's first report.
+    pub(crate) at: Option<Instant>,
     pub(crate) received: u64,
     pub(crate) sent: u64,
     pub(crate) input: usize,

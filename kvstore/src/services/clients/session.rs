@@ -178,7 +178,7 @@ impl Session {
     }
 
     pub(crate) fn idle_time(&self) -> Duration {
-        self.age().saturating_sub(self.handle.activity.usage().at)
+        self.handle.activity.usage().at.unwrap_or(self.connected).elapsed()
     }
 
     pub(crate) const fn close(&mut self) {
