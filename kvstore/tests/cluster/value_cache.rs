@@ -257,7 +257,11 @@ fn the_only_copy_is_not_set_aside_for_a_node_that_is_joining() {
     let members = cluster.status(1).unwrap()["groups"][0]["members"].clone();
     assert_eq!(members.as_array().unwrap().len(), 2, "{members}");
     assert!(["values.damaged", "values.repair"].iter().all(|name| !cluster.data_dir(1).join(name).exists()));
-    assert_eq!(http::get(cluster.http[1], "/status").unwrap().status, 401, "the new node has no users yet");
+    assert_eq!(
+        http::get(cluster.http[1], "/metrics").unwrap().status,
+        200,
+        "a joining node can be monitored"
+    );
 }
 
 #[test]
@@ -311,7 +315,7 @@ fn a_node_that_has_lost_its_users_does_not_serve_clients_without_a_password() {
     fs::remove_dir_all(store(&cluster, 1)).unwrap();
     cluster.start_node(1);
     let get = |path| eventually("HTTP is served", || http::get(cluster.http[0], path)).status;
-    assert_eq!(["/livez", "/readyz", "/status", "/metrics", "/cluster"].map(get), [200, 503, 401, 401, 401]);
+    assert_eq!(["/livez", "/readyz", "/status", "/metrics", "/slowlog"].map(get), [200, 503, 200, 200, 503]);
     let error = cmd("CLIENT").arg("LIST").exec(&mut cluster.connect(1)).unwrap_err();
     assert!(error.to_string().contains("not loaded its users"), "{error}");
 }

@@ -2,16 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
 use kvstore_engine::{ClusterVersion, Reply, op};
-use paxos::{
-    ReadError, Slot,
-    core::Standing,
-    node::{GroupStatus, Read},
-};
+use paxos::{ReadError, node::Read};
 
 use super::users::{Snapshot, Users};
 use crate::{
@@ -42,8 +38,6 @@ pub(crate) struct Auth {
     coordinator: Arc<Coordinator>,
     clients: Arc<Clients>,
     pubsub: Arc<PubSub>,
-    /// The first group's commit index at startup.
-    recovered: OnceLock<Slot>,
 }
 
 impl Auth {
@@ -54,14 +48,12 @@ impl Auth {
         clients: Arc<Clients>,
         pubsub: Arc<PubSub>,
     ) -> Self {
-        Self { users, cluster, coordinator, clients, pubsub, recovered: OnceLock::new() }
+        Self { users, cluster, coordinator, clients, pubsub }
     }
 
     /// Polls for changes of the users. Never returns.
     pub(crate) async fn run(&self) {
         let mut logged = None;
-        // Records the commit index before the replica catches up.
-        self.has_local_state().await;
         loop {
             self.reload(LOCAL).await;
             let is_leader = || self.cluster.replicas.first().is_some_and(Replica::is_leader);
@@ -183,28 +175,12 @@ impl Auth {
     }
 
     /// Monitoring must work on a node that starts without a majority, so this falls back to the local
-    /// replica, unless that lacks its state: an empty machine looks like a cluster without a password.
+    /// replica.
     async fn http_user(&self, name: &str) -> Option<Arc<User>> {
         if self.users.are_known() {
             return self.users.find(name);
         }
-        if !self.has_local_state().await {
-            return None;
-        }
         self.users.with_default(self.read_users(LOCAL, None).await.ok()??).users.remove(name)
-    }
-
-    /// Whether the first group's machine holds everything that this node had committed before it started. A
-    /// node that started empty must instead have all that it knows of, as in a cluster that is bootstrapping.
-    async fn has_local_state(&self) -> bool {
-        let Some(first) = self.cluster.replicas.first() else { return true };
-        let GroupStatus { replica, applied, .. } = first.status().await;
-        match *self.recovered.get_or_init(|| replica.chosen) {
-            Slot::ZERO => {
-                applied >= replica.known && (applied > Slot::ZERO || replica.standing == Standing::Voter)
-            }
-            recovered => applied >= recovered,
-        }
     }
 
     /// Creates or changes a user on all nodes.
