@@ -358,7 +358,19 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result 
     let stdin_closed = if options.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
     let mut config = options.node_config()?;
     fit_to_cgroup(&mut config, options.server.room.max_memory == AUTO_MAX_MEMORY);
+    if config.value_cache > 0 {
+        disable_huge_pages();
+    }
     block_on_threads(options.threads.into(), serve(config, stdin_closed))
+}
+
+/// The value cache and its storage engine constantly replace their buffers. With transparent huge pages, the
+/// gaps between them stay resident, which adds up to 100 MB.
+fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!(%error, "cannot disable transparent huge pages");
+    }
 }
 
 async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
