@@ -26,7 +26,7 @@ use crate::dispatch::{EVAL, EVALSHA, EXEC, EXEC_READ, FCALL, apply_entry, regist
 use crate::exec::{Event, EventBuffer, Operation};
 use crate::spec::{Header, codec};
 use crate::store::{
-    PREFETCH_BATCH, Share, Store, UsageTracker, key_hash,
+    CHUNK_BYTES, PREFETCH_BATCH, Share, Store, UsageTracker, key_hash,
     tier::{ValueCache, catch_disk_errors, without_waiting},
 };
 
@@ -43,6 +43,13 @@ pub fn session_limits() -> paxos::sessions::Limits {
 
 /// Replies share allocations of this size.
 const REPLY_CHUNK_BYTES: usize = 16 << 10;
+
+/// A chunk with less free space than this is replaced, so that a reply of one page fits without growing it.
+const MIN_FREE_REPLY_BYTES: usize = CHUNK_BYTES + 64;
+
+/// Replies start at this offset in their chunk. Chunks and cached values of 4 KiB are both page-aligned, and on
+/// AMD processors `memcpy` takes three times as long if the offset grows by 1 to 31 bytes.
+const REPLY_OFFSET: usize = 64;
 
 /// The key-value store as a state machine. Commands and queries are [encoded operations](crate::codec), and
 /// replies are RESP3.
@@ -216,8 +223,9 @@ fn likely_key(command: &[u8]) -> Option<&[u8]> {
 /// buffer is replaced, because reusing its spare capacity would keep the whole allocation alive.
 fn prepare(buffer: &mut BytesMut) {
     buffer.clear();
-    if !(256..=1 << 20).contains(&buffer.capacity()) {
+    if !(MIN_FREE_REPLY_BYTES..=1 << 20).contains(&buffer.capacity()) {
         *buffer = BytesMut::with_capacity(REPLY_CHUNK_BYTES);
+        *buffer = buffer.split_off(REPLY_OFFSET);
     }
 }
 
