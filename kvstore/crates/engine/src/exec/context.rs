@@ -13,8 +13,8 @@ use crate::spec::{
     ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome, codec::NO_TOUCH,
 };
 use crate::store::{
-    Keyspace, Kind, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals, UsageTracker, mix,
-    tier,
+    Keyspace, Kind, Layout, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals,
+    UsageTracker, mix, tier,
 };
 use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
 
@@ -436,12 +436,14 @@ impl<'a> Context<'a> {
         // Until the cluster version enables metering, a command must cost the same as on older releases.
         let copied = if self.is_metered() { Record::packed_bytes } else { Record::inline_bytes };
         self.charge(cost::PACKED_BYTES, self.find(key, kind)?.map_or(0, copied));
+        let layout = if self.is_metered() { Layout::Shared } else { Layout::Legacy };
         // A pinned leaf is shared, so the write would copy it.
         self.release_pins();
         let keyspace = self.keyspace_mut();
         let disk = keyspace.disk().cloned();
         Ok(keyspace.modify(key, kind, |tables| {
             tables.spill_to(disk);
+            tables.layout = layout;
             work(tables)
         }))
     }

@@ -11,7 +11,7 @@ use paxos::ApplyCommand;
 use crate::dispatch::{answer_query, apply_entry, registry};
 use crate::exec::{EventBuffer, LookupCounters, Operation};
 use crate::op;
-use crate::spec::{Header, Keys, Opcode, Operands, codec};
+use crate::spec::{ClusterVersion, Header, Keys, Opcode, Operands, codec};
 use crate::store::{
     Edge, Record, Store,
     tier::{catch_disk_errors, load_at_most, would_wait},
@@ -103,7 +103,9 @@ impl<'a> Call<'a> {
 
     fn may_miss(&self, store: &Store) -> bool {
         self.any(|call| {
-            let is_cached = |record: &Record| match call.edge() {
+            // Before metering, a push of many elements repacks the whole list.
+            let edge = call.edge().filter(|_| store.level >= ClusterVersion::METERED);
+            let is_cached = |record: &Record| match edge {
                 Some(edge) => record.is_cached_at(edge),
                 None => record.is_cached(),
             };

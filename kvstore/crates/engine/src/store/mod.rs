@@ -43,7 +43,7 @@ pub(crate) use self::{
     sample::Victim,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},
-    table::{Choice, Edge, Row, Rows, Table},
+    table::{Choice, Edge, Layout, Row, Rows, Table},
     tables::{Tables, TablesRef},
     tier::Pins,
     tracker::{Share, UsageTracker},

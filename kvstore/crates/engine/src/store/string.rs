@@ -68,6 +68,10 @@ impl<'a> StringRef<'a> {
     fn piece(self, range: Range<usize>) -> Piece<'a> {
         match self {
             Self::Flat(bytes) => Piece(Lease::Pinned(bytes), range),
+            // Below cluster version 4, a blob has any length, and must not be read again for each piece.
+            Self::Blob(blob, pins) if blob.len() > MAX_FLAT_BYTES => {
+                Piece(Lease::Pinned(pins.get(blob)), range)
+            }
             Self::Blob(blob, pins) => Piece(pins.lease(blob), range),
             Self::Chunked(chunks, pins) => chunks.piece(range, pins),
         }

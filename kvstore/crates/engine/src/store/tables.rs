@@ -16,7 +16,7 @@ use std::ops::{Index, IndexMut, Range};
 use super::{
     digest::mix,
     kind::Kind,
-    table::{Rows, Table},
+    table::{Edge, Layout, Row, Rows, Table},
     tier::{Disk, Pins},
 };
 use crate::spec::{put_varint, take_varint};
@@ -33,6 +33,7 @@ pub(crate) struct Tables {
     edits: usize,
     /// Where changed leaves go while the command is still running.
     disk: Option<Disk>,
+    pub(crate) layout: Layout,
     /// The leaves that were read since the last write.
     pins: Pins,
 }
@@ -59,7 +60,7 @@ impl Tables {
     }
 
     pub(super) fn of(tables: Vec<Table>) -> Self {
-        Self { all: tables, edits: 0, disk: None, pins: Pins::default() }
+        Self { all: tables, edits: 0, disk: None, layout: Layout::default(), pins: Pins::default() }
     }
 
     /// Decodes a packed value.
@@ -76,11 +77,6 @@ impl Tables {
         self.disk = disk;
     }
 
-    /// Whether the leaves go to disk, so that a whole table may not fit in memory.
-    pub(crate) const fn is_tiered(&self) -> bool {
-        self.disk.is_some()
-    }
-
     #[inline]
     fn begin_edit(&mut self) {
         self.edits += 1;
@@ -95,7 +91,19 @@ impl Tables {
     /// Removes sorted and disjoint ranges of positions from a table, in one pass over its leaves.
     pub(crate) fn remove_all(&mut self, table: usize, ranges: impl Iterator<Item = Range<usize>>) {
         self.begin_edit();
-        self.all[table].remove_all(ranges, self.disk.as_ref());
+        self.all[table].remove_all(ranges, self.layout, self.disk.as_ref());
+    }
+
+    /// Keeps the rows of a table that `keep` accepts.
+    pub(crate) fn retain(&mut self, table: usize, keep: impl Fn(Row<'_>) -> bool) {
+        self.begin_edit();
+        self.all[table].retain(keep, self.disk.as_ref());
+    }
+
+    /// Adds many rows at one end of a table.
+    pub(crate) fn extend<'a>(&mut self, table: usize, edge: Edge, rows: impl Iterator<Item = Row<'a>>) {
+        self.begin_edit();
+        self.all[table].extend(edge, rows, self.layout, self.disk.as_ref());
     }
 
     /// A read-only view.

@@ -112,10 +112,10 @@ impl ListMut<'_> {
         }
         let new = elements.map(|value| Row { key: b"", value });
         match end {
-            End::Left => table.extend(Edge::First, new.collect::<Vec<_>>().into_iter().rev()),
-            End::Right => table.extend(Edge::Last, new),
+            End::Left => self.0.extend(ELEMENTS, Edge::First, new.collect::<Vec<_>>().into_iter().rev()),
+            End::Right => self.0.extend(ELEMENTS, Edge::Last, new),
         }
-        Work::Rebuilt(table.len())
+        Work::Rebuilt(self.0[ELEMENTS].len())
     }
 
     /// Removes ranges of positions, which must be sorted and disjoint.

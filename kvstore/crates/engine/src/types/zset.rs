@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use crate::spec::{Outcome, invalid};
-use crate::store::{Choice, Kind, Row, Rows, Table, Tables, TablesRef, key_hash};
+use crate::store::{Choice, Kind, Layout, Row, Rows, Table, Tables, TablesRef, key_hash};
 
 /// Maximum number of members in the small encoding.
 const MAX_SMALL_MEMBERS: usize = 128;
@@ -26,8 +26,8 @@ const POSITION_BITS: u32 = 53;
 /// The number of members that a bulk change copies at a time.
 const BATCH_MEMBERS: usize = 64;
 
-/// If values are on disk, `SCORES` is rebuilt in memory only up to this size.
-const MAX_SORTED_BYTES: usize = 256 << 10;
+/// Removing one row from `SCORES` takes as long as copying this many.
+const COPIES_PER_REMOVAL: usize = 16;
 
 /// The size of the score prefix in a row key.
 pub(crate) const SCORE_BYTES: usize = 8;
@@ -288,36 +288,32 @@ impl SortedSetMut<'_> {
         if ranks.is_empty() {
             return;
         }
-        // Either delete the removed members from `SCORES` or rebuild it from the rest, whichever is less
-        // work.
-        if len > MAX_SMALL_MEMBERS && ranks.len() <= len / 2 {
-            self.edit_scores(ranks.clone(), |scores, key, _| _ = scores.unset(key));
-            self.0[RANKS].remove(ranks);
-            if self.view().len() <= MAX_SMALL_MEMBERS {
-                self.0[SCORES] = Table::default();
-            }
+        let copies_per_removal = if self.0.layout == Layout::Legacy { 2 } else { COPIES_PER_REMOVAL };
+        if len - ranks.len() <= MAX_SMALL_MEMBERS {
+            self.0[SCORES] = Table::default();
+        } else if ranks.len() <= len / copies_per_removal {
+            self.remove_scores(ranks.clone());
         } else {
-            self.0[RANKS].remove(ranks);
-            let rest = self.view();
-            if self.0.is_tiered() && rest.len() > MAX_SMALL_MEMBERS && rest.bytes() > MAX_SORTED_BYTES {
-                self.0[SCORES] = Table::default();
-                self.edit_scores(0..len, |scores, key, score| _ = scores.set(key, &ordered(score)));
-            } else if len > MAX_SMALL_MEMBERS {
-                self.rebuild_scores();
-            }
+            self.filter_scores(ranks.clone());
+        }
+        self.0[RANKS].remove(ranks);
+    }
+
+    /// Removes the members in a range of ranks from `SCORES`, one by one.
+    fn remove_scores(&mut self, ranks: Range<usize>) {
+        for start in ranks.clone().step_by(BATCH_MEMBERS) {
+            let batch = start..ranks.end.min(start + BATCH_MEMBERS);
+            let keys: Vec<_> = self.view().scan(batch, |(member, _)| hashed_key(member)).collect();
+            keys.iter().for_each(|key| _ = self.0[SCORES].unset(key));
         }
     }
 
-    /// Calls `edit` with the `SCORES` table, the key in it and the score, for the members in a range of
-    /// ranks.
-    fn edit_scores(&mut self, ranks: Range<usize>, edit: impl Fn(&mut Table, &[u8], f64)) {
-        let end = ranks.end.min(self.view().len());
-        for start in (ranks.start..end).step_by(BATCH_MEMBERS) {
-            let ranks = start..end.min(start + BATCH_MEMBERS);
-            let batch: Vec<_> =
-                self.view().scan(ranks, |(member, score)| (hashed_key(member), score)).collect();
-            batch.iter().for_each(|(key, score)| edit(&mut self.0[SCORES], key, *score));
-        }
+    /// Like [`remove_scores`](Self::remove_scores), in one pass over the table. `ranks` must not be empty.
+    fn filter_scores(&mut self, ranks: Range<usize>) {
+        let [first, last] = [ranks.start, ranks.end - 1]
+            .map(|rank| self.view().ranks.map_at(rank, |row| row.key.to_vec()).unwrap_or_default());
+        let removed = split(&first)..=split(&last);
+        self.0.retain(SCORES, |row| !removed.contains(&(split(row.value).0, split(row.key).1)));
     }
 
     /// Rebuilds the `SCORES` table for a large set, or clears it for a small one.

@@ -1,6 +1,6 @@
 //! With values on disk, a command's memory must not depend on the size of a collection that it only walks.
 
-use std::{io, sync::Arc};
+use std::{io, ops::Range, slice, sync::Arc};
 
 use allocation_counter::measure;
 use bytes::Bytes;
@@ -134,6 +134,42 @@ fn a_bulk_push_reads_no_leaf_and_a_bulk_removal_rewrites_only_its_own() {
     assert_eq!(pair.tiered.ask("LRANGE l 199 200"), format!("*2 $1 0 $1301 {}", item(0)));
 }
 
+/// Earlier releases charge for a list that fits in one leaf, but not for the same elements in two leaves.
+#[test]
+fn before_metering_a_bulk_push_leaves_the_same_leaves_as_in_earlier_releases() {
+    let cost_after = |pushes: &[Range<usize>]| {
+        let mut replica = tiered(&MemoryBlobs::new(), 0, ClusterVersion(2));
+        for push in pushes {
+            replica.ask(&line("RPUSH l", push.clone(), |at| format!("{at:050}")));
+        }
+        replica.ask("LTRIM l 1088 1151");
+        replica.cost_of("LSET l 0 x")
+    };
+    assert_eq!(cost_after(&[0..1_100, 1_100..1_200]), cost_after(slice::from_ref(&(0..1_200))));
+}
+
+#[test]
+fn removing_much_of_a_sorted_set_reads_each_leaf_about_once() {
+    for removal in ["ZREMRANGEBYRANK z 100 1100", "ZREMRANGEBYRANK z 0 5000"] {
+        let mut pair = Pair::new(0);
+        pair.run(&line("ZADD z", 0..8_000, |at| format!("{} m{at}", at / 10)));
+        let reads = pair.reads_of(removal);
+        assert!(reads < 250, "{removal}: {reads} reads");
+    }
+}
+
+#[test]
+fn bitop_reads_a_long_flat_string_once() {
+    let blobs = MemoryBlobs::new();
+    let mut replica = tiered(&blobs, 0, ClusterVersion::METERED);
+    for key in ["a", "b", "c"] {
+        replica.ask(&format!("SET {key} {}", key.repeat(300 << 10)));
+    }
+    let before = blobs.reads();
+    assert_eq!(replica.ask("BITOP OR d a b c"), ":307200");
+    assert_eq!(blobs.reads() - before, 3);
+}
+
 #[test]
 fn hash_commands_hold_one_leaf_at_a_time() {
     let mut pair = Pair::new(0);
@@ -196,17 +232,6 @@ fn sorted_set_commands_hold_one_leaf_at_a_time() {
     ]);
     pair.run("ZREMRANGEBYRANK z 0 200");
     pair.run("ZREMRANGEBYRANK y 100 -150");
-}
-
-/// The cache holds everything, because `measure` does not see what its thread frees.
-#[test]
-fn removing_a_range_of_a_sorted_set_copies_few_members_at_a_time() {
-    for removal in ["ZREMRANGEBYRANK z 0 1490", "ZREMRANGEBYRANK z 0 1510"] {
-        let mut pair = Pair::new(1 << 30);
-        pair.fill("ZADD z", |at| format!("{at} {}", item(at)));
-        let (_, peak) = pair.run(removal);
-        assert!(peak < MAX_EXTRA_BYTES, "{removal}: {peak} bytes");
-    }
 }
 
 #[test]

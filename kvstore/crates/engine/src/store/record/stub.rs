@@ -99,10 +99,11 @@ impl Record {
         }
     }
 
-    /// Whether the elements at one end of a list or a stream are in memory.
+    /// Whether the pages that a push or a pop needs at one end of a list or a stream are in memory. A push of
+    /// many elements repacks a table that is not large.
     pub(crate) fn is_cached_at(&self, edge: Edge) -> bool {
         match self.body() {
-            Some(Body::Tables(tables)) => {
+            Some(Body::Tables(tables)) if tables.first().is_some_and(Table::is_large) => {
                 tables.first().and_then(|table| table.blob_at(edge)).is_none_or(Blob::is_cached)
             }
             _ => self.is_cached(),

@@ -13,6 +13,7 @@ mod tests;
 mod tree;
 
 pub(crate) use self::{
+    rebuild::Layout,
     rows::Rows,
     run::Row,
     scan::Choice,

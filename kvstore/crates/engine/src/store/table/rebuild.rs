@@ -14,6 +14,17 @@ use crate::store::tier::{Disk, Page, PageWriter, Pins};
 /// not change with its new version, without reading them.
 const MAX_REPACKED_LEAVES: usize = 16;
 
+/// What a bulk change does with the leaves that it does not change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// A large table keeps them.
+    #[default]
+    Shared,
+    /// They are always repacked. Below cluster version 3, the cost of a later command depends on the boundaries
+    /// between leaves, so these must be the same as in earlier releases.
+    Legacy,
+}
+
 /// Packs rows into leaves.
 #[derive(Default)]
 struct Builder<'a> {
@@ -25,7 +36,12 @@ struct Builder<'a> {
     writer: Option<PageWriter<'a>>,
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
+    /// Builds the next version of `table`, and moves each leaf to `disk` once it is full.
+    fn replacing(table: &Table, disk: Option<&'a Disk>) -> Self {
+        Self { writer: disk.map(|disk| PageWriter::new(disk, table.any_blob())), ..Self::default() }
+    }
+
     fn push(&mut self, row: Row<'_>) {
         if self.rows == MAX_LEAF_ROWS || self.run.len() + row.bytes() > MAX_LEAF_BYTES {
             self.finish_leaf();
@@ -43,7 +59,7 @@ impl Builder<'_> {
     }
 
     /// Appends the rows of `table`, except for sorted and disjoint ranges of positions.
-    fn copy(&mut self, table: &Table, removed: impl Iterator<Item = Range<usize>>) {
+    fn copy(&mut self, table: &Table, layout: Layout, removed: impl Iterator<Item = Range<usize>>) {
         let mut removed = removed.filter(|range| !range.is_empty()).peekable();
         // The first range that ends after `position`.
         let mut next_removed = |position| {
@@ -52,7 +68,7 @@ impl Builder<'_> {
         };
         let (node, summary) = (table.root.clone(), table.summary);
         let root = Child { node, summary, first: Separator::from(&[][..]), is_sealed: false };
-        let (shares_leaves, mut positions) = (table.shares_leaves(), 0..0);
+        let (shares_leaves, mut positions) = (layout == Layout::Shared && table.is_large(), 0..0);
         for (leaf, page) in leaves(slice::from_ref(&root)) {
             positions = positions.end..positions.end + leaf.summary.rows;
             let range = next_removed(positions.start);
@@ -86,39 +102,57 @@ impl Table {
     }
 
     /// Adds `rows`, in their order, before the first row or after the last one.
-    pub(crate) fn extend<'a>(&mut self, edge: Edge, rows: impl Iterator<Item = Row<'a>>) {
-        let mut builder = Builder::default();
+    pub(in crate::store) fn extend<'a>(
+        &mut self,
+        edge: Edge,
+        rows: impl Iterator<Item = Row<'a>>,
+        layout: Layout,
+        disk: Option<&Disk>,
+    ) {
+        let mut builder = Builder::replacing(self, disk);
         match edge {
             Edge::First => {
                 rows.for_each(|row| builder.push(row));
-                builder.copy(self, iter::empty());
+                builder.copy(self, layout, iter::empty());
             }
             Edge::Last => {
-                builder.copy(self, iter::empty());
+                builder.copy(self, layout, iter::empty());
                 rows.for_each(|row| builder.push(row));
             }
         }
         *self = builder.finish();
     }
 
-    /// Removes sorted and disjoint ranges of positions. Moves each new leaf to `disk` once it is full.
+    /// Removes sorted and disjoint ranges of positions.
     pub(in crate::store) fn remove_all(
         &mut self,
         ranges: impl Iterator<Item = Range<usize>>,
+        layout: Layout,
         disk: Option<&Disk>,
     ) {
-        let shared_leaves = self.shares_leaves();
-        let writer = disk.map(|disk| PageWriter::new(disk, self.any_blob()));
-        let mut builder = Builder { writer, ..Builder::default() };
-        builder.copy(self, ranges);
+        let (was_large, mut builder) = (self.is_large(), Builder::replacing(self, disk));
+        builder.copy(self, layout, ranges);
         *self = builder.finish();
-        // What is left may fit in a record.
-        if shared_leaves && !self.shares_leaves() {
-            self.extend(Edge::Last, iter::empty());
+        // Once it is repacked, what is left may fit in a record.
+        if was_large && !self.is_large() {
+            self.retain(|_| true, disk);
         }
     }
 
-    fn shares_leaves(&self) -> bool {
+    /// Repacks the rows that `keep` accepts. Holds one leaf at a time.
+    pub(in crate::store) fn retain(&mut self, keep: impl Fn(Row<'_>) -> bool, disk: Option<&Disk>) {
+        let (mut builder, pins) = (Builder::replacing(self, disk), Pins::default());
+        let copy = |row: Row<'_>| {
+            if keep(row) {
+                builder.push(row);
+            }
+        };
+        self.rows(&pins).scan(0..self.len(), copy).for_each(drop);
+        *self = builder.finish();
+    }
+
+    /// Whether a bulk change can leave most leaves alone.
+    pub(in crate::store) fn is_large(&self) -> bool {
         let is_large = self.summary.rows > MAX_REPACKED_LEAVES * MAX_LEAF_ROWS
             || self.summary.bytes > MAX_REPACKED_LEAVES * MAX_LEAF_BYTES;
         is_large && self.run().is_none()

@@ -1,6 +1,6 @@
 use std::{ops::Range, sync::Arc};
 
-use super::{Choice, Edge, Row, node, rows::Rows, tree::Table};
+use super::{Choice, Edge, Layout, Row, node, rows::Rows, tree::Table};
 use crate::store::{
     Kind, Pins, Tables,
     tier::{Disk, ValueCache},
@@ -90,6 +90,8 @@ fn a_long_write_moves_the_leaves_that_it_has_changed_into_blobs() {
     assert!(owned(&tables[0]) < 100);
     tables.remove_all(0, (0..500).map(|at| 2 * at..2 * at + 1));
     assert_eq!((owned(&tables[0]), tables[0].len()), (0, 500));
+    tables.retain(0, |_| true);
+    assert_eq!((owned(&tables[0]), tables[0].len()), (0, 500));
 }
 
 proptest! {
@@ -124,12 +126,12 @@ proptest! {
                 }
                 Step::Extend(edge, bytes, many) => {
                     let new: Vec<_> = (0..many).map(|at| (Vec::new(), vec![at as u8; bytes])).collect();
-                    table.extend(edge, new.iter().map(|(key, value)| Row { key, value }));
+                    table.extend(edge, new.iter().map(|(key, value)| Row { key, value }), Layout::Shared, Some(&disk));
                     let at = if matches!(edge, Edge::First) { 0 } else { model.len() };
                     model.splice(at..at, new);
                 }
                 Step::RemoveAll(rows, period, end) => {
-                    table.remove_all((0..end).step_by(period).map(|at| at..end.min(at + rows)), Some(&disk));
+                    table.remove_all((0..end).step_by(period).map(|at| at..end.min(at + rows)), Layout::Shared, Some(&disk));
                     let mut positions = 0..;
                     model.retain(|_| positions.next().is_some_and(|at| at >= end || at % period >= rows));
                 }

@@ -90,7 +90,7 @@ impl Blob {
     }
 
     pub(in crate::store) fn is_cached(&self) -> bool {
-        self.0.disk.cache().peek(self.id(), &self.0.ticket).is_some()
+        self.0.disk.cache().contains(self.id(), &self.0.ticket)
     }
 
     /// The bytes, from the cache or else from disk into the cache.

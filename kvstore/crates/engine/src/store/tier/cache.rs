@@ -252,6 +252,10 @@ impl Cache {
         result
     }
 
+    pub(super) fn contains(&self, id: BlobId, ticket: &Ticket) -> bool {
+        lock(&self.queues).contains(id, ticket)
+    }
+
     pub(super) fn peek(&self, id: BlobId, ticket: &Ticket) -> Option<Buffer> {
         lock(&self.queues).peek(id, ticket)
     }

@@ -155,6 +155,10 @@ impl Queues {
         self.entries.get_mut(index as usize).filter(|entry| entry.id == id && entry.bytes.is_some())
     }
 
+    pub(super) fn contains(&mut self, id: BlobId, ticket: &Ticket) -> bool {
+        self.find(id, ticket.index.load(Relaxed)).is_some()
+    }
+
     pub(super) fn peek(&mut self, id: BlobId, ticket: &Ticket) -> Option<Buffer> {
         self.find(id, ticket.index.load(Relaxed))?.bytes.clone()
     }
@@ -178,7 +182,7 @@ impl Queues {
 
     /// Adds a blob that was read from disk, unless that exceeds `limit` or another thread has added it.
     pub(super) fn admit(&mut self, id: BlobId, ticket: &Ticket, bytes: Buffer, limit: u64) {
-        if self.bytes() + size(&bytes) > limit || self.peek(id, ticket).is_some() {
+        if self.bytes() + size(&bytes) > limit || self.contains(id, ticket) {
             return;
         }
         let now = (self.clock >> 10) as u32 | 1;
