@@ -43,8 +43,8 @@ pub(in crate::cli) struct ImportOptions {
     /// rest in --spool-dir [default: keep all in memory]
     #[arg(long, value_parser = size::parse, value_name = "SIZE", group = "spooling")]
     value_cache: Option<u64>,
-    /// Where --value-cache keeps values, and where --follow keeps the snapshot and the changes that the cluster
-    /// has not applied yet [default: the temporary directory]
+    /// Where --value-cache keeps values, and where --follow keeps the snapshot and the changes that the
+    /// cluster has not applied yet [default: the temporary directory]
     #[arg(long, value_name = "DIR", requires = "spooling")]
     spool_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -1,20 +1,25 @@
 //! A temporary value store, for replaying an append-only file that is larger than memory.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use kvstore_blobs::Engine;
 use kvstore_engine::ValueCache;
 use tempfile::TempDir;
 
 use crate::{
-    cli::failure::{Failure, Result},
+    cli::{
+        failure::{Failure, Result},
+        terminal::eprint_line,
+    },
     values::ValueStore,
 };
+
+const MAX_REMOVAL_ATTEMPTS: usize = 100;
 
 /// Dropping it deletes the files, even if the cache is still in use.
 pub(super) struct Scratch {
     store: ValueStore,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Scratch {
@@ -30,10 +35,20 @@ impl Scratch {
         let directory =
             tempfile::Builder::new().prefix("kvstore-import-").tempdir_in(parent).map_err(failed)?;
         let store = ValueStore::open(engine, &directory.path().join("values"), capacity).map_err(failed)?;
-        Ok(Self { store, _directory: directory })
+        Ok(Self { store, directory })
     }
 
     pub(super) fn cache(&self) -> ValueCache {
         self.store.cache.clone()
+    }
+}
+
+impl Drop for Scratch {
+    /// After an interruption the store is still being written, and a new file makes a removal fail.
+    fn drop(&mut self) {
+        let path = self.directory.path();
+        if !(0..MAX_REMOVAL_ATTEMPTS).any(|_| fs::remove_dir_all(path).is_ok() || !path.exists()) {
+            eprint_line!("warning: cannot delete {}", path.display());
+        }
     }
 }

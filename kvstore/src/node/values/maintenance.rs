@@ -194,7 +194,7 @@ impl Maintenance {
     }
 }
 
-/// Whether to restart now after a failed write. Freed space is a reason to expect that the next write succeeds.
+/// Whether to restart now after a failed write. Once space is freed, the next write should succeed.
 fn may_restart(is_full: bool, was_full: &mut bool, uptime: Duration) -> bool {
     *was_full |= is_full;
     !is_full && (*was_full || uptime >= MIN_UPTIME)
