@@ -3,8 +3,8 @@
 //! A power failure can leave holes in the unsynced part of the journal. fjall accepts a journal that ends
 //! early, but refuses to open one in which a complete batch has a wrong checksum.
 //!
-//! Such a hole cannot be told from corruption of synced data. The caller detects that loss, because it finds
-//! an older checkpoint than its log requires, or a checkpoint that refers to missing blobs.
+//! Such a hole is indistinguishable from corruption of synced data. The caller detects that loss, because it
+//! finds an older checkpoint than its log requires, or a checkpoint that refers to missing blobs.
 
 use std::{
     fs::{self, File},

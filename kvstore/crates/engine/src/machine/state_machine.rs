@@ -44,11 +44,11 @@ pub fn session_limits() -> paxos::sessions::Limits {
 /// Replies share allocations of this size.
 const REPLY_CHUNK_BYTES: usize = 16 << 10;
 
-/// A chunk with less free space than this is replaced, so that a reply of one page fits without growing it.
+/// A reply buffer with less free space than this is replaced, so that a 4 KiB value fits without growing it.
 const MIN_FREE_REPLY_BYTES: usize = CHUNK_BYTES + 64;
 
-/// Replies start at this offset in their chunk. Chunks and cached values of 4 KiB are both page-aligned, and on
-/// AMD processors `memcpy` takes three times as long if the offset grows by 1 to 31 bytes.
+/// Replies start at this offset in their buffer. A cached 4 KiB value is page-aligned, and on AMD processors,
+/// copying it to a few bytes past a page boundary takes three times as long.
 const REPLY_OFFSET: usize = 64;
 
 /// The key-value store as a state machine. Commands and queries are [encoded operations](crate::codec), and

@@ -26,7 +26,7 @@ const POSITION_BITS: u32 = 53;
 /// The number of members that a bulk change copies at a time.
 const BATCH_MEMBERS: usize = 64;
 
-/// Removing one row from `SCORES` takes as long as copying this many.
+/// Removing one row from `SCORES` is assumed to take as long as copying this many.
 const COPIES_PER_REMOVAL: usize = 16;
 
 /// The size of the score prefix in a row key.
@@ -288,6 +288,7 @@ impl SortedSetMut<'_> {
         if ranks.is_empty() {
             return;
         }
+        // Earlier releases repack `SCORES` only if more than half of the members are removed.
         let copies_per_removal = if self.0.layout == Layout::Legacy { 2 } else { COPIES_PER_REMOVAL };
         if len - ranks.len() <= MAX_SMALL_MEMBERS {
             self.0[SCORES] = Table::default();
