@@ -26,8 +26,10 @@ impl ClusterVersion {
     ///
     /// The limits on work and memory admit whatever Redis finishes within a second.
     pub const V4: Self = Self(4);
+    /// The memory limit is replicated. It applies to each command as it runs, and bounds the memory of scripts.
+    pub const V5: Self = Self(5);
     /// The newest version that this release knows.
-    pub const NEWEST: Self = Self::V4;
+    pub const NEWEST: Self = Self::V5;
 
     /// The message with which a node halts if its group reaches this version and the node does not know it.
     pub(crate) fn unsupported(self) -> String {

@@ -51,11 +51,6 @@ fn released_cluster_versions_behave_as_recorded() {
         fingerprint(3),
         [0xbb6b_3cad_0d52_b8f5, 0x00ed_a260_770a_8fd5, 0x9cb4_edee_6cc0_18b3, 0xebfa_1439_a521_656a]
     );
-}
-
-/// These values may be updated for a deliberate change until cluster version 4 is released.
-#[test]
-fn cluster_version_4_behaves_as_recorded() {
     assert_eq!(
         fingerprint(4),
         [0xa80c_1bf2_593e_f17d, 0xa735_8448_2461_2605, 0x77ed_8e32_316e_43be, 0x0e42_1bc0_e7e8_2ab6]
