@@ -5,6 +5,7 @@
 pub(crate) mod acl;
 pub(crate) mod dispatcher;
 pub(crate) mod import;
+pub(crate) mod memory;
 pub(crate) mod probe;
 pub(crate) mod registry;
 pub(crate) mod script;

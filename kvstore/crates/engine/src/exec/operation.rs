@@ -181,7 +181,8 @@ impl Operation {
             since: match code {
                 ..=255 => ClusterVersion::FIRST,
                 256..=551 => ClusterVersion::V2,
-                _ => ClusterVersion::V4,
+                552..=699 => ClusterVersion::V4,
+                _ => ClusterVersion::V5,
             },
             command: Command { name: "", arity: 0, keys: Keys::NONE, flags, group: "", summary: "" },
             handler,

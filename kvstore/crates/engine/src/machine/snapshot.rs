@@ -19,6 +19,7 @@
 //! | functions | their revision, then the source of each library; omitted if the revision is 0 |
 //! | settings | their revision, then `name value` for each; omitted if none was ever stored |
 //! | import (cluster version 4, during `import --follow`) | `id next-sequence clock lease-end` |
+//! | memory limit (cluster version 5, if there is one) | `total ceiling credit evictable` |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -36,8 +37,8 @@ use paxos::SnapshotSource;
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    Functions, Import, Keyspace, Kind, NodeAddresses, Pins, Record, Store, StringBuf, StringRef, Tables,
-    Users,
+    Functions, Import, Keyspace, Kind, MemoryLimit, NodeAddresses, Pins, Record, Store, StringBuf, StringRef,
+    Tables, Users,
     tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
 
@@ -68,6 +69,8 @@ const FUNCTIONS: u64 = 5;
 const SETTINGS: u64 = 6;
 
 const IMPORT: u64 = 16;
+
+const MEMORY_LIMIT: u64 = 17;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -138,6 +141,10 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
         if let Some(import) = store.import() {
             out.section(IMPORT, 1)?;
             import.numbers().into_iter().try_for_each(|number| out.number(number))?;
+        }
+        if let Some(limit) = store.memory {
+            out.section(MEMORY_LIMIT, 1)?;
+            limit.numbers().into_iter().try_for_each(|number| out.number(number))?;
         }
         out.section(END, 0)?;
     }
@@ -291,6 +298,12 @@ fn read_sections(
                 clock: from.take_varint()?,
                 lease_end: from.take_varint()?,
             }),
+            MEMORY_LIMIT => {
+                let numbers =
+                    [from.take_varint()?, from.take_varint()?, from.take_varint()?, from.take_varint()?];
+                let limit = MemoryLimit::from_numbers(numbers);
+                store.memory = Some(limit.ok_or_else(|| invalid("invalid memory limit in the snapshot"))?);
+            }
             _ => return Err(invalid("the snapshot has an unknown section: upgrade this node")),
         }
     }

@@ -13,6 +13,7 @@ pub(crate) mod functions;
 mod import;
 pub(crate) mod keyspace;
 pub(crate) mod kind;
+mod memory;
 mod prefetch;
 pub(crate) mod record;
 mod record_tree;
@@ -38,6 +39,7 @@ pub(crate) use self::{
     import::Import,
     keyspace::{Keyspace, Previous},
     kind::Kind,
+    memory::MemoryLimit,
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
     sample::Victim,

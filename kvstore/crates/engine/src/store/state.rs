@@ -11,6 +11,7 @@ use super::{
     functions::Functions,
     import::Import,
     keyspace::Keyspace,
+    memory::MemoryLimit,
     record::Record,
     scripts::Scripts,
     settings::Settings,
@@ -75,6 +76,7 @@ pub struct Store {
     /// How the cluster's keys are divided among its groups.
     pub(crate) shards: Shards,
     import: Option<Import>,
+    pub(crate) memory: Option<MemoryLimit>,
     /// Not replicated. Clones share it, so that reads of a clone count as accesses.
     pub(crate) tracker: OnceLock<UsageTracker>,
 }
@@ -115,6 +117,12 @@ impl Store {
     /// The cluster version of the group.
     pub const fn version(&self) -> ClusterVersion {
         self.level
+    }
+
+    /// The memory limit for all groups of a node together, in bytes. `None` if there is none, as always before
+    /// [`ClusterVersion::V5`].
+    pub fn memory_limit(&self) -> Option<u64> {
+        self.memory.map(|limit| limit.total)
     }
 
     /// The tracker, if it records accesses.
@@ -360,6 +368,7 @@ impl Store {
         let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
         let rest = rest.wrapping_add(self.settings.digest()).wrapping_add(self.functions.digest());
         let rest = rest.wrapping_add(self.import.map_or(0, Import::digest));
+        let rest = rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest));
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }
