@@ -3,8 +3,12 @@
 //! Commands are collected into a batch that costs one round trip: either reads, or writes with the reads
 //! between them. Transactions, `PUBLISH` and [independent](Traits::INDEPENDENT) commands join a batch. Any
 //! other command that this node answers itself first waits for the batch to finish.
+//!
+//! Groups are not ordered with respect to each other, so a batch covers one group. In a Redis Cluster it
+//! covers several: those clients split a pipeline by hash slot, and rely on no order between slots.
 
 use std::{
+    collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -93,6 +97,8 @@ enum Pending {
 pub(super) struct Pipeline {
     batch: Batch,
     is_write_batch: bool,
+    /// The group of the batch's requests, if the next one must go to the same group.
+    only_group: Option<usize>,
     /// The number of keys that the reads in the batch name.
     read_keys: usize,
     /// In the order of the commands.
@@ -110,8 +116,10 @@ impl Pipeline {
         Self {
             batch: Batch::new(groups),
             is_write_batch: false,
+            only_group: None,
             read_keys: 0,
             pending: Vec::new(),
+            transactions: VecDeque::new(),
             answered: 0,
             started: Instant::now(),
             local: Local::default(),
@@ -328,9 +336,12 @@ impl Pipeline {
         is_write: bool,
         is_slow: bool,
         read_keys: usize,
-        group: impl FnOnce() -> Option<usize>,
+        group: impl Fn() -> Option<usize>,
         io: &Io<'_>,
     ) -> bool {
+        if self.only_group.is_some_and(|only| group().is_some_and(|group| group != only)) {
+            return false;
+        }
         self.read_keys += read_keys;
         match (self.is_write_batch, is_write) {
             (true, true) => self.batch.mixed_group().is_none_or(|mixed| group() == Some(mixed)),
@@ -365,6 +376,9 @@ impl Pipeline {
     ) {
         if env.cluster.replicas[group].metrics().is_leader.get() == 0 {
             env.services.metrics.forwarded.increment();
+        }
+        if env.cluster.replicas.len() > 1 && !env.cluster.is_redis_cluster() {
+            self.only_group = Some(group);
         }
         match request {
             Request::Read(query) if self.is_write_batch => {
@@ -471,7 +485,7 @@ impl Pipeline {
         }
         self.pending.clear();
         self.batch.finish();
-        (self.answered, self.read_keys) = (0, 0);
+        (self.answered, self.read_keys, self.only_group) = (0, 0, None);
         true
     }
 

@@ -91,6 +91,33 @@ fn pipelines_keep_their_order_across_groups_and_batches() {
 }
 
 #[test]
+fn consecutive_writes_to_different_groups_are_applied_in_order() {
+    let flags = ["--storage", "memory", "--groups", "4", "--notify-keyspace-events", "E$"];
+    let cluster = Cluster::start(1, &flags);
+    let [mut client, mut observer] = [(); 2].map(|()| Client::of_node(cluster.resp[0]));
+    observer.say("SUBSCRIBE __keyevent@0__:set");
+    let keys: Vec<_> = (0..100).map(|n| format!("spread:{n}")).collect();
+    run(&mut client, &keys.iter().map(|key| (format!("SET {key} x"), "+OK".into())).collect::<Vec<Step>>());
+    let applied: Vec<_> = keys.iter().map(|_| String::from_utf8(observer.message()).unwrap()).collect();
+    assert_eq!(applied, keys);
+}
+
+#[test]
+fn consecutive_reads_of_different_groups_never_go_back_in_time() {
+    let cluster = Cluster::start(1, &["--storage", "memory", "--groups", "2"]);
+    let [mut reader, mut writer] = [(); 2].map(|()| Client::of_node(cluster.resp[0]));
+    // The keys are in different groups, and `a` is always written first.
+    writer.send(&(0..200).flat_map(|_| [command("INCR a"), command("INCR b")]).collect::<Vec<_>>());
+    let mut b = 0;
+    while b < 200 {
+        reader.send(&["GET a", "GET b", "GET a", "GET b"].map(command));
+        let [a0, b0, a1, b1] = [(); 4].map(|()| reader.reply().number().unwrap_or(0).max(0));
+        assert!(b <= a0 && b0 <= a1 && a0 <= b0 + 1 && a1 <= b1 + 1, "{b} {a0} {b0} {a1} {b1}");
+        b = b1;
+    }
+}
+
+#[test]
 fn large_values_are_read_as_they_were_between_two_writes() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = Client::of_node(cluster.resp[0]);
