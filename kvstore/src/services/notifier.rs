@@ -63,21 +63,22 @@ impl Notifier {
         self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
         let groups = 0..cluster.replicas.len();
         tokio::join!(
-            self.distribute(),
+            self.distribute(cluster),
             self.tracking.redirects.run(&cluster.calls),
+            self.tracking.enforce_key_limit(),
             self.wake_on_topology_changes(cluster),
             join_all(groups.map(|group| self.tracking.guard_against_staleness(cluster, group))),
         );
     }
 
-    async fn distribute(&self) {
+    async fn distribute(&self, cluster: &Cluster) {
         loop {
             // A batch contains whole writes, so the keys of one write are invalidated in one message.
             let mut stale = StaleKeys::default();
             let batch = self.filter.feed().next().await;
             let mut slices = batch.chunks(EVENTS_PER_SLICE).peekable();
             while let Some(slice) = slices.next() {
-                slice.iter().for_each(|notification| self.notify(notification));
+                slice.iter().for_each(|notification| self.notify(cluster, notification));
                 self.tracking.collect(slice, &mut stale);
                 if slices.peek().is_none() {
                     self.tracking.invalidate(std::mem::take(&mut stale));
@@ -95,7 +96,7 @@ impl Notifier {
         }
     }
 
-    fn notify(&self, Notification { event, is_new }: &Notification) {
+    fn notify(&self, cluster: &Cluster, Notification { event, is_new }: &Notification) {
         match event {
             Event::Reset => self.blocked.wake_all(),
             Event::Published { is_sharded, channel, message } if *is_new => {
@@ -109,7 +110,8 @@ impl Notifier {
             Event::Key { class, name, database, key, .. } => {
                 self.blocked.wake(*class, *database, key);
                 let setting = self.tuning.keyspace_events();
-                if !*is_new || !setting.classes().intersects(*class) || self.pubsub.client_count() == 0 {
+                let is_wanted = setting.classes().intersects(*class) && self.pubsub.client_count() > 0;
+                if !*is_new || !is_wanted || !publishes_events_of(cluster, key) {
                     return;
                 }
                 if setting.has_keyspace() {
@@ -122,4 +124,13 @@ impl Notifier {
             }
         }
     }
+}
+
+/// Redis Cluster clients subscribe on every master, so a master publishes only the events of its own hash
+/// slots. A node that leads no group is listed as a replica of all slots.
+fn publishes_events_of(cluster: &Cluster, key: &[u8]) -> bool {
+    let leads = |group| cluster.view.last_leader(group) == Some(cluster.settings.node);
+    !cluster.is_redis_cluster()
+        || leads(cluster.shards.group_of(key))
+        || !(0..cluster.replicas.len()).any(leads)
 }

@@ -2,7 +2,7 @@
 
 use kvstore_testkit::{
     Cluster, RedisServer, eventually,
-    wire::{Client, Reply},
+    wire::{Client, Reply, command},
 };
 
 use super::{listening, metric};
@@ -194,4 +194,41 @@ fn every_node_publishes_all_events_and_repeats_none_after_a_restart() {
         if metrics > 0 { Ok(()) } else { Err("none") }
     });
     assert_eq!(listener.message(), b"after");
+}
+
+#[test]
+fn in_a_redis_cluster_a_master_publishes_the_events_of_its_slots_and_a_replica_all() {
+    let flags = "--storage memory --groups 2 --cluster-mode yes --notify-keyspace-events E$ \
+                 --balance-leaders false --election-timeout 1500ms";
+    let cluster = Cluster::start(3, &flags.split_whitespace().collect::<Vec<_>>());
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    for (group, leader) in [(0, 1), (1, 2)] {
+        let line = format!("leader transfer {leader} --group {group} --endpoints {endpoint}");
+        eventually("all nodes know the leader", || {
+            let moved = kvstore_testkit::run(&line.split(' ').collect::<Vec<_>>());
+            let knows = |node| cluster.status(node).is_ok_and(|it| it["groups"][group]["leader"] == leader);
+            if (1..=3).all(knows) { Ok(()) } else { Err(moved) }
+        });
+    }
+    let mut listeners: Vec<_> = cluster.resp.iter().map(|port| Client::of_node(*port)).collect();
+    for listener in &mut listeners {
+        // A node publishes nothing until it has caught up in both groups.
+        eventually("the node is ready", || {
+            let replies = ["GET a", "GET b"].map(|line| listener.ask(command(line)));
+            if replies.iter().any(Reply::is_error) { Err(replies) } else { Ok(()) }
+        });
+        listener.say("SUBSCRIBE __keyevent@0__:set");
+    }
+    // `b` is in the first group, and `a` in the second.
+    let mut clients: Vec<_> = cluster.resp.iter().map(|port| Client::of_node(*port)).collect();
+    for key in ["{a}1", "{b}1", "{a}2", "{b}2"] {
+        clients[2].say(&format!("SET {key} x"));
+        // The read makes every node apply the write before the next one.
+        clients.iter_mut().for_each(|client| assert_eq!(client.say(&format!("EXISTS {key}")), ":1"));
+    }
+    let expected: [&[&str]; 3] = [&["{b}1", "{b}2"], &["{a}1", "{a}2"], &["{a}1", "{b}1", "{a}2", "{b}2"]];
+    for (listener, keys) in listeners.iter_mut().zip(expected) {
+        let received: Vec<_> = keys.iter().map(|_| String::from_utf8(listener.message()).unwrap()).collect();
+        assert_eq!(received, keys);
+    }
 }
