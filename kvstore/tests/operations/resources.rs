@@ -165,8 +165,11 @@ fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
     assert_eq!(next_notification(), "READY=1");
     wait_for("STATUS=waiting for a majority");
     // The unit's `ExecReload` sends `SIGHUP`, which must not stop the node.
-    assert!(include_str!("../../packaging/kvstore.service").contains("ExecReload=/bin/kill -HUP $MAINPID"));
-    signal(node.id(), "-HUP");
+    let unit = include_str!("../../packaging/kvstore.service");
+    let reload = unit.lines().find_map(|line| line.strip_prefix("ExecReload=/bin/sh -c ")).unwrap();
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.args(["-c", &reload.trim_matches('\'').replace("$$", "$")]).env("PATH", "/nonexistent");
+    assert!(shell.env("MAINPID", node.id().to_string()).status().unwrap().success());
     cluster.start_node(2);
     ["STATUS=serving", "WATCHDOG=1", "WATCHDOG=1"].into_iter().for_each(wait_for);
     signal(node.id(), "-TERM");
