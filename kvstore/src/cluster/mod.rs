@@ -25,7 +25,7 @@ pub(crate) use self::{
     availability::Availability,
     calls::{Callee, Calls, Incoming},
     copies::COPIES_REQUEST,
-    functions::copy_functions,
+    functions::{FUNCTIONS_REQUEST, copy_functions, offer_functions},
     load::Load,
     peers::Peers,
     replica::{LOCAL, Replica},

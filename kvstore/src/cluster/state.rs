@@ -96,7 +96,7 @@ impl Cluster {
     ) {
         tokio::join!(
             join_all(self.replicas.iter().map(Replica::connect)),
-            repair_functions(&self.replicas),
+            repair_functions(self),
             self.view.run(&self.replicas),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
             self.peers.run(&self.replicas, announcement),

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::{client_admin, info};
 use crate::{
-    cluster::{COPIES_REQUEST, Incoming},
+    cluster::{COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions},
     coordinator::{HISTORY_REQUEST, export_accesses, invalid},
     resp::{excerpt, is, write},
     server::context::{Env, HandlerResult},
@@ -40,6 +40,7 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
         HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
         COPIES_REQUEST => env.cluster.copies.report(env.cluster, reply).await,
+        FUNCTIONS_REQUEST => offer_functions(env.cluster, args.get(1), reply).await,
         RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
         info::RESET_STATS_REQUEST => info::reset_stats(env),

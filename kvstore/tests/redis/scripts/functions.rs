@@ -251,6 +251,30 @@ fn a_leader_fetches_a_change_that_its_group_has_missed() {
 }
 
 #[test]
+fn a_leader_outside_the_first_group_fetches_the_libraries_from_a_peer() {
+    let cluster = Cluster::start(2, &["--storage", "memory", "--groups", "2"]);
+    let load = |version| {
+        cmd("FUNCTION").arg(&["LOAD", "REPLACE", &versioned(version)]).exec(&mut cluster.client(1)?)
+    };
+    eventually("the library is loaded", || load(1));
+    // Node 1 keeps the first group and node 2 the second, so neither can copy the libraries by itself.
+    for (node, group, stays) in [("2", "0", 0), ("1", "1", 1)] {
+        let endpoint = format!("127.0.0.1:{}", cluster.resp[stays]);
+        let removed = run(&["member", "remove", node, "--group", group, "--force", "--endpoints", &endpoint]);
+        assert!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
+    }
+    let mut version = 1;
+    eventually("a load reaches only the first group", || {
+        version += 1;
+        load(version).err().filter(|error| error.code() == Some("UNKNOWN")).ok_or("it reached both")
+    });
+    eventually("the second group has the library", || {
+        let found = cmd("FCALL").arg(&["version", "1", "a"]).query::<usize>(&mut cluster.connect(2));
+        if found.as_ref().is_ok_and(|found| *found == version) { Ok(()) } else { Err(found) }
+    });
+}
+
+#[test]
 fn a_cluster_client_may_send_each_change_to_every_master() {
     let cluster = Cluster::start(1, &["--storage", "memory", "--groups", "4", "--cluster-mode", "yes"]);
     let mut line = connect(&cluster, 1, "2");
