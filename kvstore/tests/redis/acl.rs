@@ -59,8 +59,7 @@ fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
     });
     assert!(ask(&mut app, "EXEC").unwrap_err().contains("permissions have changed"));
     ask(&mut admin, "ACL SETUSER app +set").unwrap();
-    let killed = ask(&mut admin, "CLIENT KILL USER nobody").unwrap();
-    assert_eq!(killed, redis::Value::Int(0));
+    assert!(ask(&mut admin, "CLIENT KILL USER nobody").unwrap_err().contains("No such user"));
     // A password may contain a space and a parenthesis.
     cmd("CONFIG").arg(&["SET", "requirepass", "my (secret"]).exec(&mut admin).unwrap();
     cmd("AUTH").arg("my (secret").exec(&mut client(&cluster, 2, "default:my%20(secret@").unwrap()).unwrap();

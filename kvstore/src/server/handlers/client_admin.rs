@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use bytes::BytesMut;
 use kvstore_engine::{
+    ClusterVersion,
     CommandError::{NotAnInteger, Syntax},
     Reply,
 };
@@ -15,6 +16,9 @@ use crate::{
     services::clients::{Session, Unblock},
 };
 
+/// `count-clients filter*`: the reply is the number of clients that `CLIENT KILL filter*` would disconnect.
+pub(super) const COUNT_REQUEST: &[u8] = b"count-clients";
+
 /// The result on one node, or the sum over several.
 #[derive(Debug, Default)]
 struct Outcome {
@@ -25,6 +29,9 @@ struct Outcome {
 }
 
 pub(super) async fn run_on_all_nodes(cx: &mut Context<'_>) -> HandlerResult {
+    if cx.subcommand == "kill" {
+        check_kill(cx.env, cx.args.skip(2), cx.session.id).await?;
+    }
     // This node goes first, so that invalid arguments are never sent to the others.
     let mut total = run(cx.env, cx.args, Some(cx.session.id))?;
     for (_, reply) in cx.env.call_other_nodes(&cx.args.from(0).collect::<Vec<_>>()).await? {
@@ -63,7 +70,7 @@ pub(super) fn answer(env: Env<'_>, args: Args<'_>, reply: &mut BytesMut) -> Hand
 fn run(env: Env<'_>, args: Args<'_>, caller: Option<u64>) -> Result<Outcome, RequestError> {
     let (options, mut outcome) = (args.skip(2), Outcome::default());
     match &args.get(1).to_ascii_lowercase()[..] {
-        b"kill" => outcome.clients = kill(env, options, caller)? as u64,
+        b"kill" => outcome.clients = env.services.clients.kill(kill_filter(options, caller)?) as u64,
         b"list" => outcome.lines = list(env, options)?.into_bytes(),
         b"pause" => pause(env, options)?,
         b"unblock" => outcome.clients = unblock(env, options)?.into(),
@@ -133,13 +140,51 @@ fn list(env: Env<'_>, options: Args<'_>) -> Result<String, RequestError> {
     Ok(lines.concat())
 }
 
-fn kill(env: Env<'_>, options: Args<'_>, caller: Option<u64>) -> Result<usize, RequestError> {
+/// Rejects an unknown user, and an address that matches clients of several nodes. An address identifies a
+/// connection only within one node: a host can use the same port for connections to different nodes.
+async fn check_kill(env: Env<'_>, options: Args<'_>, caller: u64) -> HandlerResult {
+    let local = count(env, options, Some(caller))?;
+    let filters = || options.from(0).zip(options.from(1)).step_by(2);
+    for (_, user) in filters().filter(|(name, _)| is(name, "USER")) {
+        if env.services.auth.users.find(&String::from_utf8_lossy(user)).is_none() {
+            return Err(invalid!("No such user '{}'", excerpt(user)));
+        }
+    }
+    let has_address = options.len() == 1 || filters().any(|(name, _)| is(name, "ADDR"));
+    // Earlier releases do not answer the request.
+    if !has_address || env.cluster.version.active() < ClusterVersion::V5 {
+        return Ok(());
+    }
+    let request: Vec<_> = [COUNT_REQUEST].into_iter().chain(options.from(0)).collect();
+    let replies = env.call_other_nodes(&request).await?;
+    let others = replies.iter().filter(|(_, reply)| Reply::of(reply) != Reply::Integer(0)).count();
+    match others + usize::from(local > 0) {
+        0 | 1 => Ok(()),
+        nodes => Err(invalid!(
+            "the address matches clients of {nodes} nodes, so none was disconnected; find the client with \
+             CLIENT LIST, and use CLIENT KILL ID"
+        )),
+    }
+}
+
+/// Answers [`COUNT_REQUEST`].
+pub(super) fn count_matches(env: Env<'_>, options: Args<'_>, reply: &mut BytesMut) -> HandlerResult {
+    write::count(reply, count(env, options, None)? as u64);
+    Ok(())
+}
+
+fn count(env: Env<'_>, options: Args<'_>, caller: Option<u64>) -> Result<usize, RequestError> {
+    let matches = kill_filter(options, caller)?;
+    Ok(env.services.clients.collect(|session| matches(session).then_some(())).len())
+}
+
+/// Selects the clients of `CLIENT KILL`.
+fn kill_filter(options: Args<'_>, caller: Option<u64>) -> Result<Filter<'_>, RequestError> {
     // An invalid address matches no client.
     let address = |text| str::from_utf8(text).ok().and_then(|text| text.parse::<SocketAddr>().ok());
-    let clients = &env.services.clients;
     if options.len() == 1 {
         let peer = address(options.get(0));
-        return Ok(clients.kill(|session| Some(session.endpoints.peer) == peer));
+        return Ok(Box::new(move |session| Some(session.endpoints.peer) == peer));
     }
     let (mut filters, mut skipped) = (Vec::<Filter<'_>>::new(), caller);
     let mut rest = options.from(0);
@@ -166,5 +211,5 @@ fn kill(env: Env<'_>, options: Args<'_>, caller: Option<u64>) -> Result<usize, R
             _ => return Err(Syntax.into()),
         }
     }
-    Ok(clients.kill(|session| Some(session.id) != skipped && filters.iter().all(|filter| filter(session))))
+    Ok(Box::new(move |session| Some(session.id) != skipped && filters.iter().all(|filter| filter(session))))
 }

@@ -44,6 +44,7 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
         info::RESET_STATS_REQUEST => info::reset_stats(env),
+        client_admin::COUNT_REQUEST => client_admin::count_matches(env, args.skip(1), reply)?,
         name if is(name, "CLIENT") => client_admin::answer(env, args, reply)?,
         name => return Err(invalid!("another node does not support '{}': upgrade it", excerpt(name))),
     }
