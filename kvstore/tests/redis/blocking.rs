@@ -127,6 +127,19 @@ fn clients_can_block_on_sorted_sets_and_streams() {
 
 /// Races a push against a client that is about to block.
 #[test]
+fn a_value_of_another_type_does_not_unblock_xread() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    let waiting = start_blocked(&cluster, 1, "XREAD BLOCK 0 STREAMS s $");
+    for command in
+        ["MULTI", "XADD s 1-1 f old", "DEL s", "LPUSH s x", "EXEC", "LLEN s", "DEL s", "XADD s 2-1 f new"]
+    {
+        ask::<Value>(&mut client, command).unwrap();
+    }
+    assert!(format!("{:?}", waiting.join().unwrap().unwrap()).contains("new"));
+}
+
+#[test]
 fn a_push_that_races_with_a_blocking_pop_is_never_missed() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut producer = cluster.connect(1);

@@ -220,7 +220,9 @@ impl BlockingCall<'_> {
         self.env.services.auth.users.check(cx.session, cx.spec, cx.args)?;
         self.check_route(cx)?;
         if self.awaits == Awaited::Stream {
-            return self.read(cx, LOCAL).await;
+            // With one key, an error means that it now holds another type, which does not end the wait.
+            let has_one_key = self.operation.command.keys.of(cx.args).count() == 1;
+            return Ok(self.read(cx, LOCAL).await?.filter(|reply| !(has_one_key && write::is_error(reply))));
         }
         match self.probe(LOCAL).await? {
             // As in Redis, a value of another type at the key does not unblock a pop.
