@@ -1,6 +1,6 @@
 //! The interface of command handlers: how they are declared, and what they work with.
 
-use std::pin::Pin;
+use std::{pin::Pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Command, Flags, Keys, Operation, Reply};
@@ -55,6 +55,22 @@ impl Env<'_> {
             }
         }
         Ok(replies)
+    }
+
+    /// Reports an answered command to the slow log, the latency monitor and the statistics of subcommands.
+    pub(super) fn observe(
+        self,
+        session: &Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        failed: bool,
+        elapsed: Duration,
+    ) {
+        self.services.slow_log.observe(elapsed, args, session);
+        self.services.latency.observe(elapsed);
+        if let Some(subcommand) = spec.subcommand_position(args) {
+            self.services.stats.count_subcommand(spec, subcommand, failed, elapsed);
+        }
     }
 
     /// Ends a client's subscriptions, monitoring and tracking.

@@ -9,6 +9,7 @@ mod handlers;
 pub(crate) mod http;
 mod instance;
 mod listener;
+mod pause;
 mod pipeline;
 mod retry;
 mod role;

@@ -21,7 +21,8 @@ use super::{
     checks,
     context::{Context, Env, HandlerResult, Local, Run},
     handlers::{blocking, transaction},
-    transaction::Transaction,
+    pause,
+    transaction::{Queued, Transaction},
 };
 use crate::{
     coordinator::{Batch, Failure, Request, RequestError},
@@ -103,6 +104,8 @@ pub(super) struct Pipeline {
     read_keys: usize,
     /// In the order of the commands.
     pending: Vec<Pending>,
+    /// The commands of each transaction in `pending`.
+    transactions: VecDeque<Vec<Queued>>,
     /// How many of `pending` have been answered.
     answered: usize,
     /// When the commands were read.
@@ -179,7 +182,7 @@ impl Pipeline {
             if !self.flush(io).await {
                 return false;
             }
-            let may_write = spec.changes() || spec.traits.has(Traits::EXECUTES_QUEUE);
+            let may_write = pause::is_write(env, &self.local.transaction, spec, args).await;
             if !services.pause.wait(may_write, &io.session.handle).await {
                 io.session.close();
                 return true;
@@ -187,8 +190,10 @@ impl Pipeline {
         }
         if self.local.transaction.queues(spec) {
             services.monitors.observe(io.session, spec, args);
-            let queued = transaction::queue(env, io.session, &mut self.local.transaction, spec, args);
-            self.pending.push(queued.map_or_else(Pending::Rejected, |()| Pending::Ready(QUEUED)));
+            match transaction::queue(env, io.session, &mut self.local.transaction, spec, args) {
+                Ok(()) => self.pending.push(Pending::Ready(QUEUED)),
+                Err(error) => self.reject(spec, error, env),
+            }
             return true;
         }
         if io.session.tracks_reads() {
@@ -232,6 +237,7 @@ impl Pipeline {
 
     fn reject(&mut self, spec: &CommandSpec, error: RequestError, env: Env<'_>) {
         env.services.metrics.commands[spec.index].failed.increment();
+        env.services.stats.count_rejection(spec);
         self.pending.push(Pending::Rejected(error));
     }
 
@@ -250,7 +256,7 @@ impl Pipeline {
         }
         if call.spec.traits.has(Traits::EXECUTES_QUEUE)
             && self.local.retry.check().is_ok()
-            && let Some(group) = transaction::batchable(io.session, &self.local.transaction)
+            && let Some(group) = transaction::batchable(env, io.session, &self.local.transaction)
         {
             return self.add_transaction(call, group, io).await;
         }
@@ -318,13 +324,11 @@ impl Pipeline {
         io.env.services.monitors.observe(io.session, call.spec, io.args(call.position));
         let transaction = std::mem::take(&mut self.local.transaction);
         match self.local.retry.check() {
-            Ok(()) => self.enqueue(
-                call,
-                group,
-                transaction::encode(io.env, io.session, &transaction),
-                Pending::Batched,
-                io.env,
-            ),
+            Ok(()) => {
+                let request = transaction::encode(io.env, io.session, &transaction);
+                self.enqueue(call, group, request, Pending::Batched, io.env);
+                self.transactions.push_back(transaction.queued);
+            }
             Err(error) => self.reject(call.spec, error, io.env),
         }
         true
@@ -450,10 +454,10 @@ impl Pipeline {
         if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
             self.local.retry.record_write();
         }
-        let (failed, elapsed) =
-            (result.is_err() || write::is_error(&self.handler_reply), self.started.elapsed());
+        let failed = result.is_err() || env.services.stats.count_if_error(&self.handler_reply);
+        let elapsed = self.started.elapsed();
         env.services.metrics.commands[spec.index].count(failed, elapsed, 1);
-        env.services.slow_log.observe(elapsed, args, io.session);
+        env.observe(io.session, spec, args, failed, elapsed);
         result
     }
 
@@ -542,31 +546,31 @@ impl Pipeline {
         io: &mut Io<'_>,
     ) -> bool {
         let args = io.args(call.position);
-        io.env.services.slow_log.observe(elapsed, args, io.session);
+        let failed = result.as_ref().map_or(true, |reply| io.env.services.stats.count_if_error(reply));
+        io.env.observe(io.session, call.spec, args, failed, elapsed);
+        let queued = call.spec.traits.has(Traits::EXECUTES_QUEUE).then(|| self.transactions.pop_front());
         match result {
-            Ok(reply) if call.spec.traits.has(Traits::EXECUTES_QUEUE) => {
+            Ok(reply) if let Some(Some(queued)) = &queued => {
+                transaction::count_commands(io.env, queued, &reply, elapsed);
                 transaction::write_reply(&mut self.handler_reply, &reply, io.session.resp3);
                 io.reply(&self.handler_reply);
                 self.clear_handler_reply();
-                write::is_error(&reply)
             }
-            Ok(reply) => {
-                io.reply(&reply);
-                write::is_error(&reply)
-            }
+            Ok(reply) => io.reply(&reply),
             Err(failure) => {
                 let (key, listener) =
                     (call.spec.keys.of(args).next().unwrap_or_default(), io.session.endpoints.listener);
                 self.write_error(io.env.coordinator.explain_for(&failure, group, key, listener), io);
-                true
             }
         }
+        failed
     }
 
     fn write_error(&mut self, error: RequestError, io: &mut Io<'_>) {
-        let error = self.local.retry.filter(error);
+        let error = self.local.retry.filter(error).to_string();
+        io.env.services.stats.count_error(error.as_bytes());
         if io.session.take_reply_permission() {
-            write::error(&mut io.replies.bytes, &error.to_string());
+            write::error(&mut io.replies.bytes, &error);
         }
     }
 }

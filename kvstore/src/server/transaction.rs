@@ -19,8 +19,8 @@ const PREFIX_BYTES: usize = 4;
 
 #[derive(Debug)]
 pub(super) enum Queued {
-    /// For the group, in the format of the log.
-    Replicated(Bytes),
+    /// For the group, in the format of the log, with the command's index in the catalog.
+    Replicated(Bytes, usize),
     /// For a handler on this node, in RESP.
     Local(Bytes),
 }
@@ -44,12 +44,17 @@ pub(super) enum Phase {
 }
 
 #[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent properties of the queued commands")]
 pub(super) struct Transaction {
     pub(super) phase: Phase,
     pub(super) queued: Vec<Queued>,
     pub(super) watched: Vec<WatchedKey>,
     pub(super) has_writes: bool,
     pub(super) has_slow_commands: bool,
+    /// Whether a queued command is rejected when memory or disk is full.
+    pub(super) may_add_data: bool,
+    /// Whether `CLIENT PAUSE ... WRITE` delays `EXEC`.
+    pub(super) is_paused_with_writes: bool,
     /// The user's permissions when the first command was queued.
     pub(super) permissions: Option<String>,
     /// The group of all keys, and the first key.
@@ -102,7 +107,7 @@ impl Transaction {
             .iter()
             .flat_map(|it| [number(it.database.into()), it.key.clone(), number(it.revision)]);
         let commands = self.queued.iter().filter_map(|queued| match queued {
-            Queued::Replicated(command) => Some(command.clone()),
+            Queued::Replicated(command, _) => Some(command.clone()),
             Queued::Local(_) => None,
         });
         [number(self.watched.len() as u64)].into_iter().chain(watched).chain(commands).collect()

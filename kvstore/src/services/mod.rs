@@ -11,6 +11,7 @@ pub(crate) mod catalog;
 pub(crate) mod clients;
 pub(crate) mod config;
 pub(crate) mod events;
+pub(crate) mod latency;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
 pub(crate) mod notifier;

@@ -45,6 +45,10 @@ impl Pause {
 
     /// Waits until a command may be executed. Returns false if its connection closes first.
     pub(crate) async fn wait(&self, may_write: bool, client: &ClientHandle) -> bool {
+        if !self.delays(may_write) {
+            return true;
+        }
+        let _paused = client.pause();
         while self.delays(may_write) {
             if client.is_closing() {
                 return false;

@@ -12,6 +12,7 @@ use super::{
     clients::Clients,
     config::Config,
     events::EventFilter,
+    latency::LatencyMonitor,
     metrics::{Metrics, Stats, Traffic},
     monitor::Monitors,
     notifier::Notifier,
@@ -47,6 +48,7 @@ pub(crate) struct Services {
     pub(crate) pause: Pause,
     pub(crate) scripts: ReadOnlyScripts,
     pub(crate) slow_log: SlowLog,
+    pub(crate) latency: LatencyMonitor,
     /// Cancelled by `SHUTDOWN`.
     pub(crate) shutdown: CancellationToken,
     pub(crate) started: Instant,
@@ -64,7 +66,8 @@ impl Services {
         let filter = Arc::new(EventFilter::default());
         let (clients, pubsub) = (Arc::new(Clients::new(tuning.clone())), Arc::new(PubSub::default()));
         let blocked = Arc::new(BlockedClients::new(filter.clone()));
-        let tracking = Arc::new(Tracking::new(filter.clone(), clients.clone()));
+        let tracking =
+            Arc::new(Tracking::new(filter.clone(), clients.clone(), tuning.max_tracked_keys.clone()));
         let users =
             Users::new(catalog, &access.password, access.protected_mode, tuning.acl_log_entries.clone());
         let monitors = Arc::new(Monitors::new(filter.clone()));
@@ -77,7 +80,7 @@ impl Services {
                 filter.clone(),
                 quota.clone(),
             ),
-            stats: Stats::new(filter.clone()),
+            stats: Stats::new(filter.clone(), catalog),
             notifier: Notifier::new(
                 filter,
                 tuning.clone(),
@@ -93,6 +96,7 @@ impl Services {
             pause: Pause::default(),
             scripts: ReadOnlyScripts::default(),
             slow_log: SlowLog::new(tuning.clone()),
+            latency: LatencyMonitor::new(tuning.latency_threshold.clone()),
             shutdown: CancellationToken::new(),
             started: Instant::now(),
             tuning,

@@ -82,6 +82,7 @@ const SETTINGS: &[Setting] = &[
     live("acllog-max-len", LONG, "128", |it| &it.acl_log_entries),
     live("client-query-buffer-limit", Bytes(MIN_BUFFER_BYTES, MAX_BUFFER_BYTES), "67108864", |it| &it.one_client)
         .flag("client-buffer-bytes"),
+    live("latency-monitor-threshold", LONG, "0", |it| &it.latency_threshold),
     live("lfu-decay-time", INT, "1", |it| &it.lfu_decay_minutes),
     live("lfu-log-factor", INT, "10", |it| &it.lfu_log_factor),
     live("maxclients", Integer(1, u32::MAX as i64), "10000", |it| &it.max_clients).flag("max-clients"),
@@ -97,6 +98,7 @@ const SETTINGS: &[Setting] = &[
     live("slowlog-max-len", LONG, "128", |it| &it.slow_entries),
     live("tcp-keepalive", INT, "300", |it| &it.keepalive_seconds),
     live("timeout", INT, "0", |it| &it.idle_seconds),
+    live("tracking-table-max-keys", LONG, "1000000", |it| &it.max_tracked_keys),
     row("client-output-buffer-limit", None, "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60", Effect::PushLimits),
     row("requirepass", None, "", Effect::Password).flag("password-file"),
 
@@ -109,7 +111,6 @@ const SETTINGS: &[Setting] = &[
     fixed("appendonly", "yes", DURABLE),
     fixed("busy-reply-threshold", "5000", "scripts are limited by their work, not by time").alias("lua-time-limit"),
     fixed("databases", "16", "the number of databases is not configurable"),
-    fixed("latency-monitor-threshold", "0", "there is no latency monitor; use SLOWLOG or the metrics"),
     fixed("min-replicas-to-write", "0", MAJORITY).alias("min-slaves-to-write"),
     fixed("no-appendfsync-on-rewrite", "no", DURABLE),
     fixed("proto-max-bulk-len", "16711680", "a command must fit one log entry"),
@@ -150,7 +151,6 @@ const SETTINGS: &[Setting] = &[
     no_effect("lazyfree-lazy-user-del", YES_NO, "no"),
     no_effect("lazyfree-lazy-user-flush", YES_NO, "no"),
     no_effect("maxmemory-eviction-tenacity", Integer(0, 100), "10"),
-    no_effect("tracking-table-max-keys", LONG, "1000000"),
 
     // The event loop.
     no_effect("dynamic-hz", YES_NO, "yes"),

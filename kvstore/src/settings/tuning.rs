@@ -58,7 +58,11 @@ pub(crate) struct Tuning {
     /// `u64::MAX` disables the slow log.
     pub(crate) slow_micros: Tuned,
     pub(crate) slow_entries: Tuned,
+    /// In milliseconds; 0 disables the latency monitor.
+    pub(crate) latency_threshold: Tuned,
     pub(crate) acl_log_entries: Tuned,
+    /// 0 means no limit.
+    pub(crate) max_tracked_keys: Tuned,
     /// The bits of a [`KeyspaceEvents`].
     pub(crate) events: Tuned,
     /// How many clients fit the limit on open files, if that is known.

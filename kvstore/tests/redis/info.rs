@@ -40,6 +40,45 @@ fn reads_count_hits_and_misses_as_in_redis() {
 }
 
 #[test]
+fn calls_and_errors_are_counted_as_in_redis() {
+    let Some(redis) = RedisServer::start() else { return };
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let lines = "SET a x|CONFIG RESETSTAT|GET|GET a|LPUSH a x|NOSUCH|CLIENT ID|CLIENT REPLY x|OBJECT ENCODING a|\
+                 MULTI|SET b x|INCR b|EXEC|MULTI|APPEND b x|ECHO x|EXEC|MULTI|DEL a|DISCARD|\
+                 WATCH a|SET a y|MULTI|UNLINK a|EXEC|MULTI|SAVE|EXEC|EVAL return({err='MINE'..string.char(32)..'x'}) 0";
+    let counts = |mut client: Client| {
+        lines.split('|').for_each(|line| _ = client.say(line));
+        let mut counts = fields(&mut client, "INFO commandstats errorstats", ':');
+        for value in counts.values_mut() {
+            *value = value.split(',').filter(|it| !it.starts_with("usec")).collect::<Vec<_>>().join(",");
+        }
+        counts
+    };
+    assert_eq!(counts(Client::of_node(cluster.resp[0])), counts(Client::of_redis(redis.connect())));
+}
+
+#[test]
+fn the_latency_monitor_records_commands_above_its_threshold() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    let slow = "EVAL_RO return(#string.rep('ab',1e6):upper()) 0";
+    client.say(slow);
+    assert_eq!(client.say("LATENCY LATEST"), "*0");
+    client.say("CONFIG SET latency-monitor-threshold 1");
+    let latest = eventually("a command takes a millisecond", || {
+        client.say(slow);
+        client.ask(command("LATENCY LATEST")).items.pop().ok_or("no spike")
+    });
+    client.say("CONFIG SET latency-monitor-threshold 0");
+    assert_eq!(latest.items[0].text, b"command");
+    assert!(latest.items[2].number() >= Some(1) && latest.items[3].number() >= latest.items[2].number());
+    assert_eq!(client.ask(command("LATENCY HISTORY command")).items[0].items.len(), 2);
+    for (line, reply) in [("HISTORY other", "*0"), ("RESET other", ":0"), ("RESET", ":1"), ("LATEST", "*0")] {
+        assert_eq!(client.say(&format!("LATENCY {line}")), reply, "{line}");
+    }
+}
+
+#[test]
 fn resetstat_resets_info_but_not_the_metrics() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut client = Client::of_node(cluster.resp[0]);

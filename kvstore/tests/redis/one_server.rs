@@ -117,6 +117,69 @@ fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
     wait_for_reply(&mut admin, "PUBLISH ready x", ":0");
 }
 
+#[tokio::test]
+async fn an_address_that_matches_clients_of_two_nodes_kills_neither() {
+    let (cluster, _subscribers) = start();
+    let (mut address, mut connections) = ("127.0.0.1:0".parse().unwrap(), Vec::new());
+    for port in &cluster.resp[..2] {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).unwrap();
+        address = socket.local_addr().unwrap();
+        connections.push(socket.connect(([127, 0, 0, 1], *port).into()).await.unwrap());
+    }
+    let mut admin = connect(&cluster, 1);
+    let wait_for_clients = |admin: &mut Client, count| {
+        eventually("the clients are listed", || {
+            let list = text(admin, "CLIENT LIST");
+            if list.matches(&format!(" addr={address} ")).count() == count { Ok(()) } else { Err(list) }
+        });
+    };
+    wait_for_clients(&mut admin, 2);
+    // The check needs all nodes to support it.
+    eventually("the cluster version is raised", || {
+        Some(cluster.status(1).unwrap()).filter(|it| it["level"].as_u64() < Some(5)).map_or(Ok(()), Err)
+    });
+    for line in [format!("CLIENT KILL {address}"), format!("CLIENT KILL ADDR {address}")] {
+        assert!(admin.say(&line).starts_with("-ERR the address matches clients of 2 nodes"), "{line}");
+    }
+    assert_eq!(admin.say(&format!("CLIENT KILL ADDR {address} LADDR 127.0.0.1:{}", cluster.resp[0])), ":1");
+    wait_for_clients(&mut admin, 1);
+    assert_eq!(admin.say(&format!("CLIENT KILL {address}")), "+OK");
+}
+
+#[test]
+fn a_write_pause_delays_only_what_may_write_and_counts_its_clients_as_blocked() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let [mut admin, mut reader] = [1, 1].map(|node| connect(&cluster, node));
+    let library = "#!lua name=l\nredis.register_function('write', function() return 1 end) \
+        redis.register_function{function_name='read', callback=function() return 1 end, flags={'no-writes'}}";
+    assert!(!admin.ask(vec!["FUNCTION".into(), "LOAD".into(), library.into()]).is_error());
+    let mut transaction = connect(&cluster, 1);
+    ["MULTI", "INCR n"].iter().for_each(|line| _ = transaction.say(line));
+
+    admin.say("CLIENT PAUSE 600000 WRITE");
+    for line in ["FCALL read 0", "EVAL_RO return(1) 0", "MULTI", "GET n", "EXEC"] {
+        assert!(!reader.ask(command(line)).is_error(), "{line}");
+    }
+    let script = vec!["EVAL".into(), "#!lua flags=no-writes\nreturn 1".into(), "0".into()];
+    assert_eq!(reader.ask(script).number(), Some(1));
+    let lines = ["PUBLISH a b", "EVAL return(1) 0", "FCALL write 0", "FUNCTION RESTORE x"];
+    let mut paused: Vec<_> = lines.iter().map(|_| connect(&cluster, 1)).collect();
+    let publisher = id(&mut paused[0]);
+    paused.iter_mut().zip(lines).for_each(|(client, line)| client.send(&[command(line)]));
+    transaction.send(&[command("EXEC")]);
+    eventually("all of them are paused", || {
+        Some(text(&mut admin, "INFO clients"))
+            .filter(|it| !it.contains("blocked_clients:5"))
+            .map_or(Ok(()), Err)
+    });
+    assert_eq!(admin.say(&format!("CLIENT UNBLOCK {publisher}")), ":0");
+    admin.say("CLIENT UNPAUSE");
+    let replies: Vec<_> = paused.iter_mut().map(|client| client.reply().number()).collect();
+    assert_eq!(replies, [Some(0), Some(1), Some(1), None]);
+    assert_eq!(transaction.reply().to_string(), "*1 (:1)");
+}
+
 #[test]
 fn a_command_skips_a_node_that_restarts_before_it_answers() {
     // The node must be back before it is considered down.

@@ -197,3 +197,16 @@ fn a_queued_select_that_fails_leaves_the_transaction_in_its_database() {
     }
     assert_eq!(ask(&mut client, "EXISTS key"), Value::Int(1));
 }
+
+#[test]
+fn exec_is_aborted_if_memory_has_filled_up_since_a_command_that_adds_data_was_queued() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let [mut admin, mut adder, mut deleter] =
+        [(); 3].map(|()| kvstore_testkit::wire::Client::of_node(cluster.resp[0]));
+    admin.say("MSET a 1 b 1");
+    ["MULTI", "DEL a", "SET c 1"].iter().for_each(|line| _ = adder.say(line));
+    ["MULTI", "DEL a"].iter().for_each(|line| _ = deleter.say(line));
+    admin.say("CONFIG SET maxmemory 1");
+    assert!(adder.say("EXEC").starts_with("-EXECABORT Transaction discarded because of: OOM "));
+    assert_eq!(deleter.say("EXEC"), "*1 (:1)");
+}

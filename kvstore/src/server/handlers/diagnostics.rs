@@ -35,11 +35,12 @@ const SLOWLOG: &[Subcommand] = &[
 
 const LATENCY: &[Subcommand] = &[
     Subcommand::new("doctor", 2, "", "Return advice on what to check").admin(),
-    Subcommand::new("graph", 3, "<event>", "Not supported: events are not recorded; see /metrics").admin(),
+    Subcommand::new("graph", 3, "<event>", "Not supported: see HISTORY").admin(),
     Subcommand::new("histogram", -2, "[<command> ...]", "Return this node's command latencies").admin(),
-    Subcommand::new("history", 3, "<event>", "Return an empty list: events are not recorded").admin(),
-    Subcommand::new("latest", 2, "", "Return an empty list: events are not recorded").admin(),
-    Subcommand::new("reset", -2, "[<event> ...]", "Return 0: events are not recorded").admin(),
+    Subcommand::new("history", 3, "<event>", "Return the recent latency spikes of an event").admin(),
+    Subcommand::new("latest", 2, "", "Return the latest and the highest latency spike of each event").admin(),
+    Subcommand::new("reset", -2, "[<event> ...]", "Remove the latency spikes of these events, or of all")
+        .admin(),
 ];
 
 const MEMORY: &[Subcommand] = &[
@@ -85,10 +86,32 @@ fn monitor(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn latency(cx: &mut Context<'_>) -> HandlerResult {
+    const EVENT: &str = "command";
+    let monitor = &cx.env.services.latency;
+    let is_selected = cx.args.len() == 2 || cx.args.from(2).any(|event| is(event, EVENT));
     match cx.subcommand {
         "histogram" => histograms(cx),
-        "latest" | "history" => write::array(cx.reply, 0),
-        "reset" => write::integer(cx.reply, 0),
+        "latest" => {
+            let spikes = monitor.spikes();
+            let Some(&[at, millis]) = spikes.samples.back() else { return cx.raw(b"*0\r\n") };
+            write::array(cx.reply, 1);
+            write::array(cx.reply, 4);
+            texts(cx.reply, &[EVENT]);
+            [at, millis, spikes.max_millis].into_iter().for_each(|number| write::count(cx.reply, number));
+        }
+        "history" if is_selected => {
+            let samples = &monitor.spikes().samples;
+            write::array(cx.reply, samples.len());
+            for sample in samples {
+                write::array(cx.reply, 2);
+                sample.iter().for_each(|number| write::count(cx.reply, *number));
+            }
+        }
+        "history" => write::array(cx.reply, 0),
+        "reset" => {
+            let had_spikes = is_selected && !std::mem::take(&mut *monitor.spikes()).samples.is_empty();
+            write::integer(cx.reply, had_spikes.into());
+        }
         "doctor" => {
             let advice = format!(
                 "The slow log has {} entries: see SLOWLOG GET. /metrics has the latency of the disk \
@@ -97,26 +120,25 @@ fn latency(cx: &mut Context<'_>) -> HandlerResult {
             );
             texts(cx.reply, &[&advice]);
         }
-        _ => {
-            return Err(invalid!(
-                "latency events are not recorded; /metrics has the latencies of all commands"
-            ));
-        }
+        _ => return Err(invalid!("LATENCY GRAPH is not supported; use LATENCY HISTORY")),
     }
     Ok(())
 }
 
 /// For each command that was called: the number of calls, and the cumulative count per latency bucket.
 fn histograms(cx: &mut Context<'_>) {
-    let is_wanted = |name| cx.args.len() == 2 || cx.args.from(2).any(|wanted| is(wanted, name));
+    let is_wanted = |name: &str| {
+        let container = name.split_once('|').map_or(name, |(container, _)| container);
+        cx.args.len() == 2 || cx.args.from(2).any(|wanted| is(wanted, name) || is(wanted, container))
+    };
     let commands = cx.env.services.stats.commands(&cx.env.services.metrics.commands).into_iter();
-    let commands = commands.filter(|(name, _)| is_wanted(*name)).map(|(name, stats)| (name, stats.durations));
+    let commands = commands.filter(|(name, _)| is_wanted(name)).map(|(name, stats)| (name, stats.durations));
     let called: Vec<_> = commands.filter(|(_, histogram)| histogram.count > 0).collect();
     write::map(cx.reply, called.len());
     for (name, mut histogram) in called {
         histogram.buckets.retain(|(_, count)| *count > 0);
         histogram.buckets.dedup_by_key(|(_, count)| *count);
-        texts(cx.reply, &[name]);
+        texts(cx.reply, &[&name]);
         write::map(cx.reply, 2);
         number_field(cx.reply, "calls", histogram.count);
         texts(cx.reply, &["histogram_usec"]);

@@ -39,6 +39,7 @@ const SECTIONS: &[&str] = &[
     "Replication",
     "CPU",
     "Commandstats",
+    "Errorstats",
     "Latencystats",
     "Cluster",
     "Tiering",
@@ -87,7 +88,7 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
             "Clients" => clients(&mut out, env.services, session),
             "Memory" => {
                 memory(&mut out, env.services);
-                functions(&mut out, env.cluster).await;
+                scripts(&mut out, env.cluster).await;
             }
             "Persistence" => persistence(&mut out, env),
             "Stats" => stats(&mut out, env),
@@ -99,6 +100,11 @@ async fn info(cx: &mut Context<'_>) -> HandlerResult {
                 out.add("used_cpu_user", format_args!("{user:.6}"));
             }
             "Commandstats" => command_stats(&mut out, env.services),
+            "Errorstats" => {
+                for (code, count) in &*env.services.stats.errors() {
+                    out.add(format_args!("errorstat_{code}"), format_args!("count={count}"));
+                }
+            }
             "Latencystats" => latency_stats(&mut out, env.services),
             "Tiering" => tiering(&mut out, env.cluster),
             "Cluster" => out.add("cluster_enabled", u8::from(env.cluster.is_redis_cluster())),
@@ -159,6 +165,7 @@ fn memory(out: &mut Fields, services: &Services) {
     out.add_size("maxmemory", services.tuning.max_memory.get());
     out.add("maxmemory_policy", services.quota.memory.policy());
     out.add("mem_clients_normal", services.clients.buffered_bytes());
+    out.add("lazyfree_pending_objects", 0);
 }
 
 fn tiering(out: &mut Fields, cluster: &Cluster) {
@@ -175,10 +182,13 @@ fn tiering(out: &mut Fields, cluster: &Cluster) {
     out.add("value_cache_miss_rate", format!("{:.4}", report.miss_rate));
 }
 
-/// Every group has a copy of the libraries, so this reports the first local replica that answers.
-async fn functions(out: &mut Fields, cluster: &Cluster) {
+/// Every group has a copy of the libraries, and of the scripts from `SCRIPT LOAD`, so this reports the first
+/// local replica that answers.
+async fn scripts(out: &mut Fields, cluster: &Cluster) {
+    let read = |machine: &Machine| (machine.store().script_count(), machine.store().functions().clone());
     for replica in &cluster.replicas {
-        if let Ok(functions) = replica.inspect(LOCAL, |machine| machine.store().functions().clone()).await {
+        if let Ok((scripts, functions)) = replica.inspect(LOCAL, read).await {
+            out.add("number_of_cached_scripts", scripts);
             out.add("number_of_functions", functions.function_count());
             out.add("number_of_libraries", functions.sources().len());
             return;
@@ -279,16 +289,17 @@ fn sentinel(out: &mut Fields, cluster: &Cluster, session: &Session) {
 fn command_stats(out: &mut Fields, services: &Services) {
     for (name, stats) in services.stats.commands(&services.metrics.commands) {
         let (calls, failed, micros) = (stats.calls, stats.failed, stats.durations.sum * 1e6);
-        let mean = micros / calls as f64;
+        let (mean, rejected) = (micros / calls.max(1) as f64, stats.rejected);
         let value = format!(
-            "calls={calls},usec={micros:.0},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failed}"
+            "calls={calls},usec={micros:.0},usec_per_call={mean:.2},rejected_calls={rejected},failed_calls={failed}"
         );
         out.add(format!("cmdstat_{name}"), value);
     }
 }
 
 fn latency_stats(out: &mut Fields, services: &Services) {
-    for (name, stats) in services.stats.commands(&services.metrics.commands) {
+    let commands = services.stats.commands(&services.metrics.commands).into_iter();
+    for (name, stats) in commands.filter(|(_, stats)| stats.calls > 0) {
         let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|quantile| stats.durations.quantile(quantile) * 1e6);
         out.add(
             format!("latency_percentiles_usec_{name}"),

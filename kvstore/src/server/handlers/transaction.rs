@@ -4,6 +4,8 @@
 //! and one outcome, whichever node the client uses and whatever happens to the leader. The revisions of the
 //! watched keys are part of that command, which is executed only if none has changed.
 
+use std::time::{Duration, Instant};
+
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Keys, Operation, Reply, database_index, op};
 
@@ -12,6 +14,7 @@ use crate::{
     resp::{Args, Parser, write},
     server::{
         context::{ALWAYS, Context, Env, HandlerResult, Row, Run, run_async},
+        pause,
         transaction::{Phase, Queued, Transaction, WatchedKey},
     },
     services::{
@@ -100,19 +103,26 @@ pub(in crate::server) fn queue(
         spec.subcommand(args)?;
         // The coordinator sees only the flags of the operation, not those of a subcommand such as
         // `FUNCTION LOAD`.
-        if !spec.flags.has(Flags::DENYOOM) && spec.resolved(args).flags.has(Flags::DENYOOM) {
+        let may_add_data = spec.resolved(args).flags.has(Flags::DENYOOM);
+        if may_add_data && !spec.flags.has(Flags::DENYOOM) {
             env.services.quota.admit()?;
         }
         let queued = match engine_operation(env, spec, args) {
-            Some(operation) => prepare_replicated(env, session, transaction, operation, args)?,
+            Some(operation) => Queued::Replicated(
+                prepare_replicated(env, session, transaction, operation, args)?,
+                spec.index,
+            ),
             None => prepare_local(env, transaction, spec, args)?,
         };
         let tracked = spec.read_keys(args).filter(|_| session.tracks_reads());
         let tracked: Vec<Bytes> = tracked.map(Bytes::copy_from_slice).collect();
-        let (Queued::Replicated(bytes) | Queued::Local(bytes)) = &queued;
+        let (Queued::Replicated(bytes, _) | Queued::Local(bytes)) = &queued;
         transaction.reserve_command(bytes.len() + tracked.iter().map(Bytes::len).sum::<usize>())?;
         transaction.queued.push(queued);
         transaction.tracked_reads.extend(tracked);
+        transaction.may_add_data |= may_add_data;
+        transaction.is_paused_with_writes =
+            transaction.is_paused_with_writes || pause::may_write(env, spec, args);
         transaction.permissions.get_or_insert_with(|| session.access.permissions().unwrap_or_default());
         Ok(())
     };
@@ -137,7 +147,7 @@ fn prepare_replicated(
     transaction: &mut Transaction,
     operation: &Operation,
     args: Args<'_>,
-) -> Result<Queued, RequestError> {
+) -> Result<Bytes, RequestError> {
     let database = transaction.database.unwrap_or(session.database);
     // Even a transaction of reads goes to the leader.
     let caller = Caller { database, read_only: false, ..env.caller(session) };
@@ -148,7 +158,7 @@ fn prepare_replicated(
     }
     transaction.has_writes |= operation.is_write();
     transaction.has_slow_commands |= operation.is_slow();
-    Ok(Queued::Replicated(Coordinator::encode_queued(caller, operation, args)))
+    Ok(Coordinator::encode_queued(caller, operation, args))
 }
 
 fn prepare_local(
@@ -157,6 +167,9 @@ fn prepare_local(
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> Result<Queued, RequestError> {
+    if spec.flags.has(Flags::NO_MULTI) {
+        return Err(invalid!("Command not allowed inside a transaction"));
+    }
     if spec.flags.has(Flags::READONLY | Flags::WRITE | Flags::ADMIN) {
         return Err(invalid!("'{}' cannot be part of a transaction", spec.name));
     }
@@ -183,13 +196,19 @@ async fn execute(cx: &mut Context<'_>, transaction: &Transaction) -> HandlerResu
     let Some((group, key)) = validate(cx.session, transaction)? else {
         return write_replies(cx, &transaction.queued, [].into_iter()).await;
     };
+    if transaction.may_add_data {
+        cx.env.coordinator.wait_until_ready(&op::EXEC, 0).await;
+        cx.env.services.quota.admit().map_err(|error| RequestError::ExecAbort(format!("of: {error}")))?;
+    }
     if !transaction.tracked_reads.is_empty() {
         cx.env
             .services
             .tracking
             .record_reads(cx.session.id, transaction.tracked_reads.iter().map(|key| &key[..]));
     }
+    let started = Instant::now();
     let reply = cx.execute(group, key, encode(cx.env, cx.session, transaction)).await?;
+    count_commands(cx.env, &transaction.queued, &reply, started.elapsed());
     if let Reply::Array(replies) = Reply::of(&reply) {
         return write_replies(cx, &transaction.queued, replies).await;
     }
@@ -222,10 +241,15 @@ fn validate<'t>(
 }
 
 /// The group of a transaction that can join a batch like a single command, because it needs no handler.
-pub(in crate::server) fn batchable(session: &Session, transaction: &Transaction) -> Option<usize> {
+pub(in crate::server) fn batchable(
+    env: Env<'_>,
+    session: &Session,
+    transaction: &Transaction,
+) -> Option<usize> {
     let is_plain = transaction.phase == Phase::Queueing
+        && !(transaction.may_add_data && env.services.quota.is_exceeded())
         && transaction.tracked_reads.is_empty()
-        && transaction.queued.iter().all(|queued| matches!(queued, Queued::Replicated(_)));
+        && transaction.queued.iter().all(|queued| matches!(queued, Queued::Replicated(..)));
     validate(session, transaction).ok().flatten().filter(|_| is_plain).map(|(group, _)| group)
 }
 
@@ -233,6 +257,19 @@ pub(in crate::server) fn encode(env: Env<'_>, session: &Session, transaction: &T
     let (operation, operands) =
         (if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ }, transaction.operands());
     env.coordinator.encode(env.caller(session), operation, operands.iter().map(|operand| &operand[..]))
+}
+
+/// Adds the commands that the group has executed to the statistics, in equal shares of the `elapsed` time.
+pub(in crate::server) fn count_commands(env: Env<'_>, queued: &[Queued], reply: &[u8], elapsed: Duration) {
+    let Reply::Array(replies) = Reply::of(reply) else { return };
+    let share = elapsed.checked_div(queued.len() as u32).unwrap_or_default();
+    let commands = queued.iter().filter_map(|queued| match queued {
+        Queued::Replicated(_, index) => Some(*index),
+        Queued::Local(_) => None,
+    });
+    for (index, reply) in commands.zip(replies) {
+        env.services.metrics.commands[index].count(env.services.stats.count_if_error(reply), share, 1);
+    }
 }
 
 /// Converts the group's reply into the reply to `EXEC`, for a transaction that has no local commands.
@@ -262,7 +299,7 @@ async fn write_replies<'r>(
     for command in queued {
         match command {
             Queued::Local(command) => run_local(cx, command).await?,
-            Queued::Replicated(_) => {
+            Queued::Replicated(..) => {
                 write_element(
                     cx.reply,
                     replies.next().ok_or_else(|| invalid!("incomplete reply"))?,
@@ -281,9 +318,14 @@ async fn run_local(cx: &mut Context<'_>, command: &[u8]) -> HandlerResult {
     let spec = env.table.catalog.find(args.get(0)).ok_or_else(|| invalid!("unknown queued command"))?;
     let Context { session, local, socket, .. } = cx;
     let mut inner = Context { env, session, local, socket, spec, args, subcommand: "", reply: &mut reply };
-    match inner.call(env.table.resolve(env, spec, args)).await {
-        Ok(()) => cx.reply.unsplit(reply),
-        Err(error) => write::error(cx.reply, &error.to_string()),
+    let started = Instant::now();
+    if let Err(error) = inner.call(env.table.resolve(env, spec, args)).await {
+        reply.clear();
+        write::error(&mut reply, &error.to_string());
     }
+    let (failed, elapsed) = (env.services.stats.count_if_error(&reply), started.elapsed());
+    env.services.metrics.commands[spec.index].count(failed, elapsed, 1);
+    env.observe(cx.session, spec, args, failed, elapsed);
+    cx.reply.unsplit(reply);
     Ok(())
 }

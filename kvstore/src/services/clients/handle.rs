@@ -55,6 +55,8 @@ enum BlockState {
     #[default]
     Running,
     Blocked,
+    /// By `CLIENT PAUSE`, which `CLIENT UNBLOCK` does not end.
+    Paused,
     Unblocked(Unblock),
 }
 
@@ -142,13 +144,22 @@ impl ClientHandle {
 
     /// Marks the client as blocked until the guard is dropped.
     pub(crate) fn block(&self) -> impl Drop + '_ {
+        self.enter(BlockState::Blocked)
+    }
+
+    /// Marks the client as paused until the guard is dropped, unless it is already blocked.
+    pub(crate) fn pause(&self) -> Option<impl Drop + '_> {
+        (!self.is_blocked()).then(|| self.enter(BlockState::Paused))
+    }
+
+    fn enter(&self, state: BlockState) -> impl Drop + '_ {
         struct Guard<'a>(&'a ClientHandle);
         impl Drop for Guard<'_> {
             fn drop(&mut self) {
                 *self.0.block_state() = BlockState::Running;
             }
         }
-        *self.block_state() = BlockState::Blocked;
+        *self.block_state() = state;
         Guard(self)
     }
 

@@ -18,6 +18,15 @@ pub struct CommandMetrics {
 }
 
 impl CommandMetrics {
+    pub(super) fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            done: Counter::default(),
+            failed: Counter::default(),
+            duration: Histogram::of_durations(),
+        }
+    }
+
     /// Counts calls with the same outcome and duration.
     pub fn count(&self, failed: bool, duration: Duration, calls: u64) {
         if failed { &self.failed } else { &self.done }.add(calls);
@@ -51,14 +60,8 @@ pub struct Metrics {
 impl Metrics {
     /// Zeroed counters for these commands.
     pub fn new(commands: impl IntoIterator<Item = &'static str>) -> Self {
-        let command = |name| CommandMetrics {
-            name,
-            done: Counter::default(),
-            failed: Counter::default(),
-            duration: Histogram::of_durations(),
-        };
         Self {
-            commands: commands.into_iter().map(command).collect(),
+            commands: commands.into_iter().map(CommandMetrics::new).collect(),
             forwarded: Counter::default(),
             unknown_commands: Counter::default(),
             refused_clients: Counter::default(),

@@ -24,14 +24,20 @@ use crate::{
         clients::{Clients, TrackingOptions},
         events::{Consumer, EventFilter},
     },
+    settings::Tuned,
 };
 
 /// A node that cannot reach a group's leader for this long may be missing writes.
 const STALENESS_LIMIT: Duration = Duration::from_secs(1);
+/// How often the table is checked against a `tracking-table-max-keys` that may have been lowered.
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The check yields after evicting this many keys.
+const EVICTIONS_PER_SLICE: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Tracking {
     table: Mutex<Table>,
+    max_keys: Tuned,
     filter: Arc<EventFilter>,
     clients: Arc<Clients>,
     pub(crate) redirects: Redirects,
@@ -39,9 +45,16 @@ pub(crate) struct Tracking {
 }
 
 impl Tracking {
-    pub(crate) fn new(filter: Arc<EventFilter>, clients: Arc<Clients>) -> Self {
+    pub(crate) fn new(filter: Arc<EventFilter>, clients: Arc<Clients>, max_keys: Tuned) -> Self {
         let redirects = Redirects::new(clients.clone());
-        Self { table: Mutex::default(), filter, clients, redirects, invalidations: Counter::default() }
+        Self {
+            table: Mutex::default(),
+            max_keys,
+            filter,
+            clients,
+            redirects,
+            invalidations: Counter::default(),
+        }
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -88,13 +101,32 @@ impl Tracking {
 
     /// Records the keys that a client is about to read.
     pub(crate) fn record_reads<'a>(&self, client: u64, keys: impl IntoIterator<Item = &'a [u8]>) {
-        let (mut table, mut stale) = (self.table(), StaleKeys::default());
-        keys.into_iter().for_each(|key| table.record(client, key));
-        while let Some(key) = table.next_eviction() {
-            stale.add(&mut table, &key, None);
+        let mut table = self.table();
+        for key in keys {
+            table.record(client, key);
+            // Evict only what this key has added, and leave a lowered limit to `enforce_key_limit`.
+            self.evict(&mut table, self.max_keys.get());
+            while self.evict(&mut table, 0) {}
         }
-        drop(table);
-        self.invalidate(stale);
+    }
+
+    /// Never returns.
+    pub(crate) async fn enforce_key_limit(&self) {
+        loop {
+            sleep(LIMIT_CHECK_INTERVAL).await;
+            while (0..EVICTIONS_PER_SLICE).all(|_| self.evict(&mut self.table(), self.max_keys.get())) {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Invalidates one key for its readers if the table is too large, and returns whether it was.
+    fn evict(&self, table: &mut Table, max_keys: u64) -> bool {
+        let Some(key) = table.next_eviction(max_keys) else { return false };
+        for reader in table.take_readers(&key) {
+            self.send(table, reader, Invalidation::Keys(vec![key.clone()]));
+        }
+        true
     }
 
     /// Adds the tracked keys that these events have changed to `stale`.
@@ -121,9 +153,9 @@ impl Tracking {
         changed.into_iter().for_each(|(key, writer)| stale.add(&mut table, key, writer));
     }
 
-    /// Sends each client one message with all of its stale keys.
+    /// Sends each client one message with all of its stale keys; in broadcast mode, one per prefix.
     pub(crate) fn invalidate(&self, stale: StaleKeys) {
-        for (client, keys) in stale.0 {
+        for ((client, _), keys) in stale.0 {
             self.send(&self.table(), client, Invalidation::Keys(keys));
         }
     }
@@ -171,20 +203,24 @@ impl Tracking {
     }
 }
 
-/// The keys to invalidate, by client.
+/// The keys to invalidate, by client and prefix. The prefix is empty for keys that the client has read.
 #[derive(Debug, Default)]
-pub(crate) struct StaleKeys(BTreeMap<u64, Vec<Bytes>>);
+pub(crate) struct StaleKeys(BTreeMap<(u64, Bytes), Vec<Bytes>>);
 
 impl StaleKeys {
     /// `writer` is the `NOLOOP` tag of the only client that has changed the key, if there is one.
     fn add(&mut self, table: &mut Table, key: &Bytes, writer: Option<u64>) {
         let readers = table.take_readers(key);
         let mut recipients = table.clients_with_prefix_of(key);
-        recipients.extend(&readers);
-        recipients
-            .retain(|client| writer.is_none() || table.options(*client).and_then(|it| it.no_loop) != writer);
+        readers.iter().for_each(|reader| _ = recipients.entry(*reader).or_default());
+        recipients.retain(|client, _| {
+            writer.is_none() || table.options(*client).and_then(|it| it.no_loop) != writer
+        });
         // The writer keeps its cached value, so the key stays tracked for it.
-        readers.difference(&recipients).for_each(|writer| table.record(*writer, key));
-        recipients.into_iter().for_each(|client| self.0.entry(client).or_default().push(key.clone()));
+        readers
+            .iter()
+            .filter(|it| !recipients.contains_key(it))
+            .for_each(|writer| table.record(*writer, key));
+        recipients.into_iter().for_each(|recipient| self.0.entry(recipient).or_default().push(key.clone()));
     }
 }

@@ -82,9 +82,12 @@ impl Table {
         tracked.map(|tracked| tracked.prefixes.iter().cloned().collect()).unwrap_or_default()
     }
 
-    pub(crate) fn clients_with_prefix_of(&self, key: &[u8]) -> BTreeSet<u64> {
+    /// The clients in broadcast mode that track `key`, each with its matching prefix.
+    pub(crate) fn clients_with_prefix_of(&self, key: &[u8]) -> BTreeMap<u64, Bytes> {
         let prefixes = self.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix));
-        prefixes.flat_map(|(_, clients)| clients).copied().collect()
+        prefixes
+            .flat_map(|(prefix, clients)| clients.iter().map(|client| (*client, prefix.clone())))
+            .collect()
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -121,9 +124,10 @@ impl Table {
         }
     }
 
-    /// The next key to evict while the table is too large. Eviction goes round-robin through the keys.
-    pub(crate) fn next_eviction(&mut self) -> Option<Bytes> {
-        if self.bytes <= MAX_BYTES {
+    /// The next key to evict while the table is too large, or has more than `max_keys` unless that is 0.
+    /// Eviction goes round-robin through the keys.
+    pub(crate) fn next_eviction(&mut self, max_keys: u64) -> Option<Bytes> {
+        if self.bytes <= MAX_BYTES && (max_keys == 0 || self.readers.len() as u64 <= max_keys) {
             return None;
         }
         let after = (Bound::Excluded(&self.last_evicted), Bound::Unbounded);
@@ -158,7 +162,7 @@ mod tests {
         let key = |number: u32| [&vec![b'k'; 1 << 20][..], &number.to_be_bytes()].concat();
         for number in 0..300 {
             table.record(number.into(), &key(number));
-            while let Some(key) = table.next_eviction() {
+            while let Some(key) = table.next_eviction(0) {
                 assert_eq!(table.take_readers(&key).len(), 1);
                 evicted.insert(key);
             }
@@ -174,9 +178,12 @@ mod tests {
         let mut table = Table::default();
         table.add(1, TrackingOptions::default(), &[b"a", b"b"]).unwrap();
         table.add(2, TrackingOptions::default(), &[b"a"]).unwrap();
-        assert_eq!(table.clients_with_prefix_of(b"ab"), BTreeSet::from([1, 2]));
+        assert_eq!(table.clients_with_prefix_of(b"ab"), [(1, "a".into()), (2, "a".into())].into());
         table.remove(1);
-        assert_eq!((table.clients_with_prefix_of(b"ab"), table.prefixes.len()), (BTreeSet::from([2]), 1));
+        assert_eq!(
+            (table.clients_with_prefix_of(b"ab"), table.prefixes.len()),
+            ([(2, "a".into())].into(), 1)
+        );
         let large = vec![b'x'; MAX_PREFIX_BYTES];
         assert!(table.add(2, TrackingOptions::default(), &[&large]).is_err());
     }

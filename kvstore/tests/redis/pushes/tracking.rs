@@ -182,6 +182,25 @@ fn noloop_suppresses_invalidations_for_own_writes() {
 }
 
 #[test]
+fn a_write_gives_one_invalidation_per_prefix() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut reader = CachingClient::connect(cluster.resp[0], " BCAST PREFIX a: PREFIX b:");
+    Client::of_node(cluster.resp[0]).say("MSET a:1 x b:1 x c:1 x a:2 x");
+    assert_eq!([reader.next_invalidation(), reader.next_invalidation()], ["a:1 a:2", "b:1"]);
+}
+
+#[test]
+fn keys_beyond_the_limit_of_the_table_are_invalidated() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut reader = CachingClient::connect(cluster.resp[0], "");
+    reader.say("MGET a b c d");
+    Client::of_node(cluster.resp[0]).say("CONFIG SET tracking-table-max-keys 2");
+    assert_eq!([reader.next_invalidation(), reader.next_invalidation()], ["a", "b"]);
+    reader.say("GET e");
+    assert_eq!(reader.next_invalidation(), "c");
+}
+
+#[test]
 fn keys_read_by_a_transaction_or_script_are_tracked() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);

@@ -123,6 +123,11 @@ impl Functions {
         self.0.by_name.get(&name.to_ascii_lowercase()).cloned()
     }
 
+    /// Whether a function with this name exists and lacks the `no-writes` flag.
+    pub fn may_write(&self, name: &[u8]) -> bool {
+        self.find(name).is_some_and(|(library, index)| !library.functions()[index].flags().no_writes)
+    }
+
     /// A hash of the libraries, or 0 if they were never changed.
     pub(crate) fn digest(&self) -> u64 {
         self.0.digest

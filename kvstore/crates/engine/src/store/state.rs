@@ -177,6 +177,11 @@ impl Store {
         self.scripts.get(sha).is_some()
     }
 
+    /// The number of cached scripts.
+    pub fn script_count(&self) -> usize {
+        self.scripts.len()
+    }
+
     /// The group's clock in Unix milliseconds. Only log entries with a timestamp advance it, so a key expires
     /// at the same log position on every replica. It is 0 during `kvstore import --follow`.
     pub const fn clock(&self) -> u64 {
