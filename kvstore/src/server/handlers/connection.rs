@@ -54,6 +54,8 @@ fn echo(cx: &mut Context<'_>) -> HandlerResult {
 
 fn quit(cx: &mut Context<'_>) -> HandlerResult {
     cx.session.close();
+    // The connection lingers until the client closes its end, but other tasks must already see it as gone.
+    cx.session.handle.drain();
     cx.ok()
 }
 

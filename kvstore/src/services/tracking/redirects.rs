@@ -85,13 +85,13 @@ impl Redirects {
 
     /// Whether a target, on this node or another, is known to receive its invalidations.
     pub(crate) fn is_reachable(&self, target: u64) -> bool {
-        self.clients.contains(target) || self.lock().targets.get(&target).is_some_and(|it| !it.is_failing)
+        self.is_open(target) || self.lock().targets.get(&target).is_some_and(|it| !it.is_failing)
     }
 
     /// Sends an invalidation to a target. Returns false if the redirection is broken.
     pub(super) fn send(&self, target: u64, invalidation: Invalidation) -> bool {
-        if self.clients.with(target, |session| invalidation.deliver(session, true)).is_some() {
-            return true;
+        if let Some(is_open) = self.deliver(target, &invalidation) {
+            return is_open;
         }
         let mut state = self.lock();
         let Some(target) = state.targets.get_mut(&target) else { return false };
@@ -102,7 +102,7 @@ impl Redirects {
 
     /// Answers a [`REDIRECT_REQUEST`].
     pub(crate) fn accept(&self, source: Callee, client: &[u8]) -> bool {
-        let client = client_id(client).filter(|client| self.clients.contains(*client));
+        let client = client_id(client).filter(|client| self.is_open(*client));
         client
             .inspect(|client| _ = self.lock().sources.insert((*client, source.node, source.incarnation)))
             .is_some()
@@ -112,8 +112,19 @@ impl Redirects {
     pub(crate) fn receive(&self, args: Args<'_>) -> bool {
         let keys: Vec<Bytes> = args.from(1).map(Bytes::copy_from_slice).collect();
         let invalidation = if keys.is_empty() { Invalidation::All } else { Invalidation::Keys(keys) };
-        let deliver = |client| self.clients.with(client, |session| invalidation.deliver(session, true));
-        client_id(args.get(0)).and_then(deliver).is_some()
+        client_id(args.get(0)).and_then(|client| self.deliver(client, &invalidation)).unwrap_or(false)
+    }
+
+    /// Returns whether the connection stays open to receive the message; `None` if it is not on this node.
+    fn deliver(&self, client: u64, invalidation: &Invalidation) -> Option<bool> {
+        self.clients.with(client, |session| {
+            invalidation.deliver(session, true);
+            !session.handle.is_closing()
+        })
+    }
+
+    fn is_open(&self, client: u64) -> bool {
+        self.clients.with(client, |session| !session.handle.is_closing()).unwrap_or(false)
     }
 
     /// Forwards invalidations, and disconnects the targets whose source is gone. Never returns.

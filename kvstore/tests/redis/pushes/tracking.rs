@@ -238,12 +238,9 @@ fn a_resp2_client_gets_invalidations_through_a_redirect() {
     );
     writer.say("FLUSHALL");
     assert!(listener.reply().items[2].is_null());
-    drop(listener);
+    listener.say("QUIT");
     reader.say("HELLO 3");
-    eventually("the other connection is gone", || {
-        let info = reader.say("CLIENT TRACKINGINFO");
-        if info.contains("broken_redirect") { Ok(()) } else { Err(info) }
-    });
+    assert!(reader.say("CLIENT TRACKINGINFO").contains("broken_redirect"));
     reader.say("GET a");
     writer.say("SET a 1");
     assert_eq!(reader.reply().items[0].text, b"tracking-redir-broken");
