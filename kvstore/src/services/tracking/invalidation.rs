@@ -96,6 +96,8 @@ impl Tracking {
         table.remove(client);
         if table.counts().clients == 0 {
             self.filter.set(Consumer::Tracking, Classes::NONE);
+            // Without events, nothing else would remove them.
+            table.clear_readers();
         }
     }
 

@@ -198,6 +198,8 @@ fn keys_beyond_the_limit_of_the_table_are_invalidated() {
     assert_eq!([reader.next_invalidation(), reader.next_invalidation()], ["a", "b"]);
     reader.say("GET e");
     assert_eq!(reader.next_invalidation(), "c");
+    reader.say("CLIENT TRACKING OFF");
+    assert!(String::from_utf8_lossy(&reader.say("INFO stats").text).contains("tracking_total_keys:0"));
 }
 
 #[test]
