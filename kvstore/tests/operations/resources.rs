@@ -167,7 +167,7 @@ fn a_supervisor_gets_ready_watchdog_and_stopping_notifications() {
     // The unit's `ExecReload` sends `SIGHUP`, which must not stop the node.
     let unit = include_str!("../../packaging/kvstore.service");
     let reload = unit.lines().find_map(|line| line.strip_prefix("ExecReload=/bin/sh -c ")).unwrap();
-    let mut shell = std::process::Command::new("/bin/sh");
+    let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &reload.trim_matches('\'').replace("$$", "$")]).env("PATH", "/nonexistent");
     assert!(shell.env("MAINPID", node.id().to_string()).status().unwrap().success());
     cluster.start_node(2);
