@@ -2,7 +2,6 @@
 
 use std::{fmt, io, marker::PhantomData, path::Path, sync::Arc};
 
-use futures_executor::block_on;
 use paxos::{Group, Slot, sessions::Sessions};
 use sqlx::SqliteConnection;
 
@@ -108,7 +107,7 @@ impl<S: SqlService> Database<S> {
         &self,
         read: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T> + Send + 'static,
     ) -> sqlx::Result<T> {
-        self.with_view(|mut view| block_on(read(view.connection()))).await
+        self.with_view(|mut view| view.run(read)).await
     }
 
     /// Copies the state that this node has applied to a new file at `path`, and returns the last applied slot

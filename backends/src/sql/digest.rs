@@ -103,6 +103,6 @@ pub(super) async fn drop_triggers(connection: &mut SqliteConnection) -> sqlx::Re
     rows.iter().map(|row| Ok(format!("DROP TRIGGER {};", quoted(row.try_get(0)?)))).collect()
 }
 
-fn quoted(identifier: &str) -> String {
+pub(super) fn quoted(identifier: &str) -> String {
     format!("\"{}\"", identifier.replace('"', "\"\""))
 }

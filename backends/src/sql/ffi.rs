@@ -8,7 +8,7 @@ use std::{
     io,
     ptr::{self, NonNull},
     slice,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicPtr},
 };
 
 use libsqlite3_sys as sys;
@@ -22,6 +22,8 @@ use super::{
 const VFS_NAME: &CStr = c"paxos";
 /// The Unix epoch, in milliseconds of the Julian calendar.
 const UNIX_EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
+/// How many SQLite instructions a statement runs between two checks for interruption: about a millisecond.
+pub(super) const PROGRESS_INSTRUCTIONS: i32 = 50_000;
 
 /// State that SQLite's callbacks share with the owner of the connection.
 #[derive(Debug, Default)]
@@ -34,11 +36,15 @@ pub(super) struct Hooks {
     pub(super) digest: u64,
     /// The size of the WAL after the last commit.
     pub(super) wal_pages: u64,
+    /// Whether a statement has failed to write to the WAL, a journal or a temporary file.
+    pub(super) has_write_failed: bool,
+    /// Interrupts every statement from now on.
+    pub(super) is_closing: bool,
 }
 
 thread_local! {
-    /// The hooks of the connection that this sqlx worker thread serves. The clock callback finds them here,
-    /// because SQLite does not pass it a connection.
+    /// The hooks of the connection that this sqlx worker thread serves. The VFS finds them here, because
+    /// SQLite does not pass it a connection.
     static WORKER_HOOKS: OnceCell<Arc<Mutex<Hooks>>> = const { OnceCell::new() };
 }
 
@@ -85,6 +91,7 @@ impl HookedConnection {
         // connection is closed.
         unsafe {
             sys::sqlite3_wal_hook(handle.as_ptr(), Some(record_wal_size), hooks);
+            sys::sqlite3_progress_handler(handle.as_ptr(), PROGRESS_INSTRUCTIONS, Some(is_closing), hooks);
             check(sys::sqlite3_set_authorizer(handle.as_ptr(), Some(authorize), hooks))?;
         }
         sqlx::raw_sql("SELECT paxos_attach_thread()").execute(&mut this.connection).await?;
@@ -161,7 +168,7 @@ impl HookedConnection {
         unsafe { sys::sqlite3_get_autocommit(self.handle.as_ptr()) == 0 }
     }
 
-    /// Whether a deferred foreign key would make `COMMIT` fail now.
+    /// Whether SQLite's counter of deferred foreign key violations is positive.
     pub(super) fn has_deferred_violations(&self) -> io::Result<bool> {
         let (db, mut current, mut highest) = (self.handle.as_ptr(), 0, 0);
         // SAFETY: `db` is open.
@@ -193,10 +200,45 @@ impl HookedConnection {
     }
 
     /// Returns when the files are closed. Merely dropping the connection closes them later, on the worker
-    /// thread.
+    /// thread. A statement that is still running is interrupted.
     pub(super) async fn close(self) -> sqlx::Result<()> {
+        self.hooks().is_closing = true;
         drop(self.prepared);
         self.connection.close().await
+    }
+}
+
+/// Interrupts a connection from another thread, even while sqlx has locked it.
+#[derive(Debug)]
+pub(super) struct Interrupter(Arc<Mutex<Option<Handle>>>);
+
+#[derive(Debug)]
+struct Handle(NonNull<sys::sqlite3>);
+
+// SAFETY: the handle is used only for `sqlite3_interrupt`, which any thread may call.
+unsafe impl Send for Handle {}
+
+impl Interrupter {
+    pub(super) async fn new(connection: &mut SqliteConnection) -> sqlx::Result<Self> {
+        unsafe extern "C" fn forget(shared: *mut c_void) {
+            // SAFETY: SQLite calls this once, with the pointer from `Arc::into_raw` below.
+            let shared = unsafe { Arc::from_raw(shared.cast::<Mutex<Option<Handle>>>()) };
+            *lock(&shared) = None;
+        }
+        let mut locked = connection.lock_handle().await?;
+        let db = locked.as_raw_handle();
+        let shared = Arc::new(Mutex::new(Some(Handle(db))));
+        let data = Arc::into_raw(Arc::clone(&shared)).cast_mut().cast();
+        // SAFETY: `db` is open and locked.
+        check(unsafe { sys::sqlite3_set_clientdata(db.as_ptr(), c"paxos".as_ptr(), data, Some(forget)) })?;
+        Ok(Self(shared))
+    }
+
+    pub(super) fn interrupt(&self) {
+        if let Some(Handle(db)) = &*lock(&self.0) {
+            // SAFETY: `db` is open, because closing it calls `forget` first, which waits for the lock.
+            unsafe { sys::sqlite3_interrupt(db.as_ptr()) }
+        }
     }
 }
 
@@ -235,16 +277,77 @@ pub(super) async fn sync_database(connection: &mut SqliteConnection) -> sqlx::Re
     }
 }
 
-/// Registers a copy of the default VFS that differs only in its clock.
+/// A copy of a VFS or of a file's methods in which some functions are replaced. SQLite is given a pointer to
+/// `copy`, which is also a pointer to the whole.
+#[repr(C)]
+struct Patched<T> {
+    copy: T,
+    original: *const T,
+}
+
+/// Registers a copy of the default VFS that has the replicated clock and records failed writes.
 fn register_vfs() -> io::Result<()> {
     static RESULT: OnceLock<c_int> = OnceLock::new();
     // SAFETY: a registered VFS is a valid struct, and the copy is leaked, so it outlives every connection.
     check(*RESULT.get_or_init(|| unsafe {
-        let Some(default) = sys::sqlite3_vfs_find(ptr::null()).as_ref() else { return sys::SQLITE_ERROR };
-        let vfs =
-            sys::sqlite3_vfs { zName: VFS_NAME.as_ptr(), xCurrentTimeInt64: Some(current_time), ..*default };
-        sys::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0)
+        let original = sys::sqlite3_vfs_find(ptr::null());
+        let Some(default) = original.as_ref() else { return sys::SQLITE_ERROR };
+        let copy = sys::sqlite3_vfs {
+            zName: VFS_NAME.as_ptr(),
+            xOpen: Some(open_file),
+            xCurrentTimeInt64: Some(current_time),
+            ..*default
+        };
+        sys::sqlite3_vfs_register(Box::into_raw(Box::new(Patched { copy, original })).cast(), 0)
     }))
+}
+
+unsafe extern "C" fn open_file(
+    vfs: *mut sys::sqlite3_vfs,
+    name: *const c_char,
+    file: *mut sys::sqlite3_file,
+    flags: c_int,
+    out_flags: *mut c_int,
+) -> c_int {
+    /// One entry for each table of methods that the default VFS has returned. It has only a few.
+    static METHODS: Mutex<Vec<AtomicPtr<Patched<sys::sqlite3_io_methods>>>> = Mutex::new(Vec::new());
+    // SAFETY: `vfs` is the pointer from `register_vfs`, and the other arguments are passed on unchanged. The
+    // default VFS has static tables of methods, and their copies are leaked.
+    unsafe {
+        let default = (*vfs.cast::<Patched<sys::sqlite3_vfs>>()).original.cast_mut();
+        let code =
+            (*default).xOpen.map_or(sys::SQLITE_MISUSE, |open| open(default, name, file, flags, out_flags));
+        let original = (*file).pMethods;
+        if code == sys::SQLITE_OK && !original.is_null() {
+            let mut methods = lock(&METHODS);
+            let known = methods.iter_mut().map(|it| *it.get_mut()).find(|it| (**it).original == original);
+            let patched = known.unwrap_or_else(|| {
+                let copy = sys::sqlite3_io_methods { xWrite: Some(write_file), ..*original };
+                let patched = Box::into_raw(Box::new(Patched { copy, original }));
+                methods.push(patched.into());
+                patched
+            });
+            (*file).pMethods = patched.cast();
+        }
+        code
+    }
+}
+
+unsafe extern "C" fn write_file(
+    file: *mut sys::sqlite3_file,
+    bytes: *const c_void,
+    length: c_int,
+    offset: i64,
+) -> c_int {
+    // SAFETY: only `open_file` installs this function, as part of a `Patched`.
+    let code = unsafe {
+        let original = (*(*file).pMethods.cast::<Patched<sys::sqlite3_io_methods>>()).original;
+        (*original).xWrite.map_or(sys::SQLITE_MISUSE, |write| write(file, bytes, length, offset))
+    };
+    if code != sys::SQLITE_OK {
+        _ = WORKER_HOOKS.try_with(|cell| cell.get().map(|hooks| lock(hooks).has_write_failed = true));
+    }
+    code
 }
 
 type Function = unsafe extern "C" fn(*mut sys::sqlite3_context, c_int, *mut *mut sys::sqlite3_value);
@@ -353,6 +456,11 @@ unsafe extern "C" fn authorize(
     sys::SQLITE_DENY
 }
 
+unsafe extern "C" fn is_closing(hooks: *mut c_void) -> c_int {
+    // SAFETY: `hooks` is the pointer from `open`.
+    unsafe { hooks_at(hooks) }.is_closing.into()
+}
+
 unsafe extern "C" fn record_wal_size(
     hooks: *mut c_void,
     _: *mut sys::sqlite3,
@@ -380,8 +488,8 @@ unsafe fn text<'a>(raw: *const c_char) -> Option<&'a str> {
     (!raw.is_null()).then(|| unsafe { CStr::from_ptr(raw) })?.to_str().ok()
 }
 
-fn lock(hooks: &Mutex<Hooks>) -> MutexGuard<'_, Hooks> {
-    hooks.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn check(code: c_int) -> io::Result<()> {

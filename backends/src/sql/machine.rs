@@ -10,7 +10,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_executor::block_on;
 use paxos::{
     ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
     SnapshotSource, StateMachine,
@@ -22,6 +21,7 @@ use super::{
     migration::Migration,
     readers::{Readers, View},
     snapshot::{self, Snapshot},
+    watch::Watch,
     writer::{State, Unreplicated, Writer},
 };
 
@@ -35,6 +35,8 @@ pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
     readers: Arc<Readers>,
+    /// The node holds a clone for as long as it runs the group.
+    reader: Arc<Reading<S, Arc<Readers>>>,
     dispatcher: Dispatcher<Self>,
     _lock: paxos::directory::Lock,
     service: PhantomData<fn() -> S>,
@@ -53,7 +55,8 @@ impl<S: SqlService> SqlMachine<S> {
         let writer = Writer::open::<S>(&readers.path, &readers.options, unreplicated)?;
         let mut dispatcher = Dispatcher::new();
         dispatcher.skip_slots(readers.options.skip_slots.iter().copied());
-        Ok(Self { writer: Some(writer), readers, dispatcher, _lock: lock, service: PhantomData })
+        let reader = Arc::new(Reading::new(Arc::clone(&readers)));
+        Ok(Self { writer: Some(writer), readers, reader, dispatcher, _lock: lock, service: PhantomData })
     }
 
     fn state(&self) -> State {
@@ -65,15 +68,15 @@ impl<S: SqlService> SqlMachine<S> {
         step(self.writer.as_mut().ok_or_else(closed)?).map_err(|error| failure(&self.readers, error))
     }
 
-    fn execute(&mut self, command: &ApplyCommand) -> Result<Bytes, MachineError> {
+    fn execute(&mut self, command: &ApplyCommand, watch: &Watch<'_>) -> Result<Bytes, MachineError> {
+        let writer = self.writer.as_mut().ok_or_else(closed)?;
+        let failure =
+            |error| MachineError(format!("slot {}: {}", command.slot, failure(&self.readers, error).0));
         if let Some(migration) = Migration::decode(&command.payload) {
-            let outcome = self.write(|writer| writer.migrate::<S>(&migration))?;
+            let outcome = writer.migrate::<S>(&migration, watch).map_err(failure)?;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
         }
-        let writer = self.writer.as_mut().ok_or_else(closed)?;
-        self.dispatcher.apply(command, |command| {
-            writer.apply::<S>(command).map_err(|error| failure(&self.readers, error))
-        })
+        self.dispatcher.apply(command, |command| writer.apply::<S>(command, watch).map_err(failure))
     }
 
     fn replace(&mut self, upto: Slot, from: &mut dyn Read) -> sqlx::Result<()> {
@@ -114,6 +117,11 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        // A node that stops the group drops its reader, and then waits for this call to return.
+        let (readers, reader) = (Arc::clone(&self.readers), Arc::downgrade(&self.reader));
+        let has_node = reader.strong_count() > 1;
+        let is_stopping = || has_node && reader.strong_count() == 1;
+        let watch = Watch::new(&readers.options, &is_stopping);
         let first = replies.len();
         // The replies of commands that rolled back the whole transaction, by index. The batch is restarted
         // without those commands.
@@ -122,7 +130,8 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
             replies.truncate(first);
             self.write(Writer::begin)?;
             for (index, command) in chosen.commands.iter().enumerate() {
-                let reply = excluded.get(&index).cloned().map_or_else(|| self.execute(command), Ok)?;
+                let reply =
+                    excluded.get(&index).cloned().map_or_else(|| self.execute(command, &watch), Ok)?;
                 if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
                     excluded.insert(index, reply);
                     self.write(Writer::forget_statements)?;
@@ -130,7 +139,6 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
                 }
                 replies.push(reply);
             }
-            let readers = Arc::clone(&self.readers);
             return self.write(|writer| writer.commit(chosen.upto, &readers));
         }
     }
@@ -140,11 +148,11 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        Reading::<S, _>::new(Arc::clone(&self.readers)).view()?.query(query)
+        self.reader.view()?.query(query)
     }
 
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        Some(Arc::new(Reading::<S, _>::new(Arc::clone(&self.readers))))
+        Some(self.reader.clone())
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
@@ -229,7 +237,7 @@ impl<S: SqlService> ParallelReader for Reading<S, Arc<Readers>> {
 
 impl<S: SqlService> ReadView for Reading<S, View> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        Dispatcher::<SqlMachine<S>>::query(&query, |query| block_on(S::query(self.0.connection(), query)))
+        Dispatcher::<SqlMachine<S>>::query(&query, |query| self.0.run(async |db| S::query(db, query).await))
             .map_err(|error| QueryError::new(error.to_string()))
     }
 }

@@ -14,7 +14,7 @@ use sqlx::AssertSqlSafe;
 use xxhash_rust::xxh64::xxh64;
 
 use super::{
-    SqlService, Transaction,
+    Error, SqlService, Transaction,
     digest::{self, Table},
     policy::Caller,
 };
@@ -80,8 +80,11 @@ impl Migration {
         Err(MigrationError::Failed { version: self.version, reason })
     }
 
-    /// Runs the script unless it has run already.
-    pub(super) async fn run<S: SqlService>(&self, transaction: &mut Transaction) -> sqlx::Result<()> {
+    /// Runs the script unless it has run already. The outer error may be a fault of this replica.
+    pub(super) async fn run<S: SqlService>(
+        &self,
+        transaction: &mut Transaction,
+    ) -> sqlx::Result<Result<(), Error<String>>> {
         let Self { version, script } = self;
         let connection = transaction.connection.sqlx();
         let known = sqlx::query_as(
@@ -90,7 +93,7 @@ impl Migration {
         let (current, earlier): (i64, Option<String>) =
             known.bind(version).persistent(false).fetch_one(&mut *connection).await?;
         match earlier {
-            Some(earlier) if earlier == *script => return Ok(()),
+            Some(earlier) if earlier == *script => return Ok(Ok(())),
             Some(_) => {
                 let why = "it differs from the script that has run under this number; restore it and append a new one";
                 return Err(sqlx::Error::InvalidArgument(why.into()));
@@ -108,7 +111,10 @@ impl Migration {
 
         transaction.enter(Caller::Migration)?;
         let result = sqlx::raw_sql(AssertSqlSafe(script.as_str())).execute(&mut *transaction).await;
-        transaction.leave()?.map_or(result, Err)?;
+        if let Some(error) = transaction.leave().await? {
+            return Ok(Err(error));
+        }
+        result?;
 
         let connection = transaction.connection.sqlx();
         if S::FOREIGN_KEYS {
@@ -128,6 +134,6 @@ impl Migration {
         // Hashing the changed rows would require a full scan, so the script is hashed instead.
         let mut hooks = transaction.connection.hooks();
         hooks.digest = hooks.digest.wrapping_add(xxh64(script.as_bytes(), (*version).into()));
-        Ok(())
+        Ok(Ok(()))
     }
 }

@@ -8,6 +8,7 @@
 
 mod database;
 mod digest;
+mod fault;
 mod ffi;
 mod files;
 mod machine;
@@ -19,6 +20,7 @@ mod service;
 mod snapshot;
 mod transaction;
 mod wal;
+mod watch;
 mod writer;
 
 pub use sqlx;

@@ -12,6 +12,14 @@ pub struct Options {
     pub readers: usize,
     /// A query that runs longer fails. Default 30 s.
     pub query_timeout: Duration,
+    /// A command that runs longer [halts this replica](super#commands-that-do-not-end), without being applied.
+    /// Default 1 minute.
+    pub command_timeout: Duration,
+    /// The same for a migration. Default 1 hour.
+    pub migration_timeout: Duration,
+    /// A statement in a command whose rows need more memory halts this replica, like one that exceeds
+    /// `command_timeout`. Default 1 GiB.
+    pub max_result_bytes: u64,
     /// The page cache of the write connection. Default 16 MiB.
     pub cache_bytes: u64,
     /// The WAL size at which running queries are interrupted and commands wait until the WAL is reset.
@@ -32,6 +40,9 @@ impl Default for Options {
         Self {
             readers: 8,
             query_timeout: Duration::from_secs(30),
+            command_timeout: Duration::from_mins(1),
+            migration_timeout: Duration::from_hours(1),
+            max_result_bytes: 1 << 30,
             cache_bytes: 16 << 20,
             max_wal_bytes: 256 << 20,
             sessions: Limits::default(),

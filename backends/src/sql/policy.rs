@@ -75,15 +75,3 @@ pub(super) fn uses_local_time(sql: &str) -> bool {
     const MODIFIER: &[u8] = b"'localtime'";
     sql.as_bytes().windows(MODIFIER.len()).any(|window| window.eq_ignore_ascii_case(MODIFIER))
 }
-
-/// Whether every replica gets this error for the same statement. Any other error is a local fault.
-pub(super) fn is_deterministic(error: &sqlx::Error) -> bool {
-    use sys::{SQLITE_AUTH, SQLITE_CONSTRAINT, SQLITE_ERROR, SQLITE_MISMATCH, SQLITE_RANGE, SQLITE_TOOBIG};
-    match super::service::result_code(error) {
-        Some(code) => matches!(
-            code & 0xff,
-            SQLITE_ERROR | SQLITE_CONSTRAINT | SQLITE_MISMATCH | SQLITE_TOOBIG | SQLITE_RANGE | SQLITE_AUTH
-        ),
-        None => !matches!(error, sqlx::Error::Io(_) | sqlx::Error::WorkerCrashed),
-    }
-}

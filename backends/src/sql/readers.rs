@@ -1,9 +1,10 @@
 //! The pool of read-only connections.
 
 use std::{
+    convert::Infallible,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Instant,
@@ -12,10 +13,11 @@ use std::{
 use futures_executor::block_on;
 use sqlx::{ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
-use super::Options;
-
-/// How many SQLite instructions a query runs between two checks of its deadline: about a millisecond.
-const PROGRESS_INSTRUCTIONS: i32 = 50_000;
+use super::{
+    Options,
+    ffi::{Interrupter, PROGRESS_INSTRUCTIONS, lock},
+    watch,
+};
 
 #[derive(Debug)]
 pub(super) struct Readers {
@@ -42,6 +44,21 @@ struct Reader {
     /// The schema version for which the connection's cached statements were prepared.
     schema: i64,
     deadline: Arc<Mutex<Instant>>,
+    interrupter: Interrupter,
+}
+
+impl Reader {
+    /// Blocks on `query`. The progress handler cannot end every query: on a NUL in the SQL text, sqlx
+    /// prepares an empty statement endlessly, and only an interrupt during one of those calls stops it.
+    fn run<T>(&mut self, interrupt: &AtomicBool, query: impl AsyncFnOnce(&mut SqliteConnection) -> T) -> T {
+        let Ok(output) = watch::block_on_checked(query(&mut self.connection), || {
+            if interrupt.load(Ordering::Relaxed) || Instant::now() >= *lock(&self.deadline) {
+                self.interrupter.interrupt();
+            }
+            Ok::<_, Infallible>(())
+        });
+        output
+    }
 }
 
 impl Readers {
@@ -82,7 +99,8 @@ impl Readers {
         let (interrupt, until) = (Arc::clone(&self.interrupt), Arc::clone(&deadline));
         let proceed = move || !interrupt.load(Ordering::Relaxed) && Instant::now() < *lock(&until);
         connection.lock_handle().await?.set_progress_handler(PROGRESS_INSTRUCTIONS, proceed);
-        Ok(Reader { connection, generation, schema: 0, deadline })
+        let interrupter = Interrupter::new(&mut connection).await?;
+        Ok(Reader { connection, generation, schema: 0, deadline, interrupter })
     }
 
     /// Closes the idle connections and runs `action` while no new one can be opened. Open views finish on the
@@ -109,6 +127,12 @@ pub(super) struct View {
 impl View {
     pub(super) fn connection(&mut self) -> &mut SqliteConnection {
         &mut self.reader.as_mut().expect("the reader is present until the view is dropped").connection
+    }
+
+    /// Blocks on `query`, and interrupts it at the view's deadline.
+    pub(super) fn run<T>(&mut self, query: impl AsyncFnOnce(&mut SqliteConnection) -> T) -> T {
+        let reader = self.reader.as_mut().expect("the reader is present until the view is dropped");
+        reader.run(&self.readers.interrupt, query)
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -139,8 +163,4 @@ impl Drop for View {
             pool.idle.push(reader);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

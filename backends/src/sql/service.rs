@@ -63,6 +63,13 @@ pub enum Error<R> {
     },
 }
 
+impl<R> Error<R> {
+    /// A deferred foreign key would make `COMMIT` fail.
+    pub(super) fn foreign_key() -> Self {
+        Self::Sql { code: None, message: "FOREIGN KEY constraint failed".into() }
+    }
+}
+
 impl<R> From<sqlx::Error> for Error<R> {
     fn from(error: sqlx::Error) -> Self {
         let message = match &error {

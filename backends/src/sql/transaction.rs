@@ -8,13 +8,17 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use sqlx::{
-    Describe, Either, Execute, Executor, SqlStr, Sqlite,
+    AssertSqlSafe, Describe, Either, Execute, Executor, Row, SqlSafeStr, SqlStr, Sqlite, TypeInfo, Value,
+    ValueRef,
     sqlite::{SqliteArguments, SqliteQueryResult, SqliteRow, SqliteStatement, SqliteTypeInfo},
 };
 
 use super::{
+    Error,
+    fault::{self, Cause},
     ffi::HookedConnection,
     policy::{self, Caller},
+    watch,
 };
 
 /// The transaction of one command. `&mut Transaction` is a sqlx [`Executor`]: pass `&mut *transaction` to
@@ -27,6 +31,7 @@ use super::{
 pub struct Transaction {
     pub(super) connection: HookedConnection,
     status: Status,
+    max_result_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -36,13 +41,15 @@ enum Status {
     Running,
     /// The command must be rolled back, on every replica.
     Failed(String),
+    /// The command must be rolled back, or this replica must halt: [`fault::diagnose`] decides.
+    Undiagnosed(sqlx::Error),
     /// This replica must halt.
     Faulted(String),
 }
 
 impl Transaction {
-    pub(super) const fn new(connection: HookedConnection) -> Self {
-        Self { connection, status: Status::Idle }
+    pub(super) const fn new(connection: HookedConnection, max_result_bytes: u64) -> Self {
+        Self { connection, status: Status::Idle, max_result_bytes }
     }
 
     /// Sets what `CURRENT_TIMESTAMP` and `'now'` evaluate to for the rest of this command, in milliseconds
@@ -67,21 +74,20 @@ impl Transaction {
     /// # Errors
     ///
     /// A local fault occurred, and this replica must halt.
-    pub(super) fn leave(&mut self) -> io::Result<Option<sqlx::Error>> {
+    pub(super) async fn leave<R>(&mut self) -> sqlx::Result<Option<Error<R>>> {
         {
             let mut hooks = self.connection.hooks();
             (hooks.caller, hooks.now_ms) = (Caller::Adapter, None);
         }
         match mem::replace(&mut self.status, Status::Idle) {
-            Status::Idle if self.connection.has_deferred_violations()? => {
-                Ok(Some(sqlx::Error::InvalidArgument("FOREIGN KEY constraint failed".into())))
-            }
+            Status::Idle if self.connection.has_deferred_violations()? => Ok(Some(Error::foreign_key())),
             Status::Idle => Ok(None),
-            Status::Failed(why) => Ok(Some(sqlx::Error::InvalidArgument(why))),
-            Status::Faulted(why) => Err(io::Error::other(why)),
+            Status::Failed(why) => Ok(Some(Error::Sql { code: None, message: why })),
+            Status::Undiagnosed(error) => fault::diagnose(&mut self.connection, error).await.map(Some),
+            Status::Faulted(why) => Err(io::Error::other(why).into()),
             Status::Running => Err(io::Error::other(
                 "a command dropped a running statement, so its effects depend on timing; await every statement",
-            )),
+            ).into()),
         }
     }
 
@@ -98,6 +104,7 @@ impl Transaction {
             Status::Failed(why) | Status::Faulted(why) => {
                 return Err(sqlx::Error::InvalidArgument(why.clone()));
             }
+            Status::Undiagnosed(error) => return Err(sqlx::Error::InvalidArgument(error.to_string())),
         }
         Ok(self.connection.hooks().digest)
     }
@@ -110,8 +117,21 @@ impl Transaction {
             // which determines the rows that the statement reached before it failed.
             hooks.digest = digest_before;
         }
-        self.status = match (&result, hooks.violation.take()) {
-            (Err(error), _) if !policy::is_deterministic(error) => Status::Faulted(error.to_string()),
+        let violation = hooks.violation.take();
+        let result = match result {
+            Err(error) if fault::cause(&error) == Cause::Either => {
+                let copy = sqlx::Error::InvalidArgument(error.to_string());
+                self.status = Status::Undiagnosed(error);
+                return Err(copy);
+            }
+            result => result,
+        };
+        self.status = match (&result, violation) {
+            (Err(error), _) if fault::cause(error) == Cause::Replica => Status::Faulted(error.to_string()),
+            // After `fetch_optional` has its row, sqlx discards any error from ending the statement.
+            (Ok(_), _) if !in_transaction || hooks.has_write_failed => {
+                Status::Faulted("a statement failed after it had returned a row; check the disk".into())
+            }
             (_, Some(violation)) => {
                 self.status = Status::Failed(violation.into());
                 return Err(sqlx::Error::InvalidArgument(violation.into()));
@@ -122,6 +142,57 @@ impl Transaction {
             _ => Status::Idle,
         };
         result
+    }
+
+    /// Fails the command if SQLite has executed `sql` up to a NUL.
+    fn reject_nul(&mut self, sql: &SqlStr) -> sqlx::Result<()> {
+        const WHY: &str = "the SQL text contains a NUL character; bind such values as parameters";
+        if !sql.as_str().contains('\0') {
+            return Ok(());
+        }
+        self.connection.hooks().violation.get_or_insert(WHY);
+        Err(sqlx::Error::InvalidArgument(WHY.into()))
+    }
+
+    /// Collects all rows. sqlx's worker runs ahead of the consumer, so the effects of a partially read stream
+    /// would depend on timing.
+    async fn collect(
+        &mut self,
+        statement: Statement,
+    ) -> sqlx::Result<Vec<Either<SqliteQueryResult, SqliteRow>>> {
+        let (mut steps, mut bytes) = (Vec::new(), 0);
+        let mut stream = self.connection.sqlx().fetch_many(statement);
+        while let Some(step) = stream.try_next().await? {
+            bytes += step.as_ref().right().map_or(0, estimate_bytes);
+            if bytes > self.max_result_bytes {
+                let what = format!("fetched more than {} bytes of rows", self.max_result_bytes);
+                return Err(watch::exceeded(&what, "max_result_bytes").into());
+            }
+            steps.push(step);
+        }
+        Ok(steps)
+    }
+}
+
+/// The approximate memory use of a row.
+fn estimate_bytes(row: &SqliteRow) -> u64 {
+    /// The allocations of sqlx and SQLite for a row, and for each of its values.
+    const OVERHEAD: usize = 128;
+    let length = |column| {
+        let value = row.try_get_raw(column).ok()?;
+        let is_bytes = !value.is_null() && matches!(value.type_info().name(), "TEXT" | "BLOB");
+        // Decode a copy, because decoding a value restricts how the command can decode it later.
+        let copy = is_bytes.then(|| ValueRef::to_owned(&value))?;
+        copy.try_decode_unchecked::<&[u8]>().ok().map(<[u8]>::len)
+    };
+    (0..row.len()).fold(OVERHEAD, |sum, column| sum + OVERHEAD + length(column).unwrap_or(0)) as u64
+}
+
+/// The part of `sql` that SQLite reads. Given more, sqlx would prepare an empty statement endlessly.
+fn before_nul(sql: SqlStr) -> SqlStr {
+    match sql.as_str().split_once('\0') {
+        Some((before, _)) => AssertSqlSafe(before.to_owned()).into_sql_str(),
+        None => sql,
     }
 }
 
@@ -141,7 +212,7 @@ impl Statement {
 
 impl Execute<'_, Sqlite> for Statement {
     fn sql(self) -> SqlStr {
-        self.sql
+        before_nul(self.sql)
     }
 
     fn statement(&self) -> Option<&SqliteStatement> {
@@ -168,12 +239,10 @@ impl<'c> Executor<'c> for &'c mut Transaction {
         'c: 'e,
         E: 'q + Execute<'q, Sqlite>,
     {
-        // Collect all rows first. sqlx's worker runs ahead of the consumer, so the effects of a partially
-        // read stream would depend on timing.
         let all = async move {
             let statement = Statement::new(query)?;
-            let digest = self.start(&statement.sql)?;
-            let steps = self.connection.sqlx().fetch_many(statement).try_collect::<Vec<_>>().await;
+            let (digest, sql) = (self.start(&statement.sql)?, statement.sql.clone());
+            let steps = self.collect(statement).await.and_then(|steps| self.reject_nul(&sql).map(|()| steps));
             self.finish(digest, steps)
         };
         all.map_ok(|steps| stream::iter(steps).map(Ok)).try_flatten_stream().boxed()
@@ -186,8 +255,12 @@ impl<'c> Executor<'c> for &'c mut Transaction {
     {
         async move {
             let statement = Statement::new(query)?;
-            let digest = self.start(&statement.sql)?;
-            let row = self.connection.sqlx().fetch_optional(statement).await;
+            let (digest, sql) = (self.start(&statement.sql)?, statement.sql.clone());
+            let row = match self.connection.sqlx().fetch_optional(statement).await {
+                Ok(None) => self.reject_nul(&sql).map(|()| None),
+                // A row or an error ends the execution before it reaches a NUL.
+                row => row,
+            };
             self.finish(digest, row)
         }
         .boxed()
@@ -203,7 +276,8 @@ impl<'c> Executor<'c> for &'c mut Transaction {
     {
         async move {
             let digest = self.start(&sql)?;
-            let statement = self.connection.sqlx().prepare_with(sql, parameters).await;
+            let statement = self.connection.sqlx().prepare_with(before_nul(sql.clone()), parameters).await;
+            let statement = statement.and_then(|statement| self.reject_nul(&sql).map(|()| statement));
             self.finish(digest, statement)
         }
         .boxed()

@@ -11,12 +11,14 @@ use sqlx::{
 
 use super::{
     Error, Options, Outcome, SqlService, Transaction, digest,
+    fault::{self, Cause},
     ffi::HookedConnection,
     files,
     migration::Migration,
-    policy::{self, Caller},
+    policy::Caller,
     readers::Readers,
     wal::{CHECKPOINT_BYTES, RESET_BYTES, Wal},
+    watch::Watch,
 };
 
 /// The version of the tables below and of the digest.
@@ -26,6 +28,9 @@ const FORMAT: i64 = 1;
 const SCHEMA: &str = "
     CREATE TABLE paxos_state (format INTEGER NOT NULL, applied INTEGER NOT NULL, digest INTEGER NOT NULL, provenance BLOB);
     CREATE TABLE IF NOT EXISTS paxos_migrations (version INTEGER PRIMARY KEY, script TEXT NOT NULL);";
+
+/// A table that exists only on the write connection: see [`Writer::is_violation_count_negative`].
+const PROBE: &str = "CREATE TEMP TABLE paxos_probe (id INTEGER PRIMARY KEY, parent REFERENCES paxos_probe DEFERRABLE INITIALLY DEFERRED)";
 
 /// What to do with a database that has tables, but not the adapter's `paxos_state`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +82,8 @@ impl Writer {
         let wal_file = File::options().write(true).open(files::with_suffix(&path.canonicalize()?, "-wal"))?;
         wal_file.sync_data()?;
         directory::sync(files::parent(path))?;
-        let transaction = Transaction::new(connection);
+        connection.execute(PROBE)?;
+        let transaction = Transaction::new(connection, options.max_result_bytes);
         Ok(Self { transaction, state, wal: Wal::new(page_bytes), wal_file: Arc::new(wal_file) })
     }
 
@@ -109,7 +115,7 @@ impl Writer {
         Ok(self.connection().execute_prepared(c"BEGIN IMMEDIATE")?)
     }
 
-    /// Whether the last command rolled back the whole batch, with `OR ROLLBACK` or `RAISE(ROLLBACK)`.
+    /// Whether the last command rolled back the whole batch, as `OR ROLLBACK` and `RAISE(ROLLBACK)` do.
     pub(super) fn is_batch_lost(&self) -> bool {
         !self.transaction.connection.in_transaction()
     }
@@ -131,26 +137,49 @@ impl Writer {
     }
 
     /// Executes one command of the batch. The outer error is a fault of this replica.
-    pub(super) fn apply<S: SqlService>(&mut self, command: S::Command) -> sqlx::Result<Outcome<S>> {
-        self.in_savepoint(|transaction| {
-            transaction.enter(Caller::Command)?;
-            let outcome = block_on(S::apply(transaction, command));
-            Ok(transaction.leave()?.map_or(outcome, |error| Err(error.into())))
+    pub(super) fn apply<S: SqlService>(
+        &mut self,
+        command: S::Command,
+        watch: &Watch<'_>,
+    ) -> sqlx::Result<Outcome<S>> {
+        self.in_savepoint(|this| {
+            this.transaction.enter(Caller::Command)?;
+            let outcome = watch.command(S::apply(&mut this.transaction, command))?;
+            let outcome = block_on(this.transaction.leave())?.map_or(outcome, Err);
+            if outcome.is_ok() && S::FOREIGN_KEYS && this.is_violation_count_negative()? {
+                return Ok(Err(Error::foreign_key()));
+            }
+            Ok(outcome)
         })
+    }
+
+    /// Whether SQLite's counter of deferred foreign key violations, which is not positive, is below zero.
+    ///
+    /// That happens when a command resolves a violation that was never counted, such as an imported orphan.
+    /// `COMMIT` requires zero, and a later command of the batch could hide a violation of its own. SQLite
+    /// reports only whether the counter is positive, so this adds one violation and asks again.
+    fn is_violation_count_negative(&mut self) -> io::Result<bool> {
+        let connection = self.connection();
+        connection.execute_prepared(c"INSERT INTO temp.paxos_probe VALUES (1, 2)")?;
+        let is_negative = !connection.has_deferred_violations()?;
+        connection.execute_prepared(c"DELETE FROM temp.paxos_probe WHERE id = 1")?;
+        Ok(is_negative)
     }
 
     /// Executes one migration of the batch. The outer error is a fault of this replica.
     pub(super) fn migrate<S: SqlService>(
         &mut self,
         migration: &Migration,
+        watch: &Watch<'_>,
     ) -> sqlx::Result<Result<(), Error<String>>> {
         // Rebuilding a table drops the old table, which would trigger cascading deletes. Foreign keys are
         // checked after the script instead.
         self.connection().enforce_foreign_keys(false)?;
-        let outcome = self.in_savepoint(|transaction| match block_on(migration.run::<S>(transaction)) {
-            Err(error) if policy::is_deterministic(&error) => Ok(Err(error.into())),
-            result => result.map(Ok),
-        })?;
+        let outcome =
+            self.in_savepoint(|this| match watch.migration(migration.run::<S>(&mut this.transaction))? {
+                Err(error) if fault::cause(&error) == Cause::Data => Ok(Err(error.into())),
+                result => result,
+            })?;
         self.connection().enforce_foreign_keys(S::FOREIGN_KEYS)?;
         self.forget_statements()?;
         Ok(outcome)
@@ -159,11 +188,11 @@ impl Writer {
     /// Runs `action`, and undoes its changes if the inner result is an error.
     fn in_savepoint<T, E>(
         &mut self,
-        action: impl FnOnce(&mut Transaction) -> sqlx::Result<Result<T, E>>,
+        action: impl FnOnce(&mut Self) -> sqlx::Result<Result<T, E>>,
     ) -> sqlx::Result<Result<T, E>> {
         let digest = self.connection().hooks().digest;
         self.connection().execute_prepared(c"SAVEPOINT command")?;
-        let outcome = action(&mut self.transaction)?;
+        let outcome = action(self)?;
         if self.is_batch_lost() {
             return Ok(outcome);
         }

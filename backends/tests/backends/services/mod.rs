@@ -1,8 +1,14 @@
 //! Services whose state is in a database.
 
 mod cluster;
+mod faults;
 mod leveldb;
 #[cfg(unix)]
 mod orders;
+#[cfg(unix)]
+mod outages;
+mod plain;
+#[cfg(unix)]
+mod processes;
 mod simulation;
 mod sql;

@@ -4,15 +4,12 @@
 //! the order of the faults and the nodes that they hit.
 
 use std::{
-    collections::BTreeMap,
     fs,
-    io::{BufRead, BufReader, Write},
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
-        mpsc,
     },
     thread,
     time::{Duration, Instant},
@@ -26,148 +23,126 @@ use paxos::{
 };
 use paxos_backends::sql::Error;
 use paxos_transports::client::{Client, ClientConfig, TypedClient};
-use tempfile::TempDir;
-use tokio::net::TcpSocket;
 
-use super::sql::{migration, outside};
+use super::{
+    processes::{Cluster, eventually},
+    sql::{migration, sqlite},
+};
 
-const TIMEOUT: Duration = Duration::from_mins(1);
 const ITEMS: [&str; 2] = ["nails", "screws"];
 const INITIAL_STOCK: i64 = 5;
 
-fn program() -> Command {
+fn program(args: &[&str]) -> Command {
     let path = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/orders");
     assert!(path.exists(), "run `cargo build -p paxos-backends --all-features --example orders` first");
-    Command::new(path)
+    let mut command = Command::new(path);
+    command.args(args);
+    command
 }
 
 /// Returns what the program printed, as an error if it failed.
 fn orders(args: &[&str]) -> Result<String, String> {
-    let output = program().args(args).output().unwrap();
+    let output = program(args).output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// Repeats `attempt` until it succeeds.
-fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(why) => assert!(Instant::now() < deadline, "timed out: {why}"),
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
+fn existing_file(path: PathBuf) {
+    let stock = ITEMS.map(|item| format!("('{item}', {INITIAL_STOCK})")).join(", ");
+    sqlite(
+        &path,
+        &format!(
+            "CREATE TABLE stock (item TEXT PRIMARY KEY, count INTEGER); INSERT INTO stock VALUES {stock}"
+        ),
+    );
 }
 
-struct Process {
-    child: Child,
-    lines: mpsc::Receiver<String>,
+/// Sends a migration from outside the cluster.
+#[tokio::main(flavor = "current_thread")]
+async fn propose_migration(nodes: &str, script: &str) -> Result<Bytes, SessionError> {
+    let config = ClientConfig::new(ClusterId::from_name("orders"), GroupId(1), nodes.split(','));
+    Client::connect(config).await.unwrap().call(migration(3, script)).await
 }
 
-impl Process {
-    fn console(&mut self, line: &str) -> String {
-        writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
-        self.lines.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("no answer to `{line}`: {error}"))
-    }
-
-    fn signal(&self, signal: &str) {
-        assert!(
-            Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success()
-        );
-    }
+#[test]
+fn the_example_has_fewer_than_150_lines() {
+    assert!(include_str!("../../../examples/orders.rs").lines().count() < 150);
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+#[test]
+fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
+    let mut cluster = Cluster::bootstrap(program, existing_file);
+    let nodes = cluster.address_list();
+    assert_eq!(orders(&["order", &nodes, "nails", "2"]).as_deref(), Ok("3"));
+    assert!(orders(&["order", &nodes, "nails", "4"]).unwrap_err().contains("not enough nails"));
+    let refused = propose_migration(&nodes, "DROP TABLE stock");
+    assert!(matches!(refused, Err(SessionError::NotExecuted(ProposeError::Invalid(_)))), "{refused:?}");
+    cluster.wait_for_equal_digests();
+    cluster.processes.remove(&1);
+    assert_eq!(orders(&["stock", &nodes, "nails"]).as_deref(), Ok("3"));
+
+    let backup = cluster.directory.path().join("backup.db");
+    cluster.operate(&format!("backup {}", backup.display()), "exists");
+    assert_eq!(sqlite(&backup, "SELECT count(*) FROM orders"), "1");
+    assert_eq!(orders(&["restock", &nodes, "nails", "10"]).as_deref(), Ok("13"));
+
+    // Bootstrapping again, or replacing a node's database with a backup, would fork the service's history.
+    let (directory, address) = (cluster.path(1), cluster.ports[&1].address.clone());
+    let start = |mode| orders(&[mode, "1", &address, directory.to_str().unwrap()]).unwrap_err();
+    assert!(start("bootstrap").contains("already"));
+    fs::copy(&backup, directory.join("orders.db")).unwrap();
+    assert!(start("serve").contains("bootstrap"));
+
+    cluster.processes.clear();
+    let mut restored = Cluster::bootstrap(program, |path| _ = fs::copy(&backup, path).unwrap());
+    assert_eq!(orders(&["order", &restored.address_list(), "nails", "1"]).as_deref(), Ok("2"));
+    restored.wait_for_equal_digests();
 }
 
-struct Cluster {
-    processes: BTreeMap<u64, Process>,
-    ports: BTreeMap<u64, Port>,
-    directory: TempDir,
+/// Unpacks a directory that the example of release 0.2.1 wrote, as that of node 1.
+///
+/// - `shop` was killed after six commands, two of which failed. Its database lacks the last four.
+/// - `orphan` was imported with an orphan row, so its first migration failed.
+pub(super) fn released(name: &str) -> Cluster {
+    let cluster = Cluster::new(program);
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/8fe12f38-orders.tar.xz");
+    let unpacked = Command::new("tar").args(["-xJf", archive, "-C"]).arg(cluster.directory.path()).status();
+    assert!(unpacked.is_ok_and(|status| status.success()), "tar and xz are needed");
+    fs::rename(cluster.directory.path().join(name), cluster.path(1)).unwrap();
+    cluster
 }
+
+#[test]
+fn a_directory_of_release_0_2_1_replays_to_the_same_rows_and_digest() {
+    let mut cluster = released("shop");
+    cluster.start("serve", 1);
+    cluster.operate("checkpoint", "ok");
+    let status = cluster.processes.get_mut(&1).unwrap().console("status");
+    assert!(status.ends_with("Some(952699e089164403)"), "{status}");
+    let rows = "SELECT item || count FROM stock ORDER BY item; SELECT id || item || count FROM orders";
+    assert_eq!(sqlite(&cluster.path(1).join("orders.db"), rows), "glue1 nails3 screws6 1nails2 2screws4");
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Pause,
+    /// Kills a node with `kill -9`, deletes these files, and restarts it.
+    Kill(&'static [&'static str]),
+    KillAll,
+    Replace,
+}
+
+const FAULTS: [Fault; 7] = [
+    Fault::Pause,
+    Fault::Kill(&[]),
+    Fault::Kill(&["orders.db"]),
+    Fault::Kill(&["log", "snapshots"]),
+    Fault::Kill(&["log", "snapshots", "orders.db", "orders.db-wal", "orders.db-shm"]),
+    Fault::KillAll,
+    Fault::Replace,
+];
 
 impl Cluster {
-    /// Bootstraps a three-node cluster from the database file that `create` writes.
-    fn bootstrap(create: impl FnOnce(PathBuf)) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut cluster = Self { processes: BTreeMap::new(), ports: BTreeMap::new(), directory };
-        fs::create_dir(cluster.path(1)).unwrap();
-        create(cluster.path(1).join("orders.db"));
-        cluster.start("bootstrap", 1);
-        cluster.add(2);
-        cluster.add(3);
-        cluster
-    }
-
-    fn path(&self, id: u64) -> PathBuf {
-        self.directory.path().join(id.to_string())
-    }
-
-    fn address_list(&self) -> String {
-        self.ports.values().map(|port| &*port.address).collect::<Vec<_>>().join(",")
-    }
-
-    fn start(&mut self, mode: &str, id: u64) {
-        let path = self.path(id);
-        let log = fs::File::options().create(true).append(true).open(path.with_extension("log")).unwrap();
-        let address = &self.ports.entry(id).or_insert_with(Port::reserve).address;
-        let mut command = program();
-        command.args([mode, &id.to_string(), address]).arg(path).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.stderr(log).spawn().unwrap();
-        let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
-        thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        self.processes.insert(id, Process { child, lines });
-    }
-
-    /// Sends `line` to the oldest node's console until the answer is `ok` or contains `done`, which means
-    /// that an earlier attempt took effect.
-    fn operate(&mut self, line: &str, done: &str) {
-        let process = self.processes.values_mut().next().unwrap();
-        eventually(|| match process.console(line) {
-            answer if answer == "ok" || answer.contains(done) => Ok(()),
-            answer => Err(format!("{line}: {answer}")),
-        });
-    }
-
-    fn add(&mut self, id: u64) {
-        self.start("serve", id);
-        self.operate(&format!("add {id} {}", self.ports[&id].address), "is already a member");
-        self.operate(&format!("promote {id}"), "is already a voter");
-    }
-
-    fn statuses(&mut self) -> Vec<String> {
-        self.processes.values_mut().map(|process| process.console("status")).collect()
-    }
-
-    fn wait_for_voters(&mut self) {
-        eventually(|| {
-            let statuses = self.statuses();
-            if statuses.iter().all(|status| status.starts_with("Voter")) {
-                Ok(())
-            } else {
-                Err(statuses.join(", "))
-            }
-        });
-    }
-
-    /// Waits until all nodes are voters and have the same slot and digest.
-    fn wait_for_equal_digests(&mut self) {
-        eventually(|| {
-            let statuses = self.statuses();
-            let is_settled = statuses[0].starts_with("Voter") && statuses[0].contains("Some");
-            if is_settled && statuses.iter().all(|one| *one == statuses[0]) {
-                Ok(())
-            } else {
-                Err(statuses.join(", "))
-            }
-        });
-    }
-
     fn inject(&mut self, fault: Fault, victim: u64) {
         match fault {
             Fault::Pause => {
@@ -198,109 +173,6 @@ impl Cluster {
         }
     }
 }
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for id in self.ports.keys().filter(|_| thread::panicking()) {
-            let log = fs::read_to_string(self.path(*id).with_extension("log")).unwrap_or_default();
-            let lines: Vec<_> = log.lines().collect();
-            println!("node {id}:\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
-        }
-    }
-}
-
-/// A free port, chosen by the kernel.
-struct Port {
-    address: String,
-    /// A socket that is bound but not listening. Linux still lets the node bind the port, but does not assign
-    /// it to any other socket while the node is down.
-    _reservation: Option<TcpSocket>,
-}
-
-impl Port {
-    fn reserve() -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let address = socket.local_addr().unwrap().to_string();
-        Self { address, _reservation: cfg!(target_os = "linux").then_some(socket) }
-    }
-}
-
-fn sqlite(path: &std::path::Path, sql: &str) -> String {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(outside(path, sql)).unwrap()
-}
-
-fn existing_file(path: PathBuf) {
-    let stock = ITEMS.map(|item| format!("('{item}', {INITIAL_STOCK})")).join(", ");
-    sqlite(
-        &path,
-        &format!(
-            "CREATE TABLE stock (item TEXT PRIMARY KEY, count INTEGER); INSERT INTO stock VALUES {stock}"
-        ),
-    );
-}
-
-/// Sends a migration from outside the cluster.
-#[tokio::main(flavor = "current_thread")]
-async fn propose_migration(nodes: &str, script: &str) -> Result<Bytes, SessionError> {
-    let config = ClientConfig::new(ClusterId::from_name("orders"), GroupId(1), nodes.split(','));
-    Client::connect(config).await.unwrap().call(migration(3, script)).await
-}
-
-#[test]
-fn the_example_has_fewer_than_150_lines() {
-    assert!(include_str!("../../../examples/orders.rs").lines().count() < 150);
-}
-
-#[test]
-fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
-    let mut cluster = Cluster::bootstrap(existing_file);
-    let nodes = cluster.address_list();
-    assert_eq!(orders(&["order", &nodes, "nails", "2"]).as_deref(), Ok("3"));
-    assert!(orders(&["order", &nodes, "nails", "4"]).unwrap_err().contains("not enough nails"));
-    let refused = propose_migration(&nodes, "DROP TABLE stock");
-    assert!(matches!(refused, Err(SessionError::NotExecuted(ProposeError::Invalid(_)))), "{refused:?}");
-    cluster.wait_for_equal_digests();
-    cluster.processes.remove(&1);
-    assert_eq!(orders(&["stock", &nodes, "nails"]).as_deref(), Ok("3"));
-
-    let backup = cluster.directory.path().join("backup.db");
-    cluster.operate(&format!("backup {}", backup.display()), "exists");
-    assert_eq!(sqlite(&backup, "SELECT count(*) FROM orders"), "1");
-    assert_eq!(orders(&["restock", &nodes, "nails", "10"]).as_deref(), Ok("13"));
-
-    // Bootstrapping again, or replacing a node's database with a backup, would fork the service's history.
-    let (directory, address) = (cluster.path(1), cluster.ports[&1].address.clone());
-    let start = |mode| orders(&[mode, "1", &address, directory.to_str().unwrap()]).unwrap_err();
-    assert!(start("bootstrap").contains("already"));
-    fs::copy(&backup, directory.join("orders.db")).unwrap();
-    assert!(start("serve").contains("bootstrap"));
-
-    cluster.processes.clear();
-    let mut restored = Cluster::bootstrap(|path| _ = fs::copy(&backup, path).unwrap());
-    assert_eq!(orders(&["order", &restored.address_list(), "nails", "1"]).as_deref(), Ok("2"));
-    restored.wait_for_equal_digests();
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    Pause,
-    /// Kills a node with `kill -9`, deletes these files, and restarts it.
-    Kill(&'static [&'static str]),
-    KillAll,
-    Replace,
-}
-
-const FAULTS: [Fault; 7] = [
-    Fault::Pause,
-    Fault::Kill(&[]),
-    Fault::Kill(&["orders.db"]),
-    Fault::Kill(&["log", "snapshots"]),
-    Fault::Kill(&["log", "snapshots", "orders.db", "orders.db-wal", "orders.db-shm"]),
-    Fault::KillAll,
-    Fault::Replace,
-];
 
 /// The commands of the example, as another program would declare them.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -376,7 +248,7 @@ fn the_example_survives_kills_pauses_wiped_disks_and_member_replacement() {
     let mut faults = FAULTS.repeat(variable("PAXOS_CHAOS_ROUNDS").unwrap_or(1) as usize);
     random.shuffle(&mut faults);
 
-    let mut cluster = Cluster::bootstrap(existing_file);
+    let mut cluster = Cluster::bootstrap(program, existing_file);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let load = Arc::new(Load { began: Instant::now(), answered: 0.into(), stop: false.into() });
     let spawn = |item| runtime.spawn(client(cluster.address_list(), item, Arc::clone(&load)));

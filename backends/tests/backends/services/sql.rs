@@ -21,14 +21,20 @@ use paxos_backends::sql::{
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
+use crate::support::block_on;
+
 /// Runs any SQL. Replies and answers are the last column of the rows, as text.
 pub(super) struct Shell;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Step {
     Run(String),
     /// Runs a statement and ignores its error.
     Try(String),
+    /// Runs a statement up to its first row.
+    First(String),
+    /// Runs a statement again and again, and ignores its errors.
+    Repeat(String),
     SetTime(i64),
     Reject,
 }
@@ -37,7 +43,7 @@ pub(super) fn run(sql: &str) -> Step {
     Step::Run(sql.into())
 }
 
-async fn rows(executor: impl sqlx::SqliteExecutor<'_>, sql: String) -> sqlx::Result<String> {
+pub(super) async fn rows(executor: impl sqlx::SqliteExecutor<'_>, sql: String) -> sqlx::Result<String> {
     let rows = sqlx::query(AssertSqlSafe(sql)).fetch_all(executor).await?;
     let last = |row: &sqlx::sqlite::SqliteRow| row.try_get_unchecked::<String, _>(row.len() - 1);
     Ok(rows.iter().map(last).collect::<sqlx::Result<Vec<_>>>()?.join(" "))
@@ -59,6 +65,13 @@ impl SqlService for Shell {
             match step {
                 Step::Run(sql) => reply = rows(&mut *transaction, sql).await?,
                 Step::Try(sql) => _ = rows(&mut *transaction, sql).await,
+                Step::First(sql) => {
+                    let first = sqlx::query_scalar(AssertSqlSafe(sql)).fetch_optional(&mut *transaction);
+                    reply = first.await?.unwrap_or_default();
+                }
+                Step::Repeat(sql) => loop {
+                    _ = rows(&mut *transaction, sql.clone()).await;
+                },
                 Step::SetTime(unix_ms) => transaction.set_time(unix_ms),
                 Step::Reject => return Err(Error::Rejected("rejected".into())),
             }
@@ -89,23 +102,28 @@ pub(super) async fn outside(path: &Path, sql: &str) -> sqlx::Result<String> {
     result
 }
 
+/// The same, for tests without a runtime.
+pub(super) fn sqlite(path: &Path, sql: &str) -> String {
+    block_on(outside(path, sql)).unwrap()
+}
+
 /// The machine without its sessions.
 pub(super) fn open(directory: &Path) -> SqlMachine<Shell> {
     sql::open(directory.join("db"), Options::default()).unwrap().0.into_machine()
 }
 
-struct Replica {
-    machine: Sessions<SqlMachine<Shell>>,
-    database: Database<Shell>,
+pub(super) struct Replica {
+    pub(super) machine: Sessions<SqlMachine<Shell>>,
+    pub(super) database: Database<Shell>,
     directory: TempDir,
 }
 
 impl Replica {
-    fn new(schema: &str) -> Self {
+    pub(super) fn new(schema: &str) -> Self {
         Self::with_options(schema, Options::default())
     }
 
-    fn with_options(schema: &str, options: Options) -> Self {
+    pub(super) fn with_options(schema: &str, options: Options) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let (machine, database) = sql::open(directory.path().join("db"), options).unwrap();
         let mut replica = Self { machine, database, directory };
@@ -113,12 +131,34 @@ impl Replica {
         replica
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    /// Imports the database that `sql` creates, with foreign keys off.
+    pub(super) fn import(sql: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("db");
+        sqlite(&path, &format!("PRAGMA foreign_keys = OFF; {sql}"));
+        let (machine, database) = sql::import(path, Options::default()).unwrap();
+        Self { machine, database, directory }
+    }
+
+    /// Closes the database, lets `change` modify the file, and opens it again.
+    pub(super) fn reopen(self, change: impl FnOnce(&Path)) -> Self {
+        self.reopen_with(Options::default(), change)
+    }
+
+    pub(super) fn reopen_with(self, options: Options, change: impl FnOnce(&Path)) -> Self {
+        let path = self.path("db");
+        drop(self.machine);
+        change(&path);
+        let (machine, database) = sql::open(path, options).unwrap();
+        Self { machine, database, directory: self.directory }
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
     /// Applies the payloads in one `apply` call, each at its own slot.
-    fn try_apply(&mut self, payloads: &[Bytes]) -> Result<Vec<Bytes>, MachineError> {
+    pub(super) fn try_apply(&mut self, payloads: &[Bytes]) -> Result<Vec<Bytes>, MachineError> {
         let command = |(slot, payload): (u64, &Bytes)| ApplyCommand {
             slot: Slot(slot),
             ballot: Ballot::ZERO,
@@ -137,35 +177,35 @@ impl Replica {
         Ok(replies.iter().map(inner).collect())
     }
 
-    fn batch(&mut self, commands: &[Bytes]) -> Vec<Result<String, String>> {
+    pub(super) fn batch(&mut self, commands: &[Bytes]) -> Vec<Result<String, String>> {
         let outcome =
             |reply: &Bytes| decode_reply::<Outcome<Shell>>(reply).unwrap().map_err(|error| error.to_string());
         self.try_apply(commands).unwrap().iter().map(outcome).collect()
     }
 
-    fn call(&mut self, steps: impl Into<Vec<Step>>) -> Result<String, String> {
+    pub(super) fn call(&mut self, steps: impl Into<Vec<Step>>) -> Result<String, String> {
         self.batch(&[command(steps)]).remove(0)
     }
 
     /// Returns the error text, which is empty on success.
-    fn migrate(&mut self, version: u32, script: &str) -> String {
+    pub(super) fn migrate(&mut self, version: u32, script: &str) -> String {
         String::from_utf8(self.try_apply(&[migration(version, script)]).unwrap()[0].to_vec()).unwrap()
     }
 
-    fn try_ask(&self, sql: &str) -> Result<String, String> {
+    pub(super) fn try_ask(&self, sql: &str) -> Result<String, String> {
         let answer = self.machine.try_query(encode_query(&sql).unwrap()).map_err(|error| error.0)?;
         Ok(decode_reply(&answer).unwrap())
     }
 
-    fn ask(&self, sql: &str) -> String {
+    pub(super) fn ask(&self, sql: &str) -> String {
         self.try_ask(sql).unwrap()
     }
 
-    fn digest(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         self.machine.machine().digest().unwrap()
     }
 
-    fn snapshot(&self) -> Vec<u8> {
+    pub(super) fn snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.machine.snapshot().unwrap().write_to(&mut bytes).unwrap();
         bytes
@@ -173,10 +213,10 @@ impl Replica {
 }
 
 pub(super) const TABLE: &str = "CREATE TABLE t (k PRIMARY KEY, v)";
-const ENDLESS: &str =
+pub(super) const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 
-fn insert(key: u32) -> Step {
+pub(super) fn insert(key: u32) -> Step {
     Step::Run(format!("INSERT INTO t VALUES ({key}, 'x')"))
 }
 
