@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
 use kvstore_engine::{
-    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, catch_disk_errors, parts,
-    restore_record, session_limits,
+    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, parts, session_limits,
+    try_restore_record,
 };
 use paxos::{
     ChosenMembership, GroupId, Member, Membership, Slot, SnapshotError, SnapshotHeader, SnapshotStore,
@@ -51,15 +51,20 @@ pub(crate) fn read_states_through(
     if let Some(cache) = cache {
         states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
     }
-    catch_disk_errors(|| read_records(backup, shards, states))
+    read_records(backup, shards, states)
 }
 
 fn read_records(
     mut backup: Reader<impl Read>,
     shards: Shards,
     mut states: Vec<Store>,
-) -> Result<Vec<Store>, FileError> {
-    while let Some(record) = backup.record()? {
+) -> io::Result<Result<Vec<Store>, FileError>> {
+    loop {
+        let record = match backup.record() {
+            Ok(Some(record)) => record,
+            Ok(None) => return Ok(add_functions(&backup, states)),
+            Err(error) => return Ok(Err(error)),
+        };
         let state = &mut states[shards.group_of(record.key)];
         let Record { kind, database, revision, deadline, key, value, is_more } = record;
         let record = BackupRecord {
@@ -71,8 +76,13 @@ fn read_records(
             key,
             value,
         };
-        restore_record(state, &record).map_err(FileError::Newer)?;
+        if let Err(unsupported) = try_restore_record(state, &record)? {
+            return Ok(Err(FileError::Newer(unsupported)));
+        }
     }
+}
+
+fn add_functions(backup: &Reader<impl Read>, mut states: Vec<Store>) -> Result<Vec<Store>, FileError> {
     if !backup.libraries().is_empty() {
         let functions =
             Functions::from_sources(1, backup.libraries().iter().map(Vec::as_slice)).map_err(|error| {
@@ -125,14 +135,14 @@ pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>)
         first.functions().sources().try_for_each(|source| file.library(source))?;
     }
     for (_, state) in groups {
-        catch_disk_errors(|| write_state(&mut file, state))??;
+        write_state(&mut file, state)?;
     }
     file.end()
 }
 
 fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Result<()> {
     let mut commands = BytesMut::new();
-    state.drain_records(|database, stored| {
+    state.try_drain_records(|database, stored| {
         let record = Record {
             kind: stored.kind(),
             is_more: false,

@@ -288,6 +288,7 @@ impl ServeOptions {
             shutdown_command: clients.shutdown_command,
             server,
             max_memory_policy: self.max_memory_policy,
+            derives_max_memory: self.server.room.max_memory == AUTO_MAX_MEMORY && storage.value_cache == 0,
             election_timeout: replication.election_timeout,
             heartbeat_interval: replication.heartbeat_interval,
             quorum_loss_timeout: replication.quorum_loss_timeout,
@@ -308,12 +309,12 @@ fn max_memory(text: &str) -> Result<u64, String> {
 }
 
 /// Derives the memory limit from that of the cgroup, or warns if the given one does not fit.
-fn fit_to_cgroup(config: &mut Config, is_auto: bool) {
+fn fit_to_cgroup(config: &mut Config) {
     // `--max-memory` also counts values on disk, which the cgroup does not limit.
     let Some(limit) = cgroup::memory_limit().filter(|_| config.value_cache == 0) else { return };
     let (max_memory, fitting) = (&mut config.server.room.max_memory, cgroup::max_memory_within(limit));
     let (limit, size) = (Size(limit), Size(fitting));
-    if is_auto {
+    if config.derives_max_memory {
         *max_memory = fitting;
         tracing::info!("--max-memory is {size}, derived from the cgroup's memory limit of {limit}");
     } else if !(1..=fitting).contains(max_memory) {
@@ -357,7 +358,7 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result 
     }
     let stdin_closed = if options.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
     let mut config = options.node_config()?;
-    fit_to_cgroup(&mut config, options.server.room.max_memory == AUTO_MAX_MEMORY);
+    fit_to_cgroup(&mut config);
     if config.value_cache > 0 {
         disable_huge_pages();
     }

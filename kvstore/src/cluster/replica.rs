@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::Either;
-use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, catch_disk_errors, may_read_values};
+use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, may_read_values};
 use paxos::{
     Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
     metrics::GroupMetrics,
@@ -148,7 +148,7 @@ impl Replica {
             Ok(found) => return Ok(found),
             Err(cold) => cold,
         };
-        let loaded = spawn_blocking(move || catch_disk_errors(|| inspect(&copy))).await;
+        let loaded = spawn_blocking(move || copy.read_values(inspect)).await;
         loaded.unwrap_or_else(|error| Err(error.into())).map_err(|error| ReadError::Failed(error.to_string()))
     }
 

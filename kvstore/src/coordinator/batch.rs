@@ -4,7 +4,7 @@ use std::{sync::Arc, vec::IntoIter};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvstore_engine::{ClusterVersion, ReadBatch, catch_disk_errors};
+use kvstore_engine::{ClusterVersion, ReadBatch};
 use paxos::{ReadError, node::Answers};
 
 use super::{
@@ -93,8 +93,7 @@ impl Batch {
             return reads.pop().ok_or(Failure::Skipped);
         }
         let reads = Arc::clone(reads);
-        let reply = tokio::task::spawn_blocking(move || catch_disk_errors(|| reads.pop())).await;
-        match reply.unwrap_or_else(|error| Err(error.into())) {
+        match tokio::task::spawn_blocking(move || reads.pop()).await {
             Ok(reply) => reply.ok_or(Failure::Skipped),
             Err(error) => Err(Failure::Read(ReadError::Failed(error.to_string()))),
         }
@@ -117,7 +116,22 @@ impl Batch {
     }
 
     /// Submits the writes; returns whether any of them may have been executed.
-    pub(crate) async fn submit_writes(&mut self, cluster: &Cluster) -> bool {
+    pub(crate) async fn submit_writes(&mut self, coordinator: &Coordinator) -> bool {
+        let bytes = self.lanes.iter().flat_map(|lane| &lane.writes).map(|write| write.command().len()).sum();
+        let _in_flight = match coordinator.reserve(bytes).await {
+            Ok(permit) => permit,
+            Err(failure) => {
+                for lane in &mut self.lanes {
+                    lane.results =
+                        vec![Err(failure.clone()); std::mem::take(&mut lane.writes).len()].into_iter();
+                }
+                return false;
+            }
+        };
+        for group in (0..self.lanes.len()).filter(|group| !self.lanes[*group].writes.is_empty()) {
+            coordinator.update_limit(group).await;
+        }
+        let cluster = &coordinator.cluster;
         let lanes = self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| !lane.writes.is_empty());
         let submitted = lanes.map(|(lane, replica)| {
             let results = replica.write_batch(std::mem::take(&mut lane.writes));

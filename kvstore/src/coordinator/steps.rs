@@ -10,11 +10,14 @@ use kvstore_engine::{
     hash_slot, op,
 };
 use paxos::{ProposeError, ReadError};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
     error::RequestError,
-    quota::Quota,
+    quota::{Quota, update_limit},
     request::{Caller, Failure, Request},
 };
 use crate::{
@@ -28,15 +31,22 @@ const NOT_EXECUTED: &str = "; the command was not executed";
 const NO_MAJORITY: &str =
     "; this node reaches no majority: start the others, or restore from a backup (see 'kvstore status')";
 
+/// The writes that this node has proposed and that are not answered yet. Those of all nodes fit a leader's
+/// queue.
+const MAX_IN_FLIGHT_BYTES: usize = 8 << 20;
+/// Smaller batches are bounded by the number of clients.
+const MIN_COUNTED_BYTES: usize = 4 << 10;
+
 #[derive(Debug)]
 pub(crate) struct Coordinator {
-    cluster: Arc<Cluster>,
+    pub(super) cluster: Arc<Cluster>,
     quota: Arc<Quota>,
+    in_flight: Semaphore,
 }
 
 impl Coordinator {
     pub(crate) const fn new(cluster: Arc<Cluster>, quota: Arc<Quota>) -> Self {
-        Self { cluster, quota }
+        Self { cluster, quota, in_flight: Semaphore::const_new(MAX_IN_FLIGHT_BYTES) }
     }
 
     /// Right after a bootstrap or an upgrade, waits until the cluster version and the cluster time that a
@@ -181,8 +191,41 @@ impl Coordinator {
             Request::Read(query) => {
                 replica.query(self.cluster.settings.read, query).await.map_err(Failure::Read)
             }
-            Request::Write(proposal) => replica.write(proposal).await.map_err(Failure::Write),
+            Request::Write(proposal) => {
+                let _in_flight = self.reserve(proposal.command().len()).await?;
+                self.update_limit(group).await;
+                replica.write(proposal).await.map_err(Failure::Write)
+            }
         }
+    }
+
+    /// Waits until writes of this size may be proposed. Keep the result until they are answered. Meanwhile
+    /// their connection is not read from.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, Failure> {
+        self.quota.memory.count_write(&self.cluster, bytes as u64);
+        if bytes < MIN_COUNTED_BYTES {
+            return Ok(None);
+        }
+        let (bytes, limit) = (bytes.min(MAX_IN_FLIGHT_BYTES) as u32, self.cluster.settings.request_timeout);
+        if let Ok(permit) = self.in_flight.try_acquire_many(bytes) {
+            return Ok(Some(permit));
+        }
+        let permit = Box::pin(timeout(limit, self.in_flight.acquire_many(bytes))).await;
+        // The semaphore is never closed.
+        permit.map(Result::ok).map_err(|_| {
+            let has_leaders = self.cluster.replicas.iter().all(|replica| replica.leader().is_some());
+            let error = if has_leaders {
+                ProposeError::Overloaded { retry_after: limit }
+            } else {
+                ProposeError::Expired
+            };
+            Failure::Write(WriteError::Proposal(error))
+        })
+    }
+
+    /// Brings the memory limit of a group up to date. Call this before proposing writes to it.
+    pub(super) fn update_limit(&self, group: usize) -> impl Future<Output = ()> {
+        update_limit(&self.quota.memory, &self.cluster, group)
     }
 
     /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so

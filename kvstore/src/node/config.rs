@@ -72,6 +72,8 @@ pub struct Config {
     pub server: Options,
     /// Which keys are evicted at the memory limit.
     pub max_memory_policy: EvictionPolicy,
+    /// Whether the memory limit follows the size of the cgroup.
+    pub(crate) derives_max_memory: bool,
     /// How long a follower waits for the leader before it starts an election.
     pub election_timeout: Duration,
     /// How often the leader sends heartbeats.
@@ -126,6 +128,7 @@ impl Config {
             shutdown_command: Shutdown::default(),
             server: Options::default(),
             max_memory_policy: EvictionPolicy::default(),
+            derives_max_memory: false,
             election_timeout: Duration::from_millis(500),
             heartbeat_interval: Duration::from_millis(100),
             quorum_loss_timeout: None,

@@ -84,6 +84,9 @@ impl Servers {
         let server = Arc::new(Server::with_tuning(settings, config.server.clone(), tuning, groups.clone()));
         server.attach(Arc::downgrade(consensus));
         server.services.notifier.set_feed(feed);
+        if config.derives_max_memory {
+            server.services.quota.memory.derive_limit();
+        }
         server.cluster.directory.set_tls(tls);
         if let Some(address) = &addresses.sentinel {
             server.cluster.directory.set_sentinel_address(address.clone());

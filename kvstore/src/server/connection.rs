@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::{
-    budget::CommandBudget,
+    budget::{Budget, Reservation},
     context::Env,
     pipeline::{Io, Pipeline},
     socket::{Event, MAX_STALL, Socket},
@@ -33,7 +33,7 @@ const MAX_PARSED_COMMANDS: usize = 1024;
 const DRAIN_GRACE: Duration = Duration::from_millis(200);
 
 /// Serves a client until it leaves or violates the protocol, or the future is dropped.
-pub(super) async fn serve(env: Env<'_>, budget: &CommandBudget, stream: Stream, endpoints: Endpoints) {
+pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Stream, endpoints: Endpoints) {
     let clients = &env.services.clients;
     let mut connection = Connection {
         env,
@@ -80,7 +80,7 @@ impl From<std::io::Error> for Failure {
 
 struct Connection<'a> {
     env: Env<'a>,
-    budget: &'a CommandBudget,
+    budget: &'a Budget,
     session: Session,
     socket: Socket,
     /// Keeps the parsed commands until all of them are answered.
@@ -101,13 +101,14 @@ impl Drop for Connection<'_> {
     }
 }
 
-impl Connection<'_> {
+impl<'a> Connection<'a> {
     async fn run(&mut self) -> Result<(), Failure> {
         let handle = Arc::clone(&self.session.handle);
         let mut wakeup = pin!(handle.wakeup.notified());
         let (mut is_drained, mut drain_deadline) = (false, None);
+        let (mut reservation, limit) = (Reservation::default(), self.env.cluster.settings.request_timeout);
         loop {
-            let is_done = !self.parse() || self.execute().await;
+            let is_done = !self.parse() || reservation.while_executing(limit, pin!(self.execute())).await;
             if let Some(shared) = self.pipeline.share_subscriptions(self.env) {
                 shared.await;
             }
@@ -125,7 +126,7 @@ impl Connection<'_> {
             self.report_backlog();
             is_drained = is_done && handle.is_draining();
             let is_answered = is_done && self.socket.is_empty();
-            let exchange = self.exchange(is_stalled, wakeup.as_mut());
+            let exchange = self.exchange(is_stalled, &mut reservation, wakeup.as_mut());
             let event = if is_drained {
                 let deadline = *drain_deadline.get_or_insert_with(|| Instant::now() + DRAIN_GRACE);
                 let Ok(event) = timeout_at(deadline.into(), exchange).await else { continue };
@@ -169,7 +170,7 @@ impl Connection<'_> {
         let mut io = Io { env: *env, session, parser, input, replies, stream };
         while *next < parser.len() && !io.session.is_closed() {
             if next.is_multiple_of(COMMANDS_PER_SLICE) {
-                budget.spend((parser.len() - *next).min(COMMANDS_PER_SLICE)).await;
+                budget.commands.spend((parser.len() - *next).min(COMMANDS_PER_SLICE)).await;
                 if let Some(shared) = pipeline.share_subscriptions(*env) {
                     shared.await;
                 }
@@ -196,16 +197,32 @@ impl Connection<'_> {
         session.is_closed() || socket.input.is_empty()
     }
 
-    /// Waits for an event. A client whose buffers are full is not read from until it reads its replies.
-    async fn exchange(&mut self, is_stalled: bool, wakeup: Pin<&mut Notified<'_>>) -> Result<Event, Failure> {
+    /// Waits for an event. A client whose buffers are full is not read from until it reads its replies, nor
+    /// is one that sends a large command until its input is reserved.
+    async fn exchange(
+        &mut self,
+        is_stalled: bool,
+        reservation: &mut Reservation<'a>,
+        mut wakeup: Pin<&mut Notified<'_>>,
+    ) -> Result<Event, Failure> {
         let wanted_bytes = self.parser.wanted_bytes(self.socket.input.len());
+        let needed = self.socket.input.len() + wanted_bytes;
+        // Input behind unread replies is backlog, which has limits of its own.
+        if !is_stalled && !reservation.covers(needed) {
+            tokio::select! {
+                biased;
+                () = reservation.extend(&self.budget.input, needed) => {}
+                event = self.socket.exchange(None, false, wakeup.as_mut()) => return Ok(event?),
+            }
+        }
         let is_full = self.socket.backlog_bytes() as u64 > self.env.services.tuning.one_client.get();
         let (limit, reason) = if is_full {
             (Some(MAX_STALL), Disconnect::BufferLimit)
         } else {
             (self.session.handle.outbox.time_left(), Disconnect::PushLimit)
         };
-        let exchange = self.socket.exchange((!is_full).then_some(wanted_bytes), is_stalled, wakeup);
+        let exchange = pin!(self.socket.exchange((!is_full).then_some(wanted_bytes), is_stalled, wakeup));
+        let exchange = reservation.while_receiving(exchange);
         match limit {
             None => Ok(exchange.await?),
             Some(limit) => Ok(timeout(limit, exchange).await.map_err(|_| Failure::Dropped(reason))??),

@@ -10,7 +10,7 @@ use kvstore_engine::ClusterVersion;
 use paxos::{Node, node::Group};
 
 use super::{
-    budget::CommandBudget,
+    budget::Budget,
     context::Env,
     handlers::{TABLE, peer},
     sentinel,
@@ -28,7 +28,7 @@ pub(crate) struct Server {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) services: Services,
-    pub(super) budget: CommandBudget,
+    pub(super) budget: Budget,
     options: Options,
 }
 
@@ -51,7 +51,7 @@ impl Server {
         let cluster = Arc::new(Cluster::new(settings, options.cluster_mode, groups));
         let coordinator = Arc::new(Coordinator::new(Arc::clone(&cluster), Arc::clone(&quota)));
         let services = Services::new(&cluster, &coordinator, &TABLE.catalog, quota, tuning, &options.access);
-        Self { cluster, coordinator, services, budget: CommandBudget::new(), options }
+        Self { cluster, coordinator, services, budget: Budget::new(), options }
     }
 
     /// Connects the server to the node that runs its groups, for heartbeats and peer messages.
@@ -97,7 +97,8 @@ impl Server {
             is_full: quota.is_own_disk_full(),
             is_listening: notifier.is_listening() || quota.memory.needs_prompt_commits(&self.cluster),
             pressure_limit: quota.memory.pressure_limit(&self.cluster),
-            memory_limit: Some(self.options.room.max_memory).filter(|limit| *limit > 0),
+            memory_limit: Some(quota.memory.derived_limit().unwrap_or(self.options.room.max_memory))
+                .filter(|limit| *limit > 0),
         };
         let disconnect_clients = |reason: &str| {
             tracing::warn!(clients = clients.len(), "disconnecting clients: {reason}");
@@ -114,7 +115,7 @@ impl Server {
             }
         };
         tokio::join!(
-            self.budget.run(),
+            self.budget.commands.run(),
             self.cluster.calls.serve(|request| peer::answer(self.env(), request)),
             share_subscriptions,
             self.cluster.run(quorum_loss_timeout, announcement, disconnect_clients),

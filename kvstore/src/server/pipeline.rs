@@ -479,7 +479,7 @@ impl Pipeline {
                 self.answered = 1;
             }
             // The outcomes of all writes are known before the client sees any error.
-            _ if self.is_write_batch && self.batch.submit_writes(env.cluster).await => {
+            _ if self.is_write_batch && self.batch.submit_writes(env.coordinator).await => {
                 self.local.retry.record_write();
             }
             _ => {}

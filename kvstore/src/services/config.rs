@@ -118,7 +118,18 @@ impl Config {
             if !self.tuning.is_loaded() {
                 self.refresh().await;
             }
+            self.follow_derived_limit();
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// With `--max-memory auto`, `maxmemory` follows the size of the container unless it is overridden.
+    fn follow_derived_limit(&self) {
+        let state = self.lock();
+        if let Some(limit) =
+            self.quota.memory.derived_limit().filter(|_| !state.overrides.contains_key("maxmemory"))
+        {
+            self.tuning.max_memory.set(limit);
         }
     }
 
@@ -154,6 +165,10 @@ impl Config {
     fn apply(&self, state: &mut State, setting: &Setting, value: Option<&str>) {
         let (name, initial) = (setting.name, self.initial.get(setting.name).map_or("", String::as_str));
         setting.apply(&self.tuning, value.unwrap_or(initial));
+        if name == "maxmemory" && value.is_none() {
+            // The container may have been resized since startup.
+            self.quota.memory.derived_limit().inspect(|limit| self.tuning.max_memory.set(*limit));
+        }
         self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
         let is_limit_overridden =
             if name == "maxmemory" { value.is_some() } else { state.overrides.contains_key("maxmemory") };

@@ -1,4 +1,4 @@
-//! The memory limit with an eviction policy, as clients see it.
+//! The memory limit and eviction, as clients see it.
 
 use std::{
     fs,
@@ -91,13 +91,63 @@ fn every_policy_makes_room_for_writers_on_all_nodes_and_groups() {
         assert!(number(&mut admin, "used_memory") > LIMIT * 8 / 10, "{policy} has evicted too much");
         assert_eq!(info(&mut admin, "maxmemory_policy"), policy);
     }
-    eventually("all replicas are equal", || {
-        let digests = |node| {
-            let status = cluster.status(node).expect("a status");
-            (0..3).map(|group| status["groups"][group]["digest"].to_string()).collect::<Vec<_>>()
-        };
-        let all = [1, 2, 3].map(digests);
-        if all.iter().all(|digests| *digests == all[0]) { Ok(()) } else { Err(all) }
+    cluster.wait_for_same_digests();
+}
+
+/// Pipelines 200 copies of a string of 1 MB, and returns the number that succeed.
+fn copy_burst(client: &mut Client) -> usize {
+    assert_eq!(client.say("SETRANGE {t}0 999999 x"), ":1000000");
+    client.send(&(1..=200).map(|key| command(&format!("COPY {{t}}0 {{t}}{key}"))).collect::<Vec<_>>());
+    (0..200).filter(|_| !client.reply().is_error()).count()
+}
+
+#[test]
+fn a_pipeline_stops_at_the_limit_and_a_restart_without_a_limit_replays_it_alike() {
+    let mut cluster = Cluster::start(3, &["--max-memory", "10mb"]);
+    assert_eq!(copy_burst(&mut connect(&cluster, 2)), 10);
+    cluster.kill(3);
+    cluster.flags = ["--max-memory", "0"].map(str::to_owned).to_vec();
+    cluster.start_node(3);
+    cluster.wait_until_it_reads(3);
+    cluster.wait_for_same_digests();
+    let mut client = connect(&cluster, 3);
+    assert_eq!(client.say("DBSIZE"), ":11");
+    assert_eq!(client.say("CONFIG SET maxmemory 0"), "+OK");
+    assert_eq!(copy_burst(&mut client), 200);
+}
+
+#[test]
+fn with_several_groups_a_burst_stays_within_the_limit_and_one_group_can_use_all_of_it() {
+    let cluster = Cluster::start(1, &["--storage", "memory", "--groups", "4", "--max-memory", "20mb"]);
+    let mut client = connect(&cluster, 1);
+    assert!((5..=20).contains(&copy_burst(&mut client)));
+    let rejected = (0..30).find(|key| client.ask(command(&format!("COPY {{t}}0 {{t}}more{key}"))).is_error());
+    assert_eq!((rejected.is_some(), client.say("DBSIZE")), (true, ":21".to_owned()));
+    assert_eq!(client.say("FLUSHALL"), "+OK");
+    fill(&mut client, "key", 1_000, "");
+}
+
+#[test]
+fn a_cache_accepts_a_whole_burst() {
+    let cluster = start(3, "allkeys-lru", &["--groups", "2"]);
+    let mut client = connect(&cluster, 1);
+    client.send(&(0..200).map(|key| command(&format!("SETRANGE {{t}}{key} 999999 x"))).collect::<Vec<_>>());
+    (0..200).for_each(|_| assert_eq!(client.reply().to_string(), ":1000000"));
+    assert!(number(&mut client, "used_memory") < 20 << 20);
+    cluster.wait_for_same_digests();
+}
+
+#[test]
+fn large_writes_of_many_clients_wait_instead_of_failing() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let value = vec![b'x'; 1 << 20];
+    thread::scope(|scope| {
+        for _ in 0..60 {
+            scope.spawn(|| {
+                let mset = vec![b"MSET".to_vec(), b"a".to_vec(), value.clone(), b"b".to_vec(), value.clone()];
+                assert_eq!(Client::of_node(cluster.resp[0]).ask(mset).to_string(), "+OK");
+            });
+        }
     });
 }
 
@@ -202,7 +252,7 @@ fn the_lowest_limit_of_any_voter_applies_until_config_set_replaces_them_all() {
 }
 
 /// A child of this process's cgroup, with a memory limit.
-struct Cgroup(PathBuf);
+struct Cgroup(PathBuf, &'static str);
 
 impl Cgroup {
     fn create(limit: u64) -> std::io::Result<Self> {
@@ -212,9 +262,13 @@ impl Cgroup {
             Some(path) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
             None => (format!("/sys/fs/cgroup{}", path("::").unwrap_or_default()), "memory.max"),
         };
-        let cgroup = Self(format!("{parent}/kvstore-test-{}", std::process::id()).into());
+        let cgroup = Self(format!("{parent}/kvstore-test-{}", std::process::id()).into(), file);
         fs::create_dir(&cgroup.0)?;
-        fs::write(cgroup.0.join(file), limit.to_string()).map(|()| cgroup)
+        cgroup.resize(limit).map(|()| cgroup)
+    }
+
+    fn resize(&self, limit: u64) -> std::io::Result<()> {
+        fs::write(self.0.join(self.1), limit.to_string())
     }
 }
 
@@ -248,6 +302,11 @@ fn a_node_derives_its_limit_from_its_cgroup_and_survives_more_data_than_that_hol
         let set = vec![b"SET".to_vec(), key.to_string().into_bytes(), vec![b'x'; 1 << 20]];
         assert_eq!(client.ask(set).to_string(), "+OK");
     }
+    cgroup.resize(224 << 20).expect("the cgroup grows");
+    eventually("the limit follows the cgroup", || match number(&mut client, "maxmemory") {
+        limit if limit == 64 << 20 => Ok(()),
+        limit => Err(limit),
+    });
     drop(node.stdin.take());
     let output = node.wait_with_output().expect("the node stops");
     let log = String::from_utf8_lossy(&output.stderr);

@@ -55,7 +55,7 @@ pub use self::{
         interleaved::{InterleavedReads, ReadBatch},
         replay::Replay,
         residency::{Prefetch, may_read_values},
-        restore::{BackupRecord, restore_record},
+        restore::{BackupRecord, restore_record, try_restore_record},
         state_machine::{Machine, session_limits},
     },
     spec::{
@@ -107,6 +107,7 @@ pub mod acl {
 /// coldest, so all replicas remove the same keys at the same log position.
 pub mod eviction {
     pub use crate::{
+        machine::memory::GroupMemory,
         spec::eviction::{EvictionPolicy, EvictionSettings},
         store::{
             sample::{Candidate, Sweep, Victim},

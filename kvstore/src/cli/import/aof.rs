@@ -99,7 +99,9 @@ impl Aof {
     /// Imports the dataset.
     pub(super) fn finish(self, sink: &mut Sink) -> Result<()> {
         self.dataset.libraries().try_for_each(|source| sink.add_library(source))?;
-        self.dataset.keys().try_for_each(|key| sink.add(key))
+        self.dataset
+            .try_keys()
+            .try_for_each(|key| sink.add(key.context("cannot read a value in --spool-dir")?))
     }
 
     fn load(&mut self, key: Key, sink: &mut Sink) -> Result<()> {

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::anyhow;
 use clap::Args;
-use kvstore_engine::{ValueCache, catch_disk_errors};
+use kvstore_engine::ValueCache;
 use tokio::sync::mpsc;
 
 use super::{
@@ -115,8 +115,7 @@ fn read(
 ) -> (Report, anyhow::Result<()>) {
     let outcome = match url {
         Some(url) => read_url(url, timeout, &mut sink),
-        None => catch_disk_errors(|| file::read(Path::new(from), cache, &mut sink))
-            .unwrap_or_else(|error| Err(anyhow!("cannot keep values in --spool-dir: {error}"))),
+        None => file::read(Path::new(from), cache, &mut sink),
     };
     // Flush even after an error, so that every key that the report counts is stored.
     let flushed = sink.flush();

@@ -14,8 +14,9 @@ use kvstore_engine::{
     op,
 };
 use paxos::metrics::{Counter, Exposition, Kind};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::groups::GroupLimits;
 use crate::{
     cluster::{Announcement, Cluster, Replica, VersionError},
     coordinator::error::RequestError,
@@ -28,10 +29,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// For this long after a command has waited, the node counts as throttled.
 const THROTTLED_SECONDS: u64 = 10;
 
+/// How soon a resized container is noticed.
+const CGROUP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// During a burst, the process is measured whenever its clients have written this share of the cgroup's
+/// limit.
+const MEASUREMENTS_PER_CGROUP: u64 = 64;
+
 #[derive(Debug)]
 pub(crate) struct Memory {
     pub(crate) tracker: UsageTracker,
     pub(super) tuning: Arc<Tuning>,
+    pub(super) groups: GroupLimits,
     started: Instant,
     /// Held while the tracker's clock is set, so that it never goes back.
     configuring: Mutex<()>,
@@ -39,7 +48,12 @@ pub(crate) struct Memory {
     lowest_peer_limit: AtomicU64,
     /// The lowest [`pressure_limit`](Self::pressure_limit) of any voter; `u64::MAX` if none has one.
     lowest_pressure_limit: AtomicU64,
-    cgroup_limit: Option<u64>,
+    /// 0 if there is none.
+    cgroup_limit: AtomicU64,
+    /// The bytes that clients have written since [`count_write`](Self::count_write) measured the process.
+    unmeasured_bytes: AtomicU64,
+    /// The node runs with `--max-memory auto`.
+    is_limit_derived: AtomicBool,
     /// `CONFIG SET` has replaced the `--max-memory` of all nodes.
     is_limit_overridden: AtomicBool,
     /// Some node runs a release that cannot evict.
@@ -63,11 +77,14 @@ impl Memory {
         Self {
             tracker: UsageTracker::default(),
             tuning,
+            groups: GroupLimits::default(),
             started: Instant::now(),
             configuring: Mutex::default(),
             lowest_peer_limit: u64::MAX.into(),
             lowest_pressure_limit: u64::MAX.into(),
-            cgroup_limit: cgroup::memory_limit(),
+            cgroup_limit: cgroup::memory_limit().unwrap_or_default().into(),
+            unmeasured_bytes: AtomicU64::default(),
+            is_limit_derived: AtomicBool::default(),
             is_limit_overridden: AtomicBool::default(),
             is_eviction_blocked: AtomicBool::default(),
             stalled_at: u64::MAX.into(),
@@ -99,17 +116,64 @@ impl Memory {
                 .unwrap_or(u64::MAX)
         };
         self.lowest_peer_limit.store(lowest(|voter| voter.memory_limit), Relaxed);
-        let pressure = lowest(|voter| voter.pressure_limit);
-        if self.lowest_pressure_limit.swap(pressure, Relaxed) == u64::MAX && pressure < u64::MAX {
-            tracing::warn!(
-                "a node is close to its cgroup's memory limit: lowering maxmemory until it recovers"
-            );
-        }
+        self.set_pressure_limit(cluster, lowest(|voter| voter.pressure_limit));
         let is_blocked = matches!(cluster.version.check(op::EVICT.since), Err(VersionError::Blocked(_)));
         self.is_eviction_blocked.store(is_blocked, Relaxed);
         if self.excess() == 0 {
             self.stalled_at.store(u64::MAX, Relaxed);
         }
+    }
+
+    /// Counts a write that is about to be proposed. A burst can fill the cgroup between two refreshes.
+    pub(crate) fn count_write(&self, cluster: &Cluster, bytes: u64) {
+        if let Some(cgroup) = self.cgroup_limit()
+            && self.unmeasured_bytes.fetch_add(bytes, Relaxed) + bytes > cgroup / MEASUREMENTS_PER_CGROUP
+        {
+            self.unmeasured_bytes.store(0, Relaxed);
+            self.set_pressure_limit(cluster, self.lowest_pressure_limit.load(Relaxed));
+        }
+    }
+
+    /// Applies the lower of `announced` and, on a voter, this node's own pressure limit.
+    fn set_pressure_limit(&self, cluster: &Cluster, announced: u64) {
+        let is_voter =
+            || cluster.replicas.first().is_some_and(|it| it.voters().contains(&cluster.settings.node));
+        let limit =
+            self.pressure_limit(cluster).filter(|_| is_voter()).map_or(announced, |own| own.min(announced));
+        if self.lowest_pressure_limit.swap(limit, Relaxed) == u64::MAX && limit < u64::MAX {
+            tracing::warn!(
+                "a node is close to its cgroup's memory limit: lowering maxmemory until it recovers"
+            );
+        }
+    }
+
+    /// Notices when the container is resized. Never returns.
+    pub(super) async fn follow_cgroup(&self) {
+        loop {
+            sleep(CGROUP_INTERVAL).await;
+            // A failed read, as when the process is out of file descriptors, does not lift the limit.
+            let Ok(limit) = cgroup::read_memory_limit() else { continue };
+            let bytes = limit.unwrap_or_default();
+            if self.cgroup_limit.swap(bytes, Relaxed) != bytes {
+                let limit = limit.map_or("none".to_owned(), |limit| Size(limit).to_string());
+                tracing::info!(%limit, "the cgroup's memory limit has changed");
+            }
+        }
+    }
+
+    fn cgroup_limit(&self) -> Option<u64> {
+        Some(self.cgroup_limit.load(Relaxed)).filter(|limit| *limit > 0)
+    }
+
+    /// Makes `--max-memory` follow the size of the cgroup.
+    pub(crate) fn derive_limit(&self) {
+        self.is_limit_derived.store(true, Relaxed);
+    }
+
+    /// The current value of `--max-memory auto`, where 0 means no limit. `None` if the flag has another
+    /// value.
+    pub(crate) fn derived_limit(&self) -> Option<u64> {
+        self.is_limit_derived.load(Relaxed).then(|| self.cgroup_limit().map_or(0, cgroup::max_memory_within))
     }
 
     /// The limit in effect.
@@ -125,7 +189,7 @@ impl Memory {
     }
 
     fn pressure_limit_with(&self, cluster: &Cluster, resident: fn() -> Option<u64>) -> Option<u64> {
-        let (cgroup, configured) = (self.cgroup_limit?, self.configured_limit()?);
+        let (cgroup, configured) = (self.cgroup_limit()?, self.configured_limit()?);
         // A replica that is loading a snapshot has not reported the memory that it fills. With values on
         // disk, eviction frees no memory, because the cache refills.
         if cluster.replicas.iter().any(|replica| !replica.is_up_to_date() || replica.has_value_cache()) {
@@ -135,7 +199,7 @@ impl Memory {
     }
 
     /// Every voter stores all keys, so the lowest limit applies to all of them.
-    fn configured_limit(&self) -> Option<u64> {
+    pub(super) fn configured_limit(&self) -> Option<u64> {
         let own = Some(self.tuning.max_memory.get()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         let peers = if self.is_limit_overridden.load(Relaxed) {
             u64::MAX
@@ -299,7 +363,7 @@ mod tests {
         let machine = Sessions::with_limits(Machine::default(), session_limits());
         let group = node.add_group(GroupId(0), members, machine).await.unwrap();
         let cluster = Cluster::new(settings, ClusterMode::No, vec![group]);
-        let memory = Memory { cgroup_limit: Some(800), ..Memory::default() };
+        let memory = Memory { cgroup_limit: 800.into(), ..Memory::default() };
         memory.tuning.max_memory.set(400);
         let limit = || memory.pressure_limit_with(&cluster, || Some(790));
 

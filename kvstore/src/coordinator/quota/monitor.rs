@@ -10,15 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
 use kvstore_engine::Totals;
 use paxos::{NodeId, directory};
 use paxos_backends::Backend;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{accesses, disk, evictor, state::Quota};
+use super::{accesses, disk, evictor, groups, state::Quota};
 use crate::{
-    cluster::{Cluster, LOCAL, Replica},
+    cluster::{Cluster, Replica},
     coordinator::error::RequestError,
     settings::size::Size,
 };
@@ -43,23 +42,13 @@ pub(crate) async fn monitor_quota(
     min_free_disk: Option<u64>,
 ) {
     tokio::join!(
-        join_all(cluster.replicas.iter().map(|replica| track(quota, replica))),
+        groups::run(&quota.memory, cluster),
+        quota.memory.follow_cgroup(),
         measure(quota, cluster, data_dir, min_free_disk),
         evictor::run(&quota.memory, cluster),
         accesses::share(&quota.memory, cluster),
         accesses::fetch(&quota.memory, cluster),
     );
-}
-
-/// Makes a replica report its memory. The read can time out while the replica loads a snapshot.
-async fn track(quota: &Quota, replica: &Replica) {
-    loop {
-        let tracker = quota.memory.tracker.clone();
-        if replica.inspect(LOCAL, move |machine| machine.report_to(tracker)).await.is_ok() {
-            return;
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
 }
 
 async fn measure(quota: &Quota, cluster: &Arc<Cluster>, data_dir: &Path, min_free_disk: Option<u64>) {

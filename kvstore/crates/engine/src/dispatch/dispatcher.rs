@@ -4,7 +4,7 @@ use std::iter;
 
 use bytes::BytesMut;
 
-use super::registry;
+use super::{memory, registry};
 use crate::exec::{Context, Dispatch, EventBuffer, Handler, LookupCounters, Operation, cost};
 use crate::spec::{
     ClusterVersion, CommandError, Keys, Opcode, Operands, Outcome, codec, finish_reply, invalid,
@@ -92,7 +92,10 @@ pub(crate) fn apply_entry(
     let mut ctx = Context::for_write(store, Some(events), header);
     let budget = ctx.budget();
     ctx.charge(cost::COMMAND, 1);
-    let outcome = Dispatcher.execute(&mut ctx, operation, operands, reply);
+    let outcome = match ctx.store().memory {
+        Some(limit) => memory::execute_within(limit, &mut ctx, operation, operands, entry.len(), reply),
+        None => Dispatcher.execute(&mut ctx, operation, operands, reply),
+    };
     if ctx.version() > ClusterVersion::NEWEST {
         return Err(ctx.version().unsupported());
     }

@@ -38,7 +38,7 @@ fn exec(
     }
     let commands = operands.map(|command| decode(dispatch, command)).collect::<Result<Vec<_>, _>>()?;
     write::array(reply, commands.len());
-    let Limits { transaction_bytes, reply_bytes, .. } = *ctx.limits();
+    let Limits { transaction_bytes, reply_bytes, .. } = ctx.limits();
     let mut touched = 0;
     // The undo log covers only keys.
     let functions = ctx.store().functions.clone();
@@ -87,6 +87,12 @@ fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Outcome<bool
         }
     }
     Ok(true)
+}
+
+/// Consumes the watched keys without checking them.
+pub(super) fn skip_watched(operands: &mut Operands<'_>) {
+    let watched = operands.next().and_then(integer_in::<usize>).unwrap_or_default();
+    operands.take(watched.saturating_mul(3)).for_each(drop);
 }
 
 fn decode<'a>(dispatch: &dyn Dispatch, command: &'a [u8]) -> Outcome<Queued<'a>> {

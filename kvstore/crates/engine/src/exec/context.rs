@@ -5,6 +5,7 @@ use std::{borrow::Cow, cell::Cell, mem};
 use bytes::Bytes;
 
 use super::{
+    allowance::Allowance,
     cost::{self, Meter, Price},
     events::{Classes, Event, EventBuffer},
     lookups::Lookups,
@@ -47,6 +48,7 @@ pub(crate) struct Context<'a> {
     /// The selected database, the timestamp and the client.
     header: Header,
     meter: Meter,
+    pub(crate) allowance: Allowance,
     /// The PRNG state. For a log entry it derives from the revision, so all replicas choose alike.
     random: Cell<u64>,
     pub(crate) lookups: Lookups,
@@ -68,6 +70,7 @@ impl<'a> Context<'a> {
             events,
             header,
             meter,
+            allowance: Allowance::default(),
             random,
             lookups: Lookups::default(),
             pins: Pins::default(),
@@ -84,6 +87,7 @@ impl<'a> Context<'a> {
             events: None,
             header,
             meter,
+            allowance: Allowance::default(),
             random,
             lookups: Lookups::default(),
             pins: Pins::default(),
@@ -140,7 +144,8 @@ impl<'a> Context<'a> {
     }
 
     /// Runs a command of a script or transaction, and charges it at least the price of the data that it adds.
-    /// This bounds the memory that a short log entry can fill.
+    /// This bounds the memory that a short log entry can fill. A command that overdraws the [`Allowance`]
+    /// uses up the budget, so the script or transaction is rolled back.
     pub(crate) fn charging_growth<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         /// The memory of a key in addition to its name and value, including its entry in the undo log.
         const KEY_BYTES: u64 = 128;
@@ -153,6 +158,13 @@ impl<'a> Context<'a> {
         let growth = size(self.store().totals()).saturating_sub(before);
         let cost = self.cost(cost::ALLOCATED_BYTES, growth as usize);
         self.meter.set_remaining(self.budget().min(budget.saturating_sub(cost)));
+        if self.store().memory.is_some()
+            && (self.store().used_memory() > self.allowance.max_bytes
+                || self.allowance.published_bytes > self.limits().reply_bytes)
+        {
+            self.allowance.is_overdrawn = true;
+            self.meter.set_remaining(0);
+        }
         result
     }
 
@@ -250,8 +262,18 @@ impl<'a> Context<'a> {
 
     // Costs
 
-    pub(crate) fn limits(&self) -> &'static Limits {
-        Limits::at(self.version())
+    /// Every replica builds the reply to a log entry and unpacks its payload, so these must fit the memory
+    /// that a node has in addition to its limit.
+    #[inline]
+    pub(crate) fn limits(&self) -> Limits {
+        let limits = Limits::at(self.version());
+        let total = self.store().memory_limit().filter(|_| self.is_replicated).unwrap_or(u64::MAX);
+        let headroom = usize::try_from(total / 4 + (64 << 20)).unwrap_or(usize::MAX);
+        Limits {
+            reply_bytes: limits.reply_bytes.min(headroom),
+            unpacked_bytes: limits.unpacked_bytes.min(headroom),
+            ..*limits
+        }
     }
 
     /// The cost units that are left.
@@ -553,6 +575,9 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {
+        /// The memory of an event in addition to its channel and message.
+        const EVENT_BYTES: usize = 128;
+        self.allowance.published_bytes += channel.len() + message.len() + EVENT_BYTES;
         if let Some(events) = &mut self.events {
             let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
             events.push(Event::Published { is_sharded, channel, message });

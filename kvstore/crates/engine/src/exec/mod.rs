@@ -1,5 +1,6 @@
 //! The execution environment: the command context, the cost table, events, and operation declarations.
 
+mod allowance;
 pub(crate) mod context;
 pub(crate) mod cost;
 pub(crate) mod events;
@@ -8,6 +9,7 @@ pub(crate) mod operation;
 pub(crate) mod script_log;
 
 pub(crate) use self::{
+    allowance::Allowance,
     context::Context,
     cost::Price,
     events::{Classes, Event, EventBuffer},

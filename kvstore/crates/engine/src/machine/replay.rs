@@ -1,6 +1,6 @@
 //! A private, unreplicated dataset on which `kvstore import` replays an append-only file.
 
-use std::io;
+use std::{io, iter};
 
 use bytes::BytesMut;
 use kvstore_rdb::{Key, Value};
@@ -8,8 +8,11 @@ use kvstore_rdb::{Key, Value};
 use crate::commands::generic::rebuild;
 use crate::dispatch::{Dispatcher, named};
 use crate::exec::{Context, Dispatch};
-use crate::spec::{CommandError, Header, Reply, Shards, codec};
-use crate::store::{Kind, Store, tier::ValueCache};
+use crate::spec::{CommandError, Header, Outcome, Reply, Shards, codec};
+use crate::store::{
+    Kind, Store,
+    tier::{ValueCache, catch_disk_errors},
+};
 use crate::types::parts;
 
 /// Executes commands as Redis does while it loads an append-only file. Nothing expires, because the file has
@@ -31,7 +34,8 @@ impl Replay {
         Self { store, now, reply: BytesMut::new() }
     }
 
-    /// Keeps large values in `cache`, like [`Store::spill_to`].
+    /// Keeps large values in `cache`, like [`Store::spill_to`]. After a failure of the disk, the dataset
+    /// must not be used.
     pub fn spill_to(&mut self, cache: &ValueCache, group: u32) -> io::Result<()> {
         self.store.spill_to(cache, group)
     }
@@ -39,15 +43,19 @@ impl Replay {
     /// Stores a key of a snapshot.
     pub fn load(&mut self, database: u8, key: &Key) -> Result<(), CommandError> {
         let mut ctx = next_context(&mut self.store, database, self.now);
-        match &key.value {
-            Value::String(value) => ctx.set_with_expiry(&key.name, value, key.deadline),
-            Value::Parts(parts) => {
-                rebuild(&Dispatcher, &mut ctx, &key.name, parts)?;
-                ctx.set_expiry(&key.name, key.deadline);
+        reporting_disk_errors(|| {
+            match &key.value {
+                Value::String(value) => ctx.set_with_expiry(&key.name, value, key.deadline),
+                Value::Parts(parts) => {
+                    rebuild(&Dispatcher, &mut ctx, &key.name, parts)?;
+                    ctx.set_expiry(&key.name, key.deadline);
+                }
+                Value::Other(what) => {
+                    return Err(CommandError::Verbatim(format!("unsupported type: {what}")));
+                }
             }
-            Value::Other(what) => return Err(CommandError::Verbatim(format!("unsupported type: {what}"))),
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Executes a command and returns its reply.
@@ -59,7 +67,7 @@ impl Replay {
         let mut ctx = next_context(&mut self.store, database, self.now);
         self.reply.clear();
         codec::with_operands(args.iter().copied(), |operands| {
-            Dispatcher.execute(&mut ctx, operation, operands, &mut self.reply)
+            reporting_disk_errors(|| Dispatcher.execute(&mut ctx, operation, operands, &mut self.reply))
         })?;
         // A script reports its error in the reply, not as an `Err`.
         match Reply::of(&self.reply) {
@@ -85,6 +93,17 @@ impl Replay {
             },
         })
     }
+
+    /// Like [`keys`](Self::keys), with an error for a value on disk that cannot be read.
+    pub fn try_keys(&self) -> impl Iterator<Item = io::Result<Key>> {
+        let mut keys = self.keys();
+        iter::from_fn(move || catch_disk_errors(|| keys.next()).transpose())
+    }
+}
+
+fn reporting_disk_errors(work: impl FnOnce() -> Outcome) -> Outcome {
+    catch_disk_errors(work)
+        .map_err(|error| CommandError::Verbatim(format!("cannot keep values on disk: {error}")))?
 }
 
 fn next_context(store: &mut Store, database: u8, now: u64) -> Context<'_> {

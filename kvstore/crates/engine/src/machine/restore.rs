@@ -1,12 +1,14 @@
 //! Building a store from a backup.
 
+use std::io;
+
 use bytes::BytesMut;
 use kvstore_resp::Parser;
 
 use crate::dispatch::Dispatcher;
 use crate::exec::{Context, Dispatch};
 use crate::spec::{CommandError, DATABASES, Header, Outcome};
-use crate::store::{Kind, Store};
+use crate::store::{Kind, Store, tier::catch_disk_errors};
 
 /// A key in a backup, or a continuation of a large value.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +53,12 @@ pub fn restore_record(store: &mut Store, record: &BackupRecord<'_>) -> Result<()
     }
     store.set_clock_and_revision(clock, current_revision);
     outcome.map_err(|error| format!("a {} that cannot be rebuilt: {error}", kind.name()))
+}
+
+/// Like [`restore_record`], for a store that [spills](Store::spill_to) its values. The outer error is that of
+/// the disk, after which the store must not be used.
+pub fn try_restore_record(store: &mut Store, record: &BackupRecord<'_>) -> io::Result<Result<(), String>> {
+    catch_disk_errors(|| restore_record(store, record))
 }
 
 fn execute_all(ctx: &mut Context<'_>, commands: &[u8]) -> Outcome {

@@ -17,6 +17,7 @@ use super::{
     database::Database,
     feed::Feed,
     interleaved::InterleavedReads,
+    memory::GroupMemory,
     reader::{Reader, answer_observed},
     residency::{self, Prefetch},
     snapshot,
@@ -66,6 +67,7 @@ pub struct Machine {
     interleaved: InterleavedReads,
     /// What the store's tracker currently counts for this machine.
     reported: Cell<Share>,
+    memory: GroupMemory,
     /// Whether the last call of `may_be_slow` returned false, so that `apply` may be in the event loop.
     is_declared_fast: Cell<bool>,
     /// `None` if all values are in memory.
@@ -101,13 +103,18 @@ impl Machine {
     }
 
     /// Runs `read`, unless it needs a value that is only on disk. In that case it returns a copy of the
-    /// machine's state, on which another thread can repeat the read.
+    /// machine's state, on which another thread can repeat the read with [`read_values`](Self::read_values).
     pub fn read_cached<T>(&self, read: impl FnOnce(&Self) -> T) -> Result<T, Box<Self>> {
         if !self.store.has_unloaded_values() {
             return Ok(read(self));
         }
         without_waiting(|| read(self))
             .ok_or_else(|| Box::new(Self::with_store(self.store.clone(), self.applied)))
+    }
+
+    /// Runs `read`, which may wait for values on disk. Fails if one of them cannot be read.
+    pub fn read_values<T>(&self, read: impl FnOnce(&Self) -> T) -> io::Result<T> {
+        catch_disk_errors(|| read(self))
     }
 
     /// The work that loads the values for these encoded writes, unless all are known to be in memory. Run it
@@ -138,10 +145,16 @@ impl Machine {
         self.report_usage();
     }
 
+    /// The machine's memory and limit. They are kept up to date once it [reports](Self::report_to).
+    pub const fn memory(&self) -> &GroupMemory {
+        &self.memory
+    }
+
     fn report_usage(&self) {
         if let Some(tracker) = self.store.tracker.get() {
             let share = Share::of(&self.store);
             tracker.update(self.reported.replace(share), share);
+            self.memory.update(&self.store);
         }
     }
 

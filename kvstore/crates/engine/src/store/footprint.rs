@@ -2,6 +2,7 @@
 //!
 //! The charge models the allocations that hold the key, but depends only on its content and not on its
 //! current layout. All replicas therefore report the same usage, and fill up at the same log position.
+//! From cluster version 5 on, replies depend on it, so a change to it needs a new cluster version.
 
 use super::{chunks::CHUNK_BYTES, kind::Kind, record::Record, string::MAX_FLAT_BYTES};
 

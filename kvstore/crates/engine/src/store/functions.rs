@@ -32,6 +32,7 @@ struct Contents {
     /// Maps each function's lowercase name to its library and its index in that library.
     by_name: BTreeMap<Vec<u8>, (Arc<FunctionLibrary>, usize)>,
     digest: u64,
+    footprint: u64,
 }
 
 impl Functions {
@@ -61,6 +62,7 @@ impl Functions {
             }
             contents.add(&library)?;
         }
+        contents.footprint = source_bytes as u64 + loaded_bytes;
         Ok(Self(Arc::new(contents)))
     }
 
@@ -126,6 +128,11 @@ impl Functions {
     /// Whether a function with this name exists and lacks the `no-writes` flag.
     pub fn may_write(&self, name: &[u8]) -> bool {
         self.find(name).is_some_and(|(library, index)| !library.functions()[index].flags().no_writes)
+    }
+
+    /// The bytes that the libraries count for in `used_memory`.
+    pub(crate) fn footprint(&self) -> u64 {
+        self.0.footprint
     }
 
     /// A hash of the libraries, or 0 if they were never changed.

@@ -39,7 +39,7 @@ pub(crate) use self::{
     import::Import,
     keyspace::{Keyspace, Previous},
     kind::Kind,
-    memory::MemoryLimit,
+    memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
     sample::Victim,

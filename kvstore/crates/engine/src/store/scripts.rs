@@ -57,6 +57,11 @@ impl Scripts {
         Some(script.inspect(|script| drop(cached.script.set(script.clone()))))
     }
 
+    /// The source of the script with this SHA-1.
+    pub(crate) fn source(&self, sha: &[u8]) -> Option<&[u8]> {
+        Some(&self.cached.get(&parse_sha(sha)?)?.source)
+    }
+
     /// Records a use of the script with this SHA-1, if it is cached.
     pub(crate) fn touch(&mut self, sha: &[u8], revision: u64) {
         if let Some(sha) = parse_sha(sha).filter(|sha| self.cached.contains_key(sha))

@@ -15,7 +15,7 @@ use super::{
     record::Record,
     scripts::Scripts,
     settings::Settings,
-    tier::{Disk, ValueCache},
+    tier::{Disk, ValueCache, catch_disk_errors},
     tracker::UsageTracker,
     undo::Mark,
     users::Users,
@@ -305,6 +305,11 @@ impl Store {
         self.take_databases().try_for_each(|(number, keyspace)| {
             keyspace.drain(|record| if record.is_expired(clock) { Ok(()) } else { visit(number, record) })
         })
+    }
+
+    /// Like [`drain_records`](Self::drain_records), but also fails if `visit` cannot read a value on disk.
+    pub fn try_drain_records(self, visit: impl FnMut(u8, &Record) -> io::Result<()>) -> io::Result<()> {
+        catch_disk_errors(|| self.drain_records(visit))?
     }
 
     /// Moves the databases that have keys out of the store, in ascending order.

@@ -65,7 +65,7 @@ impl UsageTracker {
     /// The number of parts in which the history is exported.
     pub const PARTS: usize = SHARDS;
 
-    /// The bytes that all keys and values use, including the overhead of each key.
+    /// The bytes that all keys, values and function libraries use, including the overhead of each key.
     #[inline]
     pub fn used_memory(&self) -> u64 {
         let history = if self.records_accesses() { self.keys() * BYTES_PER_KEY } else { 0 };
@@ -239,7 +239,8 @@ pub(crate) struct Share {
 
 impl Share {
     pub(crate) fn of(store: &Store) -> Self {
-        store.databases().fold(Self::default(), |sum, (_, keyspace)| Self {
+        let functions = Self { footprint: store.functions.footprint(), ..Self::default() };
+        store.databases().fold(functions, |sum, (_, keyspace)| Self {
             footprint: sum.footprint + keyspace.footprint(),
             keys: sum.keys + keyspace.len(),
             expiring_keys: sum.expiring_keys + keyspace.expiring_keys(),

@@ -45,6 +45,7 @@ impl<'a> Run<'a> {
         interpret: impl FnOnce(&Invocation<'_>, &mut dyn Host, &mut BytesMut) -> (Result<(), Exhausted>, u64),
     ) -> Outcome {
         let (keys, arguments) = self.operands.split_at(self.key_count);
+        let is_out_of_memory = is_out_of_memory || ctx.allowance.was_full;
         let work = |ctx: &mut Context<'_>| {
             let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
             let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());

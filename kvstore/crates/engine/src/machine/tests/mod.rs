@@ -10,6 +10,7 @@ mod golden;
 mod kinds;
 mod log;
 mod long_commands;
+mod memory;
 mod peak_memory;
 mod scans;
 mod strings;

@@ -190,6 +190,7 @@ fn a_random_workload_survives_restarts_reads_the_disk_only_when_predicted_and_le
             tiered = tiered.take().map(|it| it.restart(0));
             let it = tiered.as_mut().unwrap();
             assert_eq!((it.machine().digest(), saved(it.machine())), (plain.digest(), saved(&plain)));
+            assert_eq!(it.machine().store().used_memory(), plain.store().used_memory());
             // In addition to the values, there are a root and one segment.
             assert_eq!(it.blobs_on_disk() as u64, it.cache.stats().disk_blobs + 2);
         }

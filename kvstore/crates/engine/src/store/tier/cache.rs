@@ -126,7 +126,16 @@ struct Counters {
 impl ValueCache {
     /// A cache of `capacity` bytes. With a capacity of 0, even the smallest values go to disk, and each is
     /// unloaded before the commands that wrote it are answered.
+    ///
+    /// Fails in a program that was built with `panic = "abort"`.
     pub fn new(blobs: Arc<dyn BlobStore>, capacity: u64) -> io::Result<Self> {
+        if cfg!(panic = "abort") {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "a value cache interrupts commands by unwinding, but this program was built with \
+                 panic = \"abort\"; build it with panic = \"unwind\", or keep all values in memory",
+            ));
+        }
         let cache = Arc::new(Cache {
             blobs,
             capacity,

@@ -13,18 +13,18 @@ use tokio::{
 const BUDGET_COMMANDS: usize = 512;
 
 #[derive(Debug)]
-pub(super) struct CommandBudget {
+pub(in crate::server) struct CommandBudget {
     commands: Semaphore,
     exhausted: Notify,
 }
 
 impl CommandBudget {
-    pub(super) fn new() -> Self {
+    pub(in crate::server) fn new() -> Self {
         Self { commands: Semaphore::new(BUDGET_COMMANDS), exhausted: Notify::new() }
     }
 
     /// Returns when this many commands may be executed.
-    pub(super) async fn spend(&self, commands: usize) {
+    pub(in crate::server) async fn spend(&self, commands: usize) {
         let wanted = commands.min(BUDGET_COMMANDS) as u32;
         if let Ok(permits) = self.commands.try_acquire_many(wanted) {
             return permits.forget();
@@ -37,7 +37,7 @@ impl CommandBudget {
     }
 
     /// Refills the budget whenever it is exhausted. Never returns.
-    pub(super) async fn run(&self) {
+    pub(in crate::server) async fn run(&self) {
         loop {
             // Waiters get permits first, so if any are left, nobody is waiting.
             if self.commands.available_permits() > 0 {
