@@ -268,13 +268,16 @@ impl<P: Proposer> Inner<P> {
             ttl_ms: self.options.ttl.as_millis().try_into().unwrap_or(u64::MAX),
             stamp_ms: stamp_ms(),
         };
-        match self.retry_until_answered(open, deadline).await? {
-            Answer::Opened(session) => {
+        match self.retry_until_answered(open, deadline).await {
+            Ok(Answer::Opened(session)) => {
                 *self.state() = State { session: Some(session), next: 1, open: BTreeSet::new() };
                 self.changed.notify_waiters();
                 Ok(())
             }
-            other => Err(misfit(&other)),
+            Ok(other) => Err(misfit(&other)),
+            // The session may have been opened, but the caller's command was never sent.
+            Err(SessionError::Unknown) => Err(SessionError::NotExecuted(ProposeError::Expired)),
+            Err(error) => Err(error),
         }
     }
 
@@ -289,7 +292,11 @@ impl<P: Proposer> Inner<P> {
             match outcomes.pop().unwrap_or(Err(ProposeError::Unknown)) {
                 Ok(bytes) => return Answer::decode(&bytes).ok_or_else(no_answer),
                 Err(error) if is_permanent(&error) || Instant::now() >= deadline => {
-                    return Err(SessionError::NotExecuted(error));
+                    return Err(if error.is_definite() {
+                        SessionError::NotExecuted(error)
+                    } else {
+                        SessionError::Unknown
+                    });
                 }
                 Err(error) => self.pause(at, attempt, &error, deadline).await,
             }

@@ -171,6 +171,13 @@ async fn a_command_has_one_effect_and_one_reply_under_any_failure() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_whose_session_may_not_have_opened_is_definitely_not_executed() {
+    let log = Log::new(Limits::default());
+    (1..=2).for_each(|node| log.behaviors(node, [Behavior::NeverAnswer; 10]));
+    assert_eq!(log.client().call("a").await, Err(SessionError::NotExecuted(ProposeError::Expired)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn batches_are_retried_in_order_and_share_one_window() {
     let log = Log::new(Limits::default());
     let client = log.client_with(ClientOptions { window: 3, ..ClientOptions::default() });
