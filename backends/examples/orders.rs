@@ -10,8 +10,8 @@ use paxos_transports::{Tcp, TcpConfig};
 
 const CLUSTER: &str = "orders";
 const GROUP: GroupId = GroupId(1);
-const USAGE: &str =
-    "orders bootstrap|serve ID ADDRESS DIRECTORY | restock|order ADDRESSES ITEM COUNT | stock ADDRESSES ITEM";
+const USAGE: &str = "orders bootstrap|serve ID ADDRESS DIRECTORY [FILE] | restock|order ADDRESSES ITEM COUNT | stock ADDRESSES ITEM";
+const CONSOLE: &str = "add ID ADDRESS, promote ID, remove ID, backup PATH, checkpoint, verify, vacuum, compare, fingerprint, status";
 type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
 
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -57,13 +57,17 @@ impl SqlService for Orders {
 }
 
 /// Runs a node until it halts. Set `bootstrap` only on the first start of the first node.
-async fn serve(bootstrap: bool, id: NodeId, address: &str, directory: &Path) -> Fallible<String> {
-    let open = if bootstrap { sql::import::<Orders> } else { sql::open::<Orders> };
-    let (machine, database) = open(directory.join("orders.db"), Options::default())?;
-    let log = Wal::open(directory.join("log"), Owner { cluster: ClusterId::from_name(CLUSTER), node: id })?;
+async fn serve(bootstrap: bool, id: NodeId, address: &str, data: &Path, file: &[&str]) -> Fallible<String> {
+    let (machine, database) = match (bootstrap, file) {
+        (true, [file]) => sql::import_from::<Orders>(file, data.join("orders.db"), Options::default())?,
+        (true, []) => sql::import(data.join("orders.db"), Options::default())?,
+        (false, []) => sql::open(data.join("orders.db"), Options::default())?,
+        _ => Err(format!("usage: {USAGE}"))?,
+    };
+    let log = Wal::open(data.join("log"), Owner { cluster: ClusterId::from_name(CLUSTER), node: id })?;
     let tcp = Tcp::bind(TcpConfig::new(address))?;
     let server = tcp.accept_clients(ServerConfig::default())?;
-    let snapshots = FileSnapshots::open(directory.join("snapshots"))?;
+    let snapshots = FileSnapshots::open(data.join("snapshots"))?;
     let node = Node::builder(log, tcp).snapshots(snapshots).spawn().await?;
     let group = if bootstrap {
         node.bootstrap_group(GROUP, address, machine).await?
@@ -100,32 +104,34 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
         ["remove", id] => _ = change(Change::Remove { node: NodeId(id.parse()?) }).await?,
         ["checkpoint"] => _ = group.save_snapshot().await?,
         ["backup", path] => _ = database.backup(path).await?,
+        ["verify"] => database.verify().await?,
+        ["vacuum"] => database.vacuum().await?,
+        ["compare"] => return Ok(database.fingerprint_replicas(group).await?.to_string()),
+        ["fingerprint"] => return Ok(database.fingerprint().await?.to_string()),
         ["status"] => {
             let status = group.status().await;
             return Ok(format!("{:?} {} {:x?}", status.replica.standing, status.applied, status.digest));
         }
-        _ => Err("expected add ID ADDRESS, promote ID, remove ID, checkpoint, backup PATH or status")?,
+        _ => Err(format!("expected {CONSOLE}"))?,
     }
     Ok("ok".into())
 }
 
 async fn connect(addresses: &str) -> Fallible<TypedClient<Command, Outcome<Orders>, String, i64>> {
-    Ok(TypedClient::connect(ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.split(',')))
-        .await?)
+    let config = ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.split(','));
+    Ok(TypedClient::connect(config).await?)
 }
 
 async fn run(args: &[&str]) -> Fallible<String> {
     Ok(match *args {
-        [mode @ ("bootstrap" | "serve"), id, address, directory] => {
-            serve(mode == "bootstrap", NodeId(id.parse()?), address, directory.as_ref()).await?
+        [mode @ ("bootstrap" | "serve"), id, address, directory, ref file @ ..] => {
+            serve(mode == "bootstrap", NodeId(id.parse()?), address, directory.as_ref(), file).await?
         }
         [mode @ ("restock" | "order"), nodes, item, count] => {
             let command = if mode == "order" { Command::Order } else { Command::Restock };
             connect(nodes).await?.call(&command(item.into(), count.parse()?)).await??.to_string()
         }
-        ["stock", nodes, item] => {
-            connect(nodes).await?.query(Read::Linearizable, &item.into()).await?.to_string()
-        }
+        ["stock", at, item] => connect(at).await?.query(Read::Linearizable, &item.into()).await?.to_string(),
         _ => Err(format!("usage: {USAGE}"))?,
     })
 }

@@ -1,17 +1,32 @@
 //! Opening a database, and the handle through which the application migrates, reads and backs it up.
 
-use std::{fmt, io, marker::PhantomData, path::Path, sync::Arc};
+use std::{
+    borrow::Borrow,
+    fmt, io,
+    marker::PhantomData,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
-use paxos::{Group, Slot, sessions::Sessions};
-use sqlx::SqliteConnection;
+use futures_executor::block_on;
+use paxos::{Group, Slot, directory::Lock, sessions::Sessions};
+use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
-    MigrationError, Options, SqlMachine, SqlService,
-    migration::Migration,
-    readers::{Readers, View},
-    snapshot,
+    Extensions, Fingerprint, MigrationError, Options, SqlMachine, SqlService,
+    ffi::lock,
+    files, fingerprint,
+    migration::{self, Migration},
+    preflight,
+    readers::Readers,
+    scans::{self, Progress},
+    snapshot, vacuum,
     writer::Unreplicated,
 };
+
+/// How often a caller looks for the result of a fingerprint.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Opens this node's copy of the database, or creates an empty one. Returns the machine for
 /// [`add_group`](paxos::Node::add_group) or [`join_group`](paxos::Node::join_group), and a handle.
@@ -24,13 +39,15 @@ pub fn open<S: SqlService>(
     path: impl AsRef<Path>,
     options: Options,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
-    open_with(path.as_ref(), options, Unreplicated::Reject)
+    let (path, lock) = claim(path.as_ref())?;
+    open_with(&path, lock, options, Unreplicated::Reject)
 }
 
 /// Opens an existing file or a backup, for [`bootstrap_group`](paxos::Node::bootstrap_group) on one node.
 ///
-/// This reads every row once and switches the file to WAL mode. It adds two tables of its own, and three
-/// triggers to each existing table, all named `paxos_*`. From then on, other programs cannot change the rows.
+/// This [`check`]s the file and logs the warnings, reads every row, and switches the file to WAL mode. It adds
+/// two tables of its own, and three triggers to each existing table, all named `paxos_*`. From then on, other
+/// programs cannot change the rows. To keep the original file, use [`import_from`].
 ///
 /// # Errors
 ///
@@ -40,27 +57,78 @@ pub fn import<S: SqlService>(
     options: Options,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
     let path = path.as_ref();
-    path.metadata().map_err(|error| with_path(path, error.into()))?;
-    open_with(path, options, Unreplicated::Import)
+    path.metadata().map_err(|error| with_path(path, sqlx::Error::Io(error)))?;
+    let (path, lock) = claim(path)?;
+    log_warnings::<S>(&path).map_err(|error| with_path(&path, error))?;
+    open_with(&path, lock, options, Unreplicated::Import)
+}
+
+/// Copies the database at `source` to the new file `path`, and [imports](import) the copy.
+///
+/// The copy includes the commits in `source`'s `-wal` file, which `cp` would drop. `source` is not changed.
+///
+/// # Errors
+///
+/// `path` exists, or `source` cannot be read or is damaged.
+pub fn import_from<S: SqlService>(
+    source: impl AsRef<Path>,
+    path: impl AsRef<Path>,
+    options: Options,
+) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+    let (source, (path, lock)) = (source.as_ref(), claim(path.as_ref())?);
+    if path.try_exists()? {
+        let why = format!("{} exists; import into an empty directory", path.display());
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+    }
+    source.metadata().map_err(|error| with_path(source, sqlx::Error::Io(error)))?;
+    let copy = snapshot::copy_file(source, &path).map_err(|error| with_path(source, error))?;
+    log_warnings::<S>(copy.path()).map_err(|error| with_path(source, error))?;
+    copy.replace(&path)?;
+    open_with(&path, lock, options, Unreplicated::Import)
+}
+
+/// Examines a file that is not replicated yet, without changing it. Returns one line for each thing that will
+/// not work after an [`import`], such as a default of `random()` or a missing collation.
+///
+/// # Errors
+///
+/// The file cannot be read or is damaged.
+pub fn check<S: SqlService>(path: impl AsRef<Path>) -> io::Result<Vec<String>> {
+    let file = SqliteConnectOptions::new().filename(&path).read_only(true);
+    block_on(preflight::examine::<S>(file)).map_err(|error| with_path(path.as_ref(), error))
+}
+
+fn log_warnings<S: SqlService>(path: &Path) -> sqlx::Result<()> {
+    // Not read-only: SQLite may have to roll back a journal.
+    for warning in block_on(preflight::examine::<S>(SqliteConnectOptions::new().filename(path)))? {
+        tracing::warn!("in the imported database, {warning}");
+    }
+    Ok(())
+}
+
+/// Locks the database, and returns its real path. A restore renames a file over that path, and must replace
+/// the database rather than a symbolic link to it.
+fn claim(path: &Path) -> io::Result<(PathBuf, Lock)> {
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let lock = files::lock(&path).map_err(|error| with_path(&path, sqlx::Error::Io(error)))?;
+    Ok((path, lock))
 }
 
 fn open_with<S: SqlService>(
     path: &Path,
+    lock: Lock,
     options: Options,
     unreplicated: Unreplicated,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
-    // Resolve symbolic links: a restore renames a file over this path, and must replace the database rather
-    // than a link to it.
-    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let limits = options.sessions;
-    let readers = Arc::new(Readers::new(&path, options));
+    let readers = Arc::new(Readers::new(path, options, Extensions::of::<S>()));
     let machine =
-        SqlMachine::open(Arc::clone(&readers), unreplicated).map_err(|error| with_path(&path, error))?;
+        SqlMachine::open(Arc::clone(&readers), unreplicated, lock).map_err(|error| with_path(path, error))?;
     Ok((Sessions::with_limits(machine, limits), Database { readers, service: PhantomData }))
 }
 
-pub(super) fn with_path(path: &Path, error: sqlx::Error) -> io::Error {
-    let (kind, why) = match error {
+pub(super) fn with_path(path: &Path, error: impl Borrow<sqlx::Error>) -> io::Error {
+    let (kind, why) = match error.borrow() {
         sqlx::Error::Io(error) => (error.kind(), error.to_string()),
         error => (io::ErrorKind::Other, error.to_string()),
     };
@@ -84,6 +152,19 @@ impl<S: SqlService> Database<S> {
     ///
     /// A script failed or was edited after it had run, or the group has stopped.
     pub async fn migrate(&self, group: &Group) -> Result<(), MigrationError> {
+        self.run_migrations(group, None).await
+    }
+
+    /// Like [`migrate`](Self::migrate), for scripts that read the clock: `'now'` evaluates to `unix_ms`, in
+    /// milliseconds since the Unix epoch. It also keeps the orphan rows of a file that release 0.2.1 imported.
+    ///
+    /// A replica that runs release 0.2.1 halts at such a migration until it is upgraded, so upgrade all
+    /// replicas first.
+    pub async fn migrate_at(&self, group: &Group, unix_ms: i64) -> Result<(), MigrationError> {
+        self.run_migrations(group, Some(unix_ms)).await
+    }
+
+    async fn run_migrations(&self, group: &Group, unix_ms: Option<i64>) -> Result<(), MigrationError> {
         let done = self.read(async |connection| {
             sqlx::query_scalar("SELECT script FROM paxos_migrations ORDER BY version")
                 .fetch_all(connection)
@@ -93,7 +174,7 @@ impl<S: SqlService> Database<S> {
         let done: Vec<String> = done.await.unwrap_or_default();
         let current = S::MIGRATIONS.iter().zip(&done).take_while(|(script, done)| *script == done).count();
         for (version, script) in (1..).zip(S::MIGRATIONS).skip(current) {
-            Migration { version, script: (*script).to_owned() }.propose(group).await?;
+            Migration { version, script: (*script).to_owned(), unix_ms }.propose(group).await?;
         }
         Ok(())
     }
@@ -107,26 +188,83 @@ impl<S: SqlService> Database<S> {
         &self,
         read: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T> + Send + 'static,
     ) -> sqlx::Result<T> {
-        self.with_view(|mut view| view.run(read)).await
+        self.blocking(|readers| readers.view()?.run(read)).await
     }
 
     /// Copies the state that this node has applied to a new file at `path`, and returns the last applied slot
     /// in the copy.
     ///
     /// Commands continue meanwhile. The backup is an ordinary, writable SQLite database, and appears at
-    /// `path` only once it is complete and durable.
+    /// `path` only once it is complete, verified and durable.
     pub async fn backup(&self, path: impl AsRef<Path>) -> io::Result<Slot> {
         let target = path.as_ref().to_owned();
-        let backup = self.with_view(move |view| snapshot::back_up(view.for_copy(), &target));
+        let backup = self.blocking(move |readers| snapshot::back_up(readers.view()?.for_copy(), &target));
         backup.await.map_err(|error| with_path(path.as_ref(), error))
     }
 
-    async fn with_view<T: Send + 'static>(
+    /// Checks every page and index of this node's file, as the [scrub](Options::scrub_interval) does.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidData`](io::ErrorKind::InvalidData) if the file is damaged.
+    pub async fn verify(&self) -> io::Result<()> {
+        let verified = self.blocking(|readers| scans::verify(readers, &AtomicBool::new(false))).await;
+        verified.map_err(|error| with_path(&self.readers.path, error))
+    }
+
+    /// The damage that a scrub, [`verify`](Self::verify), a snapshot or a backup has found in this node's
+    /// file. Report it in the service's health check.
+    pub fn damage(&self) -> Option<String> {
+        lock(&self.readers.findings.damage).clone()
+    }
+
+    /// Makes every replica compute its [`Fingerprint`] at the same slot, and returns this node's. The others
+    /// log theirs, and return it from [`fingerprint`](Self::fingerprint). Commands continue meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// The group has stopped, the file cannot be read, or a later request cancelled this one.
+    pub async fn fingerprint_replicas(&self, group: &Group) -> io::Result<Fingerprint> {
+        migration::propose_idempotent(group, fingerprint::COMMAND.into()).await.map_err(io::Error::other)?;
+        self.fingerprint().await
+    }
+
+    /// Waits for this node's result of the latest [`fingerprint_replicas`](Self::fingerprint_replicas) that it
+    /// has applied. Call [`Group::read_barrier`] first to include one that has returned on another node.
+    ///
+    /// # Errors
+    ///
+    /// There was none since this node started, or it failed.
+    pub async fn fingerprint(&self) -> io::Result<Fingerprint> {
+        loop {
+            let progress = lock(&self.readers.findings.fingerprint).clone();
+            match progress {
+                Progress::NotRequested => {
+                    return Err(io::Error::other(
+                        "there is no fingerprint; call `fingerprint_replicas` first",
+                    ));
+                }
+                Progress::Running => tokio::time::sleep(POLL_INTERVAL).await,
+                Progress::Done(result) => return result.map_err(io::Error::other),
+            }
+        }
+    }
+
+    /// Compacts this node's file, and returns its free pages to the file system. Rowids do not change.
+    ///
+    /// This node applies no commands meanwhile, so vacuum one node at a time, preferably while it is not the
+    /// leader. It needs space for two more copies of the database.
+    pub async fn vacuum(&self) -> io::Result<()> {
+        let vacuumed = self.blocking(|readers| vacuum::vacuum(readers)).await;
+        vacuumed.map_err(|error| with_path(&self.readers.path, error))
+    }
+
+    async fn blocking<T: Send + 'static>(
         &self,
-        action: impl FnOnce(View) -> sqlx::Result<T> + Send + 'static,
+        action: impl FnOnce(&Arc<Readers>) -> sqlx::Result<T> + Send + 'static,
     ) -> sqlx::Result<T> {
         let readers = Arc::clone(&self.readers);
-        tokio::task::spawn_blocking(move || action(readers.view()?)).await.map_err(io::Error::from)?
+        tokio::task::spawn_blocking(move || action(&readers)).await.map_err(io::Error::from)?
     }
 }
 

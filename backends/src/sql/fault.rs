@@ -32,6 +32,14 @@ pub(super) fn cause(error: &sqlx::Error) -> Cause {
     }
 }
 
+/// Separates an error of [`Cause::Data`], as text, from all others.
+pub(super) fn data_error<T>(result: sqlx::Result<T>) -> sqlx::Result<Result<T, String>> {
+    match result {
+        Err(error) if cause(&error) == Cause::Data => Ok(Err(Error::<String>::from(error).to_string())),
+        result => result.map(Ok),
+    }
+}
+
 /// Returns the reply for an error of [`Cause::Either`], once every local cause has been ruled out.
 ///
 /// Rolls back the whole batch: how much SQLite has already rolled back depends on the query plan.

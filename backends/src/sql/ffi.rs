@@ -1,6 +1,8 @@
-//! The parts of SQLite's C API that sqlx does not expose. All `unsafe` code of the adapter is here.
+//! The parts of SQLite's C API that sqlx does not expose. All `unsafe` code of the adapter is in this module.
 
 #![allow(unsafe_code)]
+
+mod extensions;
 
 use std::{
     cell::OnceCell,
@@ -12,9 +14,11 @@ use std::{
 };
 
 use libsqlite3_sys as sys;
-use sqlx::{ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions};
+use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
+pub(super) use self::extensions::{define_collation, define_function};
 use super::{
+    Extensions,
     digest::{self, Value},
     policy::{self, Action, Caller},
 };
@@ -76,9 +80,10 @@ impl Drop for Prepared {
 unsafe impl Send for HookedConnection {}
 
 impl HookedConnection {
-    pub(super) async fn open(options: SqliteConnectOptions) -> sqlx::Result<Self> {
+    pub(super) async fn open(options: SqliteConnectOptions, extensions: &Extensions) -> sqlx::Result<Self> {
         register_vfs()?;
-        let mut connection = options.serialized(true).vfs(VFS_NAME.to_string_lossy()).connect().await?;
+        let mut connection =
+            extensions.connect(options.serialized(true).vfs(VFS_NAME.to_string_lossy())).await?;
         let handle = connection.lock_handle().await?.as_raw_handle();
         let mut this = Self { prepared: Vec::new(), connection, handle, hooks: Arc::default() };
         this.define("paxos_attach_thread", attach_thread)?;

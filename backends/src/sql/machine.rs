@@ -17,9 +17,12 @@ use paxos::{
 };
 
 use super::{
-    Outcome, SqlService, files,
+    Outcome, SqlService,
+    ffi::lock,
+    files, fingerprint,
     migration::Migration,
     readers::{Readers, View},
+    scans::{Progress, Scan},
     snapshot::{self, Snapshot},
     watch::Watch,
     writer::{State, Unreplicated, Writer},
@@ -37,6 +40,8 @@ pub struct SqlMachine<S> {
     readers: Arc<Readers>,
     /// The node holds a clone for as long as it runs the group.
     reader: Arc<Reading<S, Arc<Readers>>>,
+    scrub: Option<Scan>,
+    fingerprint: Option<Scan>,
     dispatcher: Dispatcher<Self>,
     _lock: paxos::directory::Lock,
     service: PhantomData<fn() -> S>,
@@ -50,13 +55,27 @@ impl<S: SqlService> Service for SqlMachine<S> {
 }
 
 impl<S: SqlService> SqlMachine<S> {
-    pub(super) fn open(readers: Arc<Readers>, unreplicated: Unreplicated) -> sqlx::Result<Self> {
-        let lock = files::lock(&readers.path)?;
-        let writer = Writer::open::<S>(&readers.path, &readers.options, unreplicated)?;
+    pub(super) fn open(
+        readers: Arc<Readers>,
+        unreplicated: Unreplicated,
+        file_lock: paxos::directory::Lock,
+    ) -> sqlx::Result<Self> {
+        let writer = Writer::open::<S>(&readers.path, &readers, unreplicated)?;
+        let scrub = Scan::scrub(&readers)?;
+        *lock(&readers.is_open) = true;
         let mut dispatcher = Dispatcher::new();
         dispatcher.skip_slots(readers.options.skip_slots.iter().copied());
         let reader = Arc::new(Reading::new(Arc::clone(&readers)));
-        Ok(Self { writer: Some(writer), readers, reader, dispatcher, _lock: lock, service: PhantomData })
+        Ok(Self {
+            writer: Some(writer),
+            readers,
+            reader,
+            scrub,
+            fingerprint: None,
+            dispatcher,
+            _lock: file_lock,
+            service: PhantomData,
+        })
     }
 
     fn state(&self) -> State {
@@ -79,10 +98,48 @@ impl<S: SqlService> SqlMachine<S> {
         self.dispatcher.apply(command, |command| writer.apply::<S>(command, watch).map_err(failure))
     }
 
+    /// Applies the commands in one transaction.
+    fn apply_batch(
+        &mut self,
+        chosen: Chosen<'_>,
+        replies: &mut Vec<Bytes>,
+        watch: &Watch<'_>,
+    ) -> Result<(), MachineError> {
+        let readers = Arc::clone(&self.readers);
+        let _no_vacuum = lock(&readers.is_open);
+        let first = replies.len();
+        // The replies of commands that rolled back the whole transaction, by index. The batch is restarted
+        // without those commands.
+        let mut excluded = BTreeMap::new();
+        'batch: loop {
+            replies.truncate(first);
+            self.write(Writer::begin)?;
+            for (index, command) in chosen.commands.iter().enumerate() {
+                let reply = excluded.get(&index).cloned().map_or_else(|| self.execute(command, watch), Ok)?;
+                if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
+                    excluded.insert(index, reply);
+                    self.write(Writer::forget_statements)?;
+                    continue 'batch;
+                }
+                replies.push(reply);
+            }
+            return self.write(|writer| writer.commit(chosen.upto, &readers));
+        }
+    }
+
+    /// Cancels the previous fingerprint. A failure affects only the comparison.
+    fn start_fingerprint(&mut self) {
+        self.fingerprint = None;
+        match Scan::fingerprint(&self.readers) {
+            Ok(scan) => self.fingerprint = Some(scan),
+            Err(error) => *lock(&self.readers.findings.fingerprint) = Progress::Done(Err(error.to_string())),
+        }
+    }
+
     fn replace(&mut self, upto: Slot, from: &mut dyn Read) -> sqlx::Result<()> {
-        let Readers { path, options, .. } = &*self.readers;
-        let copy = snapshot::receive(from, path)?;
-        let mut received = Writer::open::<S>(copy.path(), options, Unreplicated::Reject)?;
+        let (readers, path) = (&self.readers, &self.readers.path);
+        let copy = snapshot::receive(from, readers)?;
+        let mut received = Writer::open::<S>(copy.path(), readers, Unreplicated::Reject)?;
         let applied = received.state().applied;
         received.set_provenance(self.state().provenance)?;
         received.close()?;
@@ -93,10 +150,14 @@ impl<S: SqlService> SqlMachine<S> {
         if applied != upto {
             return Err(io::Error::other(format!("the snapshot holds slot {applied}, not {upto}")).into());
         }
-        self.readers.exclusively(|| {
+        (self.scrub, self.fingerprint) = (None, None);
+        let _no_vacuum = readers.lock_for_writing()?;
+        readers.exclusively(|| {
             self.writer.take().map(Writer::close).transpose()?;
             copy.replace(path)?;
-            self.writer = Some(Writer::open::<S>(path, options, Unreplicated::Reject)?);
+            self.writer = Some(Writer::open::<S>(path, readers, Unreplicated::Reject)?);
+            *lock(&readers.findings.damage) = None;
+            self.scrub = Scan::scrub(readers)?;
             Ok(())
         })
     }
@@ -122,25 +183,18 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         let has_node = reader.strong_count() > 1;
         let is_stopping = || has_node && reader.strong_count() == 1;
         let watch = Watch::new(&readers.options, &is_stopping);
-        let first = replies.len();
-        // The replies of commands that rolled back the whole transaction, by index. The batch is restarted
-        // without those commands.
-        let mut excluded = BTreeMap::new();
-        'batch: loop {
-            replies.truncate(first);
-            self.write(Writer::begin)?;
-            for (index, command) in chosen.commands.iter().enumerate() {
-                let reply =
-                    excluded.get(&index).cloned().map_or_else(|| self.execute(command, &watch), Ok)?;
-                if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
-                    excluded.insert(index, reply);
-                    self.write(Writer::forget_statements)?;
-                    continue 'batch;
-                }
-                replies.push(reply);
+        let mut commands = chosen.commands;
+        // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.
+        while let Some(request) = commands.iter().find(|command| command.payload == fingerprint::COMMAND) {
+            let (batch, rest) = commands.split_at(commands.partition_point(|it| it.slot <= request.slot));
+            self.apply_batch(Chosen { upto: request.slot, commands: batch }, replies, &watch)?;
+            self.start_fingerprint();
+            if request.slot == chosen.upto {
+                return Ok(());
             }
-            return self.write(|writer| writer.commit(chosen.upto, &readers));
+            commands = rest;
         }
+        self.apply_batch(Chosen { upto: chosen.upto, commands }, replies, &watch)
     }
 
     fn query(&self, query: Bytes) -> Bytes {
@@ -183,6 +237,8 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
     }
 
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        let readers = Arc::clone(&self.readers);
+        let _no_vacuum = lock(&readers.is_open);
         self.write(|writer| writer.set_provenance(Some(provenance)))
     }
 
@@ -193,6 +249,8 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
 
 impl<S> Drop for SqlMachine<S> {
     fn drop(&mut self) {
+        (self.scrub, self.fingerprint) = (None, None);
+        *lock(&self.readers.is_open) = false;
         // The last connection to close moves the WAL into the database. If that fails, the next start
         // recovers it.
         let _ = self.readers.exclusively(|| self.writer.take().map(Writer::close));

@@ -16,11 +16,15 @@ use xxhash_rust::xxh64::xxh64;
 use super::{
     Error, SqlService, Transaction,
     digest::{self, Table},
+    orphans::Orphans,
     policy::Caller,
 };
 
 /// Marks a command as a migration. Typed commands cannot collide with it: no CBOR value starts with 0xFF.
 const PREFIX: &[u8] = b"\xffmigrate";
+/// Marks a migration with a time. It starts a CBOR array of the unassigned simple value 16 and a byte string
+/// with a 64-bit length. No typed command has that form, so release 0.2.1 halts at it instead of diverging.
+const TIMED_PREFIX: &[u8] = b"\x82\xf0\x5b";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations
@@ -44,48 +48,60 @@ pub enum MigrationError {
 pub(super) struct Migration {
     pub(super) version: u32,
     pub(super) script: String,
+    /// What `'now'` evaluates to, in milliseconds since the Unix epoch.
+    pub(super) unix_ms: Option<i64>,
 }
 
 impl Migration {
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
-        let (version, script) = payload.strip_prefix(PREFIX)?.split_first_chunk()?;
-        Some(Self { version: u32::from_be_bytes(*version), script: str::from_utf8(script).ok()?.to_owned() })
-    }
-
-    pub(super) fn encode(&self) -> Bytes {
-        [PREFIX, &self.version.to_be_bytes(), self.script.as_bytes()].concat().into()
-    }
-
-    /// Returns once this node has applied the migration. Migrations are idempotent, so no session is needed.
-    /// The state machine replies with the error text, which is empty on success.
-    pub(super) async fn propose(&self, group: &Group) -> Result<(), MigrationError> {
-        let command = Command::Bare(self.encode()).encode();
-        let reply = loop {
-            match group.propose(command.clone()).await {
-                Ok(reply) => break reply,
-                Err(
-                    error
-                    @ (ProposeError::Stopped(_) | ProposeError::Leaving | ProposeError::TooLarge { .. }),
-                ) => {
-                    return Err(error.into());
-                }
-                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
-            }
+        let (unix_ms, rest) = if let Some(timed) = payload.strip_prefix(TIMED_PREFIX) {
+            let (length, body) = timed.split_first_chunk()?;
+            let (time, rest) =
+                body.split_first_chunk().filter(|_| u64::from_be_bytes(*length) == body.len() as u64)?;
+            (Some(i64::from_be_bytes(*time)), rest)
+        } else {
+            (None, payload.strip_prefix(PREFIX)?)
         };
+        let (version, script) = rest.split_first_chunk()?;
+        Some(Self {
+            version: u32::from_be_bytes(*version),
+            script: str::from_utf8(script).ok()?.to_owned(),
+            unix_ms,
+        })
+    }
+
+    fn encode(&self) -> Bytes {
+        let rest = [&self.version.to_be_bytes(), self.script.as_bytes()].concat();
+        let Some(time) = self.unix_ms.map(i64::to_be_bytes) else { return [PREFIX, &rest].concat().into() };
+        [TIMED_PREFIX, &((time.len() + rest.len()) as u64).to_be_bytes(), &time, &rest].concat().into()
+    }
+
+    /// Returns once this node has applied the migration. The state machine replies with the error text, which
+    /// is empty on success.
+    pub(super) async fn propose(&self, group: &Group) -> Result<(), MigrationError> {
+        let reply = propose_idempotent(group, self.encode()).await?;
         let reason = match Answer::decode(&reply) {
             Some(Answer::Reply(reason)) if reason.is_empty() => return Ok(()),
             Some(Answer::Reply(reason)) => String::from_utf8_lossy(&reason).into_owned(),
             _ => "the group does not run this database".into(),
         };
-        Err(MigrationError::Failed { version: self.version, reason })
+        let hint = match self.unix_ms {
+            None if reason.contains("set_time") => " For a migration, call `Database::migrate_at`.",
+            None if reason.starts_with("FOREIGN KEY") => {
+                " If release 0.2.1 imported these orphans, call `Database::migrate_at`."
+            }
+            _ => "",
+        };
+        Err(MigrationError::Failed { version: self.version, reason: reason + hint })
     }
 
     /// Runs the script unless it has run already. The outer error may be a fault of this replica.
     pub(super) async fn run<S: SqlService>(
         &self,
         transaction: &mut Transaction,
+        has_imported_orphans: bool,
     ) -> sqlx::Result<Result<(), Error<String>>> {
-        let Self { version, script } = self;
+        let Self { version, script, unix_ms } = self;
         let connection = transaction.connection.sqlx();
         let known = sqlx::query_as(
             "SELECT coalesce(max(version), 0), (SELECT script FROM paxos_migrations WHERE version = ?) FROM paxos_migrations",
@@ -106,10 +122,14 @@ impl Migration {
             }
             None => {}
         }
+        // Where release 0.2.1 may run the same migration, every orphan must fail it, as it does there.
+        let keeps_orphans = S::FOREIGN_KEYS && (has_imported_orphans || unix_ms.is_some());
+        let orphans = if keeps_orphans { Some(Orphans::find(connection).await?) } else { None };
         // The triggers name every column, which would make `DROP COLUMN` fail.
         sqlx::raw_sql(AssertSqlSafe(digest::drop_triggers(connection).await?)).execute(connection).await?;
 
         transaction.enter(Caller::Migration)?;
+        transaction.connection.hooks().now_ms = *unix_ms;
         let result = sqlx::raw_sql(AssertSqlSafe(script.as_str())).execute(&mut *transaction).await;
         if let Some(error) = transaction.leave().await? {
             return Ok(Err(error));
@@ -117,15 +137,19 @@ impl Migration {
         result?;
 
         let connection = transaction.connection.sqlx();
-        if S::FOREIGN_KEYS {
-            let violation = sqlx::query_scalar::<_, String>(
-                "SELECT min(\"table\") FROM pragma_foreign_key_check HAVING count(*)",
-            );
-            if let Some(table) = violation.persistent(false).fetch_optional(&mut *connection).await? {
-                return Err(sqlx::Error::InvalidArgument(format!(
-                    "FOREIGN KEY constraint failed in table {table}"
-                )));
+        let violated = match orphans {
+            Some(orphans) => orphans.added(connection).await?,
+            None if S::FOREIGN_KEYS => {
+                let first =
+                    sqlx::query_scalar("SELECT min(\"table\") FROM pragma_foreign_key_check HAVING count(*)");
+                first.persistent(false).fetch_optional(&mut *connection).await?
             }
+            None => None,
+        };
+        if let Some(table) = violated {
+            return Err(sqlx::Error::InvalidArgument(format!(
+                "FOREIGN KEY constraint failed in table {table}"
+            )));
         }
         let triggers: String = digest::tables(connection).await?.iter().map(Table::create_triggers).collect();
         sqlx::raw_sql(AssertSqlSafe(triggers)).execute(&mut *connection).await?;
@@ -135,5 +159,21 @@ impl Migration {
         let mut hooks = transaction.connection.hooks();
         hooks.digest = hooks.digest.wrapping_add(xxh64(script.as_bytes(), (*version).into()));
         Ok(Ok(()))
+    }
+}
+
+/// Proposes a command until this node has applied it. It may be applied several times, so it needs no session.
+pub(super) async fn propose_idempotent(group: &Group, payload: Bytes) -> Result<Bytes, ProposeError> {
+    let command = Command::Bare(payload).encode();
+    loop {
+        match group.propose(command.clone()).await {
+            result @ (Ok(_)
+            | Err(
+                ProposeError::Stopped(_) | ProposeError::Leaving | ProposeError::TooLarge { .. },
+            )) => {
+                return result;
+            }
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+        }
     }
 }

@@ -8,17 +8,24 @@
 
 mod database;
 mod digest;
+mod extensions;
 mod fault;
 mod ffi;
 mod files;
+mod fingerprint;
+mod integrity;
 mod machine;
 mod migration;
 mod options;
+mod orphans;
 mod policy;
+mod preflight;
 mod readers;
+mod scans;
 mod service;
 mod snapshot;
 mod transaction;
+mod vacuum;
 mod wal;
 mod watch;
 mod writer;
@@ -26,7 +33,9 @@ mod writer;
 pub use sqlx;
 
 pub use self::{
-    database::{Database, import, open},
+    database::{Database, check, import, import_from, open},
+    extensions::{Extensions, Value},
+    fingerprint::Fingerprint,
     machine::SqlMachine,
     migration::MigrationError,
     options::Options,

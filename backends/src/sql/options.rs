@@ -26,8 +26,12 @@ pub struct Options {
     /// Default 256 MiB.
     ///
     /// SQLite cannot reset its WAL while a read transaction is open. While a snapshot or backup is being
-    /// copied, the limit is raised by the size of the database.
+    /// copied, the limit is raised by the size of the database. A read transaction in another program cannot
+    /// be interrupted: the WAL then grows until it ends.
     pub max_wal_bytes: u64,
+    /// How often a background thread [verifies](super::Database::verify) the file; `None` disables that. The
+    /// first check starts within an hour. Default 24 hours.
+    pub scrub_interval: Option<Duration>,
     /// The limits of the exactly-once sessions.
     pub sessions: Limits,
     /// Slots whose commands no version of the service can decode: see
@@ -45,6 +49,7 @@ impl Default for Options {
             max_result_bytes: 1 << 30,
             cache_bytes: 16 << 20,
             max_wal_bytes: 256 << 20,
+            scrub_interval: Some(Duration::from_hours(24)),
             sessions: Limits::default(),
             skip_slots: Vec::new(),
         }

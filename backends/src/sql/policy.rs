@@ -41,7 +41,6 @@ pub(super) fn denial_reason(caller: Caller, action: &Action<'_>) -> Option<&'sta
         return None;
     }
     let is_migration = caller == Caller::Migration;
-    let is_reserved = |name: &str| name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("paxos_"));
     const RESERVED: &str = "names that start with `paxos_` are reserved";
     match action.code {
         sys::SQLITE_SELECT | sys::SQLITE_FUNCTION | sys::SQLITE_RECURSIVE => None,
@@ -67,6 +66,10 @@ pub(super) fn denial_reason(caller: Caller, action: &Action<'_>) -> Option<&'sta
         _ if action.database == Some("temp") => Some("temporary objects are not replicated"),
         _ => (is_reserved(action.subject) || action.detail.is_some_and(is_reserved)).then_some(RESERVED),
     }
+}
+
+pub(super) fn is_reserved(name: &str) -> bool {
+    name.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("paxos_"))
 }
 
 /// Whether `sql` contains the `'localtime'` modifier. SQLite has no hook for the time zone, so only the text

@@ -1,21 +1,24 @@
-//! The pool of read-only connections.
+//! The pool of read-only connections, and the other state that a machine shares with its `Database` handles.
 
 use std::{
     convert::Infallible,
+    io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use futures_executor::block_on;
-use sqlx::{ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions};
+use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
-    Options,
+    Extensions, Options,
     ffi::{Interrupter, PROGRESS_INSTRUCTIONS, lock},
+    integrity,
+    scans::Findings,
     watch,
 };
 
@@ -23,10 +26,14 @@ use super::{
 pub(super) struct Readers {
     pub(super) path: PathBuf,
     pub(super) options: Options,
+    pub(super) extensions: Extensions,
+    pub(super) findings: Findings,
+    /// Whether the machine has the file open. Locked by whoever writes to the file or replaces it.
+    pub(super) is_open: Mutex<bool>,
     pool: Mutex<Pool>,
     /// Set while the writer needs running queries to end, so that it can reset the WAL.
     pub(super) interrupt: Arc<AtomicBool>,
-    /// How many views are being copied, for a snapshot or a backup. Those are never interrupted.
+    /// How many views are being read in full. A snapshot or backup is never interrupted.
     pub(super) copies: AtomicUsize,
 }
 
@@ -62,13 +69,34 @@ impl Reader {
 }
 
 impl Readers {
-    pub(super) fn new(path: &Path, options: Options) -> Self {
+    pub(super) fn new(path: &Path, options: Options, extensions: Extensions) -> Self {
         Self {
             path: path.to_owned(),
             options,
+            extensions,
+            findings: Findings::default(),
+            is_open: Mutex::new(false),
             pool: Mutex::default(),
             interrupt: Arc::default(),
             copies: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn lock_for_writing(&self) -> io::Result<MutexGuard<'_, bool>> {
+        Some(lock(&self.is_open))
+            .filter(|is_open| **is_open)
+            .ok_or_else(|| io::Error::other("the replica has stopped"))
+    }
+
+    /// Raises an alarm if `error` reports damage in the file.
+    pub(super) fn note_damage(&self, error: &sqlx::Error) {
+        if integrity::is_damage(error) {
+            let why = super::database::with_path(&self.path, error);
+            tracing::error!(
+                %why,
+                "alarm: the SQLite file is damaged; verify another replica, then rebuild this node"
+            );
+            *lock(&self.findings.damage) = Some(why.to_string());
         }
     }
 
@@ -92,7 +120,7 @@ impl Readers {
 
     async fn connect(&self, generation: u64) -> sqlx::Result<Reader> {
         let options = SqliteConnectOptions::new().filename(&self.path).read_only(true);
-        let mut connection = options.disable_statement_logging().connect().await?;
+        let mut connection = self.extensions.connect(options).await?;
         // The first read opens the WAL.
         sqlx::raw_sql("SELECT 1 FROM paxos_state").execute(&mut connection).await?;
         let deadline = Arc::new(Mutex::new(Instant::now()));
@@ -135,11 +163,28 @@ impl View {
         reader.run(&self.readers.interrupt, query)
     }
 
-    pub(super) fn path(&self) -> &Path {
-        &self.readers.path
+    /// Blocks on `scan`, which reads the whole file, bypassing the page cache of the connection. It has no
+    /// timeout, but is interrupted once `stop` is set or the WAL exceeds its raised limit.
+    pub(super) fn scan<T>(
+        self,
+        stop: &AtomicBool,
+        scan: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T>,
+    ) -> sqlx::Result<T> {
+        const NEVER: Duration = Duration::from_hours(24 * 365);
+        let mut view = self.for_copy();
+        let reader = view.reader.as_mut().expect("the reader is present until the view is dropped");
+        *lock(&reader.deadline) = Instant::now() + NEVER;
+        reader.run(stop, async |connection| {
+            sqlx::raw_sql("PRAGMA shrink_memory").execute(&mut *connection).await?;
+            scan(connection).await
+        })
     }
 
-    /// Marks this view as the source of a snapshot or backup. While it is open, the WAL size limit is raised
+    pub(super) const fn readers(&self) -> &Arc<Readers> {
+        &self.readers
+    }
+
+    /// Marks this view as one that reads the whole file. While it is open, the WAL size limit is raised
     /// by the size of the database.
     pub(super) fn for_copy(mut self) -> Self {
         self.readers.copies.fetch_add(1, Ordering::Relaxed);

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sqlx::SqliteConnection;
 
-use super::Transaction;
+use super::{Extensions, Transaction};
 
 /// A service whose state is a SQLite database.
 ///
@@ -28,6 +28,11 @@ pub trait SqlService: 'static {
 
     /// Whether foreign keys are enforced. Must be the same on all replicas.
     const FOREIGN_KEYS: bool = true;
+
+    /// Adds the service's own SQL functions and collations.
+    fn extend(extensions: &mut Extensions) {
+        let _ = extensions;
+    }
 
     /// Executes a command. An error rolls back only this command, and becomes its reply.
     ///

@@ -1,25 +1,29 @@
 //! Copies of the database: snapshots for peers, and backups.
 //!
 //! A snapshot is `MAGIC`, the length of the file as a big-endian `u64`, and the file. Copying pages preserves
-//! rowids and the physical order of rows.
+//! rowids and the physical order of rows. It also preserves damage, so every copy is verified.
 
 use std::{
     fs::File,
     io::{self, Read, Write},
     path::Path,
+    sync::Arc,
 };
 
 use futures_executor::block_on;
 use paxos::{Slot, SnapshotSource};
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, SqliteConnection,
+    AssertSqlSafe, Connection, SqliteConnection,
     sqlite::{SqliteConnectOptions, SqliteSynchronous},
 };
 
 use super::{
-    digest, ffi,
+    digest,
+    ffi::{self, Interrupter},
     files::{self, Temporary},
-    readers::View,
+    integrity::{self, Depth},
+    readers::{Readers, View},
+    watch,
 };
 
 const MAGIC: &[u8; 8] = b"PXSQL001";
@@ -31,8 +35,10 @@ pub(super) struct Snapshot {
 impl SnapshotSource for Snapshot {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
         // SQLite exports pages only into another database.
-        let copy = Temporary::next_to(self.view.path())?;
-        copy_to(self.view, &copy).and_then(|target| block_on(target.close())).map_err(io::Error::other)?;
+        let copy = Temporary::next_to(&self.view.readers().path)?;
+        // A write fails once the node is stopping.
+        let target = copy_to(self.view, &copy, || to.write(&[]).map(drop));
+        target.and_then(|target| block_on(target.close())).map_err(io::Error::other)?;
         let file = File::open(copy.path())?;
         to.write_all(MAGIC)?;
         to.write_all(&file.metadata()?.len().to_be_bytes())?;
@@ -41,19 +47,25 @@ impl SnapshotSource for Snapshot {
 }
 
 /// Writes a snapshot to a temporary file. Reads no byte beyond the snapshot.
-pub(super) fn receive(from: &mut dyn Read, database: &Path) -> io::Result<Temporary> {
+pub(super) fn receive(from: &mut dyn Read, readers: &Readers) -> sqlx::Result<Temporary> {
     let (mut magic, mut length) = ([0; 8], [0; 8]);
     from.read_exact(&mut magic)?;
     from.read_exact(&mut length)?;
     if magic != *MAGIC {
-        return Err(io::Error::other("the snapshot is not that of a SQLite service of this release"));
+        return Err(io::Error::other("the snapshot is not that of a SQLite service of this release").into());
     }
-    let (copy, length) = (Temporary::next_to(database)?, u64::from_be_bytes(length));
+    let (copy, length) = (Temporary::next_to(&readers.path)?, u64::from_be_bytes(length));
     let mut file = File::options().write(true).open(copy.path())?;
     let copied = io::copy(&mut io::BufReader::with_capacity(1 << 20, from.take(length)), &mut file)?;
     if copied < length {
-        return Err(io::Error::other(format!("the snapshot ends after {copied} of {length} bytes")));
+        return Err(io::Error::other(format!("the snapshot ends after {copied} of {length} bytes")).into());
     }
+    drop(file);
+    // Release 0.2.1 sends its pages unverified.
+    let mut received = connect(&copy, readers)?;
+    let verified = block_on(integrity::verify(&mut received, Depth::Pages));
+    block_on(received.close())?;
+    verified.map_err(|error| io::Error::other(format!("the peer's snapshot is unusable: {error}")))?;
     Ok(copy)
 }
 
@@ -65,7 +77,7 @@ pub(super) fn back_up(view: View, path: &Path) -> sqlx::Result<Slot> {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why).into());
     }
     let copy = Temporary::at(files::with_suffix(path, "-partial"))?;
-    let mut target = copy_to(view, &copy)?;
+    let mut target = copy_to(view, &copy, || Ok(()))?;
     let applied = block_on(async {
         let applied: i64 =
             sqlx::query_scalar("SELECT applied FROM paxos_state").fetch_one(&mut target).await?;
@@ -78,10 +90,46 @@ pub(super) fn back_up(view: View, path: &Path) -> sqlx::Result<Slot> {
     Ok(Slot(applied.cast_unsigned()))
 }
 
-/// Ends the read transaction as soon as the pages are copied, so that the WAL can be reset.
-fn copy_to(mut view: View, copy: &Temporary) -> sqlx::Result<SqliteConnection> {
-    let options = SqliteConnectOptions::new().filename(copy.path()).synchronous(SqliteSynchronous::Off);
-    let mut target = block_on(options.disable_statement_logging().connect())?;
+/// Copies and verifies the pages. An error from `proceed` cancels the verification.
+fn copy_to(
+    mut view: View,
+    copy: &Temporary,
+    proceed: impl FnMut() -> io::Result<()>,
+) -> sqlx::Result<SqliteConnection> {
+    let readers = Arc::clone(view.readers());
+    let mut target = connect(copy, &readers)?;
     block_on(ffi::copy_pages(view.connection(), &mut target))?;
+    // Ends the read transaction, so that the WAL can be reset.
+    drop(view);
+    let interrupter = block_on(Interrupter::new(&mut target))?;
+    let verified = watch::block_on_checked(integrity::verify(&mut target, Depth::Indexes), proceed);
+    if let Err(error) = verified.unwrap_or_else(|cancelled| Err(cancelled.into())) {
+        readers.note_damage(&error);
+        interrupter.interrupt();
+        let _ = block_on(target.close());
+        return Err(error);
+    }
     Ok(target)
+}
+
+fn connect(copy: &Temporary, readers: &Readers) -> sqlx::Result<SqliteConnection> {
+    let options = SqliteConnectOptions::new().filename(copy.path()).synchronous(SqliteSynchronous::Off);
+    block_on(readers.extensions.connect(options))
+}
+
+/// Copies the database at `source`, with the commits in its WAL, to a temporary file next to `database`.
+pub(super) fn copy_file(source: &Path, database: &Path) -> sqlx::Result<Temporary> {
+    let copy = Temporary::next_to(database)?;
+    let open = |path, read_only| SqliteConnectOptions::new().filename(path).read_only(read_only);
+    block_on(async {
+        let mut from = SqliteConnection::connect_with(&open(source, true)).await?;
+        let mut to = SqliteConnection::connect_with(&open(copy.path(), false)).await?;
+        let copied = ffi::copy_pages(&mut from, &mut to).await;
+        from.close().await.and(to.close().await).and(copied)
+    })?;
+    // `close` does not report a failed checkpoint, but leaves the WAL behind then.
+    if files::with_suffix(copy.path(), "-wal").try_exists()? {
+        return Err(io::Error::other("cannot checkpoint the copy").into());
+    }
+    Ok(copy)
 }

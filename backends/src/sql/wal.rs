@@ -28,8 +28,7 @@ pub(super) const CHECKPOINT_BYTES: u64 = 2 << 20;
 pub(super) const RESET_BYTES: u64 = 32 << 20;
 /// Long enough for short queries to end.
 const SHORT_WAIT: Duration = Duration::from_millis(5);
-/// How long each batch waits for readers once the WAL exceeds its size limit. The wait is bounded, so that a
-/// reader in another process cannot hang the node.
+/// How long a batch waits for readers once the WAL exceeds its size limit.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -78,10 +77,15 @@ impl Wal {
             (self.blocked_at_bytes, self.started_at_bytes) = (0, 0);
         }
         let mut limit = readers.options.max_wal_bytes;
-        if bytes >= limit && readers.copies.load(Ordering::Relaxed) > 0 {
+        let is_copying = readers.copies.load(Ordering::Relaxed) > 0;
+        if bytes >= limit && is_copying {
             limit += std::fs::metadata(&readers.path)?.len();
         }
-        if bytes < limit.min(self.blocked_at_bytes + RESET_BYTES) {
+        // Waiting lets a copy finish. Any other reader that outlasted the long wait is in another program,
+        // and may stay for hours.
+        let is_held_outside = self.blocked_at_bytes >= limit && !is_copying;
+        let retry_bytes = self.blocked_at_bytes + RESET_BYTES;
+        if bytes < if is_held_outside { retry_bytes } else { retry_bytes.min(limit) } {
             return self.start_checkpoint_if_due(bytes, &readers.path);
         }
         self.finish_checkpoint()?;
@@ -90,7 +94,7 @@ impl Wal {
             tracing::warn!(
                 path = %readers.path.display(),
                 bytes,
-                "a long read keeps the SQLite WAL from being reset: interrupting queries and delaying commands"
+                "a long read keeps the SQLite WAL from being reset: interrupting queries; if this repeats, look for a read transaction in another program"
             );
             readers.interrupt.store(true, Ordering::Relaxed);
             let result = reset(connection, LONG_WAIT);

@@ -4,17 +4,15 @@ use std::{fmt::Write, fs::File, io, path::Path, sync::Arc};
 
 use futures_executor::block_on;
 use paxos::{Provenance, Slot, directory};
-use sqlx::{
-    ConnectOptions,
-    sqlite::{SqliteConnectOptions, SqliteSynchronous},
-};
+use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 
 use super::{
-    Error, Options, Outcome, SqlService, Transaction, digest,
+    Error, Outcome, SqlService, Transaction, digest,
     fault::{self, Cause},
     ffi::HookedConnection,
     files,
     migration::Migration,
+    orphans::Orphans,
     policy::Caller,
     readers::Readers,
     wal::{CHECKPOINT_BYTES, RESET_BYTES, Wal},
@@ -23,6 +21,9 @@ use super::{
 
 /// The version of the tables below and of the digest.
 const FORMAT: i64 = 1;
+/// The same, for a file that was imported with orphan rows: its migrations may keep them. Release 0.2.1 would
+/// fail those migrations, so it must refuse the file.
+const FORMAT_WITH_ORPHANS: i64 = 2;
 
 /// `paxos_state` has one row. A backup has `paxos_migrations` only.
 const SCHEMA: &str = "
@@ -45,6 +46,7 @@ pub(super) struct State {
     pub(super) applied: Slot,
     pub(super) digest: u64,
     pub(super) provenance: Option<Provenance>,
+    has_imported_orphans: bool,
 }
 
 /// All methods block. After an error, only [`close`](Self::close) may be called.
@@ -52,6 +54,8 @@ pub(super) struct State {
 pub(super) struct Writer {
     transaction: Transaction,
     state: State,
+    /// Whether the schema has, or once had, a deferred foreign key. Without one, the probe is unnecessary.
+    may_defer: bool,
     wal: Wal,
     /// Commits are not synced; syncing this file makes all of them durable.
     wal_file: Arc<File>,
@@ -60,19 +64,19 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn open<S: SqlService>(
         path: &Path,
-        options: &Options,
+        readers: &Readers,
         unreplicated: Unreplicated,
     ) -> sqlx::Result<Self> {
+        let Readers { options, extensions, .. } = readers;
         files::create(path)?;
         let settings = SqliteConnectOptions::new()
             .filename(path)
             .synchronous(SqliteSynchronous::Normal)
             .foreign_keys(S::FOREIGN_KEYS)
             .pragma("cache_size", format!("-{}", options.cache_bytes >> 10))
-            .pragma("journal_size_limit", (RESET_BYTES + CHECKPOINT_BYTES).to_string())
-            .disable_statement_logging();
-        let mut connection = block_on(HookedConnection::open(settings))?;
-        let (state, page_bytes) = match block_on(load(&mut connection, unreplicated)) {
+            .pragma("journal_size_limit", (RESET_BYTES + CHECKPOINT_BYTES).to_string());
+        let mut connection = block_on(HookedConnection::open(settings, extensions))?;
+        let (state, page_bytes) = match block_on(load::<S>(&mut connection, unreplicated)) {
             Ok(loaded) => loaded,
             Err(error) => {
                 let _ = block_on(connection.close());
@@ -83,8 +87,10 @@ impl Writer {
         wal_file.sync_data()?;
         directory::sync(files::parent(path))?;
         connection.execute(PROBE)?;
+        let deferred = sqlx::query_scalar("SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%deferred%'");
+        let may_defer = block_on(deferred.persistent(false).fetch_one(connection.sqlx()))?;
         let transaction = Transaction::new(connection, options.max_result_bytes);
-        Ok(Self { transaction, state, wal: Wal::new(page_bytes), wal_file: Arc::new(wal_file) })
+        Ok(Self { transaction, state, may_defer, wal: Wal::new(page_bytes), wal_file: Arc::new(wal_file) })
     }
 
     pub(super) fn close(mut self) -> sqlx::Result<()> {
@@ -146,7 +152,7 @@ impl Writer {
             this.transaction.enter(Caller::Command)?;
             let outcome = watch.command(S::apply(&mut this.transaction, command))?;
             let outcome = block_on(this.transaction.leave())?.map_or(outcome, Err);
-            if outcome.is_ok() && S::FOREIGN_KEYS && this.is_violation_count_negative()? {
+            if outcome.is_ok() && S::FOREIGN_KEYS && this.may_defer && this.is_violation_count_negative()? {
                 return Ok(Err(Error::foreign_key()));
             }
             Ok(outcome)
@@ -172,14 +178,18 @@ impl Writer {
         migration: &Migration,
         watch: &Watch<'_>,
     ) -> sqlx::Result<Result<(), Error<String>>> {
+        self.may_defer |= migration.script.to_ascii_lowercase().contains("deferred");
         // Rebuilding a table drops the old table, which would trigger cascading deletes. Foreign keys are
         // checked after the script instead.
         self.connection().enforce_foreign_keys(false)?;
-        let outcome =
-            self.in_savepoint(|this| match watch.migration(migration.run::<S>(&mut this.transaction))? {
+        let outcome = self.in_savepoint(|this| {
+            match watch
+                .migration(migration.run::<S>(&mut this.transaction, this.state.has_imported_orphans))?
+            {
                 Err(error) if fault::cause(&error) == Cause::Data => Ok(Err(error.into())),
                 result => result,
-            })?;
+            }
+        })?;
         self.connection().enforce_foreign_keys(S::FOREIGN_KEYS)?;
         self.forget_statements()?;
         Ok(outcome)
@@ -211,7 +221,10 @@ impl Writer {
 
 /// Returns the state and the page size, after creating our tables if necessary. A rejected file is not
 /// changed.
-async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> sqlx::Result<(State, u64)> {
+async fn load<S: SqlService>(
+    connection: &mut HookedConnection,
+    unreplicated: Unreplicated,
+) -> sqlx::Result<(State, u64)> {
     let invalid = |why: String| sqlx::Error::Io(io::Error::new(io::ErrorKind::InvalidData, why));
     let schema = "SELECT count(*) > 0, count(*) FILTER (WHERE name = 'paxos_state') > 0 FROM sqlite_schema";
     let (has_tables, is_replicated): (bool, bool) =
@@ -230,13 +243,14 @@ async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> 
         )));
     }
     if !is_replicated {
-        adopt(connection, (unreplicated == Unreplicated::Import).then_some(Provenance::IMPORTED)).await?;
+        adopt::<S>(connection, (unreplicated == Unreplicated::Import).then_some(Provenance::IMPORTED))
+            .await?;
     }
     let format: i64 =
         sqlx::query_scalar("SELECT format FROM paxos_state").fetch_one(connection.sqlx()).await?;
-    if format != FORMAT {
+    if !(FORMAT..=FORMAT_WITH_ORPHANS).contains(&format) {
         return Err(invalid(format!(
-            "the database has format {format}, but this release supports format {FORMAT}; upgrade the program"
+            "the database has format {format}, but this release supports up to {FORMAT_WITH_ORPHANS}; upgrade the program"
         )));
     }
     let state =
@@ -250,13 +264,17 @@ async fn load(connection: &mut HookedConnection, unreplicated: Unreplicated) -> 
         applied: Slot(applied.cast_unsigned()),
         digest: digest.cast_unsigned(),
         provenance: provenance.transpose()?,
+        has_imported_orphans: format == FORMAT_WITH_ORPHANS,
     };
     sqlx::Connection::clear_cached_statements(connection.sqlx()).await?;
     Ok((state, page_bytes.cast_unsigned()))
 }
 
 /// Adds our tables and triggers in one transaction, and computes the digest of the existing rows.
-async fn adopt(connection: &mut HookedConnection, provenance: Option<Provenance>) -> sqlx::Result<()> {
+async fn adopt<S: SqlService>(
+    connection: &mut HookedConnection,
+    provenance: Option<Provenance>,
+) -> sqlx::Result<()> {
     connection.execute("BEGIN IMMEDIATE")?;
     let mut sql = digest::drop_triggers(connection.sqlx()).await? + SCHEMA;
     for table in digest::tables(connection.sqlx()).await? {
@@ -264,7 +282,9 @@ async fn adopt(connection: &mut HookedConnection, provenance: Option<Provenance>
     }
     connection.execute(&sql)?;
     let digest = connection.hooks().digest.cast_signed();
-    let insert = sqlx::query("INSERT INTO paxos_state VALUES (?, 0, ?, ?)").bind(FORMAT).bind(digest);
+    let has_orphans = S::FOREIGN_KEYS && !Orphans::find(connection.sqlx()).await?.is_empty();
+    let format = if has_orphans { FORMAT_WITH_ORPHANS } else { FORMAT };
+    let insert = sqlx::query("INSERT INTO paxos_state VALUES (?, 0, ?, ?)").bind(format).bind(digest);
     insert
         .bind(provenance.map(|provenance| provenance.to_bytes().to_vec()))
         .execute(connection.sqlx())

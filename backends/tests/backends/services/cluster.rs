@@ -255,6 +255,35 @@ impl SqlService for Upgraded {
 }
 
 #[tokio::test]
+async fn a_timed_migration_gives_all_replicas_the_time_of_its_proposer() {
+    struct Stamping;
+
+    impl SqlService for Stamping {
+        type Command = Vec<Step>;
+        type Reply = String;
+        type Rejection = String;
+        type Query = ();
+        type Answer = ();
+
+        const MIGRATIONS: &[&str] = &["UPDATE t SET v = unixepoch()"];
+
+        async fn apply(transaction: &mut Transaction, steps: Vec<Step>) -> Outcome<Self> {
+            Shell::apply(transaction, steps).await
+        }
+
+        async fn query(_: &mut sqlx::SqliteConnection, (): ()) -> sqlx::Result<()> {
+            Ok(())
+        }
+    }
+
+    let cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
+    // The handle only supplies the scripts.
+    let (_machine, database) = sql::open::<Stamping>(cluster.path(4, "state"), Options::default()).unwrap();
+    database.migrate_at(&cluster.nodes[&1].1, 7_000).await.unwrap();
+    cluster.expect(7).await;
+}
+
+#[tokio::test]
 async fn the_first_upgraded_node_migrates_all_replicas_exactly_once() {
     let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
     for (id, value) in [(3, 201), (2, 202)] {

@@ -92,6 +92,12 @@ fn a_negative_count_of_deferred_violations_fails_its_command_and_hides_no_other(
 }
 
 #[test]
+fn a_negative_count_is_also_detected_for_a_key_that_a_migration_adds() {
+    let mut replica = Replica::new(&TREE.replace("'lost'", "'root'"));
+    assert_eq!(replica.call([run(TOUCH_ROOT)]), Err("FOREIGN KEY constraint failed".into()));
+}
+
+#[test]
 fn a_nul_in_sql_text_fails_the_command_once_execution_reaches_it() {
     let mut options = Options::default();
     options.query_timeout = Duration::from_millis(200);

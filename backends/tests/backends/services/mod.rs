@@ -2,6 +2,9 @@
 
 mod cluster;
 mod faults;
+mod importing;
+#[cfg(unix)]
+mod integrity;
 mod leveldb;
 #[cfg(unix)]
 mod orders;

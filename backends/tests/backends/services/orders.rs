@@ -32,7 +32,7 @@ use super::{
 const ITEMS: [&str; 2] = ["nails", "screws"];
 const INITIAL_STOCK: i64 = 5;
 
-fn program(args: &[&str]) -> Command {
+pub(super) fn program(args: &[&str]) -> Command {
     let path = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/orders");
     assert!(path.exists(), "run `cargo build -p paxos-backends --all-features --example orders` first");
     let mut command = Command::new(path);
@@ -41,13 +41,13 @@ fn program(args: &[&str]) -> Command {
 }
 
 /// Returns what the program printed, as an error if it failed.
-fn orders(args: &[&str]) -> Result<String, String> {
+pub(super) fn orders(args: &[&str]) -> Result<String, String> {
     let output = program(args).output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-fn existing_file(path: PathBuf) {
+pub(super) fn existing_file(path: PathBuf) {
     let stock = ITEMS.map(|item| format!("('{item}', {INITIAL_STOCK})")).join(", ");
     sqlite(
         &path,
@@ -94,7 +94,9 @@ fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
     assert!(start("serve").contains("bootstrap"));
 
     cluster.processes.clear();
-    let mut restored = Cluster::bootstrap(program, |path| _ = fs::copy(&backup, path).unwrap());
+    let mut restored = Cluster::new(program);
+    restored.start_with("bootstrap", 1, &[backup.to_str().unwrap()]);
+    (2..=3).for_each(|id| restored.add(id));
     assert_eq!(orders(&["order", &restored.address_list(), "nails", "1"]).as_deref(), Ok("2"));
     restored.wait_for_equal_digests();
 }

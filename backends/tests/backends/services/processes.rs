@@ -91,10 +91,15 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, mode: &str, id: u64) {
+        self.start_with(mode, id, &[]);
+    }
+
+    pub(super) fn start_with(&mut self, mode: &str, id: u64, more: &[&str]) {
         let path = self.path(id);
         let log = fs::File::options().create(true).append(true).open(path.with_extension("log")).unwrap();
         let address = &self.ports.entry(id).or_insert_with(Port::reserve).address;
-        let mut command = (self.program)(&[mode, &id.to_string(), address, path.to_str().unwrap()]);
+        let mut command =
+            (self.program)(&[&[mode, &id.to_string(), address, path.to_str().unwrap()], more].concat());
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.stderr(log).spawn().unwrap();
         let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
