@@ -215,7 +215,7 @@ fn in_a_redis_cluster_a_master_publishes_the_events_of_its_slots_and_a_replica_a
         // A node publishes nothing until it has caught up in both groups.
         eventually("the node is ready", || {
             let replies = ["GET a", "GET b"].map(|line| listener.ask(command(line)));
-            if replies.iter().any(Reply::is_error) { Err(replies) } else { Ok(()) }
+            replies.into_iter().find(Reply::is_error).map_or(Ok(()), Err)
         });
         listener.say("SUBSCRIBE __keyevent@0__:set");
     }
