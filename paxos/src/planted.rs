@@ -48,6 +48,7 @@ mod switch {
         "damaged_slot_reported_empty",
         "damaged_slot_counts",
         "removal_without_drain",
+        "promotion_without_state",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -219,7 +219,7 @@ impl Base {
             chosen: self.log.chosen(),
             ready: self.could_lead(),
             leased,
-            checkpoint,
+            checkpoint: if self.lacks_snapshot() { LogHash::NO_STATE } else { checkpoint },
             life: IncarnationState {
                 incarnation: self.incarnation,
                 began: self.log.began(),

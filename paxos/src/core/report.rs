@@ -48,7 +48,8 @@ pub struct HeartbeatState {
     /// duration.
     pub leased: bool,
     /// The sender's running hash at the same slot as the hash in the heartbeat. Unknown (zero) if the sender
-    /// does not have it or the leader sent no hash.
+    /// does not have it or the leader sent no hash. An unknown hash at [`Slot::MAX`] reports that the sender
+    /// has lost its state and needs a snapshot.
     pub checkpoint: LogHash,
     /// The sender's incarnation and durable state, for rollback detection.
     pub life: IncarnationState,
@@ -65,6 +66,10 @@ pub struct LogHash {
 }
 
 impl LogHash {
+    /// Sent in place of a hash by a replica that has lost its state. Releases before 0.2.2 never send it, and
+    /// ignore it like any unknown hash.
+    pub(super) const NO_STATE: Self = Self { slot: Slot::MAX, hash: 0 };
+
     pub(super) const fn is_known(self) -> bool {
         self.hash != 0
     }

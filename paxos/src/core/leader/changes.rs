@@ -68,15 +68,22 @@ impl Leader {
         }
     }
 
-    /// Whether the member is within `max_ahead` slots of the commit index.
+    /// Whether the member has the state, has everything that was chosen in its absence, and is within
+    /// `max_ahead` slots of the commit index. The distance alone proves nothing: a few slots may stand for a
+    /// snapshot of any size.
     fn has_caught_up(&self, base: &Base, node: NodeId) -> bool {
-        // `matched` covers only slots from this leader's `start` on.
-        let has = |peer: &Progress| match peer.known_chosen {
-            chosen if chosen.next() >= self.start => peer.holds(),
-            chosen => chosen,
+        let is_current = |peer: &Progress| {
+            let has_state = peer.has_state && peer.known_chosen >= peer.missed.max(base.log.trimmed());
+            (has_state || planted::is("promotion_without_state"))
+                && base.log.chosen().since(peer.holds()) <= base.max_ahead()
         };
-        let lag = |peer: &Progress| base.log.chosen().since(has(peer));
-        node == base.identity.node || self.peers.get(node).is_some_and(|peer| lag(peer) <= base.max_ahead())
+        node == base.identity.node || self.peers.get(node).is_some_and(is_current)
+    }
+
+    /// Whether the storage id of a live member has yet to be recorded.
+    pub(super) fn has_disk_to_pin(&self, base: &Base) -> bool {
+        let is_due = |member: &Member| member.storage.is_none() && self.disk_of(base, member.node).is_some();
+        base.config.pin_storages && base.log.members().members.iter().any(is_due)
     }
 
     /// The automatic membership change that is due, if any: pinning storage ids, readmitting members with new

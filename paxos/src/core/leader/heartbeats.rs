@@ -77,6 +77,9 @@ impl Leader {
             peer.probe(round, now);
             peer.sent_commit_index = chosen;
             receivers.push(peer.node);
+            if peer.contact.is_overdue(base) {
+                peer.missed = chosen;
+            }
             let is_silent = peer.contact.is_overdue(base) && !planted::is("membership_sent_once");
             if !peer.contact.is_heard || is_silent {
                 silent.push(peer.node);

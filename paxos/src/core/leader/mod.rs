@@ -42,7 +42,7 @@ use super::{
     Base,
     log::NewlyChosen,
     promises::Promises,
-    report::{AcceptorId, HeartbeatState},
+    report::{AcceptorId, HeartbeatState, LogHash},
     snapshots::Laggard,
     status::PeerStatus,
     transition::Transition,
@@ -237,7 +237,8 @@ impl Leader {
             if pulse.round <= peer.contact.answered {
                 return Transition::Stay;
             }
-            *peer = Progress { storage: Some(storage), ..Progress::new(from, self.start, 0, base.now) };
+            let (storage, missed) = (Some(storage), base.log.chosen());
+            *peer = Progress { storage, missed, ..Progress::new(from, self.start, 0, base.now) };
         }
         if peer.has_rolled_back(base, self.ballot, &pulse, self.heartbeats.round) {
             // Its promise may have been lost in the rollback.
@@ -257,6 +258,7 @@ impl Leader {
         if pulse.round >= contact.answered {
             contact.answered = pulse.round;
             contact.is_ready = pulse.ready;
+            peer.has_state = pulse.checkpoint != LogHash::NO_STATE;
         }
         self.count_votes(base);
         base.log.note_commit_index(from, pulse.chosen);

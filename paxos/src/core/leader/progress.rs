@@ -102,6 +102,11 @@ pub(super) struct Progress {
     pub(super) matched: Slot,
     /// The peer's commit index. Slots up to it are not votes, since the peer may hold them at another ballot.
     pub(super) known_chosen: Slot,
+    /// The commit index when the peer was added, or was last absent. It has not caught up before
+    /// `known_chosen` reaches this slot.
+    pub(super) missed: Slot,
+    /// Whether the peer has replied to a heartbeat, and did not report that its state is lost.
+    pub(super) has_state: bool,
     pub(super) sending: Sending,
     pub(super) contact: Contact,
     /// The highest commit index sent to the peer.
@@ -209,6 +214,7 @@ impl Progress {
     pub(super) fn new(node: NodeId, start: Slot, round: u64, now: Time) -> Self {
         Self {
             node,
+            missed: start.previous(),
             sending: Sending { next: start, ..Sending::default() },
             contact: Contact { at: now, ..Contact::default() },
             reported: ReportedState::since(round),
@@ -241,10 +247,10 @@ impl Progress {
         self.matched.max(self.known_chosen)
     }
 
-    /// Whether the peer's commit index has reached `chosen`, sending is not paused, and its hash has never
-    /// differed.
+    /// Whether the peer has its state, its commit index has reached `chosen`, sending is not paused, and its
+    /// hash has never differed.
     pub(super) fn is_in_sync(&self, chosen: Slot) -> bool {
-        self.known_chosen >= chosen && self.sending.is_possible() && !self.differs
+        self.has_state && self.known_chosen >= chosen && self.sending.is_possible() && !self.differs
     }
 
     /// Records a sent heartbeat.

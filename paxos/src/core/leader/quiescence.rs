@@ -61,7 +61,8 @@ impl Leader {
         let is_idle = self.is_idle(base)
             && self.hears_quorum(base)
             && self.preferred_leader(base).is_none_or(|node| node == base.identity.node)
-            && self.all_in_step(base);
+            && self.all_in_step(base)
+            && !self.has_disk_to_pin(base);
         let enough = base.config.rest_after_heartbeats;
         if !is_idle || enough == 0 {
             self.quiescence = Quiescence::default();

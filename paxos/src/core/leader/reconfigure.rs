@@ -161,6 +161,9 @@ impl Leader {
         };
         self.reconfiguration.promises.keep(stays);
         for peer in self.peers.iter_mut() {
+            if before.member(peer.node).is_none() {
+                peer.missed = at;
+            }
             if !peer.may_vote(&before) || !peer.may_vote(&current) {
                 // Non-voters may discard state, so rollback detection starts over.
                 peer.reported = ReportedState::since(self.heartbeats.round);

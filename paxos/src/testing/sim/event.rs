@@ -72,6 +72,11 @@ pub(super) enum Event {
     Client(usize),
     ClientTimeout(Token),
     Fault,
+    /// An operator tries to give a new learner a vote without waiting for it.
+    Promote {
+        group: usize,
+        learner: usize,
+    },
     /// A client requests a membership change at this node.
     Reconfigure {
         node: usize,

@@ -56,7 +56,7 @@ faults! {
     LateAnswers = "Replies reach a leader late, after its own messages have been cut off.",
     Transfer = "Leadership is transferred on request.",
     Lull = "Clients are idle for a while, so that groups quiesce.",
-    Reconfiguration = "Memberships change, sometimes by force and to a disjoint set of voters.",
+    Reconfiguration = "Memberships change, sometimes by force, to a disjoint set of voters, or too early.",
     LostDisk = "At most a minority of the nodes lose their disks and restart with empty ones.",
     SnapshotSwap = "Machines are replaced by copies restored from their snapshots.",
     Snapshots = "Snapshots are taken, and the log is trimmed behind them.",

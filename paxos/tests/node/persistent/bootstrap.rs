@@ -44,6 +44,10 @@ async fn later_members_receive_an_imported_database_or_a_backup_by_snapshot() {
         cluster.write(1, 50..52).await;
         for node in [2, 3] {
             cluster.add_voter(node, cluster.hosts[&node].database.clone()).await;
+            assert!(
+                cluster.group(node).status().await.replica.snapshot > Slot::ZERO,
+                "a voter has the state"
+            );
         }
         cluster.assert_rows(0..52).await;
         cluster.crash(1).await;

@@ -387,7 +387,7 @@ impl<W: Workload> Cluster<'_, W> {
             self.coverage.record_if(entry.kind == EntryKind::Noop, Sometimes::NoopFilled);
             self.coverage.record_if(commands > 1, Sometimes::BatchOfMany);
         }
-        self.observe_memberships(group);
+        self.observe_memberships(group)?;
         for (slot, commands) in lines {
             let tag = self.tag(group);
             self.trace(|| format!("--{tag} slot {slot} is chosen ({commands} new commands)"));

@@ -12,6 +12,7 @@ mod leadership;
 mod nemesis;
 mod node;
 mod observe;
+mod promotion;
 mod reconfigure;
 mod snapshots;
 
@@ -24,7 +25,7 @@ use std::{
     vec::Vec,
 };
 
-use self::{clients::Client, leadership::TransferRequest, node::Node, observe::waker};
+use self::{clients::Client, leadership::TransferRequest, node::Node, observe::waker, promotion::Promotions};
 use super::{
     Failure, Options, Report,
     coverage::{Coverage, Event as Sometimes},
@@ -55,6 +56,7 @@ struct Group {
     /// The pending membership changes, each with the node that received the request.
     changes: BTreeMap<Token, NodeId>,
     memberships_seen: usize,
+    promotions: Promotions,
 }
 
 /// The state shared by all clients.
@@ -179,6 +181,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
             audited: Slot::ZERO,
             changes: BTreeMap::new(),
             memberships_seen: 1,
+            promotions: Promotions::default(),
         });
         let calls = Calls {
             are_enabled: false,
@@ -273,6 +276,7 @@ impl<'a, W: Workload> Cluster<'a, W> {
             Event::Client(client) => self.client_acts(client),
             Event::ClientTimeout(token) => self.client_times_out(token),
             Event::Fault => return self.next_fault(),
+            Event::Promote { group, learner } => self.promote_early(group, learner),
             Event::Reconfigure { node, group } => self.ask_for_change(group, node),
             Event::StrikeNode { node, fault } => return self.strike(fault, node),
             Event::Strike { group } => return self.strike_leader(group),

@@ -73,6 +73,7 @@ impl<W: Workload> Cluster<'_, W> {
         let has_left = now.standing == Standing::Removed && now.leader.is_none();
         instance.is_drained &= now.draining || has_left;
         self.observe_standing(before, &now);
+        self.groups[group].promotions.note_commit_index(self.nodes[node].id, now.chosen);
         let fingerprint = now.chosen.0 << 32 ^ now.promised.round << 8 ^ now.phase as u64;
         let leads = now.phase == Phase::Leader;
         let led = before.phase == Phase::Leader;

@@ -37,13 +37,27 @@ impl<W: Workload> Cluster<'_, W> {
         let present = self.groups[group].oracle.membership().clone();
         let (changes, force) = self.draw_changes(&present);
         let wrong = u64::from(self.random.chance(50));
+        self.request_change(group, node, present.version + wrong, changes, force);
+    }
+
+    pub(super) fn request_change(
+        &mut self,
+        group: usize,
+        node: usize,
+        expected: u64,
+        changes: Vec<Change>,
+        force: bool,
+    ) {
         self.calls.last_token += 1;
         let token = Token(self.calls.last_token);
         if self.nodes[node].process.is_none() || changes.is_empty() {
             return;
         }
         self.groups[group].changes.insert(token, self.nodes[node].id);
-        let input = Input::ChangeMembership { token, expected: present.version + wrong, changes, force };
+        if force {
+            self.groups[group].promotions.note_forced(expected);
+        }
+        let input = Input::ChangeMembership { token, expected, changes, force };
         self.input(node, group, input);
         let input = Input::Cancel { token };
         self.after(self.plan.client_timeout, Event::Hint { node, group, input });
@@ -156,17 +170,19 @@ impl<W: Workload> Cluster<'_, W> {
     }
 
     /// Processes newly chosen memberships.
-    pub(super) fn observe_memberships(&mut self, group: usize) {
+    pub(super) fn observe_memberships(&mut self, group: usize) -> Check {
         let seen = self.groups[group].memberships_seen;
-        let known: Vec<Membership> = {
+        let known: Vec<(Slot, Membership)> = {
             let oracle = &self.groups[group].oracle;
             let later = oracle.memberships().skip(seen - 1);
-            later.map(|(_, membership)| membership.clone()).collect()
+            later.map(|(at, membership)| (at, membership.clone())).collect()
         };
         let damaged = known.len() > 1 && self.has_damage(group);
         for pair in known.windows(2) {
             self.groups[group].memberships_seen += 1;
-            let [before, after] = pair else { continue };
+            let [(_, before), (at, after)] = pair else { continue };
+            self.groups[group].promotions.check(before, *at, after)?;
+            self.schedule_early_promotions(group, before, after);
             let coverage = &mut self.coverage;
             coverage.record(Sometimes::MembershipChosen);
             coverage.record_if(damaged, Sometimes::MembershipBesideDamage);
@@ -188,6 +204,7 @@ impl<W: Workload> Cluster<'_, W> {
             let stays = before.voters().any(|voter| after.voters().any(|other| other == voter));
             coverage.record_if(!stays, Sometimes::DisjointChange);
         }
+        Ok(())
     }
 
     pub(super) fn observe_standing(&mut self, before: &Status, now: &Status) {

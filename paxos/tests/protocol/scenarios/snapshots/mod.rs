@@ -6,6 +6,7 @@
 mod catching_up;
 mod elections;
 mod on_demand;
+mod promotion;
 mod taking;
 
 use bytes::Bytes;
