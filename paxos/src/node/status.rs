@@ -64,16 +64,20 @@ pub enum Obstacle {
     Standing(Standing),
     /// The node knows no leader.
     NoLeader,
-    /// The state machine lags behind the commit index by more than the allowed number of slots.
+    /// The state machine lags behind the commit index by more than the allowed number of slots, or the node
+    /// lacks entries that decide whether it may vote.
     Behind {
         /// How many chosen slots are not applied here yet.
         lag_slots: u64,
     },
+    /// The node has lost its state, and is waiting for a peer's snapshot.
+    LostState,
 }
 
 impl GroupStatus {
     /// Reports whether the node leads or follows a leader, and has applied all but at most `max_lag_slots` of
-    /// the slots that it knows to be chosen.
+    /// the slots that it knows to be chosen. A node that has lost its disk or its state is not in sync until
+    /// it has the state again and may vote.
     ///
     /// A partitioned node can appear to be in sync for up to two election timeouts, until it notices that it
     /// has no leader. Use a linearizable read to be certain.
@@ -94,14 +98,19 @@ impl GroupStatus {
     fn obstacle(&self, lag_slots: u64, max_lag_slots: u64) -> Option<Obstacle> {
         let replica = &self.replica;
         let takes_part = matches!(replica.standing, Standing::Voter | Standing::Learner);
+        // A node with an empty disk starts as a voter of the initial membership, which records no disks. It
+        // learns from the log that another disk was recorded for it.
+        let may_be_barred = replica.chosen < replica.known
+            && replica.membership.voting().any(|voter| voter.storage.is_none());
         let by_severity = [
             self.halted.clone().map(Obstacle::Halted),
             replica.stranded.map(Obstacle::Stranded),
             replica.fetch.map(Obstacle::Fetching),
             self.restoring.map(Obstacle::Restoring),
+            replica.lacks_snapshot.then_some(Obstacle::LostState),
             (!takes_part).then_some(Obstacle::Standing(replica.standing)),
             replica.leader.is_none().then_some(Obstacle::NoLeader),
-            (lag_slots > max_lag_slots).then_some(Obstacle::Behind { lag_slots }),
+            (lag_slots > max_lag_slots || may_be_barred).then_some(Obstacle::Behind { lag_slots }),
         ];
         by_severity.into_iter().flatten().next()
     }

@@ -304,3 +304,21 @@ async fn a_node_reports_whether_it_is_in_sync_and_its_lag() {
     let sync = cluster.group(behind).in_sync(u64::MAX).await;
     assert!(!sync.in_sync && sync.leader.is_none(), "{sync:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lacks_its_state_or_may_not_be_admitted_is_not_in_sync() {
+    use paxos::node::Obstacle;
+
+    let cluster = Cluster::start().await;
+    cluster.group(1).propose(text("a")).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    let mut status = cluster.group(1).status().await;
+    let obstacle = |status: &paxos::node::GroupStatus| status.in_sync(u64::MAX).obstacle;
+    status.replica.known = status.applied.next();
+    assert_eq!(obstacle(&status), None);
+    // An emptied node knows only the initial membership.
+    status.replica.membership.members.iter_mut().for_each(|member| member.storage = None);
+    assert_eq!(obstacle(&status), Some(Obstacle::Behind { lag_slots: 1 }));
+    status.replica.lacks_snapshot = true;
+    assert_eq!(obstacle(&status), Some(Obstacle::LostState));
+}
