@@ -38,7 +38,8 @@ impl Engine {
     }
 
     /// Opens the store in `directory`, or creates it. Fails with [`io::ErrorKind::InvalidData`] if the store
-    /// is corrupt, and with [`io::ErrorKind::Unsupported`] if the engine is not compiled in.
+    /// is corrupt, and with [`io::ErrorKind::Unsupported`] if the engine is not compiled in or the store has
+    /// another version's format.
     pub fn open(self, directory: &Path) -> io::Result<Arc<dyn BlobStore>> {
         // Both engines can panic on a corrupt file.
         panic::catch_unwind(|| self.open_unguarded(directory))
@@ -129,6 +130,26 @@ mod tests {
                 }
                 fs::remove_dir_all(&damaged).unwrap();
             }
+        }
+    }
+
+    #[test]
+    fn a_newer_format_is_not_reported_as_damage() {
+        // In redb, each of the two commit slots starts with the format.
+        for (engine, file, offsets) in
+            [(Engine::Fjall, "version", &[3][..]), (Engine::Redb, "blobs.redb", &[64, 192])]
+        {
+            if !engine.is_built_in() {
+                continue;
+            }
+            let directory = tempfile::tempdir().unwrap();
+            drop(engine.open(directory.path()).unwrap());
+            let file = directory.path().join(file);
+            let mut bytes = fs::read(&file).unwrap();
+            offsets.iter().for_each(|offset| bytes[*offset] += 1);
+            fs::write(&file, &bytes).unwrap();
+            assert_eq!(engine.open(directory.path()).unwrap_err().kind(), io::ErrorKind::Unsupported);
+            assert!(fs::read(&file).unwrap() == bytes, "{engine} has changed the file");
         }
     }
 

@@ -1,6 +1,12 @@
-//! The size of an engine's files.
+//! The size and format of an engine's files.
 
-use std::{fs, io, path::Path};
+use std::{fmt, fs, io, path::Path};
+
+/// The error for a store that is intact, but was written by another version of its engine.
+pub(crate) fn unsupported_format(detail: impl fmt::Display) -> io::Error {
+    let advice = "it was left unchanged, so run the release that wrote it, or rebuild this node";
+    io::Error::new(io::ErrorKind::Unsupported, format!("its format is not supported ({detail}); {advice}"))
+}
 
 /// The bytes allocated to the files under `path`. An engine may delete files during the walk.
 pub(crate) fn disk_usage(path: &Path) -> io::Result<u64> {

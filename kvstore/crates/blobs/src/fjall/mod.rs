@@ -4,7 +4,7 @@
 mod journal;
 
 use std::{
-    fmt, io,
+    fmt, fs, io,
     path::{Path, PathBuf},
     sync::{
         Mutex, PoisonError,
@@ -33,6 +33,8 @@ const STALENESS: f32 = 0.4;
 const MIN_GARBAGE_BYTES: u64 = 8 << 20;
 /// The open files reserved for journals, flushes and compactions.
 const OTHER_FILES: usize = 32;
+/// The disk format of this version of fjall.
+const FORMAT: u8 = 3;
 /// Shorter than any id, so it names no blob.
 const UNUSED_KEY: &[u8] = &[0];
 
@@ -50,6 +52,7 @@ pub struct FjallBlobs {
 impl FjallBlobs {
     /// Opens the store in `directory`, or creates it.
     pub fn open(directory: &Path) -> io::Result<Self> {
+        check_format(directory)?;
         let open = || {
             Database::builder(directory)
                 .cache_size(CACHE_BYTES)
@@ -122,6 +125,16 @@ impl FjallBlobs {
     }
 }
 
+/// Rejects a newer format, for which fjall returns the same error as for a corrupt marker.
+fn check_format(directory: &Path) -> io::Result<()> {
+    match fs::read(directory.join("version")).as_deref() {
+        Ok([b'F', b'J', b'L', format, ..]) if *format > FORMAT => {
+            Err(files::unsupported_format(format!("found fjall format {format}, expected {FORMAT}")))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn keyspace_options() -> KeyspaceCreateOptions {
     let separation = KvSeparationOptions::default()
         .separation_threshold(128)
@@ -168,7 +181,7 @@ fn to_io(error: fjall::Error) -> io::Error {
         fjall::Error::Poisoned => {
             io::Error::other("an earlier write or compaction failed; is the disk full?")
         }
-        fjall::Error::InvalidVersion(Some(_)) => io::Error::new(io::ErrorKind::Unsupported, error),
+        fjall::Error::InvalidVersion(Some(_)) => files::unsupported_format(error),
         error => io::Error::new(io::ErrorKind::InvalidData, error),
     }
 }
