@@ -70,6 +70,17 @@ pub struct Header {
     pub caveats: Vec<String>,
 }
 
+/// The header block. Later fields go here, because a new field of [`Header`] would break programs that
+/// construct one. Older releases ignore them.
+#[derive(Serialize, Deserialize)]
+struct HeaderBlock {
+    #[serde(flatten)]
+    header: Header,
+    /// The values of `CONFIG SET`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    settings: BTreeMap<String, String>,
+}
+
 /// The position and size of one group in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupHeader {
@@ -149,11 +160,19 @@ pub struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     /// Writes the magic number and the header.
-    pub fn new(mut to: W, header: &Header) -> io::Result<Self> {
+    pub fn new(to: W, header: &Header) -> io::Result<Self> {
+        Self::with_settings(to, header, BTreeMap::new())
+    }
+
+    pub(crate) fn with_settings(
+        mut to: W,
+        header: &Header,
+        settings: BTreeMap<String, String>,
+    ) -> io::Result<Self> {
         to.write_all(MAGIC)?;
         let mut writer =
             Self { to, checksum: crc32c::crc32c(MAGIC), block: Vec::new(), records: 0, bytes: 0 };
-        writer.block = serde_json::to_vec(header)?;
+        writer.block = serde_json::to_vec(&HeaderBlock { header: header.clone(), settings })?;
         writer.write_block(HEADER)?;
         Ok(writer)
     }
@@ -246,6 +265,7 @@ pub enum FileError {
 pub struct Reader<R> {
     from: R,
     header: Header,
+    settings: BTreeMap<String, String>,
     checksum: u32,
     /// The number of bytes verified so far.
     valid_bytes: u64,
@@ -270,6 +290,7 @@ impl<R: Read> Reader<R> {
         let mut reader = Self {
             from,
             header: Header::default(),
+            settings: BTreeMap::new(),
             checksum: crc32c::crc32c(MAGIC),
             valid_bytes: MAGIC.len() as u64,
             block: Vec::new(),
@@ -282,8 +303,9 @@ impl<R: Read> Reader<R> {
         if reader.block()? != HEADER {
             return Err(reader.damaged("the first block is not the header"));
         }
-        reader.header = serde_json::from_slice(&reader.block)
-            .map_err(|error| FileError::Newer(format!("an unsupported header ({error})")))?;
+        HeaderBlock { header: reader.header, settings: reader.settings } =
+            serde_json::from_slice(&reader.block)
+                .map_err(|error| FileError::Newer(format!("an unsupported header ({error})")))?;
         reader.next = reader.block.len();
         Ok(reader)
     }
@@ -291,6 +313,11 @@ impl<R: Read> Reader<R> {
     /// The backup's header.
     pub const fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// The settings that `CONFIG SET` had stored, by name.
+    pub(crate) const fn settings(&self) -> &BTreeMap<String, String> {
+        &self.settings
     }
 
     /// The sources of the function libraries. The list is complete once [`record`](Self::record) has returned

@@ -47,6 +47,7 @@ pub(crate) fn read_states_through(
         (0..shards.groups()).map(|_| Store::for_restore(shards, clock, revision)).collect();
     if let Some(first) = states.first_mut() {
         first.restore_users(backup.header().users.clone());
+        first.restore_settings(backup.settings().clone());
     }
     if let Some(cache) = cache {
         states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
@@ -129,7 +130,8 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
 
 /// Writes a complete backup of `groups`, in order.
 pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
-    let mut file = Writer::new(to, header)?;
+    let settings = groups.first().map(|(_, first)| first.settings().to_map()).unwrap_or_default();
+    let mut file = Writer::with_settings(to, header, settings)?;
     // The other groups have only copies of the first group's libraries.
     for (_, first) in groups.iter().take(1) {
         first.functions().sources().try_for_each(|source| file.library(source))?;

@@ -62,18 +62,28 @@ pub(super) async fn run(command: &BackupCommand) -> Result {
                 eprint_line!("saved {}", summary(&header));
                 return Ok(Exit::Ok);
             }
-            (header, client.output, Some(format!("saved {}", file.display())))
+            (header, client.output, format!("saved {}", file.display()))
         }
         BackupCommand::Verify(InspectOptions { file, output }) => {
             let header = verify(open_backup(file)?, file).map_err(|error| unreadable(file, &error))?;
-            (header, *output, Some(format!("{} is valid", file.display())))
+            (header, *output, format!("{} is valid", file.display()))
         }
-        BackupCommand::Show(options) => (open_backup(&options.file)?.header().clone(), options.output, None),
+        BackupCommand::Show(InspectOptions { file, output }) => {
+            let backup = open_backup(file)?;
+            match output {
+                OutputFormat::Json => {
+                    let mut object = to_json(backup.header());
+                    object["settings"] = json!(backup.settings());
+                    print_line!("{object}");
+                }
+                OutputFormat::Table => show(&backup),
+            }
+            return Ok(Exit::Ok);
+        }
     };
-    match (output, text) {
-        (OutputFormat::Json, _) => show_json(&header),
-        (OutputFormat::Table, Some(text)) => print_line!("{text}: {}", summary(&header)),
-        (OutputFormat::Table, None) => show(&header),
+    match output {
+        OutputFormat::Json => print_line!("{}", to_json(&header)),
+        OutputFormat::Table => print_line!("{text}: {}", summary(&header)),
     }
     Ok(Exit::Ok)
 }
@@ -151,10 +161,14 @@ pub(super) fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
-fn show(header: &Header) {
+fn show(backup: &Reader<impl io::Read>) {
+    let header = backup.header();
     print_line!("cluster   {}, taken at node {}", header.cluster, header.node);
     print_line!("taken     {}, by kvstore {}", utc(header.taken_at), header.version);
     print_line!("id        {}", header.id);
+    for (name, value) in backup.settings() {
+        print_line!("setting   {name} {value}");
+    }
     for caveat in &header.caveats {
         print_line!("note      {caveat}");
     }
@@ -166,13 +180,13 @@ fn show(header: &Header) {
     print(table);
 }
 
-fn show_json(header: &Header) {
+fn to_json(header: &Header) -> serde_json::Value {
     let mut object = json!(header);
     // Only the names: the rules contain password hashes.
     object["users"] = json!(header.users.keys().collect::<Vec<_>>());
     object["keys"] = json!(header.keys());
     object["bytes"] = json!(header.bytes());
-    print_line!("{object}");
+    object
 }
 
 /// Formats a Unix time in milliseconds, as in `2026-12-20 03:15:23 UTC`.

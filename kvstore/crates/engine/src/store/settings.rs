@@ -23,6 +23,11 @@ impl Settings {
         self.values.get(name).map(String::as_str)
     }
 
+    /// All stored values, by name.
+    pub fn to_map(&self) -> BTreeMap<String, String> {
+        self.values.clone()
+    }
+
     pub(crate) fn set(&mut self, values: impl IntoIterator<Item = (String, String)>) {
         self.values.extend(values);
         self.revision += 1;

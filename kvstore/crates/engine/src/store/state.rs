@@ -162,6 +162,13 @@ impl Store {
         }
     }
 
+    /// Adds the settings of a backup.
+    pub fn restore_settings(&mut self, settings: BTreeMap<String, String>) {
+        if !settings.is_empty() {
+            self.settings.set(settings);
+        }
+    }
+
     /// The function libraries.
     pub const fn functions(&self) -> &Functions {
         &self.functions
