@@ -9,10 +9,13 @@ mod format;
 mod offline;
 pub(crate) mod states;
 
-pub(crate) use self::states::{describe, read_states_through, save_initial_snapshots, write};
 pub use self::{
     format::{FileError, GroupHeader, Header, Reader, Record, Writer},
     offline::{DirectoryError, Source, save_directory},
+};
+pub(crate) use self::{
+    offline::lock as lock_directory,
+    states::{describe, read_states_through, save_initial_snapshots, write},
 };
 #[doc(hidden)]
 pub use crate::compat::backup::*;

@@ -23,7 +23,7 @@ use super::{
     format::Header,
     states::{describe, write},
 };
-use crate::values::{DAMAGED, ValueDirectory, ValueStore};
+use crate::values::{ABANDONED, DAMAGED, ValueDirectory, ValueStore};
 
 /// The memory for values if the node keeps them on disk.
 const VALUE_CACHE_BYTES: u64 = 64 << 20;
@@ -151,7 +151,7 @@ fn temporary_copy(directory: &Path, parent: &Path) -> Result<TempDir, DirectoryE
 }
 
 /// Takes a store's lock, if it has one, so that no node opens the store meanwhile. Writes nothing.
-fn lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
+pub(crate) fn lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
     let file = directory.join("lock");
     let lock = match File::open(&file) {
         Ok(lock) => lock,
@@ -171,7 +171,9 @@ fn copy_all(from: &Path, to: &Path) -> Result<(), DirectoryError> {
     for entry in fs::read_dir(from).map_err(failed("listing", from))? {
         let entry = entry.map_err(failed("listing", from))?;
         // The copy may be inside the directory that is being copied.
-        if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX) || entry.file_name() == DAMAGED {
+        if entry.file_name().to_string_lossy().starts_with(COPY_PREFIX)
+            || [DAMAGED, ABANDONED].iter().any(|name| entry.file_name() == *name)
+        {
             continue;
         }
         let (from, to) = (entry.path(), to.join(entry.file_name()));

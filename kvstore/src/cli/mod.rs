@@ -18,11 +18,13 @@ pub(crate) mod options;
 mod program;
 mod redis_conf;
 mod request;
+mod restart;
 mod runtime;
 mod serve;
 mod status;
 mod systemd;
 mod terminal;
+mod values;
 
 pub use self::{
     failure::{Exit, Failure},

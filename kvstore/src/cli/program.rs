@@ -17,6 +17,7 @@ use super::{
     runtime::{block_on, unless_interrupted},
     serve, status,
     terminal::{self, eprint_line},
+    values,
 };
 use crate::output;
 
@@ -66,6 +67,9 @@ enum Action {
     Export(Box<export::ExportOptions>),
     /// Import the keys of a running Redis, Valkey or Redis Cluster, or of a file
     Import(Box<import::ImportOptions>),
+    /// Manage the value store of a stopped node
+    #[command(subcommand)]
+    Values(values::ValuesCommand),
     /// Show the leader, or transfer leadership
     Leader(admin::LeaderOptions),
     /// Benchmark a running cluster or a Redis server
@@ -134,6 +138,7 @@ fn parse_and_run() -> Result {
         Action::Backup(action) => block_on(backup::run(&action)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options)),
+        Action::Values(action) => values::run(&action),
         Action::Leader(options) => block_on(admin::leader(&options)),
         Action::Bench(command) => block_on(bench::run(*command)),
         Action::Config(action) => config::run(&action, &CommandLine::command()),

@@ -1,9 +1,6 @@
 //! `kvstore serve`: runs one node until it is stopped.
 
-use std::{
-    collections::BTreeMap, env, io, os::unix::process::CommandExt as _, path::PathBuf, process::Command,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 
 use clap::{
     Args, ValueEnum,
@@ -19,6 +16,7 @@ use tracing_subscriber::EnvFilter;
 use super::{
     credentials::{TlsOptions, read_password},
     failure::{Exit, Failure, Result},
+    restart,
     runtime::{Signals, block_on_threads},
     systemd,
 };
@@ -376,8 +374,11 @@ fn disable_huge_pages() {
 
 async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
     let mut signals = Signals::new()?;
+    // systemd starts its watchdog at `READY`, which a restarted process has already reported.
+    let is_watched = restart::resume();
     let node = tokio::select! {
         node = Node::start(config) => node?,
+        never = systemd::feed_watchdog(|| is_watched) => match never {},
         why = stop_signal(&mut signals, &stdin_closed) => {
             tracing::info!(why, "stopped during startup");
             return Ok(Exit::Ok);
@@ -400,22 +401,13 @@ async fn serve(config: Config, stdin_closed: CancellationToken) -> Result {
     let never = CancellationToken::new();
     tokio::select! {
         () = node.shutdown() => if restart.is_some() {
-            tracing::error!(error = %restart_process(), "cannot restart; start the node again");
+            tracing::error!(error = %restart::exec(), "cannot restart; start the node again");
         },
+        never = systemd::feed_watchdog(|| restart.is_some()) => match never {},
         why = stop_signal(&mut signals, &never) => tracing::warn!(why, "second signal: stopping immediately"),
     }
     outcome?;
     Ok(Exit::Ok)
-}
-
-/// Replaces this process with a new one that has the same ID and arguments, so that no supervisor is needed.
-/// Returns only if that fails.
-fn restart_process() -> io::Error {
-    output::errors().flush(Duration::from_secs(1));
-    match env::current_exe() {
-        Ok(program) => Command::new(program).args(env::args_os().skip(1)).exec(),
-        Err(error) => error,
-    }
 }
 
 /// Waits for a reason to stop. `SIGHUP` is ignored: it reloads certificates, and log rotation sends it too.

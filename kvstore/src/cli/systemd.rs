@@ -31,18 +31,20 @@ pub(super) async fn supervise(node: &Node) -> Infallible {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    // Separate from `status`, which waits for groups that may be busy installing a snapshot.
-    let watchdog = async {
-        let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
-        loop {
-            if node.is_alive() {
-                notify(NotifyState::Watchdog);
-            }
-            tokio::time::sleep(timeout / 3).await;
-        }
-    };
     tokio::select! {
         never = status => never,
-        never = watchdog => never,
+        // Separate from `status`, which waits for groups that may be busy installing a snapshot.
+        never = feed_watchdog(|| node.is_alive()) => never,
+    }
+}
+
+/// Pings the watchdog, at once and then periodically, whenever `is_alive` holds.
+pub(super) async fn feed_watchdog(is_alive: impl Fn() -> bool) -> Infallible {
+    let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+    loop {
+        if is_alive() {
+            notify(NotifyState::Watchdog);
+        }
+        tokio::time::sleep(timeout / 3).await;
     }
 }

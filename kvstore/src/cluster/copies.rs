@@ -1,14 +1,13 @@
 //! Whether other nodes have the data that this node is about to discard.
 //!
 //! Being a member is not enough: a node that is joining, repairing or far behind may be waiting for a
-//! snapshot from this one.
+//! snapshot from this one. Only a node's own answer counts, so a release that cannot be asked has no copy.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::BytesMut;
 use futures_util::future::join_all;
-use kvstore_engine::ClusterVersion;
-use paxos::{NodeId, Role, Slot, node::GroupStatus};
+use paxos::{NodeId, Slot, node::GroupStatus};
 
 use super::{calls::Callee, state::Cluster};
 use crate::resp::write;
@@ -31,20 +30,20 @@ impl Copies {
             (node, decode(&reply.unwrap_or_default()))
         };
         let copies = join_all(cluster.calls.callees().into_iter().map(ask)).await;
-        // Older releases cannot be asked. They have no value store, and catch up before they become voters.
-        let older = cluster.peers.announcing(|peer| peer.version < ClusterVersion::V4);
         cluster.statuses().await.iter().enumerate().all(|(group, GroupStatus { replica, .. })| {
-            replica.membership.members.iter().any(|member| {
-                member.role == Role::Voter && older.contains(&member.node)
-                    || can_replace(&copies, member.node, group, replica.trimmed)
-            })
+            let mut members = replica.membership.members.iter();
+            members.any(|member| can_replace(&copies, member.node, group, replica.trimmed))
         })
     }
 
     /// Answers [`COPIES_REQUEST`].
     pub(crate) async fn report(&self, cluster: &Cluster, reply: &mut BytesMut) {
         let statuses = cluster.statuses().await;
-        let is_offered = !self.is_withdrawn.load(Relaxed);
+        // A failed read is recorded before the repair withdraws the copies.
+        let is_damaged = |status: &GroupStatus| {
+            cluster.value_store().is_some_and(|store| store.cache.damage(status.replica.group.0).is_some())
+        };
+        let is_offered = !self.is_withdrawn.load(Relaxed) && !statuses.iter().any(is_damaged);
         write::array(reply, statuses.len());
         for status in statuses {
             let is_intact = is_offered && status.halted.is_none() && !status.replica.lacks_snapshot;

@@ -10,10 +10,22 @@ use paxos::directory;
 
 /// A damaged store. It is kept until the repair is complete, because no other node may have the data.
 pub(crate) const DAMAGED: &str = "values.damaged";
+/// The store of a repair that was abandoned. Only the operator deletes it.
+pub(crate) const ABANDONED: &str = "values.abandoned";
 /// An empty file that makes the next start repair the store.
 const REPAIR: &str = "values.repair";
 /// A store that is temporary or half deleted. Every start removes it.
 const SCRATCH: &str = "values.tmp";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PutBackError {
+    #[error("there is no {DAMAGED}, so no store was set aside or its repair is complete")]
+    NothingSetAside,
+    #[error("{ABANDONED} is left from an earlier repair; delete it or move it away")]
+    Occupied,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// Names and moves the stores in one data directory. The caller holds that directory's lock.
 #[derive(Clone, Debug)]
@@ -63,6 +75,25 @@ impl ValueDirectory {
         ignore_missing(fs::remove_file(self.0.join(REPAIR)))
     }
 
+    /// Undoes [`set_aside`](Self::set_aside). Returns where the store that it replaces is kept, if there was
+    /// one. Can be repeated after a crash.
+    pub(crate) fn put_back(&self) -> Result<Option<PathBuf>, PutBackError> {
+        let damaged = self.damaged().ok_or(PutBackError::NothingSetAside)?;
+        let engine = if damaged.join("blobs.redb").exists() { Engine::Redb } else { Engine::Fjall };
+        let abandoned = self.0.join(ABANDONED);
+        if let Some(current) = self.engine() {
+            if abandoned.exists() {
+                return Err(PutBackError::Occupied);
+            }
+            fs::rename(self.store(current), &abandoned)?;
+        }
+        ignore_missing(fs::remove_file(self.0.join(REPAIR)))?;
+        directory::sync(&self.0)?;
+        fs::rename(damaged, self.store(engine))?;
+        directory::sync(&self.0)?;
+        Ok(abandoned.exists().then_some(abandoned))
+    }
+
     /// Deletes a closed store. The rename comes first, so that a crash cannot leave part of it in place.
     pub(crate) fn remove(&self, store: &Path) -> io::Result<()> {
         self.remove_scratch()?;
@@ -98,5 +129,26 @@ mod tests {
         }
         assert_eq!(fs::read_to_string(directory.damaged().unwrap().join("file")).unwrap(), "complete");
         assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn putting_a_store_back_deletes_nothing() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = ValueDirectory::new(data_dir.path());
+        let file = directory.store(Engine::Redb).join("blobs.redb");
+        let replace_store = || {
+            directory.set_aside(Engine::Redb).unwrap();
+            fs::create_dir(directory.store(Engine::Fjall)).unwrap();
+            directory.request_repair().unwrap();
+        };
+        fs::create_dir(directory.store(Engine::Redb)).unwrap();
+        fs::write(&file, "old").unwrap();
+        assert!(matches!(directory.put_back(), Err(PutBackError::NothingSetAside)));
+        replace_store();
+        assert!(directory.put_back().unwrap().unwrap().is_dir());
+        assert_eq!((directory.engine(), directory.needs_repair()), (Some(Engine::Redb), false));
+        assert_eq!(fs::read_to_string(&file).unwrap(), "old");
+        replace_store();
+        assert!(matches!(directory.put_back(), Err(PutBackError::Occupied)));
     }
 }

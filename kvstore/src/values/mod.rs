@@ -6,6 +6,6 @@ mod directory;
 mod store;
 
 pub(crate) use self::{
-    directory::{DAMAGED, ValueDirectory},
+    directory::{ABANDONED, DAMAGED, ValueDirectory},
     store::{ValueCacheReport, ValueStore},
 };

@@ -130,7 +130,9 @@ pub(in crate::node) fn open_machines(
     };
     // Even a store that is known to be damaged is opened first, to be sure that nothing else has it open.
     let why = match open() {
-        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return Err(error.into()),
+        Err(error) if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::Unsupported) => {
+            return Err(error.into());
+        }
         Err(error) if error.kind() == io::ErrorKind::InvalidData => error.to_string(),
         opened if !directory.needs_repair() => return Ok(opened?),
         _ => "the previous run found damage".to_owned(),
@@ -138,7 +140,7 @@ pub(in crate::node) fn open_machines(
     tracing::error!(
         why,
         "the value store is damaged; moving it to {DAMAGED} and rebuilding it. If no other node has the data, \
-         restore a backup"
+         stop this node and run 'kvstore values put-back', or restore a backup"
     );
     directory.set_aside(engine)?;
     Ok(open()?)

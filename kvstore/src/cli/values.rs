@@ -1,0 +1,39 @@
+//! `kvstore values`: works on the value store of a stopped node.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use clap::Subcommand;
+
+use super::{
+    failure::{Exit, Failure, Result},
+    terminal::print_line,
+};
+use crate::{
+    backup::{DirectoryError, lock_directory},
+    values::ValueDirectory,
+};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum ValuesCommand {
+    /// Abandon a repair that cannot finish, and use the store that it set aside again
+    PutBack {
+        /// The data directory of a stopped node
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
+}
+
+pub(super) fn run(ValuesCommand::PutBack { data_dir }: &ValuesCommand) -> Result {
+    let failed = || format!("cannot put back the value store of {}", data_dir.display());
+    let _lock = match lock_directory(data_dir) {
+        Err(DirectoryError::InUse) => return Err(Failure::error(failed() + ": stop the node first")),
+        lock => lock.with_context(failed)?,
+    };
+    let abandoned = ValueDirectory::new(data_dir).put_back().with_context(failed)?;
+    print_line!("the value store is back in place; start the node");
+    if let Some(path) = abandoned {
+        print_line!("once it is ready, delete {}", path.display());
+    }
+    Ok(Exit::Ok)
+}
