@@ -68,7 +68,15 @@ fn assess_group(replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
     }
     let (all, needed, up) = (voters.len(), voters.len() / 2 + 1, voters.len() - down.len());
     let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
-    let tolerance = match up.saturating_sub(needed) {
+    // A voter without the data, or without a vote, cannot stand in for one that fails.
+    let is_behind = |group: &GroupReport| !group.in_sync && !group.halted;
+    let behind: Vec<u64> = replicas
+        .iter()
+        .filter(|(node, group)| voters.contains(node) && is_behind(group))
+        .map(|(node, _)| *node)
+        .collect();
+    let spare = up.saturating_sub(behind.len() + needed);
+    let tolerance = match spare {
         0 => "no failure is tolerated".to_owned(),
         1 => "1 failure is tolerated".to_owned(),
         spare => format!("{spare} failures are tolerated"),
@@ -84,15 +92,20 @@ fn assess_group(replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
             "an election takes a moment; if this persists, check that the nodes can reach each other";
         (Health::Down, format!("group {} has no leader: {advice}", newest.group))
     } else if !down.is_empty() {
-        let tolerance = if up == needed { "one more failure stops writes" } else { &tolerance };
-        (Health::Warning, format!("degraded, {status} and {tolerance}: start {}", list(&down, "and")))
+        let tolerance = if spare == 0 { "one more failure stops writes" } else { &tolerance };
+        let wait = if behind.is_empty() {
+            String::new()
+        } else {
+            format!(", and wait for {}", list(&behind, "and"))
+        };
+        (Health::Warning, format!("degraded, {status} and {tolerance}: start {}{wait}", list(&down, "and")))
     } else if !unreachable.is_empty() {
         let nodes = list(&unreachable, "and");
         let advice = "check --advertise-resp, firewalls and the password";
         (Health::Warning, format!("{status}, but clients cannot reach {nodes} from here: {advice}"))
     } else if let Some((node, group)) = replicas.iter().find(|(_, group)| !group.in_sync) {
         let why = group.out_of_sync.as_deref().unwrap_or("it is catching up");
-        (Health::Warning, format!("{status}, but node {node} is behind: {why}"))
+        (Health::Warning, format!("{status}, but node {node} is behind: {why}; meanwhile {tolerance}"))
     } else {
         (Health::Good, format!("{status}, {tolerance}"))
     })
@@ -155,6 +168,16 @@ mod tests {
         changed[1].alarms.push("full".into());
         check(&changed, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: full");
         (changed[2].groups[0].in_sync, changed[2].groups[0].out_of_sync) = (false, Some("slow".into()));
-        check(&changed, Health::Warning, "3 of 3 voters are up, but node 3 is behind: slow");
+        check(
+            &changed,
+            Health::Warning,
+            "3 of 3 voters are up, but node 3 is behind: slow; meanwhile no failure is",
+        );
+
+        let mut four: Vec<Report> = (1..=4).map(|node| report(node, 5, Some(1))).collect();
+        check(&four, Health::Warning, "degraded, 4 of 5 voters are up and 1 failure is tolerated");
+        four[3].groups[0].in_sync = false;
+        let stops = "degraded, 4 of 5 voters are up and one more failure stops writes: start node 5, and wait for node 4";
+        check(&four, Health::Warning, stops);
     }
 }

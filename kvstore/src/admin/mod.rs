@@ -7,6 +7,7 @@ pub(crate) mod membership;
 mod outcome;
 mod prometheus;
 mod report;
+mod startup;
 pub(crate) mod status;
 mod warnings;
 
@@ -15,5 +16,9 @@ pub use self::{
     outcome::{Outcome, Reason},
     report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
 };
-pub(crate) use self::{prometheus::prometheus, warnings::log_identity_warnings};
+pub(crate) use self::{
+    prometheus::prometheus,
+    startup::{Stage, Startup},
+    warnings::log_identity_warnings,
+};
 pub use crate::{cluster::LeaderChange, services::metrics::Second};

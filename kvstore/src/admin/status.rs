@@ -1,5 +1,7 @@
 //! Collects this node's [`Report`].
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use paxos::{
     GroupId, Member, NodeId, Role,
     core::{Standing, Status},
@@ -52,7 +54,12 @@ pub(crate) async fn report_without_data_size(
     let (mut groups, mut alarms) = (Vec::new(), Vec::new());
     for (replica, status) in cluster.replicas.iter().zip(cluster.statuses().await) {
         alarms.extend(group_alarms(replica, &status).map(|alarm| format!("group {} {alarm}", replica.id())));
-        groups.push(group_report(replica, &status, members(cluster, replica, &status.replica, listener)));
+        groups.push(group_report(
+            cluster,
+            replica,
+            &status,
+            members(cluster, replica, &status.replica, listener),
+        ));
     }
     alarms.extend(identity_warnings(cluster));
     alarms.extend(cluster.directory.tls().alarms());
@@ -128,10 +135,16 @@ pub(super) fn members(
     status.membership.members.iter().map(report).collect()
 }
 
-fn group_report(replica: &Replica, group: &GroupStatus, members: Vec<MemberReport>) -> GroupReport {
+fn group_report(
+    cluster: &Cluster,
+    replica: &Replica,
+    group: &GroupStatus,
+    members: Vec<MemberReport>,
+) -> GroupReport {
     let status = &group.replica;
     let ballot = status.leader.unwrap_or(status.promised);
     let (sync, hash) = (group.in_sync(MAX_READY_LAG_SLOTS), status.checkpoint);
+    let out_of_sync = sync.obstacle.as_ref().map(describe).or_else(|| pending_admission(cluster, status));
     let standing = match status.standing {
         Standing::Voter => "voter",
         Standing::Learner => "learner",
@@ -146,8 +159,8 @@ fn group_report(replica: &Replica, group: &GroupStatus, members: Vec<MemberRepor
         ballot: BallotReport { round: ballot.round, node: ballot.node.0 },
         standing: standing.into(),
         halted: group.halted.is_some(),
-        in_sync: sync.in_sync,
-        out_of_sync: sync.obstacle.as_ref().map(describe),
+        in_sync: out_of_sync.is_none(),
+        out_of_sync,
         chosen: status.chosen.0,
         applied: group.applied.0,
         lag: sync.lag_slots,
@@ -170,6 +183,16 @@ fn group_report(replica: &Replica, group: &GroupStatus, members: Vec<MemberRepor
     }
 }
 
+/// Why stopping another node is not safe yet, although this replica keeps up.
+fn pending_admission(cluster: &Cluster, status: &Status) -> Option<String> {
+    let own = status.membership.member(cluster.settings.node)?;
+    if own.storage.is_none() {
+        return Some("the leader has not recorded its disk ID yet".into());
+    }
+    (own.role == Role::Learner && cluster.availability.awaits_promotion.load(Relaxed))
+        .then(|| "it has not become a voter of the restored cluster yet".into())
+}
+
 /// Why a replica is not in sync, and what to do.
 fn describe(obstacle: &Obstacle) -> String {
     match obstacle {
@@ -183,6 +206,7 @@ fn describe(obstacle: &Obstacle) -> String {
             fetch.peer, fetch.done_bytes, fetch.total_bytes
         ),
         Obstacle::Restoring(slot) => format!("it is restoring the snapshot at slot {slot}"),
+        Obstacle::LostState => "it has lost its data, and is waiting for another node's snapshot".into(),
         Obstacle::Standing(Standing::Joining) => {
             "it has not joined yet: run 'kvstore member add' for this node".into()
         }

@@ -5,7 +5,7 @@
 //! and names no master. It still accepts connections, for operators and liveness probes.
 
 use std::{
-    sync::atomic::{AtomicU8, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -39,11 +39,15 @@ impl Availability {
 
 /// Holds the current [`Availability`], which every command reads without a lock.
 #[derive(Debug, Default)]
-pub(crate) struct AvailabilityMonitor(AtomicU8);
+pub(crate) struct AvailabilityMonitor {
+    current: AtomicU8,
+    /// This node is an initial member of a restored cluster, and is not ready until it is a voter.
+    pub(crate) awaits_promotion: AtomicBool,
+}
 
 impl AvailabilityMonitor {
     pub(crate) fn get(&self) -> Availability {
-        match self.0.load(Relaxed) {
+        match self.current.load(Relaxed) {
             0 => Availability::Serving,
             1 => Availability::CutOff,
             _ => Availability::Removed,
@@ -82,7 +86,7 @@ impl AvailabilityMonitor {
             } else {
                 Availability::Serving
             };
-            if self.0.swap(availability as u8, Relaxed) != availability as u8 {
+            if self.current.swap(availability as u8, Relaxed) != availability as u8 {
                 view.notify();
                 if let Some(reason) = availability.reason() {
                     on_lost(reason);

@@ -192,7 +192,9 @@ pub(super) async fn serve_http(
     stop: watch::Receiver<bool>,
 ) {
     shared.server.cluster.peers.attach(node);
-    crate::server::http::serve(shared.server.clone(), doors, stopped(stop)).await;
+    let site = crate::server::http::Site::starting(Arc::new(admin::Startup::new()));
+    site.attach(&shared.server);
+    crate::server::http::serve(site, doors, stopped(stop)).await;
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {

@@ -7,6 +7,7 @@ use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 
 use super::{
     ValueStorage,
+    stranded::Stranded,
     values::{Restart, ValueError},
 };
 use crate::{backup::FileError, net::TlsConfigError};
@@ -135,7 +136,7 @@ pub(super) enum Cause {
     Group(u32, NodeError),
     #[error(
         "the value store was damaged and is now in {store}, but group {group} cannot be rebuilt; if this node \
-         is the only member, restore a backup ({error})"
+         is the only member, restore a backup, or retry the store with 'kvstore values put-back' ({error})"
     )]
     Unrepairable { group: u32, store: PathBuf, error: StorageError },
     #[error(
@@ -156,6 +157,8 @@ pub(super) enum Cause {
     StartupAborted(tokio::task::JoinError),
     #[error("node {0} must restart {1}")]
     Restart(u64, Restart),
+    #[error("node {0} cannot continue: {1}")]
+    Stranded(u64, Stranded),
     #[error("node {0} has halted: {1}")]
     Halted(u64, String),
     #[error("node {0} has stopped serving {1} unexpectedly; see its log")]

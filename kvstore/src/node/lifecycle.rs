@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use paxos::{Ballot, node::Group};
-use paxos_transports::tcp::{Tcp, TcpConfig};
+use paxos_transports::tcp::{Security, Tcp, TcpConfig};
 use tokio::sync::watch;
 
 use super::{
@@ -13,9 +13,10 @@ use super::{
     discovery::Introduction,
     error::{Cause, ConfigError, Error},
     listeners::{Addresses, Ports},
+    manifest::Manifest,
     membership::MembershipTask,
     open_files,
-    server::Servers,
+    server::{Groups, Servers, Starting},
     store,
 };
 use crate::net::NodeTls;
@@ -49,52 +50,11 @@ impl Node {
         // Bind before opening the store: if the node is already running, "address in use" is clearer.
         let ports = Ports::bind(&config)?;
         config.max_clients = open_files::reserve(&config)?;
-        let stored = directory::load(&config)?;
-        if config.restore.is_some() && stored.as_ref().is_some_and(|stored| !stored.must_load_backup()) {
-            tracing::warn!(
-                "--restore is ignored, because this data directory already belongs to the restored cluster"
-            );
-        }
-        let mut manifest = match &stored {
-            Some(stored) => directory::with_new_addresses(&config, stored),
-            None => bootstrap::new_manifest(&config, &security).await?,
-        };
-
-        let addresses = ports.addresses(&config, &manifest.peer);
-        let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
-        tls.clients.clone_from(&addresses.tls_resp);
-        tls.client_auth = config.tls.client_auth;
+        let starting = Starting::new(ports);
+        let Loaded { manifest, has_cluster_moved, addresses, tls, consensus, groups } =
+            starting.serve_during(Box::pin(load(&config, &security, &starting))).await?;
         let endpoint = tls.endpoint(&addresses.resp);
-        let introduction = Introduction {
-            groups: manifest.groups,
-            name: manifest.name.clone(),
-            clients: endpoint.clone(),
-            backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
-        };
-        let tcp = TcpConfig {
-            introduction: introduction.encode(),
-            max_inbound_connections: open_files::MAX_PEER_CONNECTIONS,
-            ..TcpConfig::new(manifest.listen.as_deref().unwrap_or(&manifest.peer))
-        };
-        let transport = Tcp::bind_with(tcp, security.clone()).map_err(Cause::Transport)?;
-
-        // The manifest is normally written under the store's lock. A restore records its random cluster id
-        // first, so that it resumes under the same id if it is interrupted.
-        let loads_backup = manifest.must_load_backup();
-        if loads_backup {
-            manifest.write(&config.data_dir)?;
-        }
-        let (consensus, machines) = store::open(&config, &manifest, transport, security.clone()).await?;
-        let consensus = Arc::new(consensus);
-        if let Some(backup) = &mut manifest.backup {
-            backup.done |= loads_backup;
-        }
-        if stored.as_ref() != Some(&manifest) {
-            manifest.write(&config.data_dir)?;
-        }
-
-        let servers =
-            Servers::start(&config, &manifest, &consensus, machines, ports, &addresses, tls).await?;
+        let servers = Servers::start(&config, &manifest, &consensus, groups, starting, &addresses, tls);
         tracing::info!(
             node = config.id,
             resp = addresses.resp,
@@ -107,9 +67,10 @@ impl Node {
         if let Some(first) = servers.groups.first() {
             servers.background.spawn(log_leader_changes(first.leader()));
         }
-        let has_cluster_moved = stored.is_some_and(|stored| directory::has_cluster_moved(&config, &stored));
-        let (data_dir, groups) = (config.data_dir.clone(), servers.groups.clone());
-        let membership = MembershipTask { manifest, data_dir, groups, security, endpoint, has_cluster_moved };
+        let (data_dir, groups, promotion) =
+            (config.data_dir.clone(), servers.groups.clone(), servers.promotion());
+        let membership =
+            MembershipTask { manifest, data_dir, groups, security, endpoint, has_cluster_moved, promotion };
         servers.background.spawn(membership.run());
         Ok(Self { id: config.id, addresses, request_timeout: config.request_timeout(), servers, consensus })
     }
@@ -119,7 +80,8 @@ impl Node {
         &self.addresses
     }
 
-    /// Whether every group has a leader and this node has caught up with it, as `/readyz` reports.
+    /// Whether every group has a leader, and this node has its data and is admitted with its disk, as
+    /// `/readyz` reports.
     pub async fn is_ready(&self) -> bool {
         self.servers.is_ready().await
     }
@@ -136,6 +98,7 @@ impl Node {
             () = self.servers.shutdown_requested() => return Ok(()),
             reason = self.consensus.halted() => Cause::Halted(self.id, reason),
             restart = self.servers.restart_requested() => Cause::Restart(self.id, restart),
+            why = self.servers.stranded() => Cause::Stranded(self.id, why),
             () = self.servers.resp.ended() => Cause::ServiceEnded(self.id, "Redis clients"),
             () = self.servers.http.ended() => Cause::ServiceEnded(self.id, "HTTP"),
         };
@@ -168,6 +131,69 @@ impl Node {
         }
         servers.http.stop(FLUSH_TIMEOUT).await;
     }
+}
+
+/// A node that is ready to serve clients.
+struct Loaded {
+    manifest: Manifest,
+    has_cluster_moved: bool,
+    addresses: Addresses,
+    tls: NodeTls,
+    consensus: Arc<paxos::Node>,
+    groups: Groups,
+}
+
+/// The slow part of the startup: finds the cluster, opens the data directory and starts the groups.
+async fn load(config: &Config, security: &Security, starting: &Starting) -> Result<Loaded, Error> {
+    let stored = directory::load(config)?;
+    if config.restore.is_some() && stored.as_ref().is_some_and(|stored| !stored.must_load_backup()) {
+        tracing::warn!(
+            "--restore is ignored, because this data directory already belongs to the restored cluster"
+        );
+    }
+    let mut manifest = if let Some(stored) = &stored {
+        directory::with_new_addresses(config, stored)
+    } else {
+        starting.progress.begin("looking for its cluster", 0);
+        bootstrap::new_manifest(config, security).await?
+    };
+
+    let addresses = starting.ports.addresses(config, &manifest.peer);
+    let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
+    tls.clients.clone_from(&addresses.tls_resp);
+    tls.client_auth = config.tls.client_auth;
+    let introduction = Introduction {
+        groups: manifest.groups,
+        name: manifest.name.clone(),
+        clients: tls.endpoint(&addresses.resp),
+        backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
+    };
+    let tcp = TcpConfig {
+        introduction: introduction.encode(),
+        max_inbound_connections: open_files::MAX_PEER_CONNECTIONS,
+        ..TcpConfig::new(manifest.listen.as_deref().unwrap_or(&manifest.peer))
+    };
+    let transport = Tcp::bind_with(tcp, security.clone()).map_err(Cause::Transport)?;
+
+    // The manifest is normally written under the store's lock. A restore records its random cluster id
+    // first, so that it resumes under the same id if it is interrupted.
+    let loads_backup = manifest.must_load_backup();
+    if loads_backup {
+        manifest.write(&config.data_dir)?;
+    }
+    let (consensus, machines) =
+        store::open(config, &manifest, transport, security.clone(), &starting.progress).await?;
+    let consensus = Arc::new(consensus);
+    if let Some(backup) = &mut manifest.backup {
+        backup.done |= loads_backup;
+    }
+    if stored.as_ref() != Some(&manifest) {
+        manifest.write(&config.data_dir)?;
+    }
+
+    let groups = Groups::start(config, &manifest, &consensus, machines).await?;
+    let has_cluster_moved = stored.is_some_and(|stored| directory::has_cluster_moved(config, &stored));
+    Ok(Loaded { manifest, has_cluster_moved, addresses, tls, consensus, groups })
 }
 
 /// Logs the first group only, so that many groups do not flood the log.

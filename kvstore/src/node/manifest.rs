@@ -106,6 +106,11 @@ impl Manifest {
         self.backup.as_ref().is_some_and(|backup| !backup.done) && self.is_first_member()
     }
 
+    /// Whether this node joins a restored cluster as an initial member, and has not become a voter yet.
+    pub(super) fn awaits_promotion(&self) -> bool {
+        self.backup.as_ref().is_some_and(|backup| !backup.done) && !self.is_first_member()
+    }
+
     fn is_first_member(&self) -> bool {
         self.members.keys().next() == Some(&self.node)
     }

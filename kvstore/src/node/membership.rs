@@ -10,6 +10,7 @@ use super::{
     discovery::{self, Introduction, PEER_TIMEOUT, RETRY_DELAY},
     error::{PeerError, SeedErrors},
     manifest::{Manifest, RestoreState},
+    server::Promotion,
 };
 use crate::{
     admin::{Outcome, Reason},
@@ -40,6 +41,7 @@ pub(super) struct MembershipTask {
     pub(super) endpoint: String,
     /// Whether `--cluster` gave all nodes new addresses, which allows this node to update its own.
     pub(super) has_cluster_moved: bool,
+    pub(super) promotion: Promotion,
 }
 
 impl MembershipTask {
@@ -127,7 +129,9 @@ impl MembershipTask {
         match &self.manifest.backup {
             Some(_) if self.manifest.join.is_empty() => self.report_missing_members().await,
             Some(backup) if !backup.done => {
+                self.promotion.wait_until_safe().await;
                 self.retry(&format!("KV.MEMBER PROMOTE {}", self.manifest.node)).await;
+                self.promotion.finish();
                 tracing::info!("this node has caught up and is now a voter");
                 let backup = Some(RestoreState { done: true, ..backup.clone() });
                 if let Err(error) = (Manifest { backup, ..self.manifest.clone() }).write(&self.data_dir) {

@@ -30,12 +30,14 @@ mod discovery;
 mod error;
 mod lifecycle;
 mod listeners;
+mod loading;
 mod manifest;
 mod membership;
 mod open_files;
 mod restore;
 mod server;
 mod store;
+mod stranded;
 mod tasks;
 mod values;
 

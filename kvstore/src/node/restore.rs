@@ -4,10 +4,13 @@
 //! starts alone, under a new random cluster id. The others join it and become voters once they have caught
 //! up. Their copies of the file therefore cannot cause divergence, and nodes of the old cluster are rejected.
 
-use std::{fs::File, io::BufReader, path::Path};
+use std::{fs::File, io::BufReader, path::Path, time::Duration};
 
-use kvstore_engine::{Shards, ValueCache};
-use paxos::{ClusterId, Member, NodeId, SnapshotStore};
+use kvstore_engine::{
+    Machine, Shards, Store, ValueCache,
+    eviction::{EvictionPolicy, EvictionSettings, UsageTracker},
+};
+use paxos::{ClusterId, Member, NodeId, Slot, SnapshotStore};
 use paxos_transports::tcp::Security;
 
 use super::{
@@ -16,7 +19,10 @@ use super::{
     error::{Cause, ConfigError, Error, PeerError},
     manifest::{Manifest, RestoreState},
 };
-use crate::backup::{self, FileError, Reader};
+use crate::{
+    backup::{self, FileError, Reader},
+    settings::size::Size,
+};
 
 pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {
     let opened = File::open(file).map_err(FileError::Io);
@@ -87,11 +93,44 @@ pub(super) fn load(
     let reader = open_backup(file)?;
     let keys = reader.header().keys();
     tracing::info!(keys, taken_at = reader.header().taken_at, "restoring {}", file.display());
-    let states = backup::read_states_through(cache, reader, Shards::new(manifest.groups))
+    let mut states = backup::read_states_through(cache, reader, Shards::new(manifest.groups))
         .map_err(|error| Cause::DirectoryIo("write to", config.data_dir.clone(), error))?
         .map_err(|error| Cause::Backup(file.clone(), error))?;
+    prevent_eviction(config, &mut states);
     let voter = Member::voter(NodeId(manifest.node), manifest.peer.clone());
     backup::save_initial_snapshots(store, &voter, states).map_err(Cause::Snapshots)?;
     tracing::info!(keys, "restored the backup");
     Ok(())
+}
+
+/// Turns eviction off if the restored keys exceed the memory limit.
+fn prevent_eviction(config: &Config, states: &mut [Store]) {
+    let stored = |name| states.first()?.settings().get(name);
+    let limit =
+        stored("maxmemory").and_then(|limit| limit.parse().ok()).unwrap_or(config.server.room.max_memory);
+    let policy =
+        stored("maxmemory-policy").and_then(|name| name.parse().ok()).unwrap_or(config.max_memory_policy);
+    if limit == 0 || !policy.evicts() {
+        return;
+    }
+    let used = used_memory(states, policy);
+    if let Some(first) = states.first_mut().filter(|_| used > limit) {
+        tracing::warn!(
+            "the restored keys use {}, but maxmemory is {}, so maxmemory-policy is now noeviction; raise maxmemory \
+             or accept the eviction, then run: CONFIG SET maxmemory-policy {policy}",
+            Size(used),
+            Size(limit)
+        );
+        first.restore_settings([("maxmemory-policy".into(), EvictionPolicy::NoEviction.to_string())].into());
+    }
+}
+
+/// The memory that will count toward the limit.
+fn used_memory(states: &[Store], policy: EvictionPolicy) -> u64 {
+    let tracker = UsageTracker::default();
+    tracker.configure(EvictionSettings { policy, ..EvictionSettings::default() }, Duration::ZERO);
+    let machines: Vec<_> =
+        states.iter().map(|state| Machine::with_store(state.clone(), Slot::ZERO)).collect();
+    machines.iter().for_each(|machine| machine.report_to(tracker.clone()));
+    tracker.used_memory()
 }

@@ -1,33 +1,39 @@
 //! Connects a node to the state machine, the Redis server and the HTTP server. No other file of `node` uses
 //! them.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use kvstore_engine::{NodeAddresses, session_limits};
+use kvstore_engine::{NodeAddresses, events::Feed, session_limits};
 use paxos::{
     GroupId, Member, Membership, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions,
 };
-use tokio::sync::SetOnce;
+use tokio::{sync::SetOnce, time::sleep};
 
 use super::{
     config::Config,
-    error::Cause,
+    error::{Cause, Error},
     listeners::{Addresses, Ports},
     manifest::Manifest,
     open_files,
+    stranded::{self, Stranded},
     tasks::Tasks,
     values::{Machines, Maintenance, Restart},
 };
 use crate::{
-    admin::status,
-    net::{self, ListenerKind, NodeTls},
+    admin::{Startup, status},
+    cluster::Replica,
+    net::{self, ListenerKind, Listeners, NodeTls},
     resp::Limits,
     server::{self, Server, http},
     settings::{Settings, Tuning},
-    values::ValueDirectory,
+    values::{ValueDirectory, ValueStore},
 };
 
 pub(super) const MAX_HTTP_CONNECTIONS: usize = http::MAX_CONNECTIONS;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The running servers of a node, and their tasks in the order in which they are stopped.
 #[derive(Debug)]
@@ -35,21 +41,26 @@ pub(super) struct Servers {
     server: Arc<Server>,
     pub(super) groups: Vec<Group>,
     restart: Arc<SetOnce<Restart>>,
+    stranded: Arc<SetOnce<Stranded>>,
     pub(super) background: Tasks,
     pub(super) resp: Tasks,
     pub(super) http: Tasks,
 }
 
-impl Servers {
-    /// Starts the groups on `consensus`, and serves clients on `ports`.
+/// The running groups, and what their state machines share.
+pub(super) struct Groups {
+    handles: Vec<Group>,
+    feed: Feed,
+    values: Option<Arc<ValueStore>>,
+}
+
+impl Groups {
+    /// Loads the groups' snapshots, and starts them on `consensus`.
     pub(super) async fn start(
         config: &Config,
         manifest: &Manifest,
-        consensus: &Arc<paxos::Node>,
+        consensus: &paxos::Node,
         Machines { by_group, feed, values }: Machines,
-        ports: Ports,
-        addresses: &Addresses,
-        tls: NodeTls,
     ) -> Result<Self, Cause> {
         let voters = manifest.initial_voters().into_iter();
         let membership = Membership::new(voters.map(|(id, address)| Member::voter(NodeId(id), address)));
@@ -64,7 +75,56 @@ impl Servers {
             };
             groups.push(group.map_err(|error| group_error(config, id, error))?);
         }
+        Ok(Self { handles: groups, feed, values })
+    }
+}
 
+/// The client ports of a node that is starting.
+pub(super) struct Starting {
+    pub(super) ports: Ports,
+    pub(super) progress: Arc<Startup>,
+    site: Arc<http::Site>,
+    http: Tasks,
+}
+
+impl Starting {
+    /// Starts serving the HTTP probes.
+    pub(super) fn new(mut ports: Ports) -> Self {
+        let (progress, http) = (Arc::new(Startup::new()), Tasks::default());
+        let site = http::Site::starting(Arc::clone(&progress));
+        let listeners = std::mem::replace(&mut ports.http.listeners, Listeners::new(None));
+        http.spawn(http::serve(Arc::clone(&site), listeners, http.drain_token().cancelled_owned()));
+        Self { ports, progress, site, http }
+    }
+
+    /// Answers Redis clients until `load` completes. If that fails, the HTTP port is closed on return.
+    pub(super) async fn serve_during<T>(
+        &self,
+        load: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let loaded = tokio::select! {
+            biased;
+            loaded = load => loaded,
+            never = server::loading::serve(&self.ports.resp.listeners, &self.progress) => match never {},
+        };
+        if loaded.is_err() {
+            self.http.stop(Duration::ZERO).await;
+        }
+        loaded
+    }
+}
+
+impl Servers {
+    /// Serves clients from `groups`.
+    pub(super) fn start(
+        config: &Config,
+        manifest: &Manifest,
+        consensus: &Arc<paxos::Node>,
+        Groups { handles: groups, feed, values }: Groups,
+        Starting { ports, site, http, .. }: Starting,
+        addresses: &Addresses,
+        tls: NodeTls,
+    ) -> Self {
         let settings = Settings {
             node: NodeId(config.id),
             cluster: manifest.cluster_label(),
@@ -92,7 +152,12 @@ impl Servers {
             server.cluster.directory.set_sentinel_address(address.clone());
         }
 
-        let [background, resp, http] = <[Tasks; 3]>::default();
+        server.cluster.availability.awaits_promotion.store(manifest.awaits_promotion(), Relaxed);
+
+        let [background, resp] = <[Tasks; 2]>::default();
+        let stranded = Arc::new(SetOnce::new());
+        let (found, watch) = (Arc::clone(&stranded), stranded::watch(Arc::clone(&server.cluster), manifest));
+        background.spawn(async move { drop(found.set(watch.await)) });
         let restart = Arc::new(SetOnce::new());
         if let Some(store) = values {
             server.cluster.set_value_store(Arc::clone(&store));
@@ -110,13 +175,13 @@ impl Servers {
             timeout,
             resp.drain_token().cancelled_owned(),
         ));
-        http.spawn(http::serve(server.clone(), ports.http.listeners, http.drain_token().cancelled_owned()));
+        site.attach(&server);
         let (running, data_dir) = (server.clone(), config.data_dir.clone());
         background.spawn(async move {
             let certificates = net::reload_certificates(running.cluster.directory.tls());
             tokio::join!(running.announce(), running.enforce_quota(&data_dir), certificates);
         });
-        Ok(Self { server, groups, restart, background, resp, http })
+        Self { server, groups, restart, stranded, background, resp, http }
     }
 
     pub(super) async fn is_ready(&self) -> bool {
@@ -133,9 +198,48 @@ impl Servers {
         self.restart.wait().await.clone()
     }
 
+    /// Waits until the node needs data that no other node can send.
+    pub(super) async fn stranded(&self) -> Stranded {
+        self.stranded.wait().await.clone()
+    }
+
+    pub(super) fn promotion(&self) -> Promotion {
+        Promotion(Arc::clone(&self.server))
+    }
+
     /// Makes `/readyz` and the status report say that the node is stopping.
     pub(super) fn mark_stopping(&self) {
         self.server.services.metrics.stopping.set(1);
+    }
+}
+
+/// The server's part in making an initial member of a restored cluster a voter.
+pub(super) struct Promotion(Arc<Server>);
+
+impl Promotion {
+    /// Waits until this node has the restored keys, and they fit its memory limit. A voter's limit applies to
+    /// the whole cluster, so a lower one would evict them.
+    pub(super) async fn wait_until_safe(&self) {
+        let Server { cluster, services, .. } = &*self.0;
+        while !cluster.replicas.iter().all(Replica::has_caught_up) || !services.tuning.is_loaded() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let (memory, mut is_logged) = (&services.quota.memory, false);
+        while memory.policy().evicts()
+            && memory.limit().is_some_and(|limit| memory.tracker.used_memory() > limit)
+        {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(
+                    "this node remains a learner, because its --max-memory would evict restored keys; raise it, or \
+                     run CONFIG SET maxmemory"
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn finish(&self) {
+        self.0.cluster.availability.awaits_promotion.store(false, Relaxed);
     }
 }
 

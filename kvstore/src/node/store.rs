@@ -10,11 +10,12 @@ use super::{
     config::Config,
     discovery,
     error::{Cause, Error},
+    loading::Tracked,
     manifest::Manifest,
     restore,
     values::{self, Machines},
 };
-use crate::coordinator::fit_log_to_disk;
+use crate::{admin::Startup, coordinator::fit_log_to_disk};
 
 /// The clock drift that lease reads tolerate, in thousandths.
 const MAX_DRIFT_PERMILLE: u32 = 10;
@@ -25,27 +26,29 @@ pub(super) async fn open(
     manifest: &Manifest,
     transport: Tcp,
     security: Security,
+    startup: &Arc<Startup>,
 ) -> Result<(paxos::Node, Machines), Error> {
     let owner = manifest.owner();
-    // This creates and locks the data directory.
-    let storage =
-        paxos_backends::open(config.storage, &config.data_dir, owner).map_err(|error| match error {
-            StorageError::Io { .. } => Cause::StorageIo(error),
-            _ => Cause::Storage(error),
-        })?;
-    let keep = usize::from(config.snapshot_keep);
-    let snapshots: Box<dyn SnapshotStore> = if config.storage == Backend::Memory {
-        tracing::warn!("storage is memory: everything on this node is lost when it stops");
-        Box::new(MemorySnapshots::new().keep(keep))
-    } else {
-        Box::new(FileSnapshots::open(config.data_dir.join("snapshots")).map_err(Cause::Snapshots)?.keep(keep))
+    let open = {
+        let (config, manifest, startup) = (config.clone(), manifest.clone(), Arc::clone(startup));
+        move || -> Result<_, Error> {
+            startup.begin("opening the log", 0);
+            // This creates and locks the data directory.
+            let storage =
+                paxos_backends::open(config.storage, &config.data_dir, owner).map_err(
+                    |error| match error {
+                        StorageError::Io { .. } => Cause::StorageIo(error),
+                        _ => Cause::Storage(error),
+                    },
+                )?;
+            let snapshots = open_snapshots(&config, &startup)?;
+            let machines = prepare_machines(&config, &manifest, &*snapshots, &startup)?;
+            startup.begin("reading the log", 0);
+            Ok((storage, snapshots, machines))
+        }
     };
-    let prepare = {
-        let (config, manifest) = (config.clone(), manifest.clone());
-        move || prepare_machines(&config, &manifest, &*snapshots).map(|machines| (snapshots, machines))
-    };
-    let (snapshots, machines) =
-        tokio::task::spawn_blocking(prepare).await.map_err(Cause::StartupAborted)??;
+    let (storage, snapshots, machines) =
+        tokio::task::spawn_blocking(open).await.map_err(Cause::StartupAborted)??;
     let mut settings = consensus_config(config, manifest.groups);
     fit_log_to_disk(&mut settings.replica, &config.data_dir, manifest.groups);
     let seeds = Arc::new(manifest.seeds());
@@ -57,22 +60,36 @@ pub(super) async fn open(
     Ok((node.map_err(Cause::Consensus)?, machines))
 }
 
+fn open_snapshots(config: &Config, startup: &Arc<Startup>) -> Result<Box<dyn SnapshotStore>, Cause> {
+    let keep = usize::from(config.snapshot_keep);
+    if config.storage == Backend::Memory {
+        tracing::warn!("storage is memory: everything on this node is lost when it stops");
+        return Ok(Box::new(MemorySnapshots::new().keep(keep)));
+    }
+    let files = FileSnapshots::open(config.data_dir.join("snapshots")).map_err(Cause::Snapshots)?;
+    Ok(Box::new(Tracked(files.keep(keep), Arc::clone(startup))))
+}
+
 /// Opens the state machines, after applying a change of `--value-cache` and loading the backup if the
 /// manifest requires it. Blocks.
 fn prepare_machines(
     config: &Config,
     manifest: &Manifest,
     snapshots: &dyn SnapshotStore,
+    startup: &Startup,
 ) -> Result<Machines, Error> {
     let engine = values::engine(config)?;
     let failed = |error| Cause::Values(config.data_dir.clone(), error);
     if config.storage != Backend::Memory {
+        startup.begin("preparing the value store", 0);
         values::convert(config, engine, manifest.groups, snapshots).map_err(failed)?;
     }
     if manifest.must_load_backup() {
+        startup.begin("restoring the backup", 0);
         values::with_scratch_cache(config, engine, |cache| restore::load(config, manifest, snapshots, cache))
             .map_err(failed)??;
     }
+    startup.begin("loading the keys of the value store", 0);
     Ok(values::open_machines(config, engine, manifest.groups).map_err(failed)?)
 }
 

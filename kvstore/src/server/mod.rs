@@ -9,6 +9,7 @@ mod handlers;
 pub(crate) mod http;
 mod instance;
 mod listener;
+pub(crate) mod loading;
 mod pause;
 mod pipeline;
 mod retry;

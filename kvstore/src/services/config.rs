@@ -22,6 +22,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) const RELOAD_SETTINGS_REQUEST: &[u8] = b"reload-settings";
+/// Takes the names of settings, for [`Config::forget`].
+pub(crate) const RESET_SETTINGS_REQUEST: &[u8] = b"reset-settings";
 
 type Values = BTreeMap<&'static str, String>;
 
@@ -81,15 +83,23 @@ impl Config {
 
     /// Removes the overrides of `settings`, so that each node uses its flag or the default again.
     pub(crate) async fn reset(&self, settings: &[&'static Setting]) -> Result<(), RequestError> {
-        self.store(&op::RESET_SETTINGS, settings.iter().map(|it| it.name.as_bytes()).collect()).await?;
-        // A value that was set before cluster version 4 is not stored, so it must be removed here.
+        let names: Vec<_> = settings.iter().map(|it| it.name.as_bytes()).collect();
+        self.store(&op::RESET_SETTINGS, names.clone()).await?;
+        self.forget(settings.iter().copied());
+        let request = [&[RESET_SETTINGS_REQUEST], &names[..]].concat();
+        self.cluster.calls.call_all(&request).await.map(drop).map_err(|_| {
+            RequestError::Unknown("another node did not answer, and may keep a value of its own; retry")
+        })
+    }
+
+    /// Removes the values that were set before cluster version 4, which only this node has.
+    pub(crate) fn forget(&self, settings: impl Iterator<Item = &'static Setting>) {
         let mut state = self.lock();
         for setting in settings {
             if state.stored.get(setting.name).is_none() {
                 self.apply(&mut state, setting, None);
             }
         }
-        Ok(())
     }
 
     /// Executes `operation` in the first group. Returns false if the cluster version does not allow that.

@@ -11,7 +11,9 @@ mod eviction;
 mod failover;
 mod identity;
 mod load;
+mod readiness;
 mod released;
+mod restored_settings;
 mod threads;
 mod upgrade;
 #[cfg(all(feature = "wal", feature = "fjall"))]

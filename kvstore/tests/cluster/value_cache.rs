@@ -2,8 +2,9 @@
 
 use std::{
     fs,
-    os::unix::fs::FileExt as _,
+    os::unix::{fs::FileExt as _, net::UnixDatagram},
     path::{Path, PathBuf},
+    process::{Command, Stdio},
 };
 
 use kvstore_testkit::{Cluster, eventually, http, run};
@@ -239,6 +240,46 @@ fn a_corrupt_store_is_repaired_from_another_node_while_running_and_at_startup() 
 }
 
 #[test]
+fn a_node_whose_program_was_replaced_restarts_for_a_repair_and_feeds_the_watchdog_meanwhile() {
+    let mut cluster = start(2, &[]);
+    cluster.kill(1);
+    cluster.flags.extend(CACHE.map(String::from));
+    let [program, socket] = ["kvstore", "notify"].map(|name| cluster.directory.path().join(name));
+    let original = kvstore_testkit::program();
+    fs::hard_link(original, &program).or_else(|_| fs::copy(original, &program).map(drop)).unwrap();
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    systemd.set_read_timeout(Some(kvstore_testkit::TIMEOUT)).unwrap();
+    let mut command = Command::new(&program);
+    command.args(cluster.arguments(1)).arg("--exit-with-stdin").stdin(Stdio::piped()).stderr(Stdio::null());
+    // Only the first ping of each phase is sent within this test.
+    command.env("NOTIFY_SOCKET", &socket).env("WATCHDOG_USEC", "3600000000");
+    let mut node = eventually("the copy is closed", || command.spawn());
+    cluster.wait_until_it_reads(1);
+    fill(&cluster, MANY_KEYS);
+    fs::remove_file(&program).unwrap();
+    corrupt_until_a_read_fails(&cluster);
+    let notifications = std::iter::repeat_with(|| {
+        let mut buffer = [0; 256];
+        let length = systemd.recv(&mut buffer).unwrap();
+        String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
+    });
+    let pings = notifications.skip(1).take_while(|it| it != "READY=1").filter(|it| it == "WATCHDOG=1");
+    assert_eq!(pings.count(), 3, "while it serves, while it stops, and while it starts again");
+    drop(node.stdin.take());
+    kvstore_testkit::wait_for_end(&mut node);
+}
+
+#[test]
+fn the_only_member_exits_when_it_reads_a_damaged_value() {
+    let mut cluster = start(1, &CACHE);
+    fill(&cluster, MANY_KEYS);
+    corrupt_until_a_read_fails(&cluster);
+    assert!(!cluster.ends_well(1));
+    assert!(cluster.log(1).contains("has no other member"), "{}", cluster.log(1));
+    assert!(!cluster.data_dir(1).join("values.repair").exists());
+}
+
+#[test]
 fn the_only_copy_is_not_set_aside_for_a_node_that_is_joining() {
     let mut cluster = start(1, &CACHE);
     let version = || fs::read(store(&cluster, 1).join("keyspaces/1/current")).unwrap();
@@ -293,10 +334,20 @@ fn the_only_node_does_not_start_without_the_values_that_its_journal_has_lost() {
     assert!(!cluster.ends_well(1));
     assert!(cluster.log(1).contains("is the only member, restore a backup"), "{}", cluster.log(1));
     fs::write(damaged.join("version"), version).unwrap();
-    fs::remove_dir_all(store(&cluster, 1)).unwrap();
-    fs::rename(damaged, store(&cluster, 1)).unwrap();
+    let data_dir = cluster.data_dir(1).display().to_string();
+    let put_back = || run(&["values", "put-back", "--data-dir", &data_dir]);
+    assert!(put_back().status.success());
     cluster.start_node(1);
     assert_has_all(&cluster, 1, 16);
+    assert!(String::from_utf8_lossy(&put_back().stderr).contains("stop the node first"));
+
+    // A newer format is not damage, even if a repair was requested before the rollback.
+    cluster.kill(1);
+    fs::write(store(&cluster, 1).join("version"), b"FJL\x09").unwrap();
+    fs::write(cluster.data_dir(1).join("values.repair"), "").unwrap();
+    cluster.start_node(1);
+    assert!(!cluster.ends_well(1) && !damaged.exists());
+    assert!(cluster.log(1).contains("found fjall format 9"), "{}", cluster.log(1));
 }
 
 #[test]
@@ -315,7 +366,7 @@ fn a_node_that_has_lost_its_users_does_not_serve_clients_without_a_password() {
     fs::remove_dir_all(store(&cluster, 1)).unwrap();
     cluster.start_node(1);
     let get = |path| eventually("HTTP is served", || http::get(cluster.http[0], path)).status;
-    assert_eq!(["/livez", "/readyz", "/status", "/metrics", "/slowlog"].map(get), [200, 503, 200, 200, 503]);
+    assert_eq!(["/livez", "/readyz", "/status", "/metrics", "/slowlog"].map(get), [200, 503, 503, 503, 503]);
     let error = cmd("CLIENT").arg("LIST").exec(&mut cluster.connect(1)).unwrap_err();
     assert!(error.to_string().contains("not loaded its users"), "{error}");
 }

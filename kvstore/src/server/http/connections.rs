@@ -1,20 +1,14 @@
 //! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody
 //! out.
 
-use std::{collections::VecDeque, net::SocketAddr, pin::pin, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::{Extension, Router};
-use hyper::server::conn::http1;
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
+use hyper::{Request, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
-use crate::{
-    net::{Incoming, Listeners},
-    services::metrics::Metrics,
-};
+use super::site::Site;
+use crate::net::{Incoming, Listeners};
 
 /// The maximum number of open HTTP connections.
 pub const MAX_CONNECTIONS: usize = 64;
@@ -29,13 +23,15 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct Peer(pub(super) SocketAddr);
 
 /// Serves connections until `stopped` completes, then closes them gracefully.
-pub(super) async fn serve(listeners: Listeners, router: Router, metrics: &Metrics, stopped: impl Future) {
+pub(crate) async fn serve(site: Arc<Site>, listeners: Listeners, stopped: impl Future) {
     let mut stopped = pin!(stopped);
     let mut connections = JoinSet::new();
     // Oldest first. Dropping a sender closes its connection.
     let mut closers = VecDeque::new();
     loop {
-        metrics.http_connections.set(connections.len() as u64);
+        if let Some(metrics) = site.metrics() {
+            metrics.http_connections.set(connections.len() as u64);
+        }
         let accepted = tokio::select! {
             _ = &mut stopped => break,
             Some(_) = connections.join_next() => continue,
@@ -51,28 +47,34 @@ pub(super) async fn serve(listeners: Listeners, router: Router, metrics: &Metric
         };
         closers.retain(|closer: &oneshot::Sender<()>| !closer.is_closed());
         while connections.len() >= MAX_CONNECTIONS {
-            if closers.pop_front().is_some() {
+            if closers.pop_front().is_some()
+                && let Some(metrics) = site.metrics()
+            {
                 metrics.http_evicted.increment();
             }
             connections.join_next().await;
         }
         let (closer, closed) = oneshot::channel();
         closers.push_back(closer);
-        connections.spawn(serve_connection(incoming, router.clone().layer(Extension(Peer(peer))), closed));
+        connections.spawn(serve_connection(incoming, Peer(peer), Arc::clone(&site), closed));
     }
     drop((listeners, closers));
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve_connection(incoming: Incoming, router: Router, closer: oneshot::Receiver<()>) {
+async fn serve_connection(incoming: Incoming, peer: Peer, site: Arc<Site>, closer: oneshot::Receiver<()>) {
     let stream = match incoming.handshake().await {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "HTTP: the TLS handshake failed"),
     };
+    let service = service_fn(move |mut request: Request<_>| {
+        request.extensions_mut().insert(peer);
+        let site = Arc::clone(&site);
+        async move { Ok::<_, Infallible>(site.respond(request).await) }
+    });
     let mut protocol = http1::Builder::new();
     protocol.timer(TokioTimer::new()).header_read_timeout(MAX_IDLE);
-    let mut connection =
-        pin!(protocol.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)));
+    let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         _ = closer => {
@@ -87,18 +89,20 @@ async fn serve_connection(incoming: Incoming, router: Router, closer: oneshot::R
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use axum::routing::get;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, TcpStream},
     };
 
     use super::*;
+    use crate::{
+        admin::Startup,
+        server::{Server, tests::settings},
+        settings::Options,
+    };
 
     async fn request(stream: &mut TcpStream) -> std::io::Result<String> {
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+        stream.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
         let mut reply = [0; 1024];
         let read = stream.read(&mut reply).await?;
         Ok(String::from_utf8_lossy(&reply[..read]).into_owned())
@@ -108,25 +112,20 @@ mod tests {
     async fn the_oldest_connection_is_closed_for_a_new_one() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let metrics = Arc::new(Metrics::new([]));
+        let site = Site::starting(Arc::new(Startup::new()));
         let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn({
-            let metrics = Arc::clone(&metrics);
-            async move {
-                let router = Router::new().route("/", get(|| async { "here" }));
-                let stopped = async move { drop(stopped.await) };
-                serve(listener.into(), router, &metrics, stopped).await;
-            }
-        });
+        let server = tokio::spawn(serve(Arc::clone(&site), listener.into(), stopped));
         let mut used = TcpStream::connect(address).await.unwrap();
-        assert!(request(&mut used).await.unwrap().ends_with("here"));
+        assert!(request(&mut used).await.unwrap().ends_with("ok\n"));
+        site.attach(&Arc::new(Server::new(settings(), Options::default(), Vec::new())));
+        let metrics = site.metrics().unwrap();
         let mut idle = Vec::new();
         for _ in 1..MAX_CONNECTIONS {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
         // The first connection is now idle too, and is the oldest.
         let mut newest = TcpStream::connect(address).await.unwrap();
-        assert!(request(&mut newest).await.unwrap().ends_with("here"));
+        assert!(request(&mut newest).await.unwrap().ends_with("ok\n"));
         assert_eq!(used.read(&mut [0]).await.unwrap_or(0), 0);
         assert_eq!((metrics.http_connections.get(), metrics.http_evicted.get()), (MAX_CONNECTIONS as u64, 1));
         drop(stop);

@@ -5,7 +5,8 @@ mod connections;
 mod login;
 mod overview;
 mod routes;
+mod site;
 mod slow_log;
 
 pub use self::connections::MAX_CONNECTIONS;
-pub(crate) use self::routes::serve;
+pub(crate) use self::{connections::serve, site::Site};

@@ -11,40 +11,41 @@ use axum::{
     routing::get,
 };
 
-use super::{connections, login::credentials, overview, slow_log};
+use super::{login::credentials, overview, slow_log};
 use crate::{
     admin::{self, status},
-    net::{ListenerKind, Listeners},
+    net::ListenerKind,
     server::instance::Server,
 };
 
-/// Serves HTTP until `stop` completes.
-pub(crate) async fn serve(server: Arc<Server>, listeners: Listeners, stop: impl Future) {
-    let router = Router::new()
+pub(super) fn router(server: &Arc<Server>) -> Router {
+    Router::new()
         .route("/metrics", get(metrics))
         .route("/status", get(report))
         .route("/cluster", get(overview::cluster))
         .route("/slowlog", get(slow_log::slow_log))
         .route("/", get(Html(include_str!("page.html"))))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(&server), authenticate))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(server), authenticate))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
-        .with_state(Arc::clone(&server));
-    connections::serve(listeners, router, &server.services.metrics, stop).await;
+        .with_state(Arc::clone(server))
 }
 
 async fn authenticate(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
     let given = credentials(request.headers());
-    if server
-        .services
-        .auth
-        .allows_http(given.as_ref().map(|(name, password)| (&name[..], &password[..])))
-        .await
-    {
-        return next.run(request).await;
+    let given = given.as_ref().map(|(name, password)| (&name[..], &password[..]));
+    match server.services.auth.allows_http(given).await {
+        Some(true) => next.run(request).await,
+        Some(false) => {
+            let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="kvstore", charset="UTF-8""#)];
+            (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n")
+                .into_response()
+        }
+        None => {
+            let reason = "this node has no users yet and reaches no node that has; see /readyz?verbose\n";
+            (StatusCode::SERVICE_UNAVAILABLE, reason).into_response()
+        }
     }
-    let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="kvstore", charset="UTF-8""#)];
-    (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n").into_response()
 }
 
 async fn report(State(server): State<Arc<Server>>) -> Response {

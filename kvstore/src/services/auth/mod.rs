@@ -11,6 +11,6 @@ mod tests;
 mod users;
 
 pub(crate) use self::{
-    replication::{Auth, RELOAD_USERS_REQUEST},
+    replication::{Auth, RELOAD_USERS_REQUEST, USER_REQUEST},
     users::Users,
 };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use kvstore_engine::{ClusterVersion, Reply, op};
-use paxos::{ReadError, node::Read};
+use paxos::{ReadError, core::Standing, node::Read};
 
 use super::users::{Snapshot, Users};
 use crate::{
@@ -23,6 +23,11 @@ use crate::{
 };
 
 pub(crate) const RELOAD_USERS_REQUEST: &[u8] = b"reload-users";
+/// Takes a user's name. The reply is its rules, which are empty if there is no such user.
+pub(crate) const USER_REQUEST: &[u8] = b"user";
+
+/// A user, if it exists.
+type Lookup = Option<Arc<User>>;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Slows down password guessing over HTTP.
@@ -162,25 +167,59 @@ impl Auth {
 
     /// Whether these credentials give access to the HTTP routes that need it: the user must be allowed
     /// `INFO`. A request without credentials counts as the default user's.
-    pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> bool {
+    /// `None` if the users cannot be determined.
+    pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> Option<bool> {
         let (name, password) = credentials.unwrap_or((DEFAULT_USER, ""));
-        let Some(user) = self.http_user(name).await.filter(|user| user.accepts(password.as_bytes())) else {
+        let user = match self.local_user(name).await {
+            Some(user) => user,
+            None => self.remote_user(name).await?,
+        };
+        let Some(user) = user.filter(|user| user.accepts(password.as_bytes())) else {
             if credentials.is_some() {
                 self.users.failed_logins.increment();
                 tokio::time::sleep(HTTP_FAILURE_DELAY).await;
             }
-            return false;
+            return Some(false);
         };
-        self.users.catalog.find(b"info").is_some_and(|info| user.may_run(info))
+        Some(self.users.catalog.find(b"info").is_some_and(|info| user.may_run(info)))
     }
 
-    /// Monitoring must work on a node that starts without a majority, so this falls back to the local
-    /// replica.
-    async fn http_user(&self, name: &str) -> Option<Arc<User>> {
+    /// Looks up a user; `None` if this node cannot tell. Monitoring must work on a node that starts without a
+    /// majority, so this falls back to the local replica.
+    async fn local_user(&self, name: &str) -> Option<Lookup> {
         if self.users.are_known() {
-            return self.users.find(name);
+            return Some(self.users.find(name));
         }
-        self.users.with_default(self.read_users(LOCAL, None).await.ok()??).users.remove(name)
+        let status = self.cluster.replicas.first()?.status().await;
+        let stored = self.read_users(LOCAL, None).await.ok()??;
+        // A replica without users proves that no password is needed only if it has the group's state.
+        let own = status.replica.membership.member(self.cluster.settings.node);
+        let has_state = own.is_some_and(|member| member.storage.is_some())
+            && matches!(status.replica.standing, Standing::Voter | Standing::Learner)
+            && !status.replica.lacks_snapshot
+            && status.applied >= status.replica.known;
+        (has_state || stored.revision > 0 || self.users.has_initial_password())
+            .then(|| self.users.with_default(stored).users.remove(name))
+    }
+
+    /// Asks the other nodes for a user; `None` if none of them can tell.
+    async fn remote_user(&self, name: &str) -> Option<Lookup> {
+        for callee in self.cluster.calls.callees() {
+            let reply = self.cluster.calls.call(callee.node, &[USER_REQUEST, name.as_bytes()]).await;
+            let reply = reply.unwrap_or_default();
+            if let Some(rules) = str::from_utf8(&reply).ok().and_then(|reply| reply.strip_prefix('$')) {
+                let rules = rules.split_once("\r\n")?.1.strip_suffix("\r\n")?;
+                let user = || Arc::new(User::from_stored(self.users.catalog, name, rules));
+                return Some((!rules.is_empty()).then(user));
+            }
+        }
+        None
+    }
+
+    /// Answers [`USER_REQUEST`].
+    pub(crate) async fn describe_user(&self, name: &[u8]) -> Result<String, RequestError> {
+        let user = self.local_user(&String::from_utf8_lossy(name)).await.ok_or_else(Users::not_loaded)?;
+        Ok(user.map(|user| user.to_stored()).unwrap_or_default())
     }
 
     /// Creates or changes a user on all nodes.

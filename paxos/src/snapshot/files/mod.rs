@@ -134,6 +134,13 @@ impl FileSnapshots {
         self
     }
 
+    /// The size of a snapshot's file, which is slightly more than the state in it.
+    pub fn file_bytes(&self, group: GroupId, upto: Slot) -> Result<u64, SnapshotError> {
+        let files = self.files(group);
+        let metadata = files.open_whole(upto)?.metadata();
+        Ok(metadata.map_err(failed("reading", &files.path(Name::whole(upto))))?.len())
+    }
+
     /// Removes unfinished snapshots and obsolete partial transfers. Also syncs the directories, in case an
     /// earlier process crashed between a rename and its sync.
     fn clean_up(&self) -> Result<(), SnapshotError> {

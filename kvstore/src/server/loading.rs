@@ -1,0 +1,72 @@
+//! Answers Redis clients while the node starts: `INFO` shows the progress, and other commands fail with
+//! `-LOADING`.
+
+use std::{convert::Infallible, io, time::Duration};
+
+use bytes::{Buf as _, BytesMut};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    admin::{Stage, Startup},
+    net::{Incoming, Listeners},
+    resp::{Limits, Parser, is, write},
+};
+
+/// Further clients wait in the listener's backlog.
+const MAX_CONNECTIONS: usize = 256;
+const MAX_COMMAND_BYTES: usize = 64 << 10;
+/// Connections are closed after this long, so that connection pools lock nobody out.
+const MAX_AGE: Duration = Duration::from_secs(5);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Dropping the future closes its connections.
+pub(crate) async fn serve(listeners: &Listeners, startup: &Startup) -> Infallible {
+    startup.grace_ended().await;
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            Some(_) = connections.next() => {}
+            accepted = listeners.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((incoming, _)) => connections.push(timeout(MAX_AGE, answer(incoming, startup))),
+                Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
+            },
+        }
+    }
+}
+
+async fn answer(incoming: Incoming, startup: &Startup) -> io::Result<()> {
+    let mut stream = incoming.handshake().await?;
+    let mut parser = Parser::new(Limits { max_command_bytes: MAX_COMMAND_BYTES, ..Limits::default() });
+    let mut input = BytesMut::with_capacity(4 << 10);
+    while stream.read_buf(&mut input).await? > 0 {
+        let (parsed, stage, mut replies) = (parser.parse(&mut input), startup.stage(), BytesMut::new());
+        for index in 0..parser.len() {
+            if is(parser.command(index, &input).get(0), "INFO") {
+                write::bulk(&mut replies, info(&stage).as_bytes());
+            } else {
+                write::error(&mut replies, &format!("LOADING {stage}"));
+            }
+        }
+        if parsed.is_err() {
+            write::error(&mut replies, &format!("LOADING {stage}"));
+        }
+        stream.write_all(&replies).await?;
+        stream.flush().await?;
+        parsed.map_err(io::Error::other)?;
+        input.advance(parser.consumed());
+        parser.clear();
+    }
+    Ok(())
+}
+
+fn info(Stage { activity, loaded_bytes, total_bytes }: &Stage) -> String {
+    let percent = *loaded_bytes as f64 * 100.0 / (*total_bytes).max(1) as f64;
+    format!(
+        "# Persistence\r\nloading:1\r\nloading_stage:{activity}\r\nloading_total_bytes:{total_bytes}\r\n\
+         loading_loaded_bytes:{loaded_bytes}\r\nloading_loaded_perc:{percent:.2}\r\n"
+    )
+}

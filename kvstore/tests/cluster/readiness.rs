@@ -1,0 +1,106 @@
+//! What the probes report while a node starts, joins or gets a new disk.
+
+use std::{fs, process::Command};
+
+use kvstore_testkit::{Cluster, eventually, http, run};
+use redis::cmd;
+
+fn status(cluster: &Cluster, node: usize, path: &str) -> u16 {
+    eventually("HTTP is served", || http::get(cluster.http[node - 1], path)).status
+}
+
+/// Polls without a pause, to catch even a short false success.
+fn wait_until_ready(cluster: &Cluster, node: usize) {
+    eventually("the node is ready", || {
+        let is_ready = || http::get(cluster.http[node - 1], "/readyz").is_ok_and(|reply| reply.status == 200);
+        (0..200).any(|_| is_ready()).then_some(()).ok_or_else(|| cluster.log(node))
+    });
+}
+
+#[test]
+fn disks_that_are_replaced_as_soon_as_the_previous_node_is_ready_lose_nothing() {
+    let mut cluster = Cluster::start(3, &["--snapshot-entries", "4", "--snapshot-tail", "0"]);
+    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
+    for (round, node) in (0..4).zip([3, 2, 1, 3]) {
+        cluster.kill(node);
+        eventually("a write", || {
+            cmd("SADD").arg("rounds").arg(round).exec(&mut cluster.connect(node % 3 + 1))
+        });
+        fs::remove_dir_all(cluster.data_dir(node)).unwrap();
+        cluster.start_node(node);
+        wait_until_ready(&cluster, node);
+    }
+    assert_eq!(eventually("a read", || cmd("SCARD").arg("rounds").query::<u64>(&mut cluster.connect(1))), 4);
+}
+
+#[test]
+fn an_idle_cluster_becomes_ready_without_one_of_its_initial_members() {
+    let mut cluster = Cluster::start_without_waiting(3, &["--election-timeout", "1s"]);
+    cluster.kill(3);
+    (1..=2).for_each(|node| wait_until_ready(&cluster, node));
+}
+
+#[test]
+fn a_node_that_is_loading_is_alive_and_reports_its_progress() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    // The node opens the backup twice: for its header, and to load it. A pipe blocks the second time.
+    let (pipe, mut header) = (cluster.directory.path().join("backup"), Vec::new());
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    kvstore::backup::Writer::new(&mut header, &kvstore::backup::Header::default()).unwrap().end().unwrap();
+    cluster.flags = vec!["--restore".into(), pipe.display().to_string()];
+    cluster.start_node(1);
+    fs::write(&pipe, &header).unwrap();
+    eventually("the progress", || {
+        let reply = http::get(cluster.http[0], "/readyz").unwrap();
+        if reply.status == 503 && reply.body.contains("restoring the backup") { Ok(()) } else { Err(reply) }
+    });
+    assert_eq!(["/livez", "/status"].map(|path| status(&cluster, 1, path)), [200, 503]);
+    let mut client = cluster.connect(1);
+    let info: String = cmd("INFO").query(&mut client).unwrap();
+    assert!(info.contains("loading:1\r\nloading_stage:restoring the backup\r\n"), "{info}");
+    assert_eq!(cmd("GET").arg("key").exec(&mut client).unwrap_err().code(), Some("LOADING"));
+    fs::write(&pipe, &header).unwrap();
+    wait_until_ready(&cluster, 1);
+}
+
+#[test]
+fn a_node_without_data_serves_its_status_only_with_the_clusters_password() {
+    let mut cluster = Cluster::start(2, &[]);
+    (1..=2).for_each(|node| wait_until_ready(&cluster, node));
+    let mut admin = cluster.connect(1);
+    eventually("a password", || cmd("ACL").arg(&["SETUSER", "default", ">word"]).exec(&mut admin));
+    // A killed node may not know that its last entries were chosen.
+    cmd("KV.SNAPSHOT").arg("SAVE").exec(&mut admin).unwrap();
+    (1..=2).for_each(|node| cluster.kill(node));
+    fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.start_node(2);
+    eventually("the node has started", || cluster.status(2));
+    assert_eq!(["/status", "/metrics", "/cluster"].map(|path| status(&cluster, 2, path)), [503; 3]);
+
+    // Without a majority, node 2 can get the users only by asking node 1.
+    cluster.start_node(1);
+    eventually("a login", || {
+        assert_ne!(status(&cluster, 2, "/status"), 200);
+        let login = ["Authorization: Basic ZGVmYXVsdDp3b3Jk"];
+        let reply = http::get_with(cluster.http[1], "/status", &login).unwrap();
+        if reply.status == 200 { Ok(()) } else { Err(reply) }
+    });
+    assert_eq!(status(&cluster, 2, "/status"), 401);
+}
+
+#[test]
+fn the_only_member_exits_if_its_snapshots_are_gone() {
+    let mut cluster = Cluster::start(1, &["--snapshot-tail", "0"]);
+    wait_until_ready(&cluster, 1);
+    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    assert!(run(&["snapshot", "save", "--endpoints", &endpoint]).status.success());
+    // The trim becomes durable with a later write.
+    (0..3).for_each(|_| cmd("INCR").arg("key").exec(&mut cluster.connect(1)).unwrap());
+    cluster.terminate(1);
+    fs::remove_dir_all(cluster.data_dir(1).join("snapshots")).unwrap();
+    cluster.start_node(1);
+    assert!(!cluster.ends_well(1));
+    assert!(cluster.log(1).contains("knows no other member"), "{}", cluster.log(1));
+}
