@@ -132,3 +132,15 @@ fn a_password_that_is_not_utf_8_is_rejected_rather_than_altered() {
     assert!(reply.ends_with("the value must be valid UTF-8"), "{reply}");
     assert_eq!(Client::of_node(cluster.resp[0]).say("PING"), "+PONG");
 }
+
+#[test]
+fn a_limit_of_one_byte_rejects_the_first_key() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    client.say("CONFIG SET maxmemory 1");
+    for line in ["SET a 1", "EVAL redis.call('SET',KEYS[1],1) 1 a"] {
+        assert!(client.say(line).starts_with("-OOM "), "{line}");
+    }
+    client.say("CONFIG SET maxmemory 0");
+    assert_eq!(client.say("SET a 1"), "+OK");
+}

@@ -213,9 +213,11 @@ impl Memory {
         self.tuning.eviction().policy
     }
 
-    /// The bytes that are used above the limit.
+    /// The bytes that are used above the limit. As in Redis, a limit that no key fits is exceeded even without
+    /// keys: tests of applications provoke `-OOM` with `maxmemory 1`.
     fn excess(&self) -> u64 {
-        self.limit().map_or(0, |limit| self.tracker.used_memory().saturating_sub(limit))
+        const LESS_THAN_A_KEY: u64 = 16;
+        self.limit().map_or(0, |limit| self.tracker.used_memory().max(LESS_THAN_A_KEY).saturating_sub(limit))
     }
 
     /// Whether there are keys that may be evicted.
