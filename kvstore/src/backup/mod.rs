@@ -5,6 +5,7 @@
 //! `KV.BACKUP`, and [`Config::restore`](crate::node::Config::restore) bootstraps a cluster from the file.
 
 pub(crate) mod export;
+pub(crate) mod fingerprint;
 mod format;
 mod offline;
 pub(crate) mod states;

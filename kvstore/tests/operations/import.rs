@@ -25,6 +25,12 @@ fn output_text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
+#[track_caller]
+fn assert_exit(output: &Output, code: i32, message: &str) {
+    let text = output_text(output);
+    assert!(output.status.code() == Some(code) && text.contains(message), "{}: {text}", output.status);
+}
+
 /// Runs commands that are separated by semicolons.
 fn run_commands(client: &mut redis::Connection, commands: &str) {
     for command in commands.split(';') {

@@ -12,8 +12,9 @@ use kvstore_engine::{Replay, ValueCache};
 use super::{
     command_reader::{Command, CommandReader},
     report::printable,
-    rewrite::rewrite,
-    sink::{Sink, read_keys, skip_dangling_pending, unix_millis},
+    rewrite::{depends_on_server, rewrite},
+    sink::{Sink, read_keys, unix_millis},
+    writer::skip_dangling_pending,
 };
 use crate::{
     rdb::{self, Key, Snapshot},
@@ -98,6 +99,7 @@ impl Aof {
 
     /// Imports the dataset.
     pub(super) fn finish(self, sink: &mut Sink) -> Result<()> {
+        sink.report.is_replayed = true;
         self.dataset.libraries().try_for_each(|source| sink.add_library(source))?;
         self.dataset
             .try_keys()
@@ -123,6 +125,9 @@ impl Aof {
         let (Command { offset, name, .. }, words) = (command, command.words());
         let applied = match (&name.to_ascii_uppercase()[..], &words[1..]) {
             (b"SELECT", [number]) => self.select(number),
+            _ if depends_on_server(&words) => {
+                Err(anyhow!("only the server that ran it can repeat its result"))
+            }
             _ => rewrite(&words).iter().try_for_each(|command| self.execute(command)),
         };
         applied.map_err(|error| {

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use kvstore_engine::HASH_SLOTS;
 
-use super::{connection::Connection, server, sink::Sink, url::Url};
+use super::{connection::Connection, server::ReadServer, sink::Sink, url::Url};
 use crate::resp::Value;
 
 /// How many slot ranges a message lists.
@@ -39,11 +39,11 @@ pub(super) struct Layout {
     unreachable: Vec<(Node, anyhow::Error)>,
 }
 
-pub(super) fn read(seed: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
+pub(super) fn read(seed: &Url, timeout: Duration, read_shard: ReadServer, sink: &mut Sink) -> Result<()> {
     let before = Layout::discover(seed, timeout)?;
     for shard in &before.shards {
         sink.foreign_slots = before.foreign_slots(shard);
-        match server::read(&shard.url, timeout, sink) {
+        match read_shard(&shard.url, timeout, sink) {
             Ok(()) => {}
             Err(error) if sink.is_closed() => return Err(error),
             Err(error) => sink.report.missing(shard.describe_failure(&error)),
@@ -142,13 +142,7 @@ impl Node {
             let (ip, port) = endpoint.split(['@', ',']).next()?.rsplit_once(':')?;
             // Certificates are usually issued for the hostname.
             let hostname = endpoint.split(',').nth(1).filter(|name| asked.is_tls && !name.is_empty());
-            let host = hostname.unwrap_or(ip);
-            let is_ipv6 = host.contains(':') && !host.starts_with('[');
-            node.url = asked.with_address(if is_ipv6 {
-                format!("[{host}]:{port}")
-            } else {
-                format!("{host}:{port}")
-            });
+            node.url = asked.with_host(hostname.unwrap_or(ip), port);
         }
         let slot = |text: &str| text.parse().ok().filter(|slot| *slot < HASH_SLOTS);
         for field in fields.skip(5) {

@@ -1,24 +1,30 @@
 //! The flags of `import`, and the pipeline from the source to the target.
 
-use std::{
-    env,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{env, path::PathBuf};
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use clap::Args;
-use kvstore_engine::ValueCache;
 use tokio::sync::mpsc;
 
 use super::{
-    cluster, file, follow, report::Report, scratch::Scratch, server, sink::Sink, target::Target, url::Url,
+    follow,
+    input::Input,
+    rehearsal::Rehearsal,
+    report::Report,
+    scratch::Scratch,
+    server,
+    sink::Sink,
+    target::{Batch, Target},
+    url::Url,
+    verify::{self, Leniency},
+    writer::Writer,
 };
 use crate::{
     cli::{
         failure::{Exit, Failure, Result},
         options::ClientOptions,
         runtime::Signals,
+        terminal::eprint_line,
     },
     settings::size,
 };
@@ -32,12 +38,19 @@ pub(in crate::cli) struct ImportOptions {
     /// directory, a backup, or the output of 'kvstore export'
     #[arg(env = "KVSTORE_IMPORT_FROM", hide_env_values = true)]
     from: String,
-    /// Read the whole source and report what would be imported, without connecting to the target
+    /// Read the whole source and check that the cluster can store it, without writing anything
     #[arg(long)]
     dry_run: bool,
+    /// Compare every key, value and TTL of the source with the cluster, without writing anything. --follow
+    /// does this at the cutover
+    #[arg(long, conflicts_with = "dry_run")]
+    verify: bool,
+    /// Skip the comparison at the cutover of --follow, so that writes are paused only briefly
+    #[arg(long, requires = "follow", conflicts_with = "verify")]
+    no_verify: bool,
     /// Keep applying the changes of a running source to the cluster, which must be empty at the start. To cut
     /// over, stop the source's writers, then press Ctrl-C or send SIGTERM
-    #[arg(long, conflicts_with = "dry_run", group = "spooling")]
+    #[arg(long, group = "spooling")]
     follow: bool,
     /// While replaying an append-only file, keep at most this much value data in memory, such as 1gb, and the
     /// rest in --spool-dir [default: keep all in memory]
@@ -57,78 +70,115 @@ const MAX_QUEUED_BATCHES: usize = 4;
 pub(in crate::cli) async fn run(options: &ImportOptions) -> Result {
     let url = options.from.contains("://").then(|| Url::parse(&options.from)).transpose();
     let url = url.map_err(|error| Failure::error(format!("cannot import from this URL: {error}")))?;
-    let name = url.as_ref().map_or_else(|| options.from.clone(), Url::to_string);
-    let spool_dir = options.spool_dir.clone().unwrap_or_else(env::temp_dir);
-    if options.follow {
-        let url =
-            url.ok_or_else(|| Failure::usage("--follow needs the URL of a running server, not a file"))?;
-        follow::run(url, &spool_dir, &options.client).await?;
-        return Ok(Exit::Ok);
-    }
+    let (spool_dir, client) = (options.spool_dir.clone().unwrap_or_else(env::temp_dir), &options.client);
     // As for a node, 0 keeps all values in memory.
-    let Some(capacity) = options.value_cache.filter(|capacity| *capacity > 0) else {
-        return import(options, &name, url, None).await;
-    };
-    // A signal must not end the process before the store is deleted.
-    let mut signals = Signals::new()?;
-    let scratch = Scratch::create(&spool_dir, capacity)?;
-    tokio::select! {
-        outcome = import(options, &name, url, Some(scratch.cache())) => outcome,
-        _ = signals.next() => Err(Failure::error(format!("the import of {name} is incomplete: interrupted"))),
+    let capacity = options.value_cache.filter(|capacity| *capacity > 0);
+    match (url, capacity) {
+        (None, _) if options.follow => {
+            Err(Failure::usage("--follow needs the URL of a running server, not a file"))
+        }
+        (Some(url), _) if options.follow && options.dry_run => {
+            follow::rehearse(&url, &spool_dir, client)
+                .await
+                .with_context(|| format!("cannot import {url}"))?;
+            rehearse(Input::Server { url, timeout: client.timeout, read: server::read_with_psync }, client)
+                .await
+        }
+        (Some(url), _) if options.follow => {
+            let options = follow::Options { spool_dir: &spool_dir, client, verifies: !options.no_verify };
+            Box::pin(follow::run(url, &options)).await?;
+            Ok(Exit::Ok)
+        }
+        (Some(url), _) => {
+            if capacity.is_some() {
+                eprint_line!("warning: {}", Input::UNUSED_VALUE_CACHE);
+            }
+            read_once(Input::Server { url, timeout: client.timeout, read: server::read }, options).await
+        }
+        (None, None) => {
+            read_once(Input::File { path: options.from.clone().into(), cache: None }, options).await
+        }
+        (None, Some(capacity)) => {
+            // A signal must not end the process before the store is deleted.
+            let mut signals = Signals::new()?;
+            let scratch = Scratch::create(&spool_dir, capacity)?;
+            let input = Input::File { path: options.from.clone().into(), cache: Some(scratch.cache()) };
+            tokio::select! {
+                outcome = read_once(input, options) => outcome,
+                _ = signals.next() => {
+                    Err(Failure::error(format!("the import of {} is incomplete: interrupted", options.from)))
+                }
+            }
+        }
     }
 }
 
-/// Imports a source once. `name` is the source without its password.
-async fn import(options: &ImportOptions, name: &str, url: Option<Url>, cache: Option<ValueCache>) -> Result {
-    let (sender, mut batches) = mpsc::channel(MAX_QUEUED_BATCHES);
-    let (from, timeout) = (options.from.clone(), options.client.timeout);
-    let sink =
-        Sink::new(move |batch| sender.blocking_send(batch).map_err(|_| anyhow!("the target has failed")));
-    let reader =
-        tokio::task::spawn_blocking(move || read(&from, url.as_ref(), timeout, cache.as_ref(), sink));
-    let mut target = Target::new(&options.client);
-    while let Some(batch) = batches.recv().await {
-        if !options.dry_run {
-            // On failure the reader is not awaited: it may be blocked on a silent source.
-            target.store(batch).await?;
-        }
+async fn read_once(input: Input, options: &ImportOptions) -> Result {
+    if options.dry_run {
+        rehearse(input, &options.client).await
+    } else if options.verify {
+        compare(input, &options.client).await
+    } else {
+        import(input, &options.client).await
     }
-    let (report, outcome) = reader.await.map_err(|error| Failure::error(error.to_string()))?;
+}
 
+async fn import(input: Input, client: &ClientOptions) -> Result {
+    let (name, mut target, (sink, mut batches)) = (input.to_string(), Target::new(client), batches());
+    let reader = input.spawn(sink);
+    while let Some(batch) = batches.recv().await {
+        // On failure the reader is not awaited: it may be blocked on a silent source.
+        target.store(batch).await?;
+    }
+    let (mut report, outcome) = reader.await.map_err(Failure::error)?;
+    if report.imported > 0
+        && let Ok(Some(info)) = target.try_info().await
+        && info.memory().is_some_and(|memory| memory.policy.evicts() && memory.excess(0) > 0)
+    {
+        report.warn("the cluster is at its memory limit, so it may have evicted some of the keys");
+    }
+    conclude(&name, "imported", &report, outcome)
+}
+
+async fn rehearse(input: Input, client: &ClientOptions) -> Result {
+    let (name, (sink, mut batches)) = (input.to_string(), batches());
+    let cannot_import = || format!("cannot import {name}");
+    let mut rehearsal = Rehearsal::start(client).await.with_context(cannot_import)?;
+    let reader = input.spawn(sink);
+    while let Some(batch) = batches.recv().await {
+        rehearsal.store(batch).await.with_context(cannot_import)?;
+    }
+    let (mut report, outcome) = reader.await.map_err(Failure::error)?;
+    let fits = rehearsal.finish(&mut report);
+    conclude(&name, "would import", &report, outcome.and(fits))
+}
+
+async fn compare(input: Input, client: &ClientOptions) -> Result {
+    let name = input.to_string();
+    let comparison = verify::compare(input, client, Leniency::default()).await;
+    let comparison = comparison.with_context(|| format!("cannot compare the cluster with {name}"))?;
+    comparison.print();
+    if !comparison.is_equal() || !comparison.report.is_complete() {
+        return Err(Failure::error(format!("the cluster differs from {name}")));
+    }
+    Ok(Exit::Ok)
+}
+
+/// A sink, and the commands that store its keys.
+fn batches() -> (Sink, mpsc::Receiver<Batch>) {
+    let (sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
+    let send = move |batch| sender.blocking_send(batch).map_err(|_| anyhow!("the target has failed"));
+    (Sink::new(Writer::new(send)), batches)
+}
+
+fn conclude(name: &str, action: &str, report: &Report, outcome: anyhow::Result<()>) -> Result {
     if outcome.is_ok() || report.imported > 0 {
-        report.print(if options.dry_run { "would import" } else { "imported" });
+        report.print(action);
     }
     match outcome {
         Ok(()) if report.is_complete() => Ok(Exit::Ok),
         Ok(()) => Err(Failure::error(format!("the import of {name} is incomplete"))),
         Err(error) if report.imported == 0 => Err(Failure::error(format!("cannot import {name}: {error:#}"))),
         Err(error) => Err(Failure::error(format!("the import of {name} is incomplete: {error:#}"))),
-    }
-}
-
-fn read(
-    from: &str,
-    url: Option<&Url>,
-    timeout: Duration,
-    cache: Option<&ValueCache>,
-    mut sink: Sink,
-) -> (Report, anyhow::Result<()>) {
-    let outcome = match url {
-        Some(url) => read_url(url, timeout, &mut sink),
-        None => file::read(Path::new(from), cache, &mut sink),
-    };
-    // Flush even after an error, so that every key that the report counts is stored.
-    let flushed = sink.flush();
-    (sink.report, outcome.and(flushed))
-}
-
-fn read_url(url: &Url, timeout: Duration, sink: &mut Sink) -> anyhow::Result<()> {
-    if url.has_database {
-        sink.report.warn("the database number in the URL is ignored: all databases are imported");
-    }
-    if server::is_cluster(url, timeout)? {
-        cluster::read(url, timeout, sink)
-    } else {
-        server::read(url, timeout, sink)
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
     runtime::{Builder, Runtime},
 };
 
-use super::url::Url;
+use super::{info::Info, url::Url};
 use crate::{
     net::{self, ErrorCode, Login},
     resp::{Value, write::command},
@@ -81,12 +81,10 @@ impl Connection {
         }
     }
 
-    /// The fields of an `INFO` section; `None` if the command is not allowed.
-    pub(super) fn info(&mut self, section: &str) -> io::Result<Option<Vec<(String, String)>>> {
+    /// A section of `INFO`; `None` if the command is not allowed.
+    pub(super) fn info(&mut self, section: &str) -> io::Result<Option<Info>> {
         let reply @ Value::Bulk(_) = self.call(&["INFO", section])? else { return Ok(None) };
-        let text = reply.to_text();
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(Some(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
+        Ok(Some(Info::parse(&reply.to_text())))
     }
 
     /// Takes the bytes that have arrived. Fails with `TimedOut` if none arrive within `wait`; the connection

@@ -7,7 +7,7 @@ use crate::cli::{
     terminal::{eprint_line, print_line},
 };
 
-/// How many example keys are listed for each reason to skip.
+/// How many example keys are listed for each description.
 const MAX_EXAMPLES: usize = 3;
 
 /// The outcome of an import.
@@ -16,27 +16,47 @@ pub(super) struct Report {
     pub(super) imported: u64,
     pub(super) expired: u64,
     pub(super) libraries: u64,
+    /// The source was an append-only file.
+    pub(super) is_replayed: bool,
     /// Items that were read but cannot be stored, by description.
-    skipped: BTreeMap<String, Skipped>,
+    skipped: Tally,
     /// Parts of the source that could not be read.
     missing: Vec<String>,
     warnings: Vec<String>,
 }
 
+/// Counts items by description, with a few of their keys as examples.
 #[derive(Debug, Default)]
-struct Skipped {
-    count: u64,
-    examples: Vec<String>,
+pub(super) struct Tally(BTreeMap<String, (u64, Vec<String>)>);
+
+impl Tally {
+    /// `key` is empty if the item has none.
+    pub(super) fn add(&mut self, what: impl Into<String>, key: &[u8]) {
+        let (count, examples) = self.0.entry(what.into()).or_default();
+        *count += 1;
+        if !key.is_empty() && examples.len() < MAX_EXAMPLES {
+            examples.push(printable(key));
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn print(&self, label: &str) {
+        for (what, (count, examples)) in &self.0 {
+            let more = if *count > examples.len() as u64 { ", ..." } else { "" };
+            let examples =
+                if examples.is_empty() { String::new() } else { format!(" ({}{more})", examples.join(", ")) };
+            eprint_line!("{label}: {count} x {what}{examples}");
+        }
+    }
 }
 
 impl Report {
     /// Records an item that cannot be stored. `key` is empty if the item has none.
     pub(super) fn skip(&mut self, what: impl Into<String>, key: &[u8]) {
-        let Skipped { count, examples } = self.skipped.entry(what.into()).or_default();
-        *count += 1;
-        if !key.is_empty() && examples.len() < MAX_EXAMPLES {
-            examples.push(printable(key));
-        }
+        self.skipped.add(what, key);
     }
 
     /// Records a part of the source that could not be read.
@@ -69,12 +89,7 @@ impl Report {
         for warning in &self.warnings {
             eprint_line!("warning: {warning}");
         }
-        for (what, Skipped { count, examples }) in &self.skipped {
-            let more = if *count > examples.len() as u64 { ", ..." } else { "" };
-            let examples =
-                if examples.is_empty() { String::new() } else { format!(" ({}{more})", examples.join(", ")) };
-            eprint_line!("not imported: {count} x {what}{examples}");
-        }
+        self.skipped.print("not imported");
         for what in &self.missing {
             eprint_line!("missing: {what}");
         }

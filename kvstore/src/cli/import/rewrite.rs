@@ -34,6 +34,19 @@ pub(super) fn rewrite<'a>(command: &[&'a [u8]]) -> Vec<Words<'a>> {
     vec![one]
 }
 
+/// Whether a command stores a result that Redis leaves unspecified, so that the target may store another one.
+///
+/// `ANY` takes the first matches that a search comes across, and `SORT BY ALPHA` leaves ties in any order.
+pub(super) fn depends_on_server(command: &[&[u8]]) -> bool {
+    let Some((name, args)) = command.split_first() else { return false };
+    let has = |start: usize, option: &str| args.iter().skip(start).any(|word| is(word, option));
+    if ["GEOSEARCHSTORE", "GEORADIUS", "GEORADIUSBYMEMBER"].iter().any(|search| is(name, search)) {
+        return has(2, "COUNT") && has(2, "ANY");
+    }
+    let has_weights = || args.windows(2).any(|pair| is(pair[0], "BY") && pair[1].contains(&b'*'));
+    is(name, "SORT") && has(1, "ALPHA") && has_weights()
+}
+
 fn set_each<'a>(pairs: &[&'a [u8]], options: &[&'a [u8]]) -> Vec<Words<'a>> {
     pairs.chunks(2).map(|pair| [&[&b"SET"[..]], pair, options].concat()).collect()
 }
@@ -85,6 +98,22 @@ fn without<'a>(words: &[&'a [u8]], start: usize, options: Options) -> Words<'a> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn commands_with_an_unspecified_result_are_recognized() {
+        for (command, expected) in [
+            ("GEOSEARCHSTORE to from FROMLONLAT 1 2 BYRADIUS 3 km COUNT 3 any", true),
+            ("GEOSEARCHSTORE any from FROMLONLAT 1 2 BYRADIUS 3 km COUNT 3", false),
+            ("georadius from 1 2 3 km COUNT 3 ANY STORE to", true),
+            ("SORT from BY weight:* ALPHA STORE to", true),
+            ("SORT from BY weight:* STORE to", false),
+            ("SORT from BY nosort ALPHA STORE to", false),
+            ("SADD set a COUNT ANY", false),
+        ] {
+            let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+            assert_eq!(depends_on_server(&words), expected, "{command}");
+        }
+    }
 
     #[test]
     fn conditions_and_hints_are_dropped_but_data_that_resembles_them_is_kept() {

@@ -22,7 +22,7 @@ const MAX_PROBED_DATABASES: u64 = 256;
 pub(super) fn read(server: &mut Connection, sink: &mut Sink) -> Result<()> {
     let replication = server.info("replication")?.unwrap_or_default();
     ensure!(
-        !replication.iter().any(|(name, value)| name == "master_link_status" && value != "up"),
+        replication.get("master_link_status").is_none_or(|status| status == "up"),
         "this replica is disconnected from its primary, so its data may be stale"
     );
     // `PEXPIRETIME` (Redis 7) is exact; `PTTL` is off by the time that the reply takes.
@@ -61,7 +61,7 @@ fn read_libraries(server: &mut Connection, sink: &mut Sink) -> Result<()> {
         sink.report.warn("FUNCTION DUMP is not available; any functions in the source were not imported");
         return Ok(());
     };
-    if memory.iter().any(|(name, count)| name == "number_of_libraries" && count != "0") {
+    if memory.number("number_of_libraries") > Some(0) {
         sink.report.missing(format!("the function libraries; FUNCTION DUMP failed: {}", reply.to_text()));
     }
     Ok(())
@@ -70,9 +70,8 @@ fn read_libraries(server: &mut Connection, sink: &mut Sink) -> Result<()> {
 /// The databases that may have keys. Leaves database 0 selected.
 fn databases(server: &mut Connection) -> Result<Vec<u64>> {
     let mut databases = vec![0];
-    if let Some(fields) = server.info("keyspace")? {
-        let numbers = fields.iter().filter_map(|(name, _)| name.strip_prefix("db")?.parse::<u64>().ok());
-        databases.extend(numbers.filter(|number| *number > 0));
+    if let Some(info) = server.info("keyspace")? {
+        databases.extend(info.numbered("db").map(|(number, _)| number).filter(|number| *number > 0));
         return Ok(databases);
     }
     for database in 1..MAX_PROBED_DATABASES {

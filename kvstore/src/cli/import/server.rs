@@ -35,8 +35,8 @@ pub(super) fn is_cluster(url: &Url, timeout: Duration) -> Result<bool> {
     let mode = if mode.is_some() {
         mode
     } else {
-        let mut fields = server.info("server")?.into_iter().flatten();
-        fields.find(|(name, _)| name == "redis_mode" || name == "server_mode").map(|(_, mode)| mode)
+        let info = server.info("server")?.unwrap_or_default();
+        info.get("redis_mode").or(info.get("server_mode")).map(str::to_owned)
     };
     match mode.as_deref() {
         Some("sentinel") => bail!("this is a Sentinel; import from the address in 'SENTINEL MASTERS'"),
@@ -95,6 +95,39 @@ pub(super) fn open_replica(url: &Url, timeout: Duration, option: [&str; 2]) -> R
 }
 
 /// Reads all keys of one server.
+pub(super) type ReadServer = fn(&Url, Duration, &mut Sink) -> Result<()>;
+
+/// Reads a snapshot with only the permissions that `--follow` needs.
+pub(super) fn read_with_psync(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
+    let mut server = open_replica(url, timeout, ["rdb-only", "1"])?;
+    let (_, _, framing) = full_resync(&mut server)?;
+    framing.read_snapshot(server, sink)
+}
+
+/// Sends `PSYNC`, and waits until the snapshot starts. Returns its replication ID, offset and framing.
+pub(super) fn full_resync(server: &mut Connection) -> Result<(String, u64, Framing)> {
+    server.send_command(&["PSYNC", "?", "-1"])?;
+    let reply = read_line(server)?;
+    if let Some(error) = reply.strip_prefix('-') {
+        ensure!(
+            matches!(ErrorCode::of(error), ErrorCode::Generic | ErrorCode::NoPerm),
+            "the source rejected PSYNC: {error}"
+        );
+        bail!(
+            "the source forbids replication ({}). Use a user with +psync +replconf +info, or ask your \
+             provider to enable PSYNC. Otherwise stop the writers, and import without --follow",
+            error.split(", with args").next().unwrap_or_default()
+        );
+    }
+    let position = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split_once(' '));
+    let position = position.and_then(|(id, offset)| Some((id.to_owned(), offset.parse().ok()?)));
+    let (replication_id, offset) = position.with_context(|| format!("unexpected reply to PSYNC: {reply}"))?;
+    let header = read_line(server)?;
+    let framing = Framing::parse(&header).with_context(|| format!("expected a snapshot, got {header}"))?;
+    Ok((replication_id, offset, framing))
+}
+
+/// Reads a snapshot with `SYNC`, or else key by key.
 pub(super) fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<()> {
     // `rdb-only` keeps the server from buffering later writes for us.
     let mut server = open_replica(url, timeout, ["rdb-only", "1"])?;

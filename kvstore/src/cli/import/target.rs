@@ -1,4 +1,4 @@
-//! Writes batches of keys to the cluster.
+//! The connection to the cluster.
 
 use std::{
     collections::BTreeMap,
@@ -8,13 +8,14 @@ use std::{
 
 use bytes::BytesMut;
 
+use super::info::Info;
 use crate::{
     cli::{
         failure::{Failure, Result, explain},
         options::ClientOptions,
     },
     net::{CallError, Client, ClientError, ErrorCode, with_host},
-    resp::Value,
+    resp::{Value, write},
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -33,6 +34,7 @@ pub(super) struct Batch {
 pub(super) struct KeyCommands {
     pub(super) bytes: BytesMut,
     pub(super) count: usize,
+    pub(super) has_ttl: bool,
 }
 
 /// Why a batch was not stored completely.
@@ -63,14 +65,22 @@ impl From<ClientError> for StoreError {
 pub(super) struct Target<'a> {
     options: &'a ClientOptions,
     client: Option<Client>,
+    /// How long [`call`](Self::call) waits for one node.
+    call_timeout: Duration,
     next_endpoint: usize,
     /// The address in the last `MOVED` reply.
     redirect: Option<String>,
 }
 
 impl<'a> Target<'a> {
-    pub(super) const fn new(options: &'a ClientOptions) -> Self {
-        Self { options, client: None, next_endpoint: 0, redirect: None }
+    pub(super) fn new(options: &'a ClientOptions) -> Self {
+        let call_timeout = options.timeout.min(MAX_ATTEMPT_TIMEOUT);
+        Self { options, client: None, call_timeout, next_endpoint: 0, redirect: None }
+    }
+
+    /// For commands that read whole values, and may need all of `--timeout`.
+    pub(super) fn for_slow_calls(options: &'a ClientOptions) -> Self {
+        Self { call_timeout: options.timeout, ..Self::new(options) }
     }
 
     /// Stores a batch, retrying transient errors until the timeout.
@@ -95,11 +105,11 @@ impl<'a> Target<'a> {
     }
 
     /// Executes one idempotent command that any node accepts, retrying transient errors until the timeout.
-    pub(super) async fn call(&mut self, command: &[u8]) -> Result<(), String> {
+    pub(super) async fn call(&mut self, command: &[u8]) -> Result<Value, String> {
         let deadline = Instant::now() + self.options.timeout;
         loop {
             match self.attempt_call(command).await {
-                Ok(()) => return Ok(()),
+                Ok(reply) => return Ok(reply),
                 Err(StoreError::Transient(_)) if Instant::now() + RETRY_DELAY <= deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -108,15 +118,40 @@ impl<'a> Target<'a> {
         }
     }
 
-    async fn attempt_call(&mut self, command: &[u8]) -> Result<(), StoreError> {
-        let mut client = self.take_client(self.options.timeout.min(MAX_ATTEMPT_TIMEOUT)).await?;
+    /// Like [`call`](Self::call), for a command that is not encoded yet.
+    pub(super) async fn ask(&mut self, command: &[&[u8]]) -> Result<Value, String> {
+        self.call(&encode(command)).await
+    }
+
+    /// Like [`ask`](Self::ask), but tries each endpoint only once. `None` if no node is available.
+    pub(super) async fn try_ask(&mut self, command: &[&[u8]]) -> Result<Option<Value>, String> {
+        for _ in &self.options.endpoints {
+            match self.attempt_call(&encode(command)).await {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(StoreError::Transient(_)) => {}
+                Err(StoreError::Permanent(error)) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The reply to `INFO`; `None` if no node is available, or the user may not run the command.
+    pub(super) async fn try_info(&mut self) -> Result<Option<Info>, String> {
+        match self.try_ask(&[b"INFO"]).await {
+            Err(error) if ErrorCode::of(&error) == ErrorCode::NoPerm => Ok(None),
+            reply => Ok(reply?.map(|reply| Info::parse(&reply.to_text()))),
+        }
+    }
+
+    async fn attempt_call(&mut self, command: &[u8]) -> Result<Value, StoreError> {
+        let mut client = self.take_client(self.call_timeout).await?;
         let mut reply = Value::Null;
         client.exchange(command, 1, |value| reply = value).await?;
         if let Value::Error(error) = reply {
             return Err(StoreError::from_reply(error));
         }
         self.client = Some(client);
-        Ok(())
+        Ok(reply)
     }
 
     /// The open connection, or a new one to the next endpoint. The caller puts it back only after a success.
@@ -165,4 +200,10 @@ impl<'a> Target<'a> {
         self.redirect = error.split(' ').nth(2).map(str::to_owned);
         Err(StoreError::Transient(error))
     }
+}
+
+fn encode(command: &[&[u8]]) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    write::command(&mut bytes, command);
+    bytes
 }

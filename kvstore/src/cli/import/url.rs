@@ -63,8 +63,10 @@ impl Url {
         Ok(Self { is_tls, address, login, has_database })
     }
 
-    /// Another node of the same cluster.
-    pub(super) fn with_address(&self, address: String) -> Self {
+    /// Another server of the same deployment.
+    pub(super) fn with_host(&self, host: &str, port: &str) -> Self {
+        let is_ipv6 = host.contains(':') && !host.starts_with('[');
+        let address = if is_ipv6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         Self { address, ..self.clone() }
     }
 }

@@ -1,17 +1,19 @@
-//! `KV.IMPORT`, the target's side of `kvstore import --follow`. Every subcommand is idempotent.
+//! `KV.IMPORT`, the target's side of `kvstore import`. Every subcommand is idempotent.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use kvstore_engine::{
     CommandError::Syntax,
-    Flags, Keys, Operation, Reply,
+    Cursor, Flags, HASH_SLOTS, Keys, Machine, Operation, Reply, catch_disk_errors,
     codec::{self, Header},
     database_index, op,
 };
+use tokio::task::spawn_blocking;
 
 use crate::{
+    backup::fingerprint::Fingerprint,
     coordinator::{Caller, RequestError, invalid},
-    resp::{Args, excerpt, number},
+    resp::{Args, excerpt, number, write},
     server::context::{Context, Env, HandlerResult, Row, run_async},
     services::catalog::Subcommand,
 };
@@ -21,7 +23,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     -2,
     Flags::ADMIN.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
     run_async!(import),
-    "Applies the replication stream of another server, for 'kvstore import --follow'",
+    "Applies the replication stream of another server and compares the result, for 'kvstore import'",
 )
 .subcommands(&[
     Subcommand::new(
@@ -32,8 +34,20 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     )
     .admin(),
     Subcommand::new("begin", 3, "<id>", "Start an import into an empty cluster, and suspend expiry").admin(),
+    Subcommand::new(
+        "digest",
+        -4,
+        "<database> <time> [<key> ...]",
+        "Return the digest and expiry time of each key, without the hash fields that expire by <time>",
+    )
+    .admin(),
     Subcommand::new("end", 3, "<id>", "End the import, and resume expiry").admin(),
+    Subcommand::new("scan", 4, "<database> <cursor>", "Return the next cursor, then keys with their sizes")
+        .admin(),
+    Subcommand::new("size", -3, "<database> [<key> ...]", "Return the memory that the keys use").admin(),
 ])];
+
+const KEYS_PER_PAGE: &[u8] = b"1000";
 
 async fn import(cx: &mut Context<'_>) -> HandlerResult {
     if !cx.session.access.is_unrestricted {
@@ -41,23 +55,116 @@ async fn import(cx: &mut Context<'_>) -> HandlerResult {
         return Err(RequestError::NoPermission(reason.into()));
     }
     let (env, id) = (cx.env, cx.args.get(2));
-    let operation = match cx.subcommand {
-        "apply" => &op::IMPORT_APPLY,
-        "begin" => &op::IMPORT_BEGIN,
-        _ => &op::IMPORT_END,
-    };
+    match cx.subcommand {
+        "digest" => return digest(cx).await,
+        "scan" => return scan(cx).await,
+        "size" => return size(cx).await,
+        "apply" => apply(env, id, cx.args).await?,
+        "begin" => {
+            admit(env, &op::IMPORT_BEGIN).await?;
+            require_empty(env).await?;
+            env.coordinator.write_to_all(&op::IMPORT_BEGIN, 0, &[id]).await?;
+        }
+        _ => {
+            admit(env, &op::IMPORT_END).await?;
+            env.coordinator.write_to_all(&op::IMPORT_END, 0, &[id]).await?;
+        }
+    }
+    cx.ok()
+}
+
+async fn admit(env: Env<'_>, operation: &Operation) -> HandlerResult {
     env.coordinator.wait_until_ready(operation, 1).await;
     env.coordinator.check_version("kv.import", operation.since)?;
-    env.coordinator.admit(operation, 1)?;
-    if cx.subcommand == "apply" {
-        apply(env, id, cx.args).await?;
-        return cx.ok();
+    env.coordinator.admit(operation, 1)
+}
+
+fn unsigned(text: &[u8]) -> Result<usize, RequestError> {
+    Ok(number::integer(text).and_then(|number| usize::try_from(number).ok()).ok_or(Syntax)?)
+}
+
+/// Applies `read` to each key in its group, and returns the results in the order of the keys.
+async fn inspect_keys<T: Send + 'static>(
+    env: Env<'_>,
+    keys: Args<'_>,
+    read: impl Fn(&Machine, &[u8]) -> T + Copy + Send + 'static,
+) -> Result<Vec<T>, RequestError> {
+    let mut by_group = vec![Vec::new(); env.cluster.replicas.len()];
+    for (index, key) in keys.from(0).enumerate() {
+        by_group[env.cluster.shards.group_of(key)].push((index, Bytes::copy_from_slice(key)));
     }
-    if cx.subcommand == "begin" {
-        require_empty(env).await?;
+    let mut reads = Vec::new();
+    for (group, keys) in by_group.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
+        reads.push(env.coordinator.inspect(group, move |machine| {
+            keys.iter().map(|(index, key)| (*index, read(machine, key))).collect::<Vec<_>>()
+        }));
     }
-    env.coordinator.write_to_all(operation, 0, &[id]).await?;
-    cx.ok()
+    let mut results: Vec<_> = try_join_all(reads).await?.into_iter().flatten().collect();
+    results.sort_unstable_by_key(|(index, _)| *index);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
+/// Hashes copies of the records on another thread, because a value may be large or on disk.
+async fn digest(cx: &mut Context<'_>) -> HandlerResult {
+    let (database, horizon) = (database_index(cx.args.get(2))?, unsigned(cx.args.get(3))? as u64);
+    let copy = move |machine: &Machine, key: &[u8]| {
+        let (_, keyspace) = machine.store().databases().find(|(number, _)| *number == database)?;
+        keyspace.get(key).filter(|record| !record.is_expired(machine.store().clock())).cloned()
+    };
+    let records = inspect_keys(cx.env, cx.args.skip(4), copy).await?;
+    let hash = move || {
+        records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, horizon)).collect::<Vec<_>>()
+    };
+    let hashed =
+        spawn_blocking(move || catch_disk_errors(hash)).await.unwrap_or_else(|error| Err(error.into()));
+    let fingerprints = hashed.map_err(|error| invalid!("cannot read a value: {error}"))?;
+    write::array(cx.reply, fingerprints.len());
+    for fingerprint in fingerprints {
+        let Some(Fingerprint { digest, expires_at }) = fingerprint else {
+            write::null(cx.reply);
+            continue;
+        };
+        write::array(cx.reply, 2);
+        write::integer(cx.reply, digest.cast_signed());
+        write::integer(cx.reply, expires_at.map_or(-1, u64::cast_signed));
+    }
+    Ok(())
+}
+
+/// Unlike `SCAN`, covers all groups on every node. Each key comes with whether it has a TTL, and its size.
+async fn scan(cx: &mut Context<'_>) -> HandlerResult {
+    let (database, shards) = (database_index(cx.args.get(2))?, cx.env.cluster.shards);
+    let cursor = Cursor::parse(cx.args.get(3)).filter(|cursor| cursor.slot() < HASH_SLOTS).ok_or(Syntax)?;
+    let group = shards.group_of_slot(cursor.slot());
+    let page = cx.env.coordinator.inspect(group, move |machine| {
+        let keyspace = machine.store().databases().find(|(number, _)| *number == database);
+        let database = machine.database(database, None);
+        let describe = |key: Bytes| {
+            let expiry = keyspace.and_then(|(_, keyspace)| keyspace.get(&key)?.expires_at());
+            (expiry.is_some(), database.memory_usage(&key).unwrap_or_default(), key)
+        };
+        let page = database.scan(cursor, shards.slots(group).end, [b"COUNT", KEYS_PER_PAGE]);
+        page.map(|page| (page.next, page.keys.into_iter().map(describe).collect::<Vec<_>>()))
+    });
+    let (next, keys) = page.await??;
+    write::array(cx.reply, 1 + keys.len());
+    let next = if next == Cursor::at(HASH_SLOTS) { 0 } else { next.number() };
+    write::bulk(cx.reply, next.to_string().as_bytes());
+    for (has_ttl, bytes, key) in keys {
+        write::array(cx.reply, 3);
+        write::bulk(cx.reply, &key);
+        write::integer(cx.reply, has_ttl.into());
+        write::count(cx.reply, bytes as u64);
+    }
+    Ok(())
+}
+
+async fn size(cx: &mut Context<'_>) -> HandlerResult {
+    let database = database_index(cx.args.get(2))?;
+    let measure = move |machine: &Machine, key: &[u8]| machine.database(database, None).memory_usage(key);
+    let sizes = inspect_keys(cx.env, cx.args.skip(3), measure).await?;
+    write::count(cx.reply, sizes.into_iter().flatten().sum::<usize>() as u64);
+    Ok(())
 }
 
 /// Checks all groups before any of them begins. Otherwise a second import could take over the groups that a
@@ -76,7 +183,9 @@ async fn require_empty(env: Env<'_>) -> HandlerResult {
 
 /// Sends each group its part of the batch. An empty batch goes to all groups, and renews their leases.
 async fn apply(env: Env<'_>, id: &[u8], args: Args<'_>) -> HandlerResult {
-    let parts = partition(env, args)?;
+    let (parts, adds_data) = partition(env, args)?;
+    // Like the end of an import, deletions and renewals must pass when memory is full.
+    admit(env, if adds_data { &op::IMPORT_APPLY } else { &op::IMPORT_END }).await?;
     let is_empty = parts.iter().all(Vec::is_empty);
     let parts = parts.iter().enumerate().filter(|(_, part)| is_empty || !part.is_empty());
     join_all(parts.map(|(group, part)| apply_in(env, group, id, part))).await.into_iter().collect()
@@ -95,10 +204,9 @@ async fn apply_in(env: Env<'_>, group: usize, id: &[u8], part: &[Bytes]) -> Hand
     }
 }
 
-/// For each group, the sequence numbers and encodings of its commands.
-fn partition(env: Env<'_>, args: Args<'_>) -> Result<Vec<Vec<Bytes>>, RequestError> {
-    let unsigned = |text| number::integer(text).and_then(|number| usize::try_from(number).ok()).ok_or(Syntax);
-    let mut parts = vec![Vec::new(); env.cluster.replicas.len()];
+/// For each group, the sequence numbers and encodings of its commands; and whether any of them may add data.
+fn partition(env: Env<'_>, args: Args<'_>) -> Result<(Vec<Vec<Bytes>>, bool), RequestError> {
+    let (mut parts, mut adds_data) = (vec![Vec::new(); env.cluster.replicas.len()], false);
     let (mut sequence, mut rest) = (unsigned(args.get(3))?, args.skip(4));
     while !rest.is_empty() {
         let (database, count) = (database_index(rest.get(0))?, unsigned(rest.get(1))?);
@@ -112,6 +220,7 @@ fn partition(env: Env<'_>, args: Args<'_>) -> Result<Vec<Vec<Bytes>>, RequestErr
             ));
         }
         let (operation, group) = route(env, rest, count)?;
+        adds_data |= operation.command.flags.has(Flags::DENYOOM);
         let header = Header { database, ..Header::default() };
         let command = codec::encoded_with(header, 0, operation.code, rest.from(1).take(count - 1)).freeze();
         let operands = [Bytes::from(sequence.to_string()), command];
@@ -121,7 +230,7 @@ fn partition(env: Env<'_>, args: Args<'_>) -> Result<Vec<Vec<Bytes>>, RequestErr
         }
         (sequence, rest) = (sequence + 1, rest.skip(count));
     }
-    Ok(parts)
+    Ok((parts, adds_data))
 }
 
 /// Returns the operation and group of the command that consists of the first `count` words of `args`. A group

@@ -163,6 +163,7 @@ fn memory(out: &mut Fields, services: &Services) {
     // millions.
     out.add("mem_fragmentation_ratio", format_args!("{:.2}", resident as f64 / used.max(1 << 20) as f64));
     out.add_size("maxmemory", services.tuning.max_memory.get());
+    out.add("kvstore_effective_maxmemory", services.quota.memory.limit().unwrap_or_default());
     out.add("maxmemory_policy", services.quota.memory.policy());
     out.add("mem_clients_normal", services.clients.buffered_bytes());
     out.add("lazyfree_pending_objects", 0);

@@ -18,7 +18,7 @@ use std::{
 use kvstore_testkit::{Cluster, eventually, has_tool, program, signal, wait_for_end};
 
 use super::{
-    Contents, cluster, contents, contents_of, flush,
+    Contents, cluster, cluster_with, contents, contents_of, flush,
     from_redis::{EVERY_TYPE, Redis, has_redis, redis_cluster},
     libraries, output_text, run_commands,
 };
@@ -31,11 +31,15 @@ struct Import {
 
 impl Import {
     fn start(cluster: &Cluster, url: &str) -> Self {
+        Self::start_with(cluster, url, &[])
+    }
+
+    fn start_with(cluster: &Cluster, url: &str, flags: &[&str]) -> Self {
         let log = cluster.directory.path().join("import.log");
         let file = fs::File::create(&log).expect("a file");
         let args = ["import", "--follow", url, "--endpoints", &endpoints(cluster)];
         let mut command = kvstore_testkit::kvstore(&args);
-        command.stdout(file.try_clone().expect("a handle")).stderr(file);
+        command.args(flags).stdout(file.try_clone().expect("a handle")).stderr(file);
         Self { process: command.spawn().expect("the import starts"), log }
     }
 
@@ -284,11 +288,132 @@ fn the_cutover_fails_if_another_import_has_taken_over_the_target() {
     }
     let (cluster, redis) = (cluster(), Redis::start(""));
     redis.run("SET a 1");
-    let import = Import::in_sync(&cluster, &redis.url());
+    let import = Import::start_with(&cluster, &redis.url(), &["--no-verify"]);
+    import.wait_for("in sync");
     flush(&cluster);
     run_commands(&mut cluster.connect(1), "KV.IMPORT BEGIN 7");
     import.signal("-TERM");
     import.assert_exit(1, "this import has ended");
+}
+
+#[test]
+fn other_writers_are_rejected_and_a_difference_fails_the_cutover() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    // A replica's own writes are in its snapshots, but not in the stream that it passes on.
+    redis.run("SET counter 2");
+    let replica = redis.replica();
+    let import = Import::in_sync(&cluster, &replica.url());
+    let refused = redis::cmd("INCRBY").arg("counter").arg(100).exec(&mut cluster.connect(1));
+    assert!(refused.as_ref().is_err_and(|error| error.code() == Some("READONLY")), "{refused:?}");
+    replica.run("CONFIG SET replica-read-only no; INCR counter");
+    import.signal("-TERM");
+    import.assert_exit(1, "1 x key with another value, in database 0 (counter)");
+    run_commands(&mut cluster.connect(1), "INCR counter");
+}
+
+#[test]
+fn a_result_that_depends_on_the_server_is_compared_even_with_no_verify() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    let import = Import::start_with(&cluster, &redis.url(), &["--no-verify"]);
+    import.wait_for("in sync");
+    redis.run("GEOADD {a}1 1 1 a; GEOSEARCHSTORE {a}2 {a}1 FROMLONLAT 1 1 BYRADIUS 9 km COUNT 1 ANY");
+    import.signal("-TERM");
+    import.assert_exit(0, "compared 2 keys: no differences");
+}
+
+#[test]
+fn a_replica_is_followed_until_it_has_all_writes_of_its_primary() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    redis.run(EVERY_TYPE);
+    let replica = redis.replica();
+    let import = Import::in_sync(&cluster, &replica.url());
+    redis.run("ACL SETUSER default -psync -sync; CLIENT KILL TYPE replica");
+    redis.run("INCR counter; RPUSH late a; SET more v; SET most v");
+    import.signal("-TERM");
+    import.wait_for("catching up");
+    redis.run("ACL SETUSER default +psync");
+    import.assert_exit(0, "no differences");
+    assert_same(contents(&cluster), redis.contents());
+}
+
+#[test]
+fn the_cutover_fails_after_a_replica_was_promoted() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    let replica = redis.replica();
+    let import = Import::in_sync(&cluster, &redis.url());
+    replica.run("REPLICAOF NO ONE; SET order paid");
+    import.signal("-TERM");
+    import.assert_exit(1, "the source has failed over");
+}
+
+#[test]
+fn the_cutover_succeeds_only_after_sentinel_has_stopped_monitoring() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    let sentinel = Redis::start(&format!("sentinel monitor app 127.0.0.1 {} 1", redis.port));
+    let start = || {
+        let import = Import::start(&cluster, &redis.url());
+        import.wait_for("warning: Sentinel monitors the source");
+        import
+    };
+    let import = start();
+    import.signal("-TERM");
+    import.assert_exit(1, "Sentinel still monitors the source");
+
+    let import = start();
+    sentinel.run("SENTINEL REMOVE app");
+    import.signal("-TERM");
+    import.assert_exit(0, "the import is complete");
+}
+
+#[test]
+fn the_import_does_not_satisfy_wait_and_warns_of_min_replicas() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start("min-replicas-to-write 1"));
+    let import = Import::in_sync(&cluster, &redis.url());
+    import.wait_for("min-replicas-to-write");
+    let mut client = redis.connect();
+    eventually("the import counts", || redis::cmd("SET").arg("a").arg(1).exec(&mut client));
+    import.wait_for("1 changes applied");
+    assert_eq!(redis::cmd("WAIT").arg(1).arg(500).query(&mut client), Ok(0));
+}
+
+#[test]
+fn a_cache_that_is_larger_than_the_target_is_followed_without_partial_values() {
+    if !has_redis() {
+        return;
+    }
+    let cluster = cluster_with(&["--max-memory", "1mb", "--max-memory-policy", "allkeys-lru"]);
+    let redis = Redis::start("");
+    let append = |keys| {
+        let mut pipeline = redis::pipe();
+        (0..keys).for_each(|key: u32| _ = pipeline.append(key, "x".repeat(4_000)));
+        pipeline.exec(&mut redis.connect()).expect("the writes succeed");
+    };
+    append(300);
+    let import = Import::in_sync(&cluster, &redis.url());
+    append(400);
+    import.signal("-TERM");
+    import.assert_exit(0, "warning: evicted");
+    let (copy, original) = (contents(&cluster), redis.contents());
+    assert!(copy.len() > 50 && copy.len() < 300, "{} keys", copy.len());
+    assert!(copy.iter().all(|(key, value)| original.get(key) == Some(value)));
 }
 
 #[test]

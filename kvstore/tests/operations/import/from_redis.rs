@@ -9,7 +9,10 @@ use std::{
 
 use kvstore_testkit::{Cluster, eventually, free_ports, has_tool};
 
-use super::{Contents, cluster, contents, contents_of, flush, kvstore, libraries, output_text, run_commands};
+use super::{
+    Contents, assert_exit, cluster, contents, contents_of, flush, kvstore, libraries, output_text,
+    run_commands,
+};
 
 fn redis_server() -> String {
     env::var("REDIS_SERVER").unwrap_or_else(|_| "redis-server".into())
@@ -32,10 +35,18 @@ impl Redis {
         let defaults = format!("bind 127.0.0.1\nport {port}\nsave \"\"\nrepl-diskless-sync-delay 0");
         fs::write(directory.path().join("redis.conf"), format!("{defaults}\n{config}")).expect("a file");
         let mut command = Command::new(redis_server());
-        command.arg("redis.conf").current_dir(&directory).stdout(Stdio::null());
+        let mode = config.starts_with("sentinel").then_some("--sentinel");
+        command.arg("redis.conf").args(mode).current_dir(&directory).stdout(Stdio::null());
         let redis = Self { process: command.spawn().expect("redis-server starts"), port, directory };
         eventually("Redis listens", || TcpStream::connect(("127.0.0.1", port)));
         redis
+    }
+
+    /// Starts a replica of this server, and waits until it has loaded the snapshot.
+    pub(super) fn replica(&self) -> Self {
+        let replica = Self::start(&format!("replicaof 127.0.0.1 {}", self.port));
+        replica.wait_for(&["INFO", "replication"], "master_link_status:up");
+        replica
     }
 
     pub(super) fn url(&self) -> String {
@@ -173,6 +184,79 @@ fn a_dry_run_counts_keys_without_writing_them() {
         output_text(&output)
     );
     assert_eq!(contents(&cluster), Contents::new());
+}
+
+#[test]
+fn a_dry_run_finds_what_the_cluster_cannot_store() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    redis.run("SETRANGE large 3000000 x; SET small v");
+    let check = |flags: &[&str], code, message| {
+        assert_exit(
+            &kvstore(&cluster, &[&["import", "--dry-run", &redis.url()], flags].concat()),
+            code,
+            message,
+        );
+    };
+    let configure = |settings| run_commands(&mut cluster.connect(1), &format!("CONFIG SET {settings}"));
+    configure("maxmemory 2mb");
+    check(&[], 1, "raise maxmemory");
+    configure("maxmemory-policy allkeys-lru");
+    check(&["--follow"], 0, "the cluster would evict");
+    configure("maxmemory 5mb maxmemory-policy noeviction");
+    assert_exit(&kvstore(&cluster, &["import", &redis.url(), "--value-cache", "1mb"]), 0, "has no effect");
+    // The keys fit, because they replace themselves.
+    check(&[], 0, "would import 2 keys");
+    check(&["--follow"], 1, "the cluster must be empty");
+}
+
+#[test]
+fn a_comparison_names_every_kind_of_difference() {
+    if !has_redis() {
+        return;
+    }
+    let (cluster, redis) = (cluster(), Redis::start(""));
+    redis.run(&format!("{EVERY_TYPE}; SELECT 0; PFADD visitors a b c; SETRANGE long 1500000 x"));
+    redis.load_library("shop");
+    let run = |flags: &[&str]| kvstore(&cluster, &[&["import", &redis.url()], flags].concat());
+    assert_exit(&run(&[]), 0, "imported 11 keys");
+    // This changes only the cached count.
+    redis.run("PFCOUNT visitors");
+    assert_exit(&run(&["--verify"]), 0, "compared 11 keys: no differences");
+    let backup = cluster.directory.path().join("backup").display().to_string();
+    assert!(kvstore(&cluster, &["backup", "save", &backup]).status.success());
+    assert_exit(&kvstore(&cluster, &["import", "--verify", &backup]), 0, "compared 11 keys: no differences");
+
+    run_commands(
+        &mut cluster.connect(1),
+        "LMOVE list list LEFT RIGHT; SADD set d; ZINCRBY zset 1 a; HSET hash f w; XACK stream g 1-1;
+        PFADD visitors d; SETRANGE long 1400000 x; PERSIST expiring; DEL counter; FUNCTION FLUSH;
+        SELECT 9; SET extra v",
+    );
+    let output = run(&["--verify"]);
+    for difference in [
+        "7 x key with another value, in database 0",
+        "1 x key with another TTL, in database 0 (expiring)",
+        "1 x key that the cluster lacks, in database 0 (counter)",
+        "1 x key that only the cluster has, in database 9 (extra)",
+        "1 x function library that the cluster lacks (#!lua name=shop)",
+    ] {
+        assert_exit(&output, 1, difference);
+    }
+}
+
+#[test]
+fn an_aof_with_a_result_that_depends_on_the_server_is_rejected() {
+    let (cluster, mut aof) = (cluster(), redis::pipe());
+    for command in ["GEOADD {a}1 1 1 a", "GEOSEARCHSTORE {a}2 {a}1 FROMLONLAT 1 1 BYRADIUS 9 km COUNT 1 ANY"]
+    {
+        aof.add_command(redis::Cmd::new().arg(command.split(' ').collect::<Vec<_>>()).clone());
+    }
+    let file = cluster.directory.path().join("aof");
+    fs::write(&file, aof.get_packed_pipeline()).expect("a file");
+    check(&cluster, file, 1, "cannot replay GEOSEARCHSTORE", &Contents::new());
 }
 
 /// Three shards with 300 keys in all.

@@ -89,6 +89,10 @@ pub(crate) fn apply_entry(
     };
     let operation = registry::by_opcode(code).ok_or_else(|| unknown_opcode(code))?;
     store.advance(header.time);
+    if let Err(error) = super::import::admit(store, operation) {
+        finish_reply(Err(error), reply);
+        return Ok(0);
+    }
     let mut ctx = Context::for_write(store, Some(events), header);
     let budget = ctx.budget();
     ctx.charge(cost::COMMAND, 1);

@@ -4,9 +4,10 @@
 //! skips the numbers that it has executed, so a batch can be retried through any node.
 
 use crate::commands::prelude::*;
-use crate::exec::{Dispatch, writes_nested};
-use crate::spec::codec;
-use crate::store::Import;
+use crate::exec::{Dispatch, Handler, Operation, writes_nested};
+use crate::op::{EXEC, FLUSHALL, FLUSHDB};
+use crate::spec::{ClusterVersion, codec};
+use crate::store::{Import, Store};
 
 operations! {
     group = "";
@@ -22,6 +23,30 @@ operations! {
 
 /// How long an import lasts after its last operation.
 const LEASE_MILLIS: u64 = 10 * 60 * 1_000;
+
+/// Checks the operation of a log entry. From cluster version 5 on, clients cannot change keys during an
+/// import. A flush ends the import instead, so that the cluster can be reused after an importer was killed.
+#[inline]
+pub(super) fn admit(store: &mut Store, operation: &Operation) -> Outcome {
+    let Some(import) = store.import().filter(|_| store.level >= ClusterVersion::V5) else { return Ok(()) };
+    if [FLUSHALL.code, FLUSHDB.code].contains(&operation.code) {
+        store.set_import(Import { lease_end: 0, ..import });
+        return Ok(());
+    }
+    let concerns_keys = match operation.command.group {
+        "" => operation.code == EXEC.code,
+        "scripting" => matches!(operation.handler, Handler::Nested(_)),
+        _ => true,
+    };
+    if concerns_keys && operation.is_write() {
+        return Err(CommandError::Verbatim(format!(
+            "READONLY only 'kvstore import --follow' can write until its cutover; if it was killed, run \
+             FLUSHALL, or keep its keys with KV.IMPORT END {}",
+            import.id
+        )));
+    }
+    Ok(())
+}
 
 fn unsigned(operand: &[u8]) -> Outcome<u64> {
     integer_in(operand).ok_or(CommandError::NotAnInteger)
@@ -51,7 +76,11 @@ fn apply(
     reply: &mut BytesMut,
 ) -> Outcome {
     let Some(mut import) = running(ctx, unsigned(operands.required()?)?) else {
-        return Err(invalid("this import has ended: it was idle for 10 minutes, or another one replaced it"));
+        return Err(invalid(if ctx.version() >= ClusterVersion::V5 {
+            "this import has ended: it was idle for 10 minutes, or a client flushed the cluster or ended it"
+        } else {
+            "this import has ended: it was idle for 10 minutes, or another one replaced it"
+        }));
     };
     import.lease_end = ctx.time()?.saturating_add(LEASE_MILLIS);
     ctx.store_mut().set_import(import);
@@ -100,7 +129,7 @@ mod tests {
     use paxos::StateMachine;
 
     use super::*;
-    use crate::{exec::Operation, op, testing::Replica};
+    use crate::{op, testing::Replica};
 
     fn call(replica: &mut Replica, operation: Operation, operands: &[&[u8]]) -> String {
         let reply = replica.apply(replica.encode(&operation, operands));
@@ -168,6 +197,26 @@ mod tests {
         assert_eq!(replica.ask("EXISTS gone"), ":1");
         call(&mut replica, IMPORT_END, &[b"7"]);
         replica.check(&[("EXISTS gone", ":0"), ("GET kept", "$1 v"), ("HGET h f", "$1 v")]);
+    }
+
+    #[test]
+    fn clients_cannot_write_during_an_import_but_a_flush_ends_it() {
+        let mut replica = importing();
+        apply(&mut replica, 0, "SET n 2");
+        for write in ["INCRBY n 100", "DEL n", "SWAPDB 0 1", "EVAL return(1) 0"] {
+            assert!(replica.ask(write).starts_with("-READONLY"), "{write}");
+        }
+        replica.check(&[("GET n", "$1 2"), ("FLUSHALL", "+OK"), ("INCR n", ":1")]);
+        assert!(apply(&mut replica, 1, "INCR n").starts_with("-ERR this import has ended"));
+    }
+
+    #[test]
+    fn only_deletions_pass_while_memory_is_full() {
+        let mut replica = importing();
+        apply(&mut replica, 0, "SET a 1; SET b 1");
+        call(&mut replica, op::LIMIT_MEMORY, &[b"1", b"1", b"1", b"0"]);
+        assert!(apply(&mut replica, 2, "DEL a; SET c 1").starts_with("-OOM"));
+        assert_eq!(apply(&mut replica, 2, "DEL a"), ":1");
     }
 
     #[test]

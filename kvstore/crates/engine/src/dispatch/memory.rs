@@ -132,13 +132,20 @@ fn overdrawn() -> CommandError {
 
 /// Whether Redis would refuse to start this command above the limit.
 fn is_denied_when_full(store: &Store, operation: &Operation, mut operands: Operands<'_>) -> bool {
-    if operation.code != op::EXEC.code {
-        return is_command_denied(store, operation, operands);
+    let is_denied = |nested| {
+        codec::decode(nested).is_ok_and(|(code, operands)| {
+            registry::by_opcode(code).is_some_and(|nested| is_command_denied(store, nested, operands))
+        })
+    };
+    if operation.code == op::EXEC.code {
+        transaction::skip_watched(&mut operands);
+        operands.any(is_denied)
+    } else if operation.code == op::IMPORT_APPLY.code {
+        // An importer frees memory with a batch of deletions.
+        operands.skip(2).step_by(2).any(is_denied)
+    } else {
+        is_command_denied(store, operation, operands)
     }
-    transaction::skip_watched(&mut operands);
-    operands.filter_map(|queued| codec::decode(queued).ok()).any(|(code, operands)| {
-        registry::by_opcode(code).is_some_and(|queued| is_command_denied(store, queued, operands))
-    })
 }
 
 fn is_command_denied(store: &Store, operation: &Operation, mut operands: Operands<'_>) -> bool {

@@ -76,6 +76,11 @@ impl Replay {
         }
     }
 
+    /// The bytes that the keys count for in [`used_memory`](crate::eviction::UsageTracker::used_memory).
+    pub fn used_memory(&self) -> u64 {
+        self.store.databases().map(|(_, keyspace)| keyspace.footprint()).sum()
+    }
+
     /// The source of each function library.
     pub fn libraries(&self) -> impl Iterator<Item = &[u8]> {
         self.store.functions().sources()

@@ -3,16 +3,15 @@
 use std::{convert::Infallible, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
-use bytes::BytesMut;
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 
-use super::{
-    decoder::{Commands, Step},
-    event::Event,
-};
-use crate::{
-    cli::{import::target::Target, options::ClientOptions},
-    resp::write,
+use super::{cache::Cache, commands::Commands, decoder::Step, event::Event};
+use crate::cli::{
+    import::{
+        info::{Info, Memory},
+        target::Target,
+    },
+    options::ClientOptions,
 };
 
 /// How often the import's lease is renewed in all groups, including those that receive no commands.
@@ -40,7 +39,8 @@ impl<'a> Applier<'a> {
     }
 
     pub(super) async fn end(&mut self) -> Result<()> {
-        self.call("END").await.context("the target has not resumed expiry, but will within 10 minutes")
+        let ended = self.call("END").await;
+        ended.context("the target has not resumed writes and expiry, but will within 10 minutes")
     }
 
     /// Applies `steps` until an error occurs.
@@ -48,17 +48,25 @@ impl<'a> Applier<'a> {
         &mut self,
         steps: &mut mpsc::Receiver<(usize, Step)>,
         events: &mpsc::Sender<(usize, Event)>,
+        cache: &Cache,
     ) -> Result<Infallible> {
         let mut renewals = tokio::time::interval(RENEWAL_INTERVAL);
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut memory = None;
         loop {
             tokio::select! {
-                _ = renewals.tick() => self.renew().await?,
+                biased;
+                _ = renewals.tick() => {
+                    self.renew().await?;
+                    memory = self.cache_memory().await?.or(memory);
+                }
                 Some((shard, step)) = steps.recv() => match step {
                     Step::Function(command) => self.apply_function(&command).await?,
                     Step::Commands(commands) => {
-                        if commands.count > 0 {
-                            self.apply(&commands).await?;
+                        match memory {
+                            _ if commands.count == 0 => {}
+                            Some(memory) => self.apply_to_cache(&commands, cache, memory).await?,
+                            None => self.apply(&commands).await?,
                         }
                         let _ = events.send((shard, Event::Applied(commands.progress))).await;
                     }
@@ -67,12 +75,29 @@ impl<'a> Applier<'a> {
         }
     }
 
+    /// The target's memory, if it has a limit and a policy that evicts.
+    async fn cache_memory(&mut self) -> Result<Option<Memory>> {
+        let reply = self.target.ask(&[b"INFO", b"memory"]).await;
+        let reply = reply.map_err(|error| anyhow!("the target failed: {error}"))?;
+        Ok(Info::parse(&reply.to_text()).memory().filter(|memory| memory.policy.evicts()))
+    }
+
+    /// Applies `commands` in portions that are small compared with the limit, and evicts keys before each.
+    async fn apply_to_cache(&mut self, commands: &Commands, cache: &Cache, memory: Memory) -> Result<()> {
+        for portion in commands.split(memory.margin() / 2)? {
+            if let Some(memory) = self.cache_memory().await? {
+                let deletions = cache.evict(&mut self.target, memory, portion.memory_estimate()).await?;
+                if deletions.count > 0 {
+                    self.apply(&deletions).await?;
+                }
+            }
+            self.apply(&cache.filter(portion)?).await?;
+        }
+        Ok(())
+    }
+
     async fn apply(&mut self, commands: &Commands) -> Result<()> {
-        let mut request = BytesMut::new();
-        let head = ["KV.IMPORT", "APPLY", &self.id, &self.sequence.to_string()];
-        write::array(&mut request, head.len() + commands.arg_count);
-        head.iter().for_each(|word| write::bulk(&mut request, word.as_bytes()));
-        request.extend_from_slice(&commands.args);
+        let request = commands.encode(&["KV.IMPORT", "APPLY", &self.id, &self.sequence.to_string()]);
         let outcome = self.target.call(&request).await;
         outcome.map_err(|error| anyhow!("the target cannot apply a change: {error}"))?;
         self.sequence += commands.count;
@@ -83,16 +108,15 @@ impl<'a> Applier<'a> {
         match self.target.call(command).await {
             // An earlier attempt or another shard has deleted the library.
             Err(error) if error.contains("Library not found") => Ok(()),
-            outcome => {
-                outcome.map_err(|error| anyhow!("the target cannot apply a FUNCTION command: {error}"))
-            }
+            outcome => outcome
+                .map(drop)
+                .map_err(|error| anyhow!("the target cannot apply a FUNCTION command: {error}")),
         }
     }
 
     async fn call(&mut self, subcommand: &str) -> Result<()> {
-        let mut request = BytesMut::new();
-        write::command(&mut request, &[b"KV.IMPORT", subcommand.as_bytes(), self.id.as_bytes()]);
-        self.target.call(&request).await.map_err(|error| {
+        let reply = self.target.ask(&["KV.IMPORT", subcommand, &self.id].map(str::as_bytes)).await;
+        reply.map(drop).map_err(|error| {
             if error.starts_with("ERR unknown command") {
                 anyhow!("it does not know KV.IMPORT; --follow needs kvstore 0.2.1 or later on all nodes")
             } else {

@@ -8,13 +8,20 @@ use kvstore_engine::DATABASES;
 use tokio::sync::mpsc;
 
 use super::{
-    event::{Applied, Event, Events},
+    commands::Commands,
+    event::{Event, Events},
+    monitor::SENTINEL_CHANNEL,
     spool,
 };
 use crate::{
     cli::import::{
-        command_reader::CommandReader, report::printable, rewrite::rewrite, server::Framing, sink::Sink,
+        command_reader::CommandReader,
+        report::printable,
+        rewrite::{depends_on_server, rewrite},
+        server::Framing,
+        sink::Sink,
         target::Batch,
+        writer::Writer,
     },
     resp::{Limits, Parser, is, number, write},
 };
@@ -23,6 +30,8 @@ use crate::{
 const BATCH_BYTES: usize = 512 << 10;
 /// A batch exceeds this size only if it holds a single command. A larger transaction is split across batches.
 const MAX_BATCH_BYTES: usize = 4 << 20;
+const UNSPECIFIED_RESULT: &str = "the source has stored the result of a geo search with ANY or of SORT with \
+    BY and ALPHA, and the cluster may have stored another one";
 
 /// One request to the target.
 #[derive(Debug)]
@@ -30,16 +39,6 @@ pub(super) enum Step {
     Commands(Commands),
     /// An idempotent `FUNCTION` command, in RESP. It changes all groups, so `KV.IMPORT` cannot number it.
     Function(BytesMut),
-}
-
-/// A batch for `KV.IMPORT APPLY`.
-#[derive(Debug, Default)]
-pub(super) struct Commands {
-    /// `database count name arg...` for each command, as RESP bulk strings.
-    pub(super) args: BytesMut,
-    pub(super) arg_count: usize,
-    pub(super) count: u64,
-    pub(super) progress: Applied,
 }
 
 /// Reads what one link has spooled.
@@ -64,7 +63,7 @@ impl Decoder {
 
     fn read_snapshot(&mut self, framing: &Framing) -> Result<()> {
         let mut batcher = self.batcher();
-        let mut sink = Sink::new(move |batch| batcher.send_keys(batch));
+        let mut sink = Sink::new(Writer::new(move |batch| batcher.send_keys(batch)));
         sink.keeps_expired = true;
         sink.foreign_slots.clone_from(&self.foreign_slots);
         framing.read_snapshot(&mut self.spool, &mut sink)?;
@@ -93,10 +92,19 @@ impl Decoder {
                 (b"RESTORE-ASKING", _) => {
                     bail!("a hash slot is migrating to this shard; do not reshard during the import")
                 }
-                _ => {
+                (b"PUBLISH", [channel, _]) if *channel == SENTINEL_CHANNEL.as_bytes() => {
+                    self.events.send(Event::SentinelMessage)?;
+                }
+                (name, _) => {
+                    if depends_on_server(&words) {
+                        self.events.send(Event::Uncertain(UNSPECIFIED_RESULT))?;
+                    }
                     let commands = rewrite(&words);
                     commands.iter().try_for_each(|command| batcher.push(database, command))?;
-                    batcher.batch.progress.changes += u64::from(!commands.is_empty());
+                    let (progress, changes) = (&mut batcher.batch.progress, u64::from(!commands.is_empty()));
+                    progress.changes += changes;
+                    progress.updates +=
+                        if matches!(name, b"DEL" | b"UNLINK" | b"HDEL") { 0 } else { changes };
                 }
             }
             if !is_in_transaction {
@@ -147,23 +155,17 @@ impl Batcher {
             describe(),
             DATABASES - 1
         );
-        let mut args = BytesMut::with_capacity(command.iter().map(|word| word.len() + 16).sum());
-        for number in [database as i64, command.len() as i64] {
-            number::digits(number, |digits| write::bulk(&mut args, digits));
-        }
-        command.iter().for_each(|word| write::bulk(&mut args, word));
+        let bytes = Commands::max_bytes(command);
         let Limits { max_command_bytes, max_args, .. } = Limits::default();
         ensure!(
-            args.len() + OVERHEAD <= max_command_bytes && command.len() + OVERHEAD <= max_args,
+            bytes + OVERHEAD <= max_command_bytes && command.len() + OVERHEAD <= max_args,
             "'{}' exceeds the limit of {max_command_bytes} bytes or {max_args} arguments per command",
             describe()
         );
-        if self.batch.args.len() + args.len() > MAX_BATCH_BYTES {
+        if self.batch.args.len() + bytes > MAX_BATCH_BYTES {
             self.flush()?;
         }
-        self.batch.args.extend_from_slice(&args);
-        self.batch.arg_count += 2 + command.len();
-        self.batch.count += 1;
+        self.batch.push(database, command);
         Ok(())
     }
 

@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, BufRead},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
     thread,
     time::{Duration, Instant},
 };
@@ -13,20 +12,16 @@ use super::{
     event::{Event, Events},
     spool,
 };
-use crate::{
-    cli::import::{
-        connection::Connection,
-        server::{self, Framing},
-        url::Url,
-    },
-    net::ErrorCode,
+use crate::cli::import::{
+    connection::Connection,
+    server::{self, Framing},
+    url::Url,
 };
 
-/// How often the link checks whether it has a new offset to acknowledge.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The source drops a replica that sends no acknowledgements, so they are repeated at this interval.
-const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The source starts its stream after an acknowledgement, and drops a replica that stops sending them.
+const ACK_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+const PSYNC2: [&str; 2] = ["capa", "psync2"];
 
 /// A replication connection that is replaced when it drops.
 pub(super) struct Link {
@@ -42,25 +37,8 @@ pub(super) struct Link {
 impl Link {
     /// Requests a full synchronization, and waits until the source starts to send its snapshot.
     pub(super) fn open(url: &Url, timeout: Duration) -> Result<Self> {
-        let (mut connection, reply) = psync(url, timeout, "?", "-1")?;
-        if let Some(error) = reply.strip_prefix('-') {
-            ensure!(
-                matches!(ErrorCode::of(error), ErrorCode::Generic | ErrorCode::NoPerm),
-                "the source rejected PSYNC: {error}"
-            );
-            bail!(
-                "the source forbids replication ({}). Use a user with +psync +replconf +info, or ask your \
-                 provider to enable PSYNC. Otherwise stop the writers, and import without --follow",
-                error.split(", with args").next().unwrap_or_default()
-            );
-        }
-        let position = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split_once(' '));
-        let position = position.and_then(|(id, offset)| Some((id.to_owned(), offset.parse().ok()?)));
-        let (replication_id, offset) =
-            position.with_context(|| format!("unexpected reply to PSYNC: {reply}"))?;
-        let header = server::read_line(&mut connection)?;
-        let framing =
-            Framing::parse(&header).with_context(|| format!("expected a snapshot, got {header}"))?;
+        let mut connection = server::open_replica(url, timeout, PSYNC2)?;
+        let (replication_id, offset, framing) = server::full_resync(&mut connection)?;
         Ok(Self { url: url.clone(), timeout, connection, replication_id, offset, framing })
     }
 
@@ -72,18 +50,12 @@ impl Link {
         &self.framing
     }
 
-    /// Copies the snapshot and then the commands to `spool`, until the import ends. `applied` is the offset
-    /// to acknowledge.
-    pub(super) fn run(
-        &mut self,
-        spool: &mut spool::Writer,
-        applied: &AtomicU64,
-        events: &Events,
-    ) -> Result<()> {
+    /// Copies the snapshot and then the commands to `spool`, until the import ends.
+    pub(super) fn run(&mut self, spool: &mut spool::Writer, events: &Events) -> Result<()> {
         events.send(Event::Connected(self.replication_id.clone()))?;
         self.copy_snapshot(spool)?;
         loop {
-            let cause = self.copy_commands(spool, applied, events)?;
+            let cause = self.copy_commands(spool, events)?;
             events.send(Event::Disconnected(cause.into()))?;
             self.reconnect()?;
             events.send(Event::Connected(self.replication_id.clone()))?;
@@ -118,26 +90,22 @@ impl Link {
     }
 
     /// Copies commands until the connection fails, and returns why it did.
-    fn copy_commands(
-        &mut self,
-        spool: &mut spool::Writer,
-        applied: &AtomicU64,
-        events: &Events,
-    ) -> Result<io::Error> {
+    fn copy_commands(&mut self, spool: &mut spool::Writer, events: &Events) -> Result<io::Error> {
         let mut received_at = Instant::now();
-        let mut acknowledged: Option<(u64, Instant)> = None;
+        let mut acknowledged_at: Option<Instant> = None;
         loop {
             ensure!(!events.is_closed(), "the import has ended");
-            let offset = applied.load(Relaxed);
-            if acknowledged.is_none_or(|(last, at)| last != offset || at.elapsed() >= ACK_INTERVAL) {
-                if let Err(error) = self.connection.send_command(&["REPLCONF", "ACK", &offset.to_string()]) {
+            if acknowledged_at.is_none_or(|at| at.elapsed() >= ACK_INTERVAL) {
+                // Always offset 0: the source could never fail over to this replica, so it must not satisfy
+                // a client's `WAIT`.
+                if let Err(error) = self.connection.send_command(&["REPLCONF", "ACK", "0"]) {
                     return Ok(error);
                 }
-                acknowledged = Some((offset, Instant::now()));
+                acknowledged_at = Some(Instant::now());
             }
             // An idle source still sends a `PING`, by default every 10 s.
             let is_silent = received_at.elapsed() >= self.connection.timeout;
-            match self.connection.poll(POLL_INTERVAL) {
+            match self.connection.poll(ACK_INTERVAL) {
                 Ok(bytes) => {
                     spool.write(&bytes)?;
                     self.offset += bytes.len() as u64;
@@ -181,7 +149,7 @@ impl Link {
 
 /// Connects as a replica, and returns the first line of the reply to `PSYNC`.
 fn psync(url: &Url, timeout: Duration, replication_id: &str, offset: &str) -> Result<(Connection, String)> {
-    let mut connection = server::open_replica(url, timeout, ["capa", "psync2"])?;
+    let mut connection = server::open_replica(url, timeout, PSYNC2)?;
     connection.send_command(&["PSYNC", replication_id, offset])?;
     let reply = server::read_line(&mut connection)?;
     Ok((connection, reply))

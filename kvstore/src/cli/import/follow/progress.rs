@@ -24,7 +24,8 @@ pub(super) struct Progress {
     shards: Vec<Shard>,
     keys: u64,
     changes: u64,
-    /// When the operator asked for the cutover.
+    updates: u64,
+    /// The source must be quiet after this time. `None` until the operator asks for the cutover.
     cutover: Option<Instant>,
 }
 
@@ -43,11 +44,17 @@ struct Shard {
 
 impl Progress {
     pub(super) fn new(shards: usize) -> Self {
-        Self { shards: (0..shards).map(|_| Shard::default()).collect(), keys: 0, changes: 0, cutover: None }
+        let shards = (0..shards).map(|_| Shard::default()).collect();
+        Self { shards, keys: 0, changes: 0, updates: 0, cutover: None }
     }
 
     pub(super) const fn changes(&self) -> u64 {
         self.changes
+    }
+
+    /// How many of the changes were not of a kind that expiry on the source causes.
+    pub(super) const fn updates(&self) -> u64 {
+        self.updates
     }
 
     /// The offset up to which the target has applied a shard's stream.
@@ -59,8 +66,10 @@ impl Progress {
         self.cutover.is_some()
     }
 
-    pub(super) const fn request_cutover(&mut self, now: Instant) {
+    /// Starts to wait for a quiet period that begins after `now`.
+    pub(super) fn request_cutover(&mut self, now: Instant) {
         self.cutover = Some(now);
+        self.shards.iter_mut().for_each(|shard| shard.quiet_since = None);
     }
 
     /// Records the ID of the stream that a shard's link carries, or `None` if the link is down.
@@ -72,6 +81,7 @@ impl Progress {
     pub(super) fn record_applied(&mut self, shard: usize, applied: Applied) {
         self.keys += applied.keys;
         self.changes += applied.changes;
+        self.updates += applied.updates;
         let shard = &mut self.shards[shard];
         shard.applied = applied.offset.or(shard.applied);
         while shard.backlog.front().is_some_and(|(_, offset)| Some(*offset) <= shard.applied) {
@@ -120,10 +130,10 @@ impl Progress {
         }
         let oldest = self.shards.iter().filter_map(|shard| shard.backlog.front()).map(|(at, _)| *at).min();
         let lag = oldest.map_or(Duration::ZERO, |oldest| now.saturating_duration_since(oldest));
-        let state = if lag >= MAX_SYNC_LAG {
-            "catching up"
-        } else if self.is_cutting_over() && !self.shards.iter().all(Shard::is_quiet) {
+        let state = if self.is_cutting_over() && !self.shards.iter().all(Shard::is_quiet) {
             "waiting for the writes on the source to stop"
+        } else if lag >= MAX_SYNC_LAG {
+            "catching up"
         } else {
             "in sync"
         };
@@ -170,7 +180,8 @@ mod tests {
         }
 
         fn apply(&mut self, offset: u64) {
-            self.progress.record_applied(0, Applied { keys: 0, changes: 1, offset: Some(offset) });
+            self.progress
+                .record_applied(0, Applied { keys: 0, changes: 1, updates: 1, offset: Some(offset) });
         }
 
         /// Returns whether the cutover is complete.

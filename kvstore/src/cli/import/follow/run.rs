@@ -1,70 +1,65 @@
-//! Starts the parts of the import, prints their progress, and performs the cutover.
+//! Starts the parts of the import, and performs the cutover.
 
 use std::{
-    collections::BTreeSet,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    thread,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use tokio::{signal::unix::SignalKind, sync::mpsc, task::spawn_blocking, time::MissedTickBehavior};
+use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{
     applier::Applier,
-    decoder::{Decoder, Step},
-    event::{Event, Events},
-    link::Link,
-    monitor,
+    cache::Cache,
+    event::Events,
+    failover::Observations,
+    monitor::Monitor,
     progress::Progress,
+    source::{Source, watch_layout},
     spool,
+    supervisor::Supervisor,
 };
 use crate::cli::{
     backup::keys,
-    import::{cluster::Layout, server, url::Url},
+    import::{
+        input::Input,
+        inspect::{self, Unsupported},
+        server,
+        target::Target,
+        url::Url,
+        verify::{self, Expected, Leniency},
+    },
     options::ClientOptions,
-    runtime::Signals,
     terminal::{eprint_line, print_line},
 };
 
 /// Kept small, so that commands accumulate in the spool and form large batches.
 const MAX_QUEUED_STEPS: usize = 2;
 const MAX_QUEUED_EVENTS: usize = 256;
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a Redis Cluster is checked for resharding.
-const LAYOUT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a failed import tries to resume expiry in the target.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Differences are final after this many comparisons, even if the source deleted keys during each.
+const MAX_COMPARISONS: u32 = 3;
 
-/// The servers to follow.
-struct Source {
-    shards: Vec<Shard>,
-    /// `None` for a single server.
-    layout: Option<Layout>,
-    seed: Url,
-    timeout: Duration,
-}
-
-#[derive(Clone)]
-struct Shard {
-    url: Url,
-    foreign_slots: BTreeSet<u16>,
-    /// The offset that the link acknowledges to the source.
-    applied: Arc<AtomicU64>,
+#[derive(Clone, Copy)]
+pub(in crate::cli::import) struct Options<'a> {
+    pub(in crate::cli::import) spool_dir: &'a Path,
+    pub(in crate::cli::import) client: &'a ClientOptions,
+    /// Whether the cutover compares the target with the source.
+    pub(in crate::cli::import) verifies: bool,
 }
 
 /// Follows `url` until the operator cuts over. Succeeds only if the target then has all data of the source.
-pub(in crate::cli::import) async fn run(url: Url, spool_dir: &Path, options: &ClientOptions) -> Result<()> {
-    let (name, timeout, mut applier) = (url.to_string(), options.timeout, Applier::new(options));
+pub(in crate::cli::import) async fn run(url: Url, options: &Options<'_>) -> Result<()> {
+    let (name, timeout, mut applier) =
+        (url.to_string(), options.client.timeout, Applier::new(options.client));
     let cannot_start = || format!("cannot import {name}");
     let source = spawn_blocking(move || Source::discover(url, timeout)).await?;
     let source = Arc::new(source.with_context(cannot_start)?);
+    let verifies = options.verifies && can_verify(options.client).await.with_context(cannot_start)?;
     applier.begin().await.with_context(cannot_start)?;
-    let followed = follow(&source, spool_dir, &mut applier).await;
+    let followed = follow(&source, &Options { verifies, ..*options }, &mut applier).await;
     if followed.is_err() {
         // If this fails too, expiry resumes when the import's lease runs out.
         let _ = tokio::time::timeout(CLEANUP_TIMEOUT, applier.end()).await;
@@ -80,152 +75,140 @@ pub(in crate::cli::import) async fn run(url: Url, spool_dir: &Path, options: &Cl
     Ok(())
 }
 
-/// Returns the final progress, and whether the snapshots had items that were skipped.
-async fn follow(
-    source: &Arc<Source>,
+/// Fails if [`run`] could not start, and prints its warnings. Changes nothing.
+pub(in crate::cli::import) async fn rehearse(
+    url: &Url,
     spool_dir: &Path,
-    applier: &mut Applier<'_>,
-) -> Result<(Progress, bool)> {
-    let signals = Signals::new()?;
-    let (step_sender, mut steps) = mpsc::channel(MAX_QUEUED_STEPS);
-    let (sender, mut events) = mpsc::channel(MAX_QUEUED_EVENTS);
-    for (index, shard) in source.shards.iter().enumerate() {
-        let events = Events { shard: index, sender: sender.clone() };
-        shard.clone().start(spool_dir, source.timeout, step_sender.clone(), events)?;
-    }
-    let outcome = tokio::select! {
-        Err(error) = applier.run(&mut steps, &sender) => return Err(error),
-        error = watch_layout(source) => return Err(error),
-        outcome = supervise(source, &mut events, signals) => outcome?,
+    client: &ClientOptions,
+) -> Result<()> {
+    let (url, timeout) = (url.clone(), client.timeout);
+    let observe = move || {
+        let mut observations = Observations::default();
+        for shard in Source::discover(url, timeout)?.shards {
+            observations.record(Monitor::new(&shard.url, timeout).sample()?.1, Instant::now());
+        }
+        anyhow::Ok(observations)
     };
-    // While the source is idle, nothing else reveals that the target has lost or ended this import.
-    applier.renew().await?;
-    let source = source.clone();
-    let gap = spawn_blocking(move || source.find_gap()).await?;
-    gap.context("cannot check that no slot moved during the import")?.map_or(Ok(outcome), Err)
+    spawn_blocking(observe).await??.warnings().for_each(|warning| eprint_line!("warning: {warning}"));
+    spool::create(spool_dir)?;
+    let info = Target::new(client).try_info().await.map_err(|error| anyhow!("the target failed: {error}"))?;
+    let Some(info) = info else { return Ok(()) };
+    ensure!(info.numbered("db").next().is_none(), "the cluster must be empty; delete its keys with FLUSHALL");
+    can_verify(client).await.map(drop)
 }
 
-/// Handles events and signals until the cutover is complete.
-async fn supervise(
-    source: &Source,
-    events: &mut mpsc::Receiver<(usize, Event)>,
-    mut signals: Signals,
+/// Warns if the target is too old for a comparison.
+async fn can_verify(client: &ClientOptions) -> Result<bool> {
+    match inspect::size(&mut Target::new(client), 0, &[]).await {
+        Err(error) if error.is::<Unsupported>() => {
+            eprint_line!("warning: {error}");
+            Ok(false)
+        }
+        outcome => outcome.map(|_| true),
+    }
+}
+
+/// Returns the final progress, and whether the source had items that were skipped.
+async fn follow(
+    source: &Arc<Source>,
+    options: &Options<'_>,
+    applier: &mut Applier<'_>,
 ) -> Result<(Progress, bool)> {
-    let (mut progress, mut has_skipped) = (Progress::new(source.shards.len()), false);
-    let (mut ticks, mut last_status) = (tokio::time::interval(STATUS_INTERVAL), String::new());
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (step_sender, mut steps) = mpsc::channel(MAX_QUEUED_STEPS);
+    let (sender, events) = mpsc::channel(MAX_QUEUED_EVENTS);
+    let (mut supervisor, cache) = (Supervisor::new(source, events)?, Cache::default());
+    for (index, shard) in source.shards.iter().enumerate() {
+        let events = Events { shard: index, sender: sender.clone() };
+        shard.clone().start(options.spool_dir, source.timeout, step_sender.clone(), events)?;
+    }
     eprint_line!(
         "following {}. To cut over, stop its writers, then press Ctrl-C or send SIGTERM to process {}",
         source.seed,
         std::process::id()
     );
-    while !progress.is_complete(Instant::now()) {
-        tokio::select! {
-            Some((index, event)) = events.recv() => {
-                let Shard { url, applied, .. } = &source.shards[index];
-                match event {
-                    Event::Connected(id) => progress.set_link(index, Some(id)),
-                    Event::Disconnected(cause) => {
-                        eprint_line!("warning: the link to {url} dropped ({cause:#}); reconnecting");
-                        progress.set_link(index, None);
-                    }
-                    Event::Decoded(report) => {
-                        print_line!("the snapshot of {url} has {}", keys(report.imported));
-                        report.print_problems();
-                        has_skipped |= !report.is_complete();
-                    }
-                    Event::Applied(batch) => {
-                        progress.record_applied(index, batch);
-                        applied.store(progress.offset(index), Relaxed);
-                    }
-                    Event::Sampled(sample) => progress.record_sample(index, sample),
-                    Event::Failed(error) if source.layout.is_none() => return Err(error),
-                    Event::Failed(error) => return Err(error.context(format!("shard {url}"))),
-                }
-            }
-            signal = signals.next() => {
-                // A closed terminal neither ends the import nor starts the cutover.
-                if signal != SignalKind::hangup() {
-                    ensure!(!progress.is_cutting_over(), "it was aborted");
-                    progress.request_cutover(Instant::now());
-                    eprint_line!("cutting over once all writes are applied; a second signal aborts the import");
-                }
-            }
-            _ = ticks.tick() => {
-                let status = progress.status(Instant::now());
-                if status != last_status {
-                    eprint_line!("{status}");
-                    last_status = status;
-                }
-            }
-        }
+    tokio::select! {
+        Err(error) = applier.run(&mut steps, &sender, &cache) => return Err(error),
+        error = watch_layout(source) => return Err(error),
+        outcome = cut_over(source, options, &mut supervisor, &cache) => outcome?,
     }
-    Ok((progress, has_skipped))
+    // While the source is idle, nothing else reveals that the target has lost or ended this import.
+    applier.renew().await?;
+    for warning in check_source(source, supervisor.observations).await? {
+        eprint_line!("warning: {warning}");
+    }
+    if cache.evicted_keys() > 0 {
+        eprint_line!(
+            "warning: evicted {} to stay within the cluster's maxmemory",
+            keys(cache.evicted_keys())
+        );
+    }
+    Ok((supervisor.progress, supervisor.has_skipped))
 }
 
-/// Returns as soon as a Redis Cluster is resharded, so that the operator learns of it before the cutover.
-async fn watch_layout(source: &Arc<Source>) -> anyhow::Error {
+/// Returns once the writes have stopped, and the target equals the source.
+async fn cut_over(
+    source: &Arc<Source>,
+    options: &Options<'_>,
+    supervisor: &mut Supervisor<'_>,
+    cache: &Cache,
+) -> Result<()> {
+    let started = Instant::now();
+    supervisor.wait_until_quiet().await?;
+    if !(options.verifies || supervisor.is_uncertain || cache.needs_verification()) {
+        return Ok(());
+    }
+    // Fail early, so that the operator can act before Sentinel does.
+    let observations = supervisor.observations.clone();
+    supervisor.during(check_source(source, observations)).await?;
+    let is_evicted = |database, key: &Expected| cache.excuses(database, key);
+    let mut failures = 0;
     loop {
-        tokio::time::sleep(LAYOUT_INTERVAL).await;
-        let source = source.clone();
-        if let Ok(Ok(Some(gap))) = spawn_blocking(move || source.find_gap()).await {
-            return gap;
-        }
-    }
-}
-
-impl Source {
-    fn discover(seed: Url, timeout: Duration) -> Result<Self> {
-        let shard =
-            |url: &Url, foreign_slots| Shard { url: url.clone(), foreign_slots, applied: Arc::default() };
-        let layout =
-            server::is_cluster(&seed, timeout)?.then(|| Layout::discover(&seed, timeout)).transpose()?;
-        let shards = match &layout {
-            None => vec![shard(&seed, BTreeSet::new())],
-            Some(layout) => {
-                if let Some(gap) = layout.gaps(layout).first() {
-                    bail!("the Redis Cluster is not stable; missing: {gap}");
-                }
-                layout.shards().map(|(url, foreign_slots)| shard(url, foreign_slots)).collect()
-            }
+        eprint_line!("comparing the cluster with the source");
+        let (changes, updates) = (supervisor.progress.changes(), supervisor.progress.updates());
+        let input = Input::Server {
+            url: source.seed.clone(),
+            timeout: source.timeout,
+            read: server::read_with_psync,
         };
-        shards.iter().try_for_each(|shard| monitor::check(&shard.url, timeout))?;
-        Ok(Self { shards, layout, seed, timeout })
-    }
-
-    /// Describes the data that the target is missing because the source's hash slots have moved, if any.
-    /// Fails if the source cannot be queried.
-    fn find_gap(&self) -> Result<Option<anyhow::Error>> {
-        let Some(layout) = &self.layout else { return Ok(None) };
-        let gaps = layout.gaps(&Layout::discover(&self.seed, self.timeout)?);
-        Ok(gaps.first().map(|gap| anyhow!("the Redis Cluster has changed; missing: {gap}")))
+        let leniency = Leniency { max_lag: started.elapsed(), is_evicted: Some(&is_evicted) };
+        let comparison = supervisor.during(verify::compare(input, options.client, leniency)).await;
+        let comparison = comparison.context("cannot compare the cluster with the source")?;
+        // Only another quiet period shows whether the source has changed during the comparison.
+        supervisor.progress.request_cutover(Instant::now());
+        supervisor.wait_until_quiet().await?;
+        if supervisor.progress.updates() == updates {
+            failures += u32::from(!comparison.is_equal());
+            if comparison.is_equal()
+                || supervisor.progress.changes() == changes
+                || failures == MAX_COMPARISONS
+            {
+                comparison.print();
+                supervisor.has_skipped |= !comparison.report.is_complete();
+                ensure!(
+                    comparison.is_equal(),
+                    "the cluster differs from the source. Keep the writes paused, and either correct these \
+                     keys or import again without --follow; then run 'kvstore import --verify'"
+                );
+                return Ok(());
+            }
+        }
+        eprint_line!("the source has changed during the comparison");
     }
 }
 
-impl Shard {
-    /// Starts the shard's threads. They exit once the channels are closed.
-    fn start(
-        self,
-        spool_dir: &Path,
-        timeout: Duration,
-        steps: mpsc::Sender<(usize, Step)>,
-        events: Events,
-    ) -> Result<()> {
-        let Self { url, foreign_slots, applied } = self;
-        let (mut writer, spool) = spool::create(spool_dir)?;
-        let decoder = Decoder { spool, foreign_slots, steps, events: events.clone() };
-        let (monitored, monitor_events) = (url.clone(), events.clone());
-        thread::spawn(move || monitor_events.finish(monitor::run(&monitored, timeout, &monitor_events)));
-        thread::spawn(move || {
-            // Report the link's error before `writer` is dropped. Otherwise the decoder could first report
-            // truncated input, which would hide the cause.
-            events.finish(Link::open(&url, timeout).and_then(|mut link| {
-                let (framing, offset, decoder_events) =
-                    (link.framing().clone(), link.offset(), events.clone());
-                thread::spawn(move || decoder_events.finish(decoder.run(&framing, offset)));
-                link.run(&mut writer, &applied, &events)
-            }));
-        });
-        Ok(())
-    }
+/// Fails if some of the source's writes went to a server that was not followed, or are about to. Returns
+/// warnings about what could not be checked.
+async fn check_source(source: &Arc<Source>, observations: Vec<Observations>) -> Result<Vec<String>> {
+    let source = source.clone();
+    let check = move || {
+        if let Some(gap) = source.find_gap().context("cannot check that no slot moved during the import")? {
+            bail!(gap);
+        }
+        let mut warnings = Vec::new();
+        for (shard, observations) in source.shards.iter().zip(observations) {
+            warnings.extend(observations.check(&shard.url, source.timeout)?);
+        }
+        Ok(warnings)
+    };
+    spawn_blocking(check).await?
 }
