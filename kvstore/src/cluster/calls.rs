@@ -1,8 +1,8 @@
 //! Requests to other nodes about their node-local state, such as their clients. They bypass the log.
 //!
 //! A peer message starts with a kind byte. A request or a reply continues with an 8-byte call ID and its body
-//! in RESP. Pub/Sub uses kinds 1 and 2, and eviction uses kind 5. Nodes that run 0.2.0 ignore unknown kinds,
-//! and are never called.
+//! in RESP. Pub/Sub uses kinds 1, 2 and 6, and eviction uses kind 5. Nodes that run 0.2.0 ignore unknown
+//! kinds, and are never called.
 
 use std::{
     collections::BTreeMap,
@@ -95,13 +95,13 @@ impl Calls {
     pub(crate) fn attach(
         self: &Arc<Self>,
         node: &Arc<Node>,
-        on_other: impl Fn(Bytes) + Send + Sync + 'static,
+        on_other: impl Fn(NodeId, Bytes) + Send + Sync + 'static,
     ) {
         let _ = self.node.set(Arc::downgrade(node));
         let calls = Arc::clone(self);
         node.on_broadcast(move |from, message| match message.first() {
             Some(&(REQUEST | REPLY)) => _ = calls.receive(from, message),
-            _ => on_other(message),
+            _ => on_other(from, message),
         });
     }
 

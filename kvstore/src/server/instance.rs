@@ -58,9 +58,9 @@ impl Server {
     pub(crate) fn attach(&self, node: Weak<Node>) {
         if let Some(node) = node.upgrade() {
             let (pubsub, quota) = (Arc::clone(&self.services.pubsub), Arc::clone(&self.services.quota));
-            self.cluster.calls.attach(&node, move |broadcast| {
+            self.cluster.calls.attach(&node, move |from, broadcast| {
                 if !receive_accesses(&quota.memory, &broadcast) {
-                    pubsub.receive(broadcast);
+                    pubsub.receive(from, broadcast);
                 }
             });
             self.services.clients.set_id_range(self.cluster.settings.node, node.incarnation());
@@ -118,6 +118,7 @@ impl Server {
             self.budget.commands.run(),
             self.cluster.calls.serve(|request| peer::answer(self.env(), request)),
             share_subscriptions,
+            pubsub.run(&self.cluster),
             self.cluster.run(quorum_loss_timeout, announcement, disconnect_clients),
             notifier.run(&self.cluster),
             auth.run(),

@@ -1,9 +1,12 @@
 //! Distributes the state machines' events to subscribers, blocked clients and tracking clients. It runs in
 //! its own task, so the state machines never wait for it.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use futures_util::future::join_all;
@@ -85,6 +88,18 @@ impl Notifier {
                 }
                 tokio::task::yield_now().await;
             }
+            if self.filter.feed().take_loss() {
+                self.disconnect_subscribers();
+            }
+        }
+    }
+
+    /// Disconnects the subscribers for which lost events may have had a message.
+    fn disconnect_subscribers(&self) {
+        let scripts_publish = self.scripts_publish.load(Relaxed);
+        if scripts_publish || self.tuning.keyspace_events().classes() != Classes::NONE {
+            self.pubsub
+                .disconnect(Duration::ZERO, |channel| scripts_publish || channel.starts_with(b"__key"));
         }
     }
 

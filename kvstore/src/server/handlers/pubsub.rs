@@ -5,8 +5,8 @@ use kvstore_engine::{Flags, Keys};
 use super::reply::{list, texts};
 use crate::{
     coordinator::invalid,
-    resp::{excerpt, write},
-    server::context::{ALWAYS, Context, HandlerResult, Row, Run},
+    resp::{Args, excerpt, write},
+    server::context::{ALWAYS, Context, Env, HandlerResult, Row, Run, run_async},
     services::{
         catalog::{Subcommand, Traits},
         clients::SubscriptionKind::{self, Channel, Pattern, Shard},
@@ -22,8 +22,8 @@ const fn subscription(name: &'static str, arity: isize, handler: Handler, summar
     row.traits(Traits::SUBSCRIPTION.and(Traits::WHILE_SUBSCRIBED))
 }
 
-const fn publication(name: &'static str, handler: Handler, summary: &'static str) -> Row {
-    Row::new(name, 3, PUBSUB.and(Flags::FAST), Run::Sync(handler), summary)
+const fn publication(name: &'static str, summary: &'static str) -> Row {
+    Row::new(name, 3, PUBSUB.and(Flags::FAST), Run::Select(select_publish), summary)
         .group("pubsub")
         .traits(Traits::PUBLISHES)
 }
@@ -31,14 +31,13 @@ const fn publication(name: &'static str, handler: Handler, summary: &'static str
 pub(super) const ROWS: &[Row] = &[
     subscription("psubscribe", -2, |cx| subscribe(cx, Pattern), "Subscribes to patterns")
         .traits(Traits::SENTINEL),
-    publication("publish", |cx| publish(cx, false), "Publishes a message to a channel"),
+    publication("publish", "Publishes a message to a channel"),
     Row::new("pubsub", -2, PUBSUB, Run::Sync(pubsub), "Reports on subscriptions")
         .group("pubsub")
         .subcommands(SUBCOMMANDS),
     subscription("punsubscribe", -1, |cx| unsubscribe(cx, Pattern), "Ends PSUBSCRIBE")
         .traits(Traits::SENTINEL),
-    publication("spublish", |cx| publish(cx, true), "Publishes a message to a sharded channel")
-        .keys(Keys::ONE),
+    publication("spublish", "Publishes a message to a sharded channel").keys(Keys::ONE),
     subscription("ssubscribe", -2, |cx| subscribe(cx, Shard), "Subscribes to sharded channels")
         .keys(Keys::ALL),
     subscription("subscribe", -2, |cx| subscribe(cx, Channel), "Subscribes to channels")
@@ -97,8 +96,17 @@ fn confirm(cx: &mut Context<'_>, kind: SubscriptionKind, action: &str, name: Opt
     write::count(cx.reply, counted.iter().map(|kind| cx.session.handle.subscriptions(*kind) as u64).sum());
 }
 
-fn publish(cx: &mut Context<'_>, is_sharded: bool) -> HandlerResult {
-    let node = cx.env.cluster.peers.node();
+fn select_publish(env: Env<'_>, _: Args<'_>) -> Run {
+    if env.services.pubsub.is_congested() { run_async!(wait_and_publish) } else { Run::Sync(publish) }
+}
+
+async fn wait_and_publish(cx: &mut Context<'_>) -> HandlerResult {
+    cx.env.services.pubsub.wait_for_capacity().await;
+    publish(cx)
+}
+
+fn publish(cx: &mut Context<'_>) -> HandlerResult {
+    let (node, is_sharded) = (cx.env.cluster.peers.node(), cx.spec.name == "spublish");
     write::count(
         cx.reply,
         cx.env.services.pubsub.publish(node.as_deref(), is_sharded, cx.args.get(1), cx.args.get(2)),

@@ -4,11 +4,16 @@
 //! bypasses the log. Messages from scripts and keyspace notifications are delivered by each node when it
 //! applies the command.
 //!
+//! The `relay` slows publishers down to the speed of the peers. If a node misses messages all the same, it
+//! finds out (`losses`) and disconnects the subscribers, so that they know.
+//!
 //! Each node also sends its subscriber count for every channel and pattern to its peers (`sharing`), and
 //! stores the counts that it receives (`remote`). `PUBLISH` and `PUBSUB` can therefore report on the whole
 //! cluster without asking another node.
 
 mod broadcast;
+mod losses;
+mod relay;
 mod remote;
 mod sharing;
 mod subscribers;

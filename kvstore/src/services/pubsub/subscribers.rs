@@ -2,15 +2,24 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
+    time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::glob::matches_within;
-use paxos::{Node, metrics::Counter};
+use paxos::{Node, NodeId, metrics::Counter};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::{broadcast, remote::RemoteSubscribers, sharing::Sharing};
+use super::{
+    broadcast::{self, Checkpoint},
+    losses::{Loss, Losses},
+    relay::Relay,
+    remote::RemoteSubscribers,
+    sharing::Sharing,
+};
 use crate::{
+    cluster::Cluster,
     coordinator::{RequestError, invalid},
     resp::write,
     services::clients::{ClientHandle, Session, SubscriptionKind as Kind},
@@ -23,11 +32,18 @@ const OVERHEAD_PER_NAME: usize = 64;
 /// A pattern match fails after this many steps (about 1 ns each). Realistic patterns need a few hundred.
 const MAX_PATTERN_STEPS: u64 = 64 << 10;
 
+/// How often checkpoints are sent while clients publish.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause after the transport has refused a message. Meanwhile its queue has space for other traffic.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
 type Subscribers = BTreeMap<u64, Arc<ClientHandle>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct PubSub {
     table: RwLock<Table>,
+    relay: Relay,
+    losses: Mutex<Losses>,
     pub(crate) remote: RemoteSubscribers,
     pub(crate) sharing: Sharing,
     /// Messages published by this node's clients.
@@ -49,13 +65,15 @@ struct Table {
 struct Subscriptions {
     names: [BTreeSet<Bytes>; 3],
     bytes: usize,
+    /// When the first of them began.
+    since: Option<Instant>,
 }
 
 impl PubSub {
     pub(crate) fn subscribe(&self, session: &Session, kind: Kind, name: &[u8]) -> Result<(), RequestError> {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let Table { by_name, by_client } = &mut *table;
-        let (by_name, Subscriptions { names, bytes }) =
+        let (by_name, Subscriptions { names, bytes, since }) =
             (&mut by_name[kind as usize], by_client.entry(session.id).or_default());
         let names = &mut names[kind as usize];
         if names.contains(name) {
@@ -70,6 +88,7 @@ impl PubSub {
             .map_or_else(|| Bytes::copy_from_slice(name), |(name, _)| name.clone());
         *bytes += name.len() + OVERHEAD_PER_NAME;
         names.insert(name.clone());
+        since.get_or_insert_with(Instant::now);
         self.sharing.mark(kind, &name);
         by_name.entry(name).or_default().insert(session.id, Arc::clone(&session.handle));
         session.handle.set_subscriptions(kind, names.len());
@@ -79,7 +98,7 @@ impl PubSub {
     pub(crate) fn unsubscribe(&self, session: &Session, kind: Kind, name: &[u8]) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let Table { by_name, by_client } = &mut *table;
-        let Some(Subscriptions { names, bytes }) = by_client.get_mut(&session.id) else { return };
+        let Some(Subscriptions { names, bytes, .. }) = by_client.get_mut(&session.id) else { return };
         let Some(removed) = names[kind as usize].take(name) else { return };
         self.sharing.mark(kind, &removed);
         *bytes -= name.len() + OVERHEAD_PER_NAME;
@@ -122,15 +141,91 @@ impl PubSub {
     ) -> u64 {
         self.published.increment();
         if let Some(node) = node {
-            self.unsent.add(node.broadcast(broadcast::encode(is_sharded, channel, payload)) as u64);
+            self.unsent.add(self.relay.publish(node, is_sharded, channel, payload));
         }
         self.deliver(is_sharded, channel, payload) + self.remote.recipients(is_sharded, channel)
     }
 
-    /// Delivers a message that another node has published.
-    pub(crate) fn receive(&self, broadcast: Bytes) {
-        if let Some((is_sharded, channel, payload)) = broadcast::decode(broadcast) {
+    /// Whether publishers must call [`wait_for_capacity`](Self::wait_for_capacity) first.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.relay.is_congested()
+    }
+
+    /// Waits until the other nodes have taken most of the earlier messages.
+    pub(crate) async fn wait_for_capacity(&self) {
+        self.relay.wait_for_capacity().await;
+    }
+
+    /// Handles a message or a checkpoint from another node.
+    pub(crate) fn receive(&self, from: NodeId, broadcast: Bytes) {
+        if let Some(checkpoint) = Checkpoint::decode(&broadcast) {
+            let loss = self.losses().record_checkpoint(from, &checkpoint);
+            self.report(&loss);
+        } else if let Some((is_sharded, channel, payload)) = broadcast::decode(broadcast) {
+            self.losses().record_message(from, &channel);
             self.deliver(is_sharded, &channel, &payload);
+        }
+    }
+
+    /// Sends backlogs and checkpoints, and watches for failed senders. Never returns.
+    pub(crate) async fn run(&self, cluster: &Cluster) {
+        struct Finish<'a>(&'a Relay, &'a Cluster);
+        impl Drop for Finish<'_> {
+            fn drop(&mut self) {
+                self.1.peers.node().inspect(|node| self.0.finish(node));
+            }
+        }
+        let _finish = Finish(&self.relay, cluster);
+        let retry = async {
+            loop {
+                self.relay.wait_for_backlog().await;
+                sleep(RETRY_DELAY).await;
+                cluster.peers.node().inspect(|node| self.unsent.add(self.relay.flush(node, Instant::now())));
+            }
+        };
+        let tick = async {
+            let mut ticks = interval(TICK_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                cluster.peers.node().inspect(|node| self.tick(node));
+            }
+        };
+        tokio::join!(retry, tick);
+    }
+
+    fn tick(&self, node: &Node) {
+        self.unsent.add(self.relay.tick(node, Instant::now()));
+        let live = node.peers().into_iter().filter(|peer| peer.alive != Some(false));
+        let loss = self.losses().record_peers(&live.map(|peer| (peer.node, peer.incarnation)).collect());
+        self.report(&loss);
+    }
+
+    fn report(&self, loss: &Loss) {
+        if !loss.buckets.is_empty() {
+            self.disconnect(loss.age, |channel| loss.may_concern(channel));
+        }
+    }
+
+    /// Disconnects the clients that may have missed a message: those that have been subscribed for at least
+    /// `age`, to any pattern or to a channel that passes `is_affected`.
+    pub(crate) fn disconnect(&self, age: Duration, is_affected: impl Fn(&[u8]) -> bool) {
+        let (table, mut clients) = (self.read(), 0);
+        let is_old = |client| {
+            table.by_client.get(client).and_then(|it| it.since).is_some_and(|at| at.elapsed() >= age)
+        };
+        for kind in Kind::ALL {
+            let names = table.by_name[kind as usize].iter();
+            let affected = names.filter(|(name, _)| kind == Kind::Pattern || is_affected(name));
+            for (client, handle) in affected.flat_map(|(_, subscribers)| subscribers) {
+                if is_old(client) && !handle.is_closing() {
+                    handle.drain();
+                    clients += 1;
+                }
+            }
+        }
+        if clients > 0 {
+            tracing::warn!(clients, "disconnecting subscribers that may have missed messages");
         }
     }
 
@@ -199,6 +294,10 @@ impl PubSub {
     /// The number of clients with at least one subscription.
     pub(crate) fn client_count(&self) -> usize {
         self.read().by_client.len()
+    }
+
+    fn losses(&self) -> MutexGuard<'_, Losses> {
+        self.losses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Table> {

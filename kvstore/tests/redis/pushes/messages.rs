@@ -1,7 +1,13 @@
 //! Pub/Sub.
 
+use std::{
+    io::{self, Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
+
 use kvstore_testkit::{
-    Cluster, RedisServer, eventually,
+    Cluster, RedisServer, eventually, signal,
     wire::{Client, command},
 };
 
@@ -21,6 +27,46 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
             assert_eq!(listener.message(), number.to_string().as_bytes());
         }
     }
+}
+
+#[test]
+fn a_burst_that_exceeds_the_queue_between_nodes_arrives_whole() {
+    // The subscribers may read slowly, and a busy node must not count as failed.
+    let (cluster, listeners) = listening(&["--storage", "memory", "--election-timeout", "3s"]);
+    let mut publisher = Client::of_node(cluster.resp[0]);
+    let text = |number: usize| format!("{number}{}", "x".repeat(1 << 20));
+    let messages: Vec<_> = (0..30).map(|number| command(&format!("PUBLISH news {}", text(number)))).collect();
+    publisher.send(&messages);
+    assert!(messages.iter().all(|_| publisher.reply().number().is_some()));
+    for mut listener in listeners {
+        assert!((0..messages.len()).all(|number| listener.message() == text(number).as_bytes()));
+    }
+    assert_eq!(metric(&cluster, cluster.resp[0], "kvstore_messages_unsent_total"), 0);
+}
+
+#[test]
+fn only_the_subscribers_that_missed_a_message_are_disconnected() {
+    let (cluster, _listeners) = listening(&["--storage", "memory"]);
+    let stopped = cluster.leader() % 3 + 1;
+    let (near, far) = (cluster.resp[stopped % 3], cluster.resp[stopped - 1]);
+    let [mut publisher, mut other] = [near, far].map(Client::of_node);
+    let mut missing = TcpStream::connect(("127.0.0.1", far)).expect("a connection");
+    missing.set_read_timeout(Some(Duration::from_mins(1))).expect("a timeout");
+    missing
+        .write_all(b"SUBSCRIBE pages\r\n")
+        .and_then(|()| missing.read_exact(&mut [0]))
+        .expect("a confirmation");
+    other.say("SUBSCRIBE weather");
+    signal(cluster.pid(stopped), "-STOP");
+    let message = command(&format!("PUBLISH pages {}", "x".repeat(1 << 20)));
+    while metric(&cluster, near, "kvstore_messages_unsent_total") == 0 {
+        publisher.ask(message.clone());
+    }
+    signal(cluster.pid(stopped), "-CONT");
+    io::copy(&mut missing, &mut io::sink()).expect("the node closes the connection");
+    assert!(cluster.log(stopped).contains("may have missed messages"), "{}", cluster.log(stopped));
+    publisher.say("PUBLISH weather fine");
+    assert_eq!(other.message(), b"fine");
 }
 
 #[test]
@@ -149,7 +195,7 @@ fn channel_permissions_are_enforced() {
         ("PSUBSCRIBE *", refused),
         ("PSUBSCRIBE app:1*", refused),
         ("SSUBSCRIBE other", refused),
-        ("EVAL return(redis.call('publish','app:2','x')) 0", ":0"),
+        ("EVAL return(redis.call('publish','app:2','x')) 0", ":1"),
     ] {
         assert_eq!(app.say(line), expected, "{line}");
     }

@@ -2,7 +2,7 @@
 //! clients publish bypass the log.
 
 use super::prelude::*;
-use crate::spec::Flags;
+use crate::spec::{ClusterVersion, Flags};
 
 operations! {
     group = "pubsub";
@@ -13,7 +13,8 @@ operations! {
     SPUBLISH = writes(551, publish::<true>).named("spublish", 3, Keys::NONE).flags(Flags::PUBSUB).fast();
 }
 
-/// The reply is always 0, because the number of subscribers differs between replicas.
+/// The reply is a constant, because the number of subscribers is not replicated. From cluster version 5 on it
+/// is 1, so that a script never concludes that nobody has received a message.
 fn publish<const IS_SHARDED: bool>(
     ctx: &mut Context<'_>,
     mut operands: Operands<'_>,
@@ -21,5 +22,5 @@ fn publish<const IS_SHARDED: bool>(
 ) -> Outcome {
     let (channel, message) = (operands.required()?, operands.required()?);
     ctx.publish(IS_SHARDED, channel, message);
-    reply_integer(reply, 0)
+    reply_integer(reply, ctx.version() >= ClusterVersion::V5)
 }

@@ -160,6 +160,10 @@ impl EventBuffer {
         self.events.len()
     }
 
+    pub(crate) const fn has_overflowed(&self) -> bool {
+        self.bytes > MAX_BUFFERED_BYTES
+    }
+
     /// Drops the events of writes that were rolled back.
     pub(crate) fn truncate(&mut self, len: usize) {
         if self.events.len() > len {

@@ -4,7 +4,7 @@ use std::{
     mem,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
 };
 
@@ -21,6 +21,7 @@ struct Inner {
     classes: AtomicU32,
     queue: Mutex<Queue>,
     filled: Notify,
+    has_lost: AtomicBool,
     lookups: LookupCounters,
 }
 
@@ -63,6 +64,16 @@ impl Feed {
         }
     }
 
+    /// Whether events have been dropped or skipped by a snapshot since the previous call. If so, an
+    /// [`Event::Reset`] stands in for them.
+    pub fn take_loss(&self) -> bool {
+        self.0.has_lost.swap(false, Relaxed)
+    }
+
+    pub(super) fn record_loss(&self) {
+        self.0.has_lost.store(true, Relaxed);
+    }
+
     pub(crate) fn take(&self) -> Vec<Notification> {
         let Queue { mut events, are_new } = mem::take(&mut *self.lock());
         events.take().into_iter().zip(are_new).map(|(event, is_new)| Notification { event, is_new }).collect()
@@ -75,6 +86,9 @@ impl Feed {
     pub(super) fn send(&self, events: impl IntoIterator<Item = Event>, is_new: bool) {
         let mut queue = self.lock();
         events.into_iter().for_each(|event| queue.events.push(event));
+        if queue.events.has_overflowed() {
+            self.record_loss();
+        }
         let len = queue.events.len();
         queue.are_new.resize(len, is_new);
         drop(queue);

@@ -205,6 +205,9 @@ impl Machine {
         }
         self.applied = chosen.upto;
         self.report_usage();
+        if self.events.has_overflowed() {
+            self.feed.record_loss();
+        }
         if self.events.len() > 0 {
             self.feed.send(self.events.take(), self.has_caught_up.get());
         }
@@ -320,6 +323,7 @@ impl StateMachine for Machine {
         self.store.tracker = tracker;
         self.report_usage();
         self.applied = upto;
+        self.feed.record_loss();
         self.feed.send([Event::Reset], false);
         Ok(())
     }
