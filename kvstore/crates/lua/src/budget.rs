@@ -1,6 +1,6 @@
 //! Resource limits for scripts. Accounting is deterministic, so every replica stops at the same instruction.
 
-use super::value::Value;
+use super::{host::Host, memory::Meter, value::Value};
 
 /// Resource limits for one run of a script.
 ///
@@ -11,8 +11,8 @@ pub struct Limits {
     /// Maximum number of steps. A step is one instruction, or a few nanoseconds of work within an
     /// instruction, such as copying 32 bytes.
     pub steps: u64,
-    /// Maximum bytes allocated for strings, tables and functions, capped at 2 GiB. Nothing is freed until the
-    /// run ends.
+    /// Maximum bytes allocated for strings, tables and functions in the whole run, including garbage. Capped
+    /// at 2 GiB unless the host sets a [limit on live memory](Host::memory_limit).
     pub bytes: u64,
 }
 
@@ -48,24 +48,35 @@ pub(super) enum Fault {
 /// Copying or comparing this many bytes costs one step.
 pub(super) const BYTES_PER_STEP: usize = 32;
 
-/// The cap on `Limits::bytes`. Strings have 32-bit offsets, so it stays well below 4 GiB to leave a margin
-/// for the few bytes that are not charged.
-const MAX_BYTES: u64 = 2 << 30;
+/// The cap on a run's memory. Strings have 32-bit offsets, so it stays well below 4 GiB to leave a margin for
+/// garbage and for the few bytes that are not charged.
+pub(super) const MAX_BYTES: u64 = 2 << 30;
 
 /// The remaining budget of a run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Budget {
     steps: u64,
     bytes: u64,
+    pub(super) memory: Meter,
 }
 
 impl Budget {
-    pub(super) fn new(limits: Limits) -> Self {
-        Self { steps: limits.steps, bytes: limits.bytes.min(MAX_BYTES) }
+    pub(super) fn new(limits: Limits, host: &dyn Host) -> Self {
+        let live = host.memory_limit();
+        Self {
+            steps: limits.steps,
+            bytes: if live.is_some() { limits.bytes } else { limits.bytes.min(MAX_BYTES) },
+            memory: Meter::new(live, host.memory_gate(), host.collects_eagerly()),
+        }
+    }
+
+    /// For building a baseline, during which no garbage is collected.
+    pub(super) const fn for_baseline(limits: Limits) -> Self {
+        Self { steps: limits.steps, bytes: limits.bytes, memory: Meter::IDLE }
     }
 
     /// Used while building the library, which all runs share.
-    pub(super) const UNLIMITED: Self = Self { steps: u64::MAX, bytes: u64::MAX };
+    pub(super) const UNLIMITED: Self = Self::for_baseline(Limits { steps: u64::MAX, bytes: u64::MAX });
 
     pub(super) const fn steps_left(&self) -> u64 {
         self.steps
@@ -95,11 +106,13 @@ impl Budget {
         self.steps(bytes / BYTES_PER_STEP)
     }
 
-    /// Charges for an allocation, which lasts until the run ends.
-    pub(super) const fn bytes(&mut self, bytes: usize) -> Result<(), Fault> {
+    /// Charges for an allocation, before it is made.
+    #[inline]
+    pub(super) fn bytes(&mut self, bytes: usize) -> Result<(), Fault> {
         match self.bytes.checked_sub(bytes as u64) {
             Some(left) => {
                 self.bytes = left;
+                self.memory.add(bytes)?;
                 self.charge_scan(bytes)
             }
             None => Err(Fault::Exhausted(Exhausted::Bytes)),

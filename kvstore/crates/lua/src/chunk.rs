@@ -157,10 +157,7 @@ pub(super) struct Prototype {
     /// Index of the function's first entry in `Chunk::captures`.
     pub(super) captures: u32,
     pub(super) captured: u16,
-    /// Set when the chunk is loaded: the heap offsets of the chunk's constants and prototypes, and the
-    /// chunk's index.
-    pub(super) constants: u32,
-    pub(super) prototypes: u32,
+    /// The index of the chunk in the heap, once it is loaded.
     pub(super) chunk: u32,
 }
 

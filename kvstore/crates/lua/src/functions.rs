@@ -61,9 +61,39 @@ pub struct FunctionLibrary {
     usage: Limits,
     /// The steps that each call pays for resetting the library's variables.
     reset_steps: usize,
-    /// Interpreters in which the top-level code has run. Each call takes one or creates its own, so calls on
-    /// different threads do not wait for each other.
-    idle: Mutex<Vec<Interpreter>>,
+    /// The dialect in which it was loaded.
+    dialect: Dialect,
+    /// Each call takes an instance or creates its own, so calls on different threads do not wait for each
+    /// other.
+    idle: Mutex<Vec<Instance>>,
+}
+
+/// An interpreter in which a library's top-level code has run.
+#[derive(Debug)]
+struct Instance {
+    interpreter: Interpreter,
+    /// The callback of each function. Their IDs depend on the dialect.
+    callbacks: Vec<Value>,
+}
+
+impl Instance {
+    /// Runs the top level of a library in a new interpreter. Also returns the functions that it registered, and
+    /// the steps for resetting its variables.
+    fn new(
+        chunk: &Arc<Chunk>,
+        dialect: Dialect,
+        log: &mut dyn FnMut(u8, &[u8]),
+    ) -> Result<(Self, Vec<Registered>, usize), String> {
+        let mut interpreter = Interpreter::for_environment(Environment::Function, dialect);
+        let heap = &mut interpreter.heap;
+        heap.budget = Budget::for_baseline(FunctionLibrary::LOAD_LIMITS);
+        let (registered, callbacks) = run_top_level(heap, chunk, dialect, &mut Logger(log))
+            .map_err(|fault| format!("ERR Error registering functions: {}", load_error(heap, fault)))?
+            .into_iter()
+            .unzip();
+        let reset_steps = heap.set_baseline();
+        Ok((Self { interpreter, callbacks }, registered, reset_steps))
+    }
 }
 
 impl FunctionLibrary {
@@ -78,24 +108,34 @@ impl FunctionLibrary {
 
     /// Compiles a library and runs its top level. `log` receives the level and message of each `redis.log`.
     pub fn load(source: &[u8], log: &mut dyn FnMut(u8, &[u8])) -> Result<Self, NoScript> {
+        Self::load_as(source, Dialect::default(), log)
+    }
+
+    /// Like [`load`](Self::load), for a given dialect. The dialect decides only whether loading succeeds: a
+    /// library has the same functions, size and cost in every later one.
+    pub fn load_as(
+        source: &[u8],
+        dialect: Dialect,
+        log: &mut dyn FnMut(u8, &[u8]),
+    ) -> Result<Self, NoScript> {
         let (name, body) = header::read_library(source).map_err(NoScript)?;
-        let chunk = compiler::compile(body, b"user_function".to_vec(), Dialect::default())
+        let chunk = compiler::compile(body, b"user_function".to_vec(), dialect)
             .map_err(|error| NoScript(format!("ERR Error compiling function: {error}")))?;
         let chunk = Arc::new(chunk);
-        let (mut interpreter, registered) = instantiate(&chunk, log)
-            .map_err(|why| NoScript(format!("ERR Error registering functions: {why}")))?;
+        let (instance, registered, reset_steps) = Instance::new(&chunk, dialect, log).map_err(NoScript)?;
         if registered.is_empty() {
             return Err(NoScript("ERR No functions registered".into()));
         }
-        let (budget, Limits { steps, bytes }) = (interpreter.heap.budget, Self::LOAD_LIMITS);
+        let (budget, Limits { steps, bytes }) = (&instance.interpreter.heap.budget, Self::LOAD_LIMITS);
         Ok(Self {
             name,
             source: source.into(),
             chunk,
             functions: registered.into_iter().map(Function).collect(),
             usage: Limits { steps: steps - budget.steps_left(), bytes: bytes - budget.bytes_left() },
-            reset_steps: interpreter.heap.set_baseline(),
-            idle: Mutex::new(vec![interpreter]),
+            reset_steps,
+            dialect,
+            idle: Mutex::new(vec![instance]),
         })
     }
 
@@ -137,59 +177,76 @@ impl FunctionLibrary {
         host: &mut dyn Host,
         reply: &mut BytesMut,
     ) -> (Result<(), Exhausted>, u64) {
-        let Registered { name, callback, .. } = &self.functions[index].0;
-        let idle = self.idle().pop();
-        let mut interpreter = idle.unwrap_or_else(|| self.new_interpreter());
-        let outcome = interpreter.run_named(name, invocation, host, reply, |m, inputs| {
+        self.call_as(self.dialect, index, invocation, host, reply)
+    }
+
+    /// Like [`call`](Self::call), for a given dialect. The result does not depend on the dialect in which the
+    /// library was loaded. If the library cannot be loaded in this one, the reply is that error.
+    pub fn call_as(
+        &self,
+        dialect: Dialect,
+        index: usize,
+        invocation: &Invocation<'_>,
+        host: &mut dyn Host,
+        reply: &mut BytesMut,
+    ) -> (Result<(), Exhausted>, u64) {
+        let mut instance = match self.instance(dialect) {
+            Ok(instance) => instance,
+            Err(error) => {
+                kvstore_resp::write::error(reply, &error);
+                return (Ok(()), invocation.limits.steps);
+            }
+        };
+        let (name, callback) = (self.functions[index].name(), instance.callbacks[index]);
+        let outcome = instance.interpreter.run_named(name, invocation, host, reply, |m, inputs| {
             m.heap.budget.steps(self.reset_steps)?;
-            call_value(m, *callback, &inputs)
+            call_value(m, callback, &inputs)
         });
-        let (steps_left, mut idle) = (interpreter.steps_left(), self.idle());
+        let (steps_left, mut idle) = (instance.interpreter.steps_left(), self.idle());
         if idle.len() < MAX_IDLE_INTERPRETERS {
-            idle.push(interpreter);
+            idle.push(instance);
         }
         (outcome, steps_left)
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Interpreter>> {
+    fn idle(&self) -> MutexGuard<'_, Vec<Instance>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs the top-level code again in a new interpreter. The code is deterministic, so it succeeds and
-    /// creates its callbacks at the same heap indices as in `load`.
-    fn new_interpreter(&self) -> Interpreter {
-        let Ok((mut interpreter, _)) = instantiate(&self.chunk, &mut |_, _| {}) else {
-            unreachable!("the library has been loaded before")
-        };
-        interpreter.heap.set_baseline();
-        interpreter
-    }
-}
-
-/// Runs the top level of a library in a new interpreter.
-fn instantiate(
-    chunk: &Arc<Chunk>,
-    log: &mut dyn FnMut(u8, &[u8]),
-) -> Result<(Interpreter, Vec<Registered>), String> {
-    let mut interpreter = Interpreter::for_environment(Environment::Function);
-    interpreter.heap.budget = Budget::new(FunctionLibrary::LOAD_LIMITS);
-    match run_top_level(&mut interpreter.heap, chunk, &mut Logger(log)) {
-        Ok(registered) => Ok((interpreter, registered)),
-        Err(Fault::Error(error)) => Err(error_message(&interpreter.heap, error)),
-        Err(Fault::Exhausted(Exhausted::Bytes)) => {
-            Err(format!("ERR a library may allocate at most {} bytes", FunctionLibrary::LOAD_LIMITS.bytes))
+    /// An idle instance, or a new one. The top-level code is deterministic, so all instances of a dialect are
+    /// alike.
+    fn instance(&self, dialect: Dialect) -> Result<Instance, String> {
+        let idle = self.idle().pop();
+        match idle.filter(|instance| instance.interpreter.dialect == dialect) {
+            Some(instance) => Ok(instance),
+            None => Instance::new(&self.chunk, dialect, &mut |_, _| {}).map(|(instance, ..)| instance),
         }
-        Err(Fault::Exhausted(Exhausted::Steps) | Fault::Yield(_)) => Err("ERR FUNCTION LOAD timeout".into()),
     }
 }
 
-fn run_top_level(heap: &mut Heap, chunk: &Arc<Chunk>, host: &mut dyn Host) -> Result<Vec<Registered>, Fault> {
+/// Returns each registered function with its callback.
+fn run_top_level(
+    heap: &mut Heap,
+    chunk: &Arc<Chunk>,
+    dialect: Dialect,
+    host: &mut dyn Host,
+) -> Result<Vec<(Registered, Value)>, Fault> {
     let registry = Registry::new(heap)?;
-    let globals = library::build_for_loading(heap, registry)?;
+    let globals = library::build_for_loading(heap, registry, dialect)?;
     let main = Value::Function(heap.load(chunk)?);
-    let options = Options::new(0, Dialect::default());
+    let options = Options::new(0, dialect, FunctionLibrary::LOAD_LIMITS.steps);
     call_value(&mut Machine::new(heap, host, globals, options, Thread::default(), execute), main, &[])?;
     Ok(registry.close(heap))
+}
+
+fn load_error(heap: &Heap, fault: Fault) -> String {
+    match fault {
+        Fault::Error(error) => error_message(heap, error),
+        Fault::Exhausted(Exhausted::Bytes) => {
+            format!("ERR a library may allocate at most {} bytes", FunctionLibrary::LOAD_LIMITS.bytes)
+        }
+        Fault::Exhausted(Exhausted::Steps) | Fault::Yield(_) => "ERR FUNCTION LOAD timeout".into(),
+    }
 }
 
 /// The host for a library's top-level code, which can log but cannot use `redis.call`.

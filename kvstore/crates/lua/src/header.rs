@@ -1,6 +1,8 @@
 //! The shebang line: optional in a script (`#!lua flags=no-writes`), and required in a function library
 //! (`#!lua name=mylib`).
 
+use crate::options::Dialect;
+
 /// The source is not a valid script. The message is the error reply for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -24,7 +26,7 @@ pub struct Flags {
 impl Flags {
     /// Parses the flags from the shebang of `source`.
     pub fn of(source: &[u8]) -> Result<Self, NoScript> {
-        read(source).map(|(flags, _)| flags).map_err(NoScript)
+        read(source, Dialect::Redis8).map(|(flags, _)| flags).map_err(NoScript)
     }
 
     /// The names of the flags that are set.
@@ -50,7 +52,7 @@ impl Flags {
 
 /// Parses the shebang, if any. Returns the flags and the remaining source, which keeps the newline so that
 /// line numbers stay correct.
-pub(super) fn read(source: &[u8]) -> Result<(Flags, &[u8]), String> {
+pub(super) fn read(source: &[u8], dialect: Dialect) -> Result<(Flags, &[u8]), String> {
     let mut flags = Flags::default();
     if !source.starts_with(b"#!") {
         return Ok((flags, source));
@@ -68,6 +70,9 @@ pub(super) fn read(source: &[u8]) -> Result<(Flags, &[u8]), String> {
         let Some(names) = word.strip_prefix("flags=") else {
             return Err(format!("ERR Unknown lua shebang option: {word}"));
         };
+        if names.is_empty() && dialect >= Dialect::Redis8 {
+            continue;
+        }
         for name in names.split(',') {
             if !flags.set(name) {
                 return Err(format!("ERR Unexpected flag in script shebang: {name}"));

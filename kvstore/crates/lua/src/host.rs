@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::options::Version;
+use super::{memory::MemoryGate, options::Version};
 
 /// Executes the commands that a script issues.
 pub trait Host {
@@ -24,6 +24,24 @@ pub trait Host {
     /// itself charges. The call overhead is several times that of an instruction.
     fn library_call_steps(&self) -> u64 {
         0
+    }
+
+    /// The limit on the live data of a run in bytes, capped at 2 GiB. Garbage that has not been collected yet
+    /// may add a quarter to it. Replicas must use the same limit.
+    fn memory_limit(&self) -> Option<u64> {
+        None
+    }
+
+    /// The gate that the run must pass before it uses much memory. A run must not share a gate with a run
+    /// that its own calls start.
+    fn memory_gate(&self) -> Option<&'static MemoryGate> {
+        None
+    }
+
+    /// For testing the collector: whether to collect garbage at every opportunity. No result depends on it.
+    #[doc(hidden)]
+    fn collects_eagerly(&self) -> bool {
+        false
     }
 
     /// Receives a message from `redis.log`. `level` ranges from 0 (debug) to 3 (warning).

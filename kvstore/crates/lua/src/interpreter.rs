@@ -33,12 +33,9 @@ pub struct Invocation<'i> {
 pub struct Interpreter {
     pub(crate) heap: Heap,
     globals: Globals,
-    dialect: Dialect,
+    pub(crate) dialect: Dialect,
     /// The main thread's buffers, kept for reuse between runs.
     thread: Thread,
-    /// Set during a run. If it is still set when the next run starts, the host unwound out of a script and
-    /// left that script's objects in the heap, so the interpreter must be rebuilt.
-    is_running: bool,
 }
 
 impl Default for Interpreter {
@@ -61,13 +58,13 @@ impl Interpreter {
 
     /// Like [`new`](Self::new), for a given dialect.
     pub fn with_dialect(dialect: Dialect) -> Self {
-        Self { dialect, ..Self::for_environment(Environment::Script(dialect)) }
+        Self::for_environment(Environment::Script, dialect)
     }
 
-    pub(crate) fn for_environment(environment: Environment) -> Self {
+    pub(crate) fn for_environment(environment: Environment, dialect: Dialect) -> Self {
         let mut heap = Heap::new();
-        let globals = library::build(&mut heap, environment);
-        Self { heap, globals, dialect: Dialect::default(), thread: Thread::default(), is_running: false }
+        let globals = library::build(&mut heap, environment, dialect);
+        Self { heap, globals, dialect, thread: Thread::default() }
     }
 
     /// The number of steps that the last run left unused.
@@ -86,16 +83,11 @@ impl Interpreter {
         host: &mut dyn Host,
         reply: &mut BytesMut,
     ) -> Result<(), Exhausted> {
-        if self.is_running {
-            *self = Self::with_dialect(self.dialect);
-        }
-        self.is_running = true;
-        let outcome = self.run_named(script.sha(), invocation, host, reply, |m, _| {
+        self.run_named(script.sha(), invocation, host, reply, |m, _| {
             let function = m.heap.load(&script.chunk)?;
+            m.heap.strings.pin_all();
             call_value(m, Value::Function(function), &[])
-        });
-        self.is_running = false;
-        outcome
+        })
     }
 
     /// Calls `start` with the tables of keys and arguments, and appends its result to `reply`. Error messages
@@ -109,33 +101,43 @@ impl Interpreter {
         start: impl FnOnce(&mut Machine<'_>, [Value; 2]) -> Result<Value, Fault>,
     ) -> Result<(), Exhausted> {
         let before = reply.len();
-        self.heap.budget = Budget::new(invocation.limits);
+        self.heap.budget = Budget::new(invocation.limits, host);
+        let heap = ClearOnDrop(&mut self.heap);
         let thread = std::mem::take(&mut self.thread);
-        let options = Options::new(invocation.seed, self.dialect);
-        let mut machine = Machine::new(&mut self.heap, host, self.globals.names, options, thread, execute);
+        let options = Options::new(invocation.seed, self.dialect, invocation.limits.steps);
+        let mut machine = Machine::new(heap.0, host, self.globals.names, options, thread, execute);
         let outcome = set_inputs(machine.heap, invocation, &self.globals)
             .and_then(|inputs| start(&mut machine, inputs))
             .and_then(|value| replies::write_value(&mut machine, reply, value, 0));
         let outcome = match outcome {
-            Ok(()) | Err(Fault::Yield(_)) => Ok(()),
-            Err(Fault::Error(error)) => {
-                write_error(&machine, name, error, reply);
-                Ok(())
-            }
+            Err(Fault::Error(error)) => write_error(&mut machine, name, error, reply),
+            other => other,
+        };
+        let outcome = match outcome {
             Err(Fault::Exhausted(what)) => {
                 reply.truncate(before);
                 Err(what)
             }
+            _ => Ok(()),
         };
         self.thread = machine.thread.emptied();
-        self.heap.clear();
         outcome
+    }
+}
+
+/// Clears the heap when a run ends, even if the host unwinds out of it.
+struct ClearOnDrop<'h>(&'h mut Heap);
+
+impl Drop for ClearOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.clear();
     }
 }
 
 fn set_inputs(heap: &mut Heap, invocation: &Invocation<'_>, globals: &Globals) -> Result<[Value; 2], Fault> {
     heap.replace_with_strings(globals.keys, invocation.keys)?;
     heap.replace_with_strings(globals.arguments, invocation.arguments)?;
+    heap.strings.pin_all();
     Ok([globals.keys, globals.arguments].map(Value::Table))
 }
 
@@ -156,8 +158,13 @@ pub(crate) fn error_message(heap: &Heap, error: Value) -> String {
 }
 
 /// Appends the reply for an uncaught error, including the name of the script and the line that raised it.
-fn write_error(m: &Machine<'_>, script: &str, error: Value, reply: &mut BytesMut) {
+fn write_error(m: &mut Machine<'_>, script: &str, error: Value, reply: &mut BytesMut) -> Result<(), Fault> {
+    let text = if let Value::Table(table) = error { m.heap.get_known(table, Known::Err) } else { error };
+    if let Value::String(text) = text {
+        m.check_message(text)?;
+    }
     let message = error_message(m.heap, error);
     let place = innermost_line(m).map_or_else(String::new, |(name, line)| format!(", on @{name}:{line}."));
     kvstore_resp::write::error(reply, &format!("{message} script: {script}{place}"));
+    Ok(())
 }

@@ -8,6 +8,7 @@
 //! - Every step and every byte is metered: in the compiler, in pattern matching, in `cjson`, and wherever
 //!   else a script controls the amount of work. Exceeding the [`Limits`] aborts the run, and `pcall` cannot
 //!   catch that.
+//! - Scripts cannot observe garbage collection, and its schedule depends only on the script and its inputs.
 //! - Recursion that a script controls either uses the heap or is limited to a depth that fits the native
 //!   stack.
 //!
@@ -38,10 +39,10 @@
 //! | `script`, `functions`, `interpreter` | scripts, function libraries, and running them |
 //! | `lexer`, `compiler`, `chunk` | compiling source text to bytecode |
 //! | `machine`, `thread` | executing bytecode: calls, operators, errors, coroutines |
-//! | `heap`, `strings`, `table`, `value` | script data, all freed when the run ends |
+//! | `heap`, `strings`, `table`, `value` | script data, and the garbage collector |
 //! | `library`, `options` | the standard library and its per-run state |
 //! | `host`, `replies` | the interface to the store, and converting between Lua values and RESP |
-//! | `budget` | step and memory limits |
+//! | `budget`, `memory` | step and memory limits, and the schedule of collections |
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
@@ -58,6 +59,7 @@ mod interpreter;
 mod lexer;
 mod library;
 mod machine;
+mod memory;
 mod number;
 mod options;
 mod replies;
@@ -77,6 +79,7 @@ pub use self::{
     host::Host,
     interpreter::{Interpreter, Invocation},
     library::REDIS_VERSION,
+    memory::MemoryGate,
     options::{Dialect, Version},
     script::Script,
 };

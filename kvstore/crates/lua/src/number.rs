@@ -161,6 +161,9 @@ pub(super) fn write_with(out: &mut Vec<u8>, number: f64, digits: usize) {
     out.extend_from_slice(general(number, digits, false).as_bytes());
 }
 
+/// Maximum length of a number that [`write`] formats.
+pub(super) const MAX_BYTES: usize = 24;
+
 /// The cost of formatting a number.
 pub(super) fn steps(number: f64) -> usize {
     if f64::from(number as i32) == number { 1 } else { 16 }

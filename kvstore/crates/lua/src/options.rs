@@ -10,7 +10,7 @@ pub enum Version {
 }
 
 /// A version of the language and its library. Replicas must use the same one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Dialect {
     /// The dialect of release 0.2.0, which accepts `elseif` after `else`, and has no `redis.acl_check_cmd`.
@@ -18,13 +18,18 @@ pub enum Dialect {
     /// The dialect of Redis 7.4.
     #[default]
     Redis74,
+    /// Adds what Redis 8 and Valkey have added: the global `server` with its version fields, `os.clock` and
+    /// `cjson.decode_array_with_array_mt`. Accepts a shebang with an empty list of flags, and passes numbers
+    /// to commands in their shortest form.
+    Redis8,
 }
 
 /// Per-run state of the library.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {
-    /// The dialect that `load` and `loadstring` accept.
     pub(super) dialect: Dialect,
+    /// The steps that the run had at its start.
+    pub(super) steps: u64,
     pub(super) json: Settings,
     /// PRNG state of `math.random`.
     pub(super) random: u64,
@@ -33,8 +38,8 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub(super) fn new(seed: u64, dialect: Dialect) -> Self {
-        Self { dialect, json: Settings::default(), random: seed, version: Version::Two }
+    pub(super) fn new(seed: u64, dialect: Dialect, steps: u64) -> Self {
+        Self { dialect, steps, json: Settings::default(), random: seed, version: Version::Two }
     }
 }
 
@@ -55,6 +60,8 @@ pub(super) struct Settings {
     pub(super) precision: i64,
     pub(super) encode_invalid: Invalid,
     pub(super) decode_invalid: bool,
+    /// Whether decoded arrays get a metatable that makes them encode as arrays, even if they are empty.
+    pub(super) marks_arrays: bool,
     /// An array is excessively sparse if its largest index exceeds both this value and `sparse_ratio` times
     /// its number of items.
     pub(super) sparse_safe: i64,
@@ -71,6 +78,7 @@ impl Default for Settings {
             precision: 14,
             encode_invalid: Invalid::Refused,
             decode_invalid: true,
+            marks_arrays: false,
             sparse_safe: 10,
             sparse_ratio: 2,
             sparse_convert: false,

@@ -10,7 +10,7 @@ use crate::{
     machine::{Machine, operators},
     number,
     options::Version,
-    value::{TableId, Text, Value},
+    value::{TableId, Text, VALUE_BYTES, Value},
 };
 
 /// Maximum nesting depth of a reply.
@@ -77,10 +77,18 @@ impl<'r> Reader<'r> {
         single(m, b"verbatim_string", Value::Table(parts))
     }
 
+    /// An empty list with capacity for `len` values.
+    fn list(&self, m: &mut Machine<'_>, len: usize) -> Result<Vec<Value>, Fault> {
+        // Every value takes at least one byte, which bounds the allocation.
+        let len = len.min(self.bytes.len());
+        m.heap.budget.memory.check(len * VALUE_BYTES)?;
+        Ok(Vec::with_capacity(len))
+    }
+
     fn several(&mut self, m: &mut Machine<'_>, kind: u8, len: usize, depth: usize) -> Result<Value, Fault> {
         let has_kinds = m.options.version == Version::Three;
         if kind == write::PAIRS && has_kinds || kind == write::LISTS && !has_kinds {
-            let mut list = Vec::with_capacity(len.min(self.bytes.len()));
+            let mut list = self.list(m, len)?;
             for _ in 0..len {
                 list.push(self.several(m, b'*', 2, depth + 1)?);
             }
@@ -89,8 +97,7 @@ impl<'r> Reader<'r> {
         let kind = if kind == write::LISTS { b'%' } else { kind };
         let values = if matches!(kind, b'%' | write::PAIRS) { len.saturating_mul(2) } else { len };
         if !has_kinds || matches!(kind, b'*' | b'>') {
-            // Every value takes at least one byte, which bounds the allocation.
-            let mut list = Vec::with_capacity(values.min(self.bytes.len()));
+            let mut list = self.list(m, values)?;
             for _ in 0..values {
                 list.push(self.value(m, depth + 1)?);
             }

@@ -33,7 +33,7 @@ impl Script {
         if source.len() > MAX_SOURCE_BYTES {
             return Err(NoScript(format!("ERR a script has at most {MAX_SOURCE_BYTES} bytes")));
         }
-        let (flags, body) = header::read(source).map_err(NoScript)?;
+        let (flags, body) = header::read(source, dialect).map_err(NoScript)?;
         let chunk = compiler::compile(body, b"user_script".to_vec(), dialect)
             .map_err(|error| NoScript(format!("ERR Error compiling script (new function): {error}")))?;
         Ok(Self { chunk: Arc::new(chunk), sha: sha1::hex(source).into(), flags })

@@ -69,6 +69,28 @@ impl Table {
         &self.list
     }
 
+    /// All other keys with their values, including tombstones.
+    pub(super) fn entries(&self) -> &[(Value, Value)] {
+        &self.entries
+    }
+
+    /// Calls `update` for every key and value. It must leave each equal to what it was.
+    #[inline]
+    pub(super) fn update_values(&mut self, mut update: impl FnMut(&mut Value)) {
+        self.list.iter_mut().for_each(&mut update);
+        for (key, value) in &mut self.entries {
+            update(key);
+            update(value);
+        }
+    }
+
+    /// Releases capacity that removals have left, because only the slots in use count as live memory.
+    #[inline]
+    pub(super) fn release_spare_capacity(&mut self) {
+        self.list.shrink_to(2 * self.list.len() + 4);
+        self.entries.shrink_to(2 * self.entries.len() + 4);
+    }
+
     /// Whether the keys are exactly `1..=keys`, where `keys` is the number of keys in the table.
     pub(super) fn is_array_of(&self, keys: usize) -> bool {
         self.list.iter().take_while(|value| !value.is_nil()).count() == keys
@@ -127,6 +149,30 @@ impl Table {
             self.has_numbers |= matches!(key, Value::Number(_));
             self.insert(key, value, strings);
         }
+    }
+
+    /// Whether storing a value under `key` only extends the list, with no metamethod or error involved.
+    #[inline]
+    pub(super) fn is_plain_append(&self, key: f64) -> bool {
+        key == f64::from(self.list.len() as u32 + 1)
+            && !self.has_numbers
+            && !self.frozen
+            && self.metatable.is_none()
+    }
+
+    /// Requires [`is_plain_append`](Self::is_plain_append).
+    #[inline]
+    pub(super) fn append(&mut self, value: Value) {
+        self.list.push(value);
+    }
+
+    /// Makes this table an ordinary list of `values`, reusing its allocation unless it is much too large.
+    pub(super) fn reset_to_list(&mut self, values: impl ExactSizeIterator<Item = Value>) {
+        let mut list = std::mem::take(&mut self.list);
+        list.clear();
+        list.shrink_to(2 * values.len() + 16);
+        list.extend(values);
+        *self = Self::from_list(list);
     }
 
     /// Stores the items of a table constructor, starting at the zero-based index `first`.
@@ -266,6 +312,7 @@ impl Table {
                 self.point_to(at, strings);
             }
         }
+        self.index.shrink_to(2 * self.index.len());
     }
 
     fn point_to(&mut self, at: usize, strings: &Strings) {

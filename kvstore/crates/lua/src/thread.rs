@@ -2,15 +2,19 @@
 
 use super::{
     chunk::{Count, Prototype},
-    value::Value,
+    value::{FunctionId, VALUE_BYTES, Value},
 };
+
+/// The bytes charged for a slot of the stack, including spare capacity.
+pub(super) const SLOT_BYTES: usize = 2 * VALUE_BYTES;
+/// The bytes that a frame counts as live memory.
+const FRAME_BYTES: usize = 64;
 
 /// The call frame of a Lua function.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame {
     pub(super) prototype: Prototype,
-    /// Offset of the closure's upvalues in the heap.
-    pub(super) captures: u32,
+    pub(super) function: FunctionId,
     /// Index of the instruction after the current or most recently executed one.
     pub(super) next: usize,
     /// Stack index of the first local variable.
@@ -35,7 +39,8 @@ pub(super) enum Status {
         results_at: usize,
         results: Count,
     },
-    /// Running, or waiting for a coroutine that it resumed.
+    /// Running, or waiting for a coroutine that it resumed. In the meantime, its slot in the heap holds the
+    /// stack and frames of the thread that resumed it.
     Active,
     Dead,
 }
@@ -53,6 +58,18 @@ pub(super) struct Thread {
 }
 
 impl Thread {
+    /// The live memory of the stack and the frames.
+    pub(super) fn bytes(&self) -> usize {
+        self.charged.max(self.stack.len()) * SLOT_BYTES + self.frames.len() * FRAME_BYTES
+    }
+
+    /// Releases stack capacity that was never charged, because it held only the results of a native function.
+    /// Returns the bytes that are in use but have not been charged.
+    pub(super) fn trim(&mut self) -> usize {
+        self.stack.shrink_to(2 * self.charged.max(self.stack.len()) + 16);
+        self.stack.len().saturating_sub(self.charged) * SLOT_BYTES
+    }
+
     /// Resets the thread, keeping a bounded amount of its capacity for reuse.
     pub(super) fn emptied(mut self) -> Self {
         self.stack.clear();

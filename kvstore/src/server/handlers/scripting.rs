@@ -27,6 +27,7 @@ pub(super) const ROWS: &[Row] = &[
             Subcommand::new("flush", -2, "[ASYNC|SYNC]", "Empty the cache"),
             Subcommand::new("kill", 2, "", "Always fails: the cost limit ends long scripts"),
             Subcommand::new("load", 3, "<script>", "Cache a script without running it, and return its SHA-1"),
+            Subcommand::new("show", 3, "<sha1>", "Return the source of a cached script"),
         ]),
 ];
 
@@ -75,6 +76,7 @@ async fn script(cx: &mut Context<'_>) -> HandlerResult {
         "debug" => Err(invalid!("Use SCRIPT DEBUG YES/SYNC/NO")),
         "kill" => Err(RequestError::NotBusy),
         "exists" => exists(cx).await,
+        "show" => show(cx).await,
         "flush" if args.len() > 3 || !args.from(2).all(|mode| is(mode, "ASYNC") || is(mode, "SYNC")) => {
             Err(invalid!("SCRIPT FLUSH only support SYNC|ASYNC option"))
         }
@@ -90,6 +92,21 @@ async fn in_all_groups(cx: &mut Context<'_>, operation: &Operation, operands: &[
     cx.env.coordinator.require("script", operation).await?;
     let reply = cx.env.coordinator.write_to_all(operation, 0, operands).await?;
     cx.raw(&reply)
+}
+
+/// `EVAL` caches a script only in the group that runs it, so any group may have the source.
+async fn show(cx: &mut Context<'_>) -> HandlerResult {
+    let coordinator = cx.env.coordinator;
+    coordinator.require("script", &op::EVAL).await?;
+    let sha = Bytes::copy_from_slice(cx.args.get(2));
+    let source = move |machine: &Machine| machine.store().script_source(&sha).map(<[u8]>::to_vec);
+    for group in 0..cx.env.cluster.replicas.len() {
+        if let Some(source) = coordinator.inspect(group, source.clone()).await? {
+            write::bulk(cx.reply, &source);
+            return Ok(());
+        }
+    }
+    cx.raw(b"-NOSCRIPT No matching script.\r\n")
 }
 
 /// A script counts as cached only if it is in every group, because any of them may have to run it.

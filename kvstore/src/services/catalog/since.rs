@@ -65,7 +65,7 @@ const NAMES: &[(&str, &str)] = &[
     ),
     ("7.2.0", "client|no-touch client|setinfo waitaof"),
     ("7.4.0", "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl"),
-    ("8.0.0", "hgetdel hgetex hsetex"),
+    ("8.0.0", "hgetdel hgetex hsetex script|show"),
     ("8.2.0", "xackdel xdelex"),
     ("8.4.0", "delex digest msetex"),
     // Only Valkey has this command.

@@ -183,6 +183,15 @@ fn a_script_accesses_only_the_keys_of_its_group() {
     let exists: Vec<bool> = cmd("SCRIPT").arg("EXISTS").arg(&sha).arg("no").query(&mut client).unwrap();
     assert_eq!(exists, [true, false]);
 
+    // `SCRIPT SHOW` also finds a script that only one group has cached.
+    let mut show = |sha: &str| cmd("SCRIPT").arg("SHOW").arg(sha).query::<String>(&mut client);
+    for key in 0..8 {
+        let source = format!("return {key}");
+        cmd("EVAL").arg(&source).arg(1).arg(key).exec(&mut cluster.connect(2)).unwrap();
+        assert_eq!(show(&kvstore::lua::sha1::hex(source.as_bytes())).unwrap(), source);
+    }
+    assert_eq!(show("no").unwrap_err().code(), Some("NOSCRIPT"));
+
     // Scripts also work in pipelines and transactions, including `EVAL_RO`.
     let mut pipeline = pipe();
     for _ in 0..100 {
@@ -204,4 +213,20 @@ fn a_script_accesses_only_the_keys_of_its_group() {
         .query(&mut client)
         .unwrap();
     assert_eq!((sum, read), (104, 104));
+}
+
+#[test]
+fn a_script_selects_only_the_databases_that_its_user_may_select() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    let rules = ["SETUSER", "app", "on", ">secret", "~*", "+@all", "-select", "+select|1"];
+    cmd("ACL").arg(&rules).exec(&mut client).unwrap();
+    cmd("AUTH").arg("app").arg("secret").exec(&mut client).unwrap();
+    let script = "server.call('SELECT', ARGV[1]) return server.call('INCR', KEYS[1])";
+    let mut run = |database| cmd("EVAL").arg(script).arg(1).arg("n").arg(database).query::<i64>(&mut client);
+    assert_eq!(run(1).unwrap(), 1);
+    assert!(run(2).unwrap_err().to_string().contains("no permissions to run the 'select' command"));
+    let found: (Option<i64>, (), i64) =
+        pipe().get("n").cmd("SELECT").arg(1).get("n").query(&mut client).unwrap();
+    assert_eq!(found, (None, (), 1));
 }

@@ -145,7 +145,9 @@ fn add(
 fn load(ctx: &Context<'_>, source: &[u8], log: &mut ScriptLog) -> Outcome<Arc<FunctionLibrary>> {
     ctx.try_charge(cost::SCRIPT_COMPILATION, 10)?;
     ctx.try_charge(cost::SCRIPT_SOURCE_BYTE, source.len())?;
-    let loaded = FunctionLibrary::load(source, &mut |level, message| log.write(level, message));
+    let loaded = FunctionLibrary::load_as(source, ctx.limits().script_dialect, &mut |level, message| {
+        log.write(level, message);
+    });
     let steps = loaded.as_ref().map_or(FunctionLibrary::LOAD_LIMITS.steps, FunctionLibrary::load_steps);
     ctx.charge(cost::SCRIPT_STEPS, steps as usize);
     loaded.map(Arc::new).map_err(|error| verbatim(&error))

@@ -1,5 +1,7 @@
 //! Limits that are replicated behavior.
 
+use kvstore_lua::Dialect;
+
 use super::version::ClusterVersion;
 
 /// The number of databases. They are numbered from 0.
@@ -20,8 +22,11 @@ pub(crate) struct Limits {
     /// The budget of cost units.
     pub(crate) cost_units: u64,
     pub(crate) reply_bytes: usize,
-    /// The steps and the memory of a script. Steps also count against the budget.
+    /// The steps of a script, and the bytes that it allocates in total. Steps also count against the budget.
     pub(crate) script: kvstore_lua::Limits,
+    /// Whether the live memory of a script is limited: see [`script_memory`](Self::script_memory).
+    pub(crate) has_live_script_limit: bool,
+    pub(crate) script_dialect: Dialect,
     pub(crate) script_source_bytes: usize,
     /// The size of a transaction's operands, stored strings and replies.
     pub(crate) transaction_bytes: Option<usize>,
@@ -42,7 +47,9 @@ impl Limits {
     const CURRENT: Self = Self {
         cost_units: 256_000_000,
         reply_bytes: MAX_REPLY_BYTES,
-        script: kvstore_lua::Limits { steps: u64::MAX, bytes: 2 << 30 },
+        script: kvstore_lua::Limits { steps: u64::MAX, bytes: u64::MAX },
+        has_live_script_limit: true,
+        script_dialect: Dialect::Redis8,
         script_source_bytes: 16 << 20,
         transaction_bytes: None,
         unpacked_bytes: 1 << 30,
@@ -52,10 +59,19 @@ impl Limits {
         entries_delivered: 2_000_000,
     };
 
+    const V4: Self = Self {
+        script: kvstore_lua::Limits { steps: u64::MAX, bytes: 2 << 30 },
+        has_live_script_limit: false,
+        script_dialect: Dialect::Redis74,
+        ..Self::CURRENT
+    };
+
     const BEFORE_V4: Self = Self {
         cost_units: 4_000_000,
         reply_bytes: 64 << 20,
         script: kvstore_lua::Limits { steps: 2_000_000, bytes: 64 << 20 },
+        has_live_script_limit: false,
+        script_dialect: Dialect::Legacy,
         script_source_bytes: 1 << 20,
         transaction_bytes: Some(256 << 20),
         unpacked_bytes: 128 << 20,
@@ -65,6 +81,21 @@ impl Limits {
     };
 
     pub(crate) fn at(version: ClusterVersion) -> &'static Self {
-        if version >= ClusterVersion::V4 { &Self::CURRENT } else { &Self::BEFORE_V4 }
+        if version >= ClusterVersion::V5 {
+            &Self::CURRENT
+        } else if version >= ClusterVersion::V4 {
+            &Self::V4
+        } else {
+            &Self::BEFORE_V4
+        }
+    }
+
+    /// The limit on a script's live memory, given the node's memory limit.
+    ///
+    /// A node runs at most two large scripts at a time, and garbage adds a quarter to each. Together they need
+    /// `0.16 * memory_limit + 40 MiB`, which is about half of the headroom that the manual asks for.
+    pub(crate) fn script_memory(&self, memory_limit: Option<u64>) -> Option<u64> {
+        let bytes = memory_limit.map_or(1 << 30, |limit| (limit / 16 + (16 << 20)).min(2 << 30));
+        self.has_live_script_limit.then_some(bytes)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kvstore_lua::FunctionLibrary;
+use kvstore_lua::{Dialect, FunctionLibrary};
 
 use super::digest::{key_hash, mix};
 use crate::spec::{CommandError, Outcome, invalid};
@@ -82,7 +82,8 @@ impl Functions {
     ) -> Outcome<Self> {
         let load = |source| match self.find_by_source(source) {
             Some(library) => Ok(Arc::clone(library)),
-            None => FunctionLibrary::load(source, &mut |_, _| {})
+            // The source has been accepted before, and the newest dialect accepts whatever an older one does.
+            None => FunctionLibrary::load_as(source, Dialect::Redis8, &mut |_, _| {})
                 .map(Arc::new)
                 .map_err(|error| CommandError::Verbatim(error.to_string())),
         };

@@ -50,9 +50,9 @@ impl Scripts {
         if let Some(script) = cached.script.get() {
             return Some(Ok(script.clone()));
         }
-        // The source may have been cached at an earlier cluster version, so use the legacy dialect, which
-        // accepts everything that the current one does.
+        // The source may have been cached at any cluster version. One of these two dialects accepts it.
         let script = Script::compile_as(&cached.source, Dialect::Legacy)
+            .or_else(|_| Script::compile_as(&cached.source, Dialect::Redis8))
             .map_err(|error| CommandError::Verbatim(error.to_string()));
         Some(script.inspect(|script| drop(cached.script.set(script.clone()))))
     }

@@ -181,7 +181,12 @@ impl Store {
 
     /// Whether the script with this SHA-1 is cached.
     pub fn has_script(&self, sha: &[u8]) -> bool {
-        self.scripts.get(sha).is_some()
+        self.script_source(sha).is_some()
+    }
+
+    /// The source of the cached script with this SHA-1.
+    pub fn script_source(&self, sha: &[u8]) -> Option<&[u8]> {
+        self.scripts.source(sha)
     }
 
     /// The number of cached scripts.

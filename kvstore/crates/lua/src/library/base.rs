@@ -49,7 +49,7 @@ fn assert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     }
     match check::optional_text(m, arguments, 1)? {
         Some(message) => {
-            let message = String::from_utf8_lossy(m.heap.strings.get(message)).into_owned();
+            let message = m.message(message)?;
             Err(library_error(m, &message))
         }
         None => Err(library_error(m, "assertion failed!")),
@@ -59,12 +59,11 @@ fn assert(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 /// The `__index` metamethod of the global table: reading an undefined global is an error.
 pub(super) fn missing_global(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let name = check::text(m, arguments, 1)?;
-    let name = String::from_utf8_lossy(m.heap.strings.get(name)).into_owned();
+    let name = m.message(name)?;
     Err(library_error(m, &format!("Script attempted to access nonexistent global variable '{name}'")))
 }
 
-/// Always returns 0. Nothing is collected during a run, and memory use must be hidden from scripts because it
-/// varies between versions.
+/// Does nothing and returns 0. Collection is automatic, and scripts must not be able to observe it.
 fn collect_garbage(m: &mut Machine<'_>, _: Arguments) -> Result<usize, Fault> {
     m.give_number(0.0)
 }
@@ -158,14 +157,14 @@ fn protected_call(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
 }
 
 fn protected_call_with_handler(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let handler = check::any(m, arguments, 1)?;
+    check::any(m, arguments, 1)?;
     let function = m.argument(arguments, 0);
     let at = m.thread.stack.len();
     m.push(function);
     let outcome = calls::protect(
         m,
         |m| calls::call_back(m, 0),
-        |m, error| match calls::call_value(m, handler, &[error]) {
+        |m, error| match calls::call_value(m, m.argument(arguments, 1), &[error]) {
             Err(Fault::Error(_)) => m.heap.new_string(b"error in error handling"),
             handled => handled,
         },
@@ -305,10 +304,18 @@ fn load_string(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault
 /// Compiles the concatenation of the strings that a reader function returns, up to `nil` or an empty string.
 fn load(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     let reader = check::function(m, arguments, 0)?;
-    let name = check::optional_text(m, arguments, 1)?;
+    let has_name = !m.argument(arguments, 1).is_nil();
+    if has_name {
+        check::stored_text(m, arguments, 1)?;
+    }
     let mut source = Text::default();
     loop {
-        match calls::call_value(m, reader, &[])? {
+        let mut kept = Value::String(source);
+        let part = m.keeping(&mut kept, |m| calls::call_value(m, reader, &[]))?;
+        if let Value::String(moved) = kept {
+            source = moved;
+        }
+        match part {
             Value::String(part) if part.len() > 0 => {
                 m.heap.budget.bytes(source.len() + part.len())?;
                 source = m.heap.strings.join(source, part);
@@ -317,10 +324,7 @@ fn load(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
             _ => return Err(library_error(m, "reader function must return a string")),
         }
     }
-    let name = match name {
-        Some(name) => name,
-        None => m.heap.strings.add(b"=(load)"),
-    };
+    let name = if has_name { check::text(m, arguments, 1)? } else { m.heap.strings.add(b"=(load)") };
     compile(m, source, name)
 }
 

@@ -51,6 +51,14 @@ pub(super) fn text(m: &mut Machine<'_>, arguments: Arguments, place: usize) -> R
     }
 }
 
+/// Like [`text`], for a function that reads the argument again after a collection. A number is replaced by its
+/// string, so that the conversion is charged once.
+pub(super) fn stored_text(m: &mut Machine<'_>, arguments: Arguments, place: usize) -> Result<Text, Fault> {
+    let text = text(m, arguments, place)?;
+    m.thread.stack[arguments.first + place] = Value::String(text);
+    Ok(text)
+}
+
 pub(super) fn optional_text(
     m: &mut Machine<'_>,
     arguments: Arguments,

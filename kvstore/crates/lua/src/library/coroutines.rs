@@ -5,7 +5,6 @@ use crate::{
     machine::{
         Arguments, Callable, Machine, Native, coroutine, library_error, operation_error, wrong_argument,
     },
-    thread::Thread,
     value::{ThreadId, Value},
 };
 
@@ -18,17 +17,12 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("yield", yield_values),
 ];
 
-/// The bytes charged for creating a coroutine.
-const THREAD_BYTES: usize = 512;
-
 fn new_thread(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault> {
     let function = m.argument(arguments, 0);
     if !m.heap.is_script_function(function) {
         return Err(wrong_argument(m, 0, "Lua function expected"));
     }
-    m.heap.budget.bytes(THREAD_BYTES)?;
-    m.heap.threads.push(Thread { stack: vec![function], ..Thread::default() });
-    Ok(Value::Thread(ThreadId(m.heap.threads.len() as u32 - 1)))
+    m.heap.new_thread(function).map(Value::Thread)
 }
 
 fn create(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
@@ -63,7 +57,7 @@ fn wrap(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn resume_wrapped(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let Value::Thread(thread) = m.heap.cell(m.heap.captured(arguments.captures, 0)) else { return Ok(0) };
+    let Value::Thread(thread) = m.heap.cell(m.heap.captured(arguments.function, 0)) else { return Ok(0) };
     let passed = m.arguments(arguments).to_vec();
     match coroutine::resume(m, thread, &passed)? {
         Ok(values) => {
@@ -71,7 +65,7 @@ fn resume_wrapped(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fa
             Ok(values.len())
         }
         Err(Value::String(message)) => {
-            let message = String::from_utf8_lossy(m.heap.strings.get(message)).into_owned();
+            let message = m.message(message)?;
             Err(library_error(m, &message))
         }
         Err(error) => Err(Fault::Error(error)),

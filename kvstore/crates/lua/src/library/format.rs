@@ -208,11 +208,14 @@ fn write(
         b's' | b'q' => {
             let text = check::text(m, arguments, place)?;
             m.heap.budget.charge_scan(text.len() * 2)?;
-            let bytes = m.heap.strings.get(text);
             if conversion == b'q' {
-                quote(out, bytes);
+                // An escape sequence has up to four bytes.
+                m.heap.budget.memory.check(4 * text.len())?;
+                quote(out, m.heap.strings.get(text));
             } else {
-                form.pad(out, &bytes[..bytes.len().min(form.precision.unwrap_or(usize::MAX))]);
+                let shown = text.slice(0, form.precision.unwrap_or(usize::MAX));
+                m.heap.budget.memory.check(shown.len())?;
+                form.pad(out, m.heap.strings.get(shown));
             }
         }
         other => {

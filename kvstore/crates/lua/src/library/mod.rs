@@ -12,6 +12,7 @@ mod format;
 mod json;
 mod math;
 mod msgpack;
+mod os;
 mod pattern;
 mod redis;
 mod register;
@@ -23,7 +24,7 @@ mod tables;
 pub use self::redis::REDIS_VERSION;
 pub(super) use self::register::{Registered, Registry};
 use super::{
-    budget::Fault,
+    budget::{Budget, Fault},
     machine::{Callable, Heap, Native},
     options::Dialect,
     value::{TableId, Value},
@@ -46,7 +47,7 @@ const TABLES: [Table; 8] = [
 /// The kind of code that a standard library is built for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Environment {
-    Script(Dialect),
+    Script,
     Function,
 }
 
@@ -60,14 +61,14 @@ pub(super) struct Globals {
 }
 
 /// Builds the library in `heap` and freezes it.
-pub(super) fn build(heap: &mut Heap, environment: Environment) -> Globals {
-    match fill_all(heap, environment) {
+pub(super) fn build(heap: &mut Heap, environment: Environment, dialect: Dialect) -> Globals {
+    match fill_all(heap, environment, dialect) {
         Ok(globals) => globals,
         Err(fault) => unreachable!("nothing limits how the library is built: {fault:?}"),
     }
 }
 
-fn fill_all(heap: &mut Heap, environment: Environment) -> Result<Globals, Fault> {
+fn fill_all(heap: &mut Heap, environment: Environment, dialect: Dialect) -> Result<Globals, Fault> {
     let names = fill(heap, base::FUNCTIONS, &[])?;
     for (name, functions, constants) in TABLES {
         let table = fill(heap, functions, constants)?;
@@ -76,17 +77,25 @@ fn fill_all(heap: &mut Heap, environment: Environment) -> Result<Globals, Fault>
             let metatable = fill(heap, &[], &[("__index", Value::Table(table))])?;
             heap.string_metatable = Some(metatable);
         }
-    }
-    let mut functions = redis::FUNCTIONS.to_vec();
-    match environment {
-        Environment::Script(Dialect::Legacy) => {}
-        Environment::Script(Dialect::Redis74) => functions.push(redis::ACL_CHECK),
-        Environment::Function => {
-            functions.retain(|(name, _)| !redis::ONLY_IN_SCRIPTS.contains(name));
-            functions.push(redis::ACL_CHECK);
+        if name == "cjson" && dialect >= Dialect::Redis8 {
+            add_functions(heap, table, json::SINCE_REDIS_8)?;
         }
     }
-    add_redis_table(heap, names, &functions, redis::CONSTANTS)?;
+    if dialect >= Dialect::Redis8 {
+        let table = fill(heap, os::FUNCTIONS, &[])?;
+        heap.set_named(names, b"os", Value::Table(table))?;
+    }
+    let mut functions = redis::FUNCTIONS.to_vec();
+    if environment == Environment::Function {
+        functions.retain(|(name, _)| !redis::ONLY_IN_SCRIPTS.contains(name));
+    }
+    if dialect >= Dialect::Redis74 {
+        functions.push(redis::ACL_CHECK);
+    }
+    let table = add_redis_table(heap, names, &functions, redis::CONSTANTS)?;
+    if dialect >= Dialect::Redis8 {
+        add_valkey_names(heap, names, table)?;
+    }
     let version = heap.new_string(b"Lua 5.1")?;
     heap.set_named(names, b"_VERSION", version)?;
     heap.set_named(names, b"_G", Value::Table(names))?;
@@ -103,13 +112,23 @@ fn fill_all(heap: &mut Heap, environment: Environment) -> Result<Globals, Fault>
 
 /// Builds the global table in which the top level of a function library runs. As in Redis, it has only a
 /// small `redis` table. `redis.register_function` adds to `registry`.
-pub(super) fn build_for_loading(heap: &mut Heap, registry: Registry) -> Result<TableId, Fault> {
+pub(super) fn build_for_loading(
+    heap: &mut Heap,
+    registry: Registry,
+    dialect: Dialect,
+) -> Result<TableId, Fault> {
     let names = heap.new_table(0, 1)?;
     let levels: Vec<_> =
         redis::CONSTANTS.iter().filter(|(name, _)| !name.starts_with("REPL_")).copied().collect();
     let table = add_redis_table(heap, names, &[("log", redis::log)], &levels)?;
     let register = registry.register_function(heap)?;
     heap.set_named(table, b"register_function", register)?;
+    if dialect >= Dialect::Redis8 {
+        // Not charged: a library's size and cost must not depend on the dialect in which a replica loaded it.
+        let budget = std::mem::replace(&mut heap.budget, Budget::UNLIMITED);
+        add_valkey_names(heap, names, table)?;
+        heap.budget = budget;
+    }
     for table in [names, table] {
         reject_missing_names(heap, table)?;
         heap.table_mut(table).frozen = true;
@@ -130,6 +149,16 @@ fn add_redis_table(
     Ok(table)
 }
 
+/// Adds Valkey's fields to the `redis` table, and makes `server` another name for it.
+fn add_valkey_names(heap: &mut Heap, globals: TableId, table: TableId) -> Result<(), Fault> {
+    for (name, text) in redis::VALKEY_STRINGS {
+        let text = heap.new_string(text.as_bytes())?;
+        heap.set_named(table, name.as_bytes(), text)?;
+    }
+    heap.set_named(table, b"VALKEY_VERSION_NUM", redis::VALKEY_VERSION_NUM)?;
+    heap.set_named(globals, b"server", Value::Table(table))
+}
+
 /// Makes it an error to read a name that `table` does not have.
 fn reject_missing_names(heap: &mut Heap, table: TableId) -> Result<(), Fault> {
     let metatable = fill(heap, &[("__index", base::missing_global)], &[])?;
@@ -145,12 +174,17 @@ fn fill(
     constants: &[(&str, Value)],
 ) -> Result<TableId, Fault> {
     let table = heap.new_table(0, functions.len() + constants.len())?;
-    for (name, function) in functions {
-        let function = heap.new_native(Callable(*function), &[])?;
-        heap.set_named(table, name.as_bytes(), function)?;
-    }
+    add_functions(heap, table, functions)?;
     for (name, value) in constants {
         heap.set_named(table, name.as_bytes(), *value)?;
     }
     Ok(table)
+}
+
+fn add_functions(heap: &mut Heap, table: TableId, functions: &[(&str, Native)]) -> Result<(), Fault> {
+    for (name, function) in functions {
+        let function = heap.new_native(Callable(*function), &[])?;
+        heap.set_named(table, name.as_bytes(), function)?;
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use crate::{
     heap::Known,
     machine::{Arguments, Machine, Native},
     number,
-    options::Version,
+    options::{Dialect, Version},
     replies::{Reader, wrapped},
     sha1,
     value::{Text, Value},
@@ -48,6 +48,10 @@ pub(super) const CONSTANTS: &[(&str, Value)] = &[
     ("REDIS_VERSION_NUM", Value::Number(0x0007_0400 as f64)),
 ];
 
+/// Scripts use these fields to detect Valkey's features, so they name the release whose API this is.
+pub(super) const VALKEY_STRINGS: [(&str, &str); 2] = [("SERVER_NAME", "valkey"), ("VALKEY_VERSION", "8.0.0")];
+pub(super) const VALKEY_VERSION_NUM: Value = Value::Number(0x0008_0000 as f64);
+
 /// The fixed cost of a call, in addition to the cost of the command.
 const CALL_STEPS: usize = 10;
 
@@ -84,17 +88,27 @@ fn command_words(m: &mut Machine<'_>, arguments: Arguments) -> Result<Vec<Text>,
         texts.push(match m.argument(arguments, place) {
             Value::String(text) => text,
             Value::Number(number) => {
-                let mut digits = Vec::new();
-                number::write_with(&mut digits, number, 17);
+                let digits = argument_digits(number, m.options.dialect);
                 m.heap.budget.bytes(digits.len())?;
                 m.heap.strings.add(&digits)
             }
             _ => return Err(refuse(m, "ERR Lua redis lib command arguments must be strings or integers")),
         });
     }
-    // The command may store its arguments, so charge them to the script's memory budget.
+    // The host copies the arguments.
     m.heap.budget.bytes(texts.iter().map(|text| text.len()).sum())?;
     Ok(texts)
+}
+
+/// Formats a number for a command. All dialects write zero, NaN and small integers alike.
+fn argument_digits(number: f64, dialect: Dialect) -> Vec<u8> {
+    let is_short_integer = f64::from(number as i32) == number;
+    if dialect >= Dialect::Redis8 && number.is_finite() && !is_short_integer {
+        return kvstore_resp::number::decimal(number).into_bytes();
+    }
+    let mut digits = Vec::new();
+    number::write_with(&mut digits, number, 17);
+    digits
 }
 
 fn acl_check(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
@@ -115,6 +129,7 @@ fn run_command(m: &mut Machine<'_>, arguments: Arguments) -> Result<Value, Fault
     let texts: Vec<&[u8]> = texts.into_iter().map(|text| m.heap.strings.get(text)).collect();
     let steps = m.host.call(&texts, m.options.version, &mut reply);
     m.heap.budget.steps(usize::try_from(steps).unwrap_or(usize::MAX).saturating_add(CALL_STEPS))?;
+    m.collect_if_due(reply.len())?;
     let value = Reader { bytes: &reply }.value(m, 0);
     m.reply = reply;
     value

@@ -19,7 +19,6 @@ pub(crate) struct Registered {
     pub(crate) name: String,
     pub(crate) description: Option<Vec<u8>>,
     pub(crate) flags: Flags,
-    pub(crate) callback: Value,
 }
 
 impl Registry {
@@ -32,8 +31,9 @@ impl Registry {
         heap.new_native(Callable(register), &[Value::Table(self.0)])
     }
 
-    /// Rejects further registrations, and returns the functions in the order of their registration.
-    pub(crate) fn close(self, heap: &mut Heap) -> Vec<Registered> {
+    /// Rejects further registrations, and returns the functions in the order of their registration, each with
+    /// its callback.
+    pub(crate) fn close(self, heap: &mut Heap) -> Vec<(Registered, Value)> {
         heap.table_mut(self.0).frozen = true;
         let bytes = |value: &Value| {
             if let Value::String(text) = value { Some(heap.strings.get(*text)) } else { None }
@@ -44,12 +44,8 @@ impl Registry {
             let mut flags = Flags::default();
             names.iter().filter_map(bytes).for_each(|name| _ = flags.set(&lowercase(name)));
             let name = String::from_utf8_lossy(bytes(&name)?).into_owned();
-            Some(Registered {
-                name,
-                description: bytes(description).map(<[u8]>::to_vec),
-                flags,
-                callback: *callback,
-            })
+            let description = bytes(description).map(<[u8]>::to_vec);
+            Some((Registered { name, description, flags }, *callback))
         };
         heap.table(self.0).iter().filter_map(entry).collect()
     }
@@ -71,7 +67,7 @@ struct Declaration {
 }
 
 fn register(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let registry = match m.heap.cell(m.heap.captured(arguments.captures, 0)) {
+    let registry = match m.heap.cell(m.heap.captured(arguments.function, 0)) {
         Value::Table(registry) if !m.heap.table(registry).frozen => registry,
         _ => {
             return Err(refuse(m, "ERR redis.register_function can only be called on FUNCTION LOAD command"));

@@ -124,7 +124,7 @@ pub(super) fn global_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<
 }
 
 fn next_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let state = [0, 1, 2].map(|place| m.heap.captured(arguments.captures, place));
+    let state = [0, 1, 2].map(|place| m.heap.captured(arguments.function, place));
     let [Value::String(text), Value::String(pattern), Value::Number(from)] =
         state.map(|cell| m.heap.cell(cell))
     else {
@@ -141,7 +141,8 @@ fn next_match(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault>
 }
 
 pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
+    let (mut text, mut pattern) =
+        (check::stored_text(m, arguments, 0)?, check::stored_text(m, arguments, 1)?);
     let replacement = match m.argument(arguments, 2) {
         Value::Number(number) => Value::String(m.number_text(number)?),
         value @ (Value::String(_) | Value::Table(_) | Value::Function(_)) => value,
@@ -155,7 +156,14 @@ pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<us
         let Some(found) = search(m, text, pattern, from, true)? else { break };
         replaced += 1;
         append(m, &mut out, text.slice(copied, found.from))?;
-        replace(m, &mut out, text, &found, replacement)?;
+        if let Value::String(template) = replacement {
+            fill_in(m, &mut out, text, &found, template)?;
+        } else {
+            let value = m.buffering(out.len(), |m| look_up(m, text, &found, replacement))?;
+            // The callback may have moved the strings.
+            (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
+            append_value(m, &mut out, value, text.slice(found.from, found.to))?;
+        }
         copied = found.to;
         // After an empty match, skip one character. It is copied to the output unchanged.
         from = found.to + usize::from(found.from == found.to);
@@ -178,38 +186,31 @@ fn append(m: &mut Machine<'_>, out: &mut Vec<u8>, text: Text) -> Result<(), Faul
     Ok(())
 }
 
-/// Appends the replacement for one match.
-fn replace(
-    m: &mut Machine<'_>,
-    out: &mut Vec<u8>,
-    text: Text,
-    found: &Found,
-    by: Value,
-) -> Result<(), Fault> {
-    let whole = Value::String(text.slice(found.from, found.to));
-    let value = match by {
-        Value::String(template) => return fill_in(m, out, text, found, template),
-        Value::Table(_) => {
-            let key = found.captures.first().map_or(Ok(whole), |capture| captured(m, text, *capture))?;
-            operators::index(m, by, key)?
-        }
-        _ => {
-            let at = m.thread.stack.len();
-            m.push(by);
-            let captures = push_captures(m, text, found, true)?;
-            let results = calls::call_back(m, captures)?;
-            let first = if results > 0 { m.thread.stack[at] } else { Value::Nil };
-            m.thread.stack.truncate(at);
-            first
-        }
-    };
+/// The value that a table or function has for one match.
+fn look_up(m: &mut Machine<'_>, text: Text, found: &Found, by: Value) -> Result<Value, Fault> {
+    if let Value::Table(_) = by {
+        let whole = Value::String(text.slice(found.from, found.to));
+        let key = found.captures.first().map_or(Ok(whole), |capture| captured(m, text, *capture))?;
+        return operators::index(m, by, key);
+    }
+    let at = m.thread.stack.len();
+    m.push(by);
+    let captures = push_captures(m, text, found, true)?;
+    let results = calls::call_back(m, captures)?;
+    let first = if results > 0 { m.thread.stack[at] } else { Value::Nil };
+    m.thread.stack.truncate(at);
+    Ok(first)
+}
+
+/// Appends the replacement `value`, or the text that `matched` if the value is false or nil.
+fn append_value(m: &mut Machine<'_>, out: &mut Vec<u8>, value: Value, matched: Text) -> Result<(), Fault> {
     match value {
         Value::String(text) => append(m, out, text),
         Value::Number(number) => {
             let digits = m.number_text(number)?;
             append(m, out, digits)
         }
-        _ if !value.is_true() => append(m, out, text.slice(found.from, found.to)),
+        _ if !value.is_true() => append(m, out, matched),
         other => Err(library_error(m, &format!("invalid replacement value (a {})", other.type_name()))),
     }
 }
@@ -239,6 +240,7 @@ fn fill_in(
                 None => return Err(library_error(m, "invalid capture index")),
             },
             Some(literal) => {
+                m.heap.budget.memory.add(1)?;
                 out.push(literal);
                 continue;
             }

@@ -88,9 +88,11 @@ fn reverse(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
 }
 
 fn repeat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
-    let text = check::text(m, arguments, 0)?;
+    let len = check::stored_text(m, arguments, 0)?.len();
     let times = check::integer(m, arguments, 1)?.max(0) as usize;
-    m.heap.budget.bytes(text.len().saturating_mul(times))?;
+    m.collect_if_due(len.saturating_mul(times))?;
+    m.heap.budget.bytes(len.saturating_mul(times))?;
+    let text = check::text(m, arguments, 0)?;
     let repeated = m.heap.strings.add_repeated(text, times);
     m.give(Value::String(repeated))
 }

@@ -39,7 +39,7 @@ fn concat(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
             }
             Value::Number(number) => {
                 m.heap.budget.steps(number::steps(number))?;
-                m.heap.budget.bytes(24)?;
+                m.heap.budget.bytes(number::MAX_BYTES)?;
                 m.heap.strings.join_number(joined, number)
             }
             other => {
@@ -159,23 +159,32 @@ fn sort(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     };
     let length = m.heap.table(table).length();
     m.heap.budget.bytes(length * VALUE_BYTES)?;
-    let values = m.heap.table(table).list()[..length].to_vec();
-    let sorted = merge_sort(values, |left, right| {
-        m.heap.budget.steps(1)?;
-        match order {
-            Some(order) => calls::call_value(m, order, &[left, right]).map(Value::is_true),
-            None => operators::less(m, left, right),
-        }
-    })?;
-    m.heap.table_mut(table).replace_list(&sorted);
+    // The comparisons may collect garbage, so the values stay among the roots, and their positions are sorted.
+    let first = m.heap.roots.len();
+    let mut roots = std::mem::take(&mut m.heap.roots);
+    roots.extend_from_slice(&m.heap.table(table).list()[..length]);
+    m.heap.roots = roots;
+    let sorted = m.buffering(length * VALUE_BYTES, |m| {
+        merge_sort((first as u32..(first + length) as u32).collect(), |left, right| {
+            m.heap.budget.steps(1)?;
+            let (left, right) = (m.heap.roots[left as usize], m.heap.roots[right as usize]);
+            match order {
+                Some(order) => calls::call_value(m, order, &[left, right]).map(Value::is_true),
+                None => operators::less(m, left, right),
+            }
+        })
+    });
+    let sorted = sorted.map(|sorted| sorted.iter().map(|at| m.heap.roots[*at as usize]).collect::<Vec<_>>());
+    m.heap.roots.truncate(first);
+    m.heap.table_mut(table).replace_list(&sorted?);
     Ok(0)
 }
 
 /// Terminates after O(n log n) comparisons even if the comparator is inconsistent.
 fn merge_sort(
-    mut values: Vec<Value>,
-    mut is_less: impl FnMut(Value, Value) -> Result<bool, Fault>,
-) -> Result<Vec<Value>, Fault> {
+    mut values: Vec<u32>,
+    mut is_less: impl FnMut(u32, u32) -> Result<bool, Fault>,
+) -> Result<Vec<u32>, Fault> {
     let mut merged = Vec::with_capacity(values.len());
     let mut width = 1;
     while width < values.len() {

@@ -11,8 +11,8 @@ use crate::{
     budget::Fault,
     chunk::{Count, Prototype},
     heap::{Code, Known},
-    thread::{Frame, Status},
-    value::{FunctionId, VALUE_BYTES, Value},
+    thread::{Frame, SLOT_BYTES, Status},
+    value::{FunctionId, Value},
 };
 
 /// Maximum number of Lua frames per thread.
@@ -81,13 +81,12 @@ pub(super) fn call(m: &mut Machine<'_>, arguments: usize, results: Count) -> Res
         other => (callable(m, other, at, arguments)?, arguments + 1),
     };
     m.heap.budget.steps(1 + arguments / 8)?;
-    let function = m.heap.function(id);
-    match function.code {
+    match m.heap.code(id) {
         Code::Script(prototype) => {
             let base = arrange(m, at, arguments, prototype)?;
             m.thread.frames.push(Frame {
                 prototype,
-                captures: function.captures,
+                function: id,
                 next: prototype.start as usize,
                 base,
                 results_at: at,
@@ -101,7 +100,7 @@ pub(super) fn call(m: &mut Machine<'_>, arguments: usize, results: Count) -> Res
             m.heap.budget.steps(m.library_call_steps)?;
             let running = m.running;
             m.running = Running::Native { from_script: running == Running::Script };
-            let arguments = Arguments { first: at + 1, count: arguments, captures: function.captures };
+            let arguments = Arguments { first: at + 1, count: arguments, function: id };
             let count = native(m, arguments).map_err(|fault| note_yield(m, fault, at, results))?;
             m.running = running;
             m.leave_results(at, count, results);
@@ -140,7 +139,7 @@ fn arrange(m: &mut Machine<'_>, at: usize, arguments: usize, prototype: Prototyp
         return Err(operation_error(m, "stack overflow"));
     }
     if length > m.thread.charged {
-        m.heap.budget.bytes((length - m.thread.charged) * VALUE_BYTES * 2)?;
+        m.heap.budget.bytes((length - m.thread.charged) * SLOT_BYTES)?;
         m.thread.charged = length;
     }
     Ok(base)

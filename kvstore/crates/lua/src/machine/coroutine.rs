@@ -17,8 +17,7 @@ pub(crate) fn resume(
     id: ThreadId,
     arguments: &[Value],
 ) -> Result<Result<Vec<Value>, Value>, Fault> {
-    let index = id.0 as usize;
-    let status = m.heap.threads[index].status;
+    let status = m.heap.thread(id).status;
     if let Status::Active | Status::Dead = status {
         let what = status_name(m, id);
         return m.heap.new_string(format!("cannot resume {what} coroutine").as_bytes()).map(Err);
@@ -26,14 +25,14 @@ pub(crate) fn resume(
     if m.nested == MAX_NESTED {
         return Err(operation_error(m, "C stack overflow"));
     }
-    let resumed =
-        std::mem::replace(&mut m.heap.threads[index], Thread { status: Status::Active, ..Thread::default() });
-    let outer = std::mem::replace(&mut m.thread, resumed);
+    std::mem::swap(&mut m.thread, m.heap.thread_mut(id));
+    m.heap.thread_mut(id).status = Status::Active;
     let (next, running, nested, coroutine) = (m.next, m.running, m.nested, m.coroutine);
     m.coroutine = Some(Coroutine { thread: id, nested: nested + 1 });
     let outcome = resume_with(m, status, arguments);
     (m.next, m.running, m.nested, m.coroutine) = (next, running, nested, coroutine);
-    let mut resumed = std::mem::replace(&mut m.thread, outer);
+    std::mem::swap(&mut m.thread, m.heap.thread_mut(id));
+    let resumed = m.heap.thread_mut(id);
     let result = match outcome {
         Ok(()) => Ok(resumed.stack.split_off(0)),
         Err(Fault::Yield(count)) => {
@@ -44,9 +43,10 @@ pub(crate) fn resume(
         Err(fault) => return Err(fault),
     };
     if !matches!(outcome, Err(Fault::Yield(_))) {
-        resumed = Thread { status: Status::Dead, ..Thread::default() };
+        *resumed = Thread { status: Status::Dead, ..Thread::default() };
     }
-    m.heap.threads[index] = resumed;
+    let uncharged = resumed.trim();
+    m.heap.budget.memory.add(uncharged)?;
     Ok(result)
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn can_yield(m: &Machine<'_>) -> bool {
 
 /// The result of `coroutine.status`.
 pub(crate) fn status_name(m: &Machine<'_>, id: ThreadId) -> &'static str {
-    match m.heap.threads[id.0 as usize].status {
+    match m.heap.thread(id).status {
         Status::New | Status::Waiting { .. } => "suspended",
         Status::Active if running_coroutine(m) == Some(id) => "running",
         Status::Active => "normal",

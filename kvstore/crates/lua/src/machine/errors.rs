@@ -41,7 +41,7 @@ pub(crate) fn innermost_line(m: &Machine<'_>) -> Option<(String, u32)> {
 
 fn line_of(m: &Machine<'_>, frame: &Frame, next: usize) -> Option<(String, u32)> {
     let loaded = m.heap.chunk_at(frame.prototype.chunk);
-    let line = loaded.chunk.lines.get(next - 1 - loaded.code)?;
+    let line = loaded.chunk.lines.get(next - 1)?;
     Some((String::from_utf8_lossy(&loaded.chunk.name).into_owned(), *line))
 }
 
@@ -132,15 +132,17 @@ pub(crate) fn called_name(m: &Machine<'_>) -> (String, bool) {
 
 /// The current instruction.
 fn instruction(m: &Machine<'_>) -> Option<Op> {
-    m.heap.code.get(m.next.checked_sub(1)?).copied()
+    let frame = m.thread.frames.last()?;
+    m.heap.chunk_at(frame.prototype.chunk).chunk.code.get(m.next.checked_sub(1)?).copied()
 }
 
 /// Names an operand of the current instruction by scanning back to the instruction that pushed it.
 fn name_of(m: &Machine<'_>, mut above: usize) -> Option<Name> {
     let frame = m.thread.frames.last()?;
     let start = frame.prototype.start as usize;
+    let code = &m.heap.chunk_at(frame.prototype.chunk).chunk.code;
     for at in (start..m.next - 1).rev() {
-        let (taken, left) = effect(m.heap.code[at]);
+        let (taken, left) = effect(*code.get(at)?);
         if above < left {
             return name_at(m, at, above, frame);
         }
@@ -151,9 +153,7 @@ fn name_of(m: &Machine<'_>, mut above: usize) -> Option<Name> {
 
 /// Names the result of the instruction `at` that is `above` slots below the top of the stack.
 fn name_at(m: &Machine<'_>, at: usize, above: usize, frame: &Frame) -> Option<Name> {
-    let loaded = m.heap.chunk_at(frame.prototype.chunk);
-    let chunk = &loaded.chunk;
-    let at = at - loaded.code;
+    let chunk = &m.heap.chunk_at(frame.prototype.chunk).chunk;
     if ends_alternatives(chunk, at + 1) {
         return None;
     }

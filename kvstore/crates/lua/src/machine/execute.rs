@@ -22,21 +22,19 @@ pub(crate) fn execute(m: &mut Machine<'_>) -> Result<(), Fault> {
     let mut frame = innermost_frame(m);
     let mut next = frame.next;
     loop {
-        next = fast_path::run(m, &frame, next)?;
-        let op = m.heap.code[next];
-        next += 1;
-        m.next = next;
-        m.heap.budget.steps(1)?;
+        let op = fast_path::run(m, &frame, next)?;
+        next = m.next;
+        m.collect_if_due(0)?;
         match op {
             Op::Nil(count) => push_nils(m, count),
             Op::Boolean(value) => m.push(Value::Boolean(value)),
             Op::Constant(place) => m.push(constant(m, &frame, place)),
             Op::Local(slot) => m.push(local(m, &frame, slot)),
             Op::SetLocal(slot) => set_local(m, &frame, slot),
-            Op::Captured(place) => m.push(m.heap.cell(m.heap.captured(frame.captures, place))),
+            Op::Captured(place) => m.push(m.heap.cell(m.heap.captured(frame.function, place))),
             Op::SetCaptured(place) => {
                 let value = m.pop();
-                m.heap.set_cell(m.heap.captured(frame.captures, place), value);
+                m.heap.set_cell(m.heap.captured(frame.function, place), value);
             }
             Op::Global(name) => {
                 let value = index(m, Value::Table(m.globals), constant(m, &frame, name))?;
@@ -66,27 +64,21 @@ pub(crate) fn execute(m: &mut Machine<'_>) -> Result<(), Fault> {
                 let value = m.pop();
                 let key = m.pop();
                 let table = m.pop();
-                set_index(m, table, key, value)?;
+                if !m.heap.try_append(table, key, value)? {
+                    set_index(m, table, key, value)?;
+                }
             }
             Op::SetBelow(distance) => {
                 let value = m.pop();
                 let key = m.thread.stack.len() - 1 - usize::from(distance);
                 set_index(m, m.thread.stack[key - 1], m.thread.stack[key], value)?;
             }
-            Op::Method(name) => {
-                let object = m.pop();
-                let method = index(m, object, constant(m, &frame, name))?;
-                m.push(method);
-                m.push(object);
-            }
+            Op::Method(name) => method(m, constant(m, &frame, name))?,
             Op::Table { list, fields } => {
                 let table = m.heap.new_table(usize::from(list), usize::from(fields))?;
                 m.push(Value::Table(table));
             }
-            Op::AddField(name) => {
-                let value = m.pop();
-                add_item(m, constant(m, &frame, name), value)?;
-            }
+            Op::AddField(name) => add_field(m, constant(m, &frame, name))?,
             Op::AddItem => {
                 let value = m.pop();
                 let key = m.pop();
@@ -209,7 +201,7 @@ fn innermost_frame(m: &Machine<'_>) -> Frame {
 }
 
 fn constant(m: &Machine<'_>, frame: &Frame, place: u32) -> Value {
-    m.heap.constant((frame.prototype.constants + place) as usize)
+    m.heap.chunk_at(frame.prototype.chunk).constants[place as usize]
 }
 
 fn local(m: &Machine<'_>, frame: &Frame, slot: u16) -> Value {
@@ -237,6 +229,26 @@ fn pop_ordered(m: &mut Machine<'_>, swapped: bool) -> (Value, Value) {
     let right = m.pop();
     let left = m.pop();
     if swapped { (right, left) } else { (left, right) }
+}
+
+fn method(m: &mut Machine<'_>, name: Value) -> Result<(), Fault> {
+    let operand = m.pop();
+    let mut object = operand;
+    // Only a table can have an `__index` function, which may drop the last reference to it.
+    let method = match operand {
+        Value::Table(_) => m.keeping(&mut object, |m| index(m, operand, name))?,
+        _ => index(m, operand, name)?,
+    };
+    m.thread.stack.extend([method, object]);
+    Ok(())
+}
+
+/// Pops a value into the table under construction, which has no metatable yet.
+fn add_field(m: &mut Machine<'_>, name: Value) -> Result<(), Fault> {
+    let value = m.pop();
+    let Some(Value::Table(table)) = m.thread.stack.last() else { return Ok(()) };
+    m.heap.charge_for_key(name)?;
+    m.heap.set(*table, name, value)
 }
 
 /// Stores an entry in the table under construction.
@@ -287,12 +299,12 @@ fn return_values(m: &mut Machine<'_>, count: usize) -> bool {
 }
 
 fn closure(m: &mut Machine<'_>, frame: &Frame, place: u32) -> Result<(), Fault> {
-    let prototype = m.heap.prototype((frame.prototype.prototypes + place) as usize);
+    let prototype = m.heap.prototype(frame.prototype.chunk, place);
     let mut captures = Vec::with_capacity(usize::from(prototype.captured));
     for place in 0..prototype.captured {
         captures.push(capture(m, frame, prototype, place)?);
     }
-    let function = m.heap.new_function(Code::Script(prototype), &captures)?;
+    let function = m.heap.new_function(Code::Script(prototype), captures.into())?;
     m.push(Value::Function(function));
     Ok(())
 }
@@ -301,7 +313,7 @@ fn closure(m: &mut Machine<'_>, frame: &Frame, place: u32) -> Result<(), Fault> 
 fn capture(m: &mut Machine<'_>, frame: &Frame, prototype: Prototype, place: u16) -> Result<CellId, Fault> {
     let capture = m.heap.capture(prototype, place);
     if !capture.is_local {
-        return Ok(m.heap.captured(frame.captures, capture.place));
+        return Ok(m.heap.captured(frame.function, capture.place));
     }
     let slot = frame.base + usize::from(capture.place);
     if let Value::Shared(cell) = m.thread.stack[slot] {

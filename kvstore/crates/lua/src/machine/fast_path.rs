@@ -7,7 +7,7 @@
 
 #![allow(clippy::inline_always, reason = "a call would force the state from registers into memory")]
 
-use super::state::Machine;
+use super::state::{Callable, Machine};
 use crate::{
     budget::{BYTES_PER_STEP, Fault},
     chunk::{Op, jump},
@@ -21,17 +21,40 @@ use crate::{
 /// `execute`.
 const SPARE_SLOTS: usize = 6;
 
-/// Executes instructions from `next` on. Returns the index of the first one that is left to `execute`.
+/// Executes instructions from `next` on. Returns the first one that is left to `execute`, after charging its
+/// step and setting `m.next` to the index after it.
 ///
 /// The budget is checked only at jumps and charged at the end. Overrunning it is unobservable, because no
 /// instruction here reaches the host, and an exhausted run is discarded.
+#[inline]
+pub(super) fn run(m: &mut Machine<'_>, frame: &Frame, next: usize) -> Result<Op, Fault> {
+    // Entering the loop takes as long as several instructions, so skip it if it would probably end at once.
+    match m.heap.chunk_at(frame.prototype.chunk).chunk.code[next] {
+        op @ (Op::Call { .. }
+        | Op::TailCall { .. }
+        | Op::Return(_)
+        | Op::Closure(_)
+        | Op::Concat(_)
+        | Op::Table { .. }
+        | Op::SetIndex
+        | Op::AddField(_)
+        | Op::AddList { .. }
+        | Op::ForEach(_)) => {
+            m.next = next + 1;
+            m.heap.budget.steps(1)?;
+            Ok(op)
+        }
+        _ => run_loop(m, frame, next),
+    }
+}
+
 #[inline(never)]
-pub(super) fn run(m: &mut Machine<'_>, frame: &Frame, mut next: usize) -> Result<usize, Fault> {
+fn run_loop(m: &mut Machine<'_>, frame: &Frame, mut next: usize) -> Result<Op, Fault> {
     let allowed = m.heap.budget.steps_left();
     let top = m.thread.stack.len();
     m.thread.stack.extend([Value::Nil; SPARE_SLOTS]);
     let mut path = FastPath {
-        heap: m.heap.view(),
+        heap: m.heap.view(frame.prototype.chunk),
         stack: Stack { slots: &mut m.thread.stack, top },
         frame,
         globals: m.globals,
@@ -49,10 +72,12 @@ pub(super) fn run(m: &mut Machine<'_>, frame: &Frame, mut next: usize) -> Result
             }
         }
     }
-    let top = path.stack.top;
+    // Every function ends with a `Return`, which is left to `execute`, so `next` is in bounds.
+    let (op, top) = (path.heap.code[next], path.stack.top);
     m.thread.stack.truncate(top);
-    m.heap.budget.charge(steps + (next - target) as u64)?;
-    Ok(next)
+    m.next = next + 1;
+    m.heap.budget.charge(steps + (m.next - target) as u64)?;
+    Ok(op)
 }
 
 /// Where execution continues after an instruction.
@@ -62,7 +87,7 @@ enum Flow {
 }
 
 struct FastPath<'m> {
-    heap: View<'m>,
+    heap: View<'m, Callable>,
     stack: Stack<'m>,
     frame: &'m Frame,
     globals: TableId,
@@ -73,7 +98,7 @@ impl FastPath<'_> {
     #[inline(always)]
     fn step(&mut self, at: usize) -> Option<Flow> {
         let Self { heap, stack, frame, globals } = self;
-        let constant = |place: u32| heap.constants.get((frame.prototype.constants + place) as usize);
+        let constant = |place: u32| heap.constants.get(place as usize);
         match *heap.code.get(at)? {
             Op::Boolean(value) => stack.push(Value::Boolean(value))?,
             Op::Constant(place) => stack.push(*constant(place)?)?,
@@ -93,7 +118,7 @@ impl FastPath<'_> {
                 stack.top -= 1;
             }
             Op::Captured(place) => {
-                let cell = heap.captures.get(frame.captures as usize + usize::from(place))?;
+                let cell = heap.functions.get(frame.function.0 as usize)?.captures.get(usize::from(place))?;
                 stack.push(*heap.cells.get(cell.0 as usize)?)?;
             }
             Op::Global(name) => stack.push(lookup(heap, &Value::Table(*globals), constant(name)?)?)?,
@@ -202,7 +227,7 @@ const fn is_short(key: &Value) -> bool {
 
 /// Returns `object[key]` unless it is `nil`. That case is left to `execute`, because a metamethod may apply.
 #[inline(always)]
-fn lookup(heap: &View<'_>, object: &Value, key: &Value) -> Option<Value> {
+fn lookup(heap: &View<'_, Callable>, object: &Value, key: &Value) -> Option<Value> {
     let (Value::Table(table), true) = (object, is_short(key)) else { return None };
     heap.tables.get(table.0 as usize)?.slot(key, heap.strings).copied().filter(|value| !value.is_nil())
 }
@@ -210,7 +235,7 @@ fn lookup(heap: &View<'_>, object: &Value, key: &Value) -> Option<Value> {
 /// Executes `object[key] = value` if the key already has a value. Other stores are left to `execute`, because
 /// a metamethod may apply or the table may grow.
 #[inline(always)]
-fn overwrite(heap: &mut View<'_>, object: &Value, key: &Value, value: &Value) -> Option<()> {
+fn overwrite(heap: &mut View<'_, Callable>, object: &Value, key: &Value, value: &Value) -> Option<()> {
     let (Value::Table(table), true) = (object, is_short(key)) else { return None };
     let table = heap.tables.get_mut(table.0 as usize).filter(|table| !table.frozen)?;
     *table.slot_mut(key, heap.strings).filter(|old| !old.is_nil())? = *value;

@@ -14,8 +14,6 @@ use crate::{
 
 /// Maximum length of an `__index` or `__newindex` chain.
 const MAX_CHAIN: usize = 100;
-/// Maximum length of a formatted number.
-const NUMBER_BYTES: usize = 24;
 
 /// Evaluates `object[key]`.
 #[inline]
@@ -159,14 +157,13 @@ pub(super) fn concat(m: &mut Machine<'_>, count: usize) -> Result<(), Fault> {
 
 /// Concatenates the stack values starting at `from`, which must all be strings or numbers.
 fn join(m: &mut Machine<'_>, from: usize) -> Result<Value, Fault> {
-    let values = &m.thread.stack[from..];
-    let length = |value: &Value| if let Value::String(text) = value { text.len() } else { NUMBER_BYTES };
-    let (first, others) = match values {
-        [Value::String(text), others @ ..] => (*text, others),
-        all => (Text::default(), all),
-    };
+    let length = |value: &Value| if let Value::String(text) = value { text.len() } else { number::MAX_BYTES };
+    let (first, others) = first_text(&m.thread.stack[from..]);
     let copied = if m.heap.strings.is_newest(first) { 0 } else { first.len() };
-    m.heap.budget.bytes(copied + others.iter().map(length).sum::<usize>())?;
+    let bytes = copied + others.iter().map(length).sum::<usize>();
+    m.collect_if_due(bytes)?;
+    m.heap.budget.bytes(bytes)?;
+    let (first, others) = first_text(&m.thread.stack[from..]);
     let mut result = first;
     for value in others {
         result = match value {
@@ -179,6 +176,14 @@ fn join(m: &mut Machine<'_>, from: usize) -> Result<Value, Fault> {
         };
     }
     Ok(Value::String(result))
+}
+
+/// The string that a concatenation extends, and the values that it appends.
+fn first_text(values: &[Value]) -> (Text, &[Value]) {
+    match values {
+        [Value::String(text), others @ ..] => (*text, others),
+        all => (Text::default(), all),
+    }
 }
 
 /// Concatenates pairwise from the right, because some operands need `__concat`.

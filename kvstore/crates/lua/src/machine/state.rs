@@ -12,17 +12,17 @@ use crate::{
     number,
     options::Options,
     thread::Thread,
-    value::{TableId, Text, ThreadId, Value},
+    value::{FunctionId, TableId, Text, ThreadId, Value},
 };
 
 pub(crate) type Heap = heap::Heap<Callable>;
 
-/// The location of a call's arguments on the stack, and of the callee's upvalues.
+/// The location of a call's arguments on the stack, and the function that was called.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arguments {
     pub(crate) first: usize,
     pub(crate) count: usize,
-    pub(crate) captures: u32,
+    pub(crate) function: FunctionId,
 }
 
 /// A native function pushes its results and returns their count.
@@ -97,6 +97,35 @@ impl<'r> Machine<'r> {
             options,
             reply: BytesMut::new(),
         }
+    }
+
+    /// Collects garbage if a collection is due, or would be after allocating `upcoming` bytes. Afterwards,
+    /// only values on a stack or in the heap are valid. Any callback may call this too.
+    #[inline]
+    pub(crate) fn collect_if_due(&mut self, upcoming: usize) -> Result<(), Fault> {
+        if self.heap.budget.memory.is_due(upcoming) { self.collect(upcoming) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn collect(&mut self, upcoming: usize) -> Result<(), Fault> {
+        let live = heap::collect(self.heap, &mut self.thread);
+        self.heap.budget.memory.collected(live, upcoming)
+    }
+
+    /// Runs `callback` while keeping `value` alive and up to date.
+    pub(crate) fn keeping<R>(&mut self, value: &mut Value, callback: impl FnOnce(&mut Self) -> R) -> R {
+        self.heap.roots.push(*value);
+        let result = callback(self);
+        *value = self.heap.roots.pop().unwrap_or_default();
+        result
+    }
+
+    /// Runs `callback` while counting a native function's buffer of `bytes` as live memory.
+    pub(crate) fn buffering<R>(&mut self, bytes: usize, callback: impl FnOnce(&mut Self) -> R) -> R {
+        self.heap.buffered_bytes += bytes;
+        let result = callback(self);
+        self.heap.buffered_bytes -= bytes;
+        result
     }
 
     #[inline]
@@ -189,9 +218,21 @@ impl<'r> Machine<'r> {
         })
     }
 
+    /// Fails unless there is memory for turning `text` into an error message. That makes up to three copies, in
+    /// which each invalid byte takes three.
+    pub(crate) fn check_message(&mut self, text: Text) -> Result<(), Fault> {
+        self.heap.budget.memory.check(text.len().saturating_mul(9))
+    }
+
+    /// `text` for use in an error message.
+    pub(crate) fn message(&mut self, text: Text) -> Result<String, Fault> {
+        self.check_message(text)?;
+        Ok(String::from_utf8_lossy(self.heap.strings.get(text)).into_owned())
+    }
+
     pub(crate) fn number_text(&mut self, number: f64) -> Result<Text, Fault> {
         self.heap.budget.steps(number::steps(number))?;
-        self.heap.budget.bytes(24)?;
+        self.heap.budget.bytes(number::MAX_BYTES)?;
         Ok(self.heap.strings.join_number(Text::default(), number))
     }
 }

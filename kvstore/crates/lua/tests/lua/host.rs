@@ -19,11 +19,13 @@ enum Stored {
     Scores(BTreeMap<Vec<u8>, f64>),
 }
 
-/// The keyspace, and the messages that scripts have logged.
+/// The keyspace, the messages that scripts have logged, and the settings of the collector.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     keys: BTreeMap<Vec<u8>, Stored>,
     pub(crate) logged: Vec<String>,
+    pub(crate) memory_limit: Option<u64>,
+    pub(crate) collects_eagerly: bool,
 }
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -40,6 +42,10 @@ macro_rules! open {
 }
 
 impl Store {
+    pub(crate) fn collecting(memory_limit: Option<u64>, collects_eagerly: bool) -> Self {
+        Self { memory_limit, collects_eagerly, ..Self::default() }
+    }
+
     fn execute(&mut self, arguments: &[&[u8]], version: Version, reply: &mut BytesMut) {
         let name = arguments[0].to_ascii_lowercase();
         match (&*name, &arguments[1..]) {
@@ -160,6 +166,14 @@ impl Host for Store {
         5
     }
 
+    fn memory_limit(&self) -> Option<u64> {
+        self.memory_limit
+    }
+
+    fn collects_eagerly(&self) -> bool {
+        self.collects_eagerly
+    }
+
     fn log(&mut self, level: u8, message: &[u8]) {
         self.logged.push(format!("{level} {}", String::from_utf8_lossy(message)));
     }
@@ -188,6 +202,11 @@ pub(crate) fn reply(
         Err(error) => write::error(&mut reply, &error.to_string()),
     }
     Ok(reply.to_vec())
+}
+
+/// The steps that this thread's last script left unused.
+pub(crate) fn steps_left() -> u64 {
+    INTERPRETER.with_borrow(Interpreter::steps_left)
 }
 
 /// Runs a script with the default limits and formats its reply as text.

@@ -1,6 +1,7 @@
 //! Tests of the Lua interpreter: programs with expected replies, differential tests against Redis, resource
-//! limits, and scripts typical of client libraries.
+//! limits, garbage collection, and scripts typical of client libraries.
 
+mod collector;
 mod functions;
 mod host;
 mod limits;

@@ -33,7 +33,7 @@ pub(crate) fn read(text: &str) -> Vec<Program> {
 }
 
 /// The program files, by topic.
-const FILES: [(&str, &str); 12] = [
+pub(crate) const FILES: [(&str, &str); 13] = [
     ("language", include_str!("programs/language.txt")),
     ("errors", include_str!("programs/errors.txt")),
     ("syntax", include_str!("programs/syntax.txt")),
@@ -45,6 +45,7 @@ const FILES: [(&str, &str); 12] = [
     ("cjson", include_str!("programs/cjson.txt")),
     ("binary", include_str!("programs/binary.txt")),
     ("coroutines", include_str!("programs/coroutines.txt")),
+    ("collector", include_str!("programs/collector.txt")),
     ("redis", include_str!("programs/redis.txt")),
 ];
 

@@ -167,7 +167,7 @@ fn argument(random: &mut Rng, kind: char) -> String {
     }
 }
 
-fn call(random: &mut Rng) -> String {
+pub(crate) fn call(random: &mut Rng) -> String {
     let (name, kinds) = CALLS[random.usize(..CALLS.len())];
     let given = if random.u8(..) < 20 { random.usize(..=kinds.len()) } else { kinds.len() };
     let arguments: Vec<_> = kinds.chars().take(given).map(|kind| argument(random, kind)).collect();
@@ -238,7 +238,7 @@ fn block(random: &mut Rng, depth: u8) -> String {
     (0..random.usize(1..4)).map(|_| statement(random, depth)).collect()
 }
 
-fn program(random: &mut Rng) -> String {
+pub(crate) fn program(random: &mut Rng) -> String {
     let body = block(random, 2);
     let result = expression(random, 3);
     format!(

@@ -2,17 +2,28 @@
 
 use std::borrow::Cow;
 
-use kvstore_lua::{Host, Version};
+use kvstore_lua::{Host, MemoryGate, Version};
 
-use super::{grant::Grant, local};
+use super::{
+    grant::Grant,
+    local::{self, Local},
+};
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, KeyAccess, Operation, ScriptLog};
-use crate::spec::{Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
+use crate::spec::{ClusterVersion, Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
 
 /// Redis commands that are forbidden in scripts. Other commands without an operation are reported as unknown.
 const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval evalsha exec hello \
     monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
     sunsubscribe unsubscribe unwatch wait watch";
+
+/// Further forbidden commands from cluster version 5 on.
+const FORBIDDEN_SINCE_V5: &str =
+    "cluster failover latency psync replconf replicaof role save slaveof sync waitaof";
+
+/// The total size of the arguments of a script's calls. While a client monitors the node, they are kept until
+/// the script ends.
+const MAX_ARGUMENT_BYTES: u64 = 2 << 30;
 
 /// Executes the calls of one script.
 pub(super) struct Caller<'a, 's> {
@@ -26,6 +37,11 @@ pub(super) struct Caller<'a, 's> {
     is_out_of_memory: bool,
     /// The cost that the commands have charged to the context, in steps.
     charged: u64,
+    /// The selected database. `SELECT` changes it only for the rest of the script.
+    database: u8,
+    gate: &'static MemoryGate,
+    /// The total size of the arguments of all calls.
+    argument_bytes: u64,
     log: ScriptLog,
     /// The current command, encoded as in the log.
     command: BytesMut,
@@ -37,16 +53,20 @@ impl<'a, 's> Caller<'a, 's> {
         ctx: &'a mut Context<'s>,
         keys: &[&[u8]],
         grant: Option<&'a Grant<'a>>,
+        gate: &'static MemoryGate,
         is_out_of_memory: bool,
     ) -> Self {
         let group = ctx.store().shards.group_of(keys.first().copied().unwrap_or_default());
         Self {
             dispatch,
+            database: ctx.database(),
             ctx,
             group,
             grant,
             is_out_of_memory,
             charged: 0,
+            gate,
+            argument_bytes: 0,
             log: ScriptLog::default(),
             command: BytesMut::new(),
         }
@@ -56,6 +76,12 @@ impl<'a, 's> Caller<'a, 's> {
     /// already been charged.
     pub(super) fn finish(&self, steps: u64) {
         self.ctx.charge(cost::SCRIPT_STEPS, steps.saturating_sub(self.charged) as usize);
+    }
+
+    /// Whether the calls have exceeded [`MAX_ARGUMENT_BYTES`]. Without a limit on live memory, the limit on the
+    /// script's total allocations covers their arguments.
+    pub(super) fn has_passed_too_much(&self) -> bool {
+        self.argument_bytes > MAX_ARGUMENT_BYTES && self.memory_limit().is_some()
     }
 
     /// Converts cost units to steps of the interpreter.
@@ -77,14 +103,16 @@ impl<'a, 's> Caller<'a, 's> {
         let keys = operation.command.keys.positions(arguments.len(), |at| arguments[at]);
         let keys: Vec<&[u8]> = keys.map(|at| arguments[at]).collect();
         self.check_data_access(operation, &keys)?;
-        self.ctx.record_script_call(arguments);
-        let before = self.string_bytes(&keys);
         self.command.clear();
         codec::encode(&mut self.command, operation.code, operands.iter().copied());
         let (_, operands) = codec::decode(&self.command)?;
         self.is_out_of_memory &= !operation.is_write();
-        self.ctx.charging_growth(|ctx| self.dispatch.execute(ctx, operation, operands, reply))?;
-        Ok(before + self.command.len() + if operation.is_write() { self.string_bytes(&keys) } else { 0 })
+        self.ctx.in_database(self.database, |ctx| {
+            ctx.record_script_call(arguments);
+            let before = string_bytes(ctx, &keys);
+            ctx.charging_growth(|ctx| self.dispatch.execute(ctx, operation, operands, reply))?;
+            Ok(before + self.command.len() + if operation.is_write() { string_bytes(ctx, &keys) } else { 0 })
+        })
     }
 
     fn operation(&self, name: &[u8]) -> Option<&'static Operation> {
@@ -92,12 +120,27 @@ impl<'a, 's> Caller<'a, 's> {
     }
 
     fn execute_local(&mut self, name: &[u8], arguments: &[&[u8]], reply: &mut BytesMut) -> Outcome {
-        let Some((command, handler)) = local::find(name) else {
-            return Err(if is_forbidden(name) { NOT_ALLOWED } else { UNKNOWN_COMMAND });
+        let Some((command, handler)) = self.local(name) else {
+            return Err(if self.is_forbidden(name) { NOT_ALLOWED } else { UNKNOWN_COMMAND });
         };
         self.check_command(&command, KeyAccess::Implied, arguments)?;
-        self.ctx.record_script_call(arguments);
-        handler(self.ctx, &arguments[1..], reply)
+        self.ctx.in_database(self.database, |ctx| ctx.record_script_call(arguments));
+        match handler {
+            Local::Reply(handler) => handler(self.ctx, &arguments[1..], reply),
+            Local::Select => {
+                self.database = database_index(arguments[1])?;
+                reply_ok(reply)
+            }
+        }
+    }
+
+    fn local(&self, name: &[u8]) -> Option<(Command, Local)> {
+        local::find(name).filter(|(_, handler)| handler.since() <= self.ctx.version())
+    }
+
+    fn is_forbidden(&self, name: &[u8]) -> bool {
+        let is_in = |names: &str| names.split(' ').any(|forbidden| is(name, forbidden));
+        is_in(FORBIDDEN) || self.ctx.version() >= ClusterVersion::V5 && is_in(FORBIDDEN_SINCE_V5)
     }
 
     /// The order of the checks, here and in `check_data_access`, is that of Redis.
@@ -134,18 +177,11 @@ impl<'a, 's> Caller<'a, 's> {
              KEYS"
         )))
     }
-
-    /// The size of the strings stored at these keys.
-    fn string_bytes(&self, keys: &[&[u8]]) -> usize {
-        keys.iter()
-            .filter_map(|key| self.ctx.get(key))
-            .map(|record| self.ctx.touched_string_bytes(record))
-            .sum()
-    }
 }
 
-fn is_forbidden(name: &[u8]) -> bool {
-    FORBIDDEN.split(' ').any(|forbidden| is(name, forbidden))
+/// The size of the strings stored at these keys.
+fn string_bytes(ctx: &Context<'_>, keys: &[&[u8]]) -> usize {
+    keys.iter().filter_map(|key| ctx.get(key)).map(|record| ctx.touched_string_bytes(record)).sum()
 }
 
 const UNKNOWN_COMMAND: CommandError =
@@ -157,6 +193,7 @@ impl Host for Caller<'_, '_> {
     fn call(&mut self, arguments: &[&[u8]], _: Version, reply: &mut BytesMut) -> u64 {
         let before = self.ctx.budget();
         let outcome = self.execute(arguments, reply);
+        self.argument_bytes += arguments.iter().map(|argument| argument.len() as u64).sum::<u64>();
         let charged = self.steps(before - self.ctx.budget());
         self.charged += charged;
         let touched = *outcome.as_ref().unwrap_or(&0);
@@ -165,19 +202,20 @@ impl Host for Caller<'_, '_> {
         let call = self.ctx.cost(cost::SCRIPT_CALL, 1)
             + self.ctx.cost(cost::SCRIPT_CALL_ARGUMENT, arguments.len())
             + self.ctx.cost(cost::SCRIPT_CALL_BYTES, touched + reply.len());
-        charged + self.steps(call)
+        // No budget covers this many steps, so the script ends.
+        if self.has_passed_too_much() { u64::MAX } else { charged + self.steps(call) }
     }
 
     fn is_permitted(&mut self, arguments: &[&[u8]]) -> (Option<bool>, u64) {
         let name = arguments.first().copied().unwrap_or_default();
         let known = self.operation(name).map(|operation| (operation.command, operation.key_access));
-        let is_permitted = match known.or_else(|| Some((local::find(name)?.0, KeyAccess::Implied))) {
+        let is_permitted = match known.or_else(|| Some((self.local(name)?.0, KeyAccess::Implied))) {
             Some((command, access)) if !command.flags.has(Flags::NOSCRIPT) => {
                 Some(self.grant.is_none_or(|grant| grant.check(&command, access, arguments).is_ok()))
             }
             // A grant lists only the commands that scripts can call. For any other known command, report
             // whether the user is unrestricted.
-            known => (known.is_some() || is_forbidden(name)).then_some(self.grant.is_none()),
+            known => (known.is_some() || self.is_forbidden(name)).then_some(self.grant.is_none()),
         };
         let call =
             self.ctx.cost(cost::SCRIPT_CALL, 1) + self.ctx.cost(cost::SCRIPT_CALL_ARGUMENT, arguments.len());
@@ -186,6 +224,14 @@ impl Host for Caller<'_, '_> {
 
     fn library_call_steps(&self) -> u64 {
         self.steps(self.ctx.cost(cost::SCRIPT_LIBRARY_CALL, 1))
+    }
+
+    fn memory_limit(&self) -> Option<u64> {
+        self.ctx.limits().script_memory(self.ctx.store().memory_limit())
+    }
+
+    fn memory_gate(&self) -> Option<&'static MemoryGate> {
+        self.ctx.store().memory_limit().map(|_| self.gate)
     }
 
     fn log(&mut self, level: u8, message: &[u8]) {
@@ -204,12 +250,13 @@ mod tests {
     /// Replicas with different costs would stop a long script at different points.
     #[test]
     fn a_call_costs_the_same_in_every_release() {
+        static GATE: MemoryGate = MemoryGate::new();
         let mut store = store_before_v4();
         let members = ["missing"; 1_000].map(str::as_bytes);
         let positions = [&[&b"GEOPOS"[..], b"key"], &members[..]].concat();
         for (call, steps) in [(&positions[..], 10_348), (&[b"GET", b"key"], 4)] {
             let mut ctx = context(&mut store);
-            let mut caller = Caller::new(&Dispatcher, &mut ctx, &[b"key"], None, false);
+            let mut caller = Caller::new(&Dispatcher, &mut ctx, &[b"key"], None, &GATE, false);
             let mut reply = BytesMut::new();
             let counted = caller.call(call, Version::Two, &mut reply);
             assert_eq!(counted, steps, "{}", String::from_utf8_lossy(&reply));

@@ -10,7 +10,7 @@ use kvstore_lua::{Dialect, Interpreter, Script, sha1};
 use super::{fcall, grant::Grant, run::Run};
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, reads_nested, writes_nested};
-use crate::spec::{ClusterVersion, Opcode};
+use crate::spec::Opcode;
 
 operations! {
     group = "scripting";
@@ -40,9 +40,9 @@ operations! {
 }
 
 thread_local! {
-    /// Keeps no state between scripts, so all groups on a thread can share it.
-    static INTERPRETER: RefCell<Interpreter> = Interpreter::with_dialect(Dialect::Redis74).into();
-    static LEGACY_INTERPRETER: RefCell<Interpreter> = Interpreter::with_dialect(Dialect::Legacy).into();
+    /// The interpreter of the most recent dialect. It keeps no state between scripts, so all groups on a thread
+    /// can share it.
+    static INTERPRETER: RefCell<Option<(Dialect, Interpreter)>> = const { RefCell::new(None) };
 }
 
 fn eval<const CODE: Opcode>(
@@ -87,14 +87,17 @@ fn run(
         cached(ctx, source).ok_or(CommandError::NoScript)??
     };
     let is_out_of_memory = [EVAL_OOM.code, EVALSHA_OOM.code].contains(&code);
-    let interpreter = if dialect(ctx) == Dialect::Legacy { &LEGACY_INTERPRETER } else { &INTERPRETER };
+    let dialect = ctx.limits().script_dialect;
     run.execute(ctx, script.flags(), is_out_of_memory, reply, |invocation, host, reply| {
-        interpreter.with_borrow_mut(|it| (it.run(&script, invocation, host, reply), it.steps_left()))
+        with_interpreter(dialect, |it| (it.run(&script, invocation, host, reply), it.steps_left()))
     })
 }
 
-fn dialect(ctx: &Context<'_>) -> Dialect {
-    if ctx.version() >= ClusterVersion::V4 { Dialect::Redis74 } else { Dialect::Legacy }
+fn with_interpreter<T>(dialect: Dialect, work: impl FnOnce(&mut Interpreter) -> T) -> T {
+    INTERPRETER.with_borrow_mut(|cached| {
+        cached.take_if(|(other, _)| *other != dialect);
+        work(&mut cached.get_or_insert_with(|| (dialect, Interpreter::with_dialect(dialect))).1)
+    })
 }
 
 /// The cached script with this SHA-1. Unless the context is read-only, marks it as recently used.
@@ -117,7 +120,7 @@ fn load(ctx: &mut Context<'_>, source: &[u8]) -> Outcome<Script> {
     if source.len() > max {
         return Err(invalid(format!("a script has at most {max} bytes")));
     }
-    let script = Script::compile_as(source, dialect(ctx))
+    let script = Script::compile_as(source, ctx.limits().script_dialect)
         .map_err(|error| CommandError::Verbatim(error.to_string()))?;
     if !ctx.is_read_only() {
         let revision = ctx.store().revision();

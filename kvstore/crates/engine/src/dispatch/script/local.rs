@@ -1,16 +1,35 @@
 //! Commands that scripts may call but that have no operation, because the server answers them for clients.
 
 use crate::commands::prelude::*;
-use crate::spec::{Command, Flags};
+use crate::spec::{ClusterVersion, Command, Flags};
 
-/// Writes the reply for these operands.
-type LocalHandler = fn(&Context<'_>, &[&[u8]], &mut BytesMut) -> Outcome;
+/// What such a command does.
+#[derive(Clone, Copy)]
+pub(crate) enum Local {
+    /// Writes the reply for these operands.
+    Reply(fn(&Context<'_>, &[&[u8]], &mut BytesMut) -> Outcome),
+    Select,
+}
+
+impl Local {
+    pub(super) const fn since(self) -> ClusterVersion {
+        match self {
+            Self::Reply(_) => ClusterVersion::FIRST,
+            Self::Select => ClusterVersion::V5,
+        }
+    }
+}
 
 /// The name, arity and handler of each command.
-const COMMANDS: [(&str, isize, LocalHandler); 3] = [("echo", 2, echo), ("ping", -1, ping), ("time", 1, time)];
+const COMMANDS: [(&str, isize, Local); 4] = [
+    ("echo", 2, Local::Reply(echo)),
+    ("ping", -1, Local::Reply(ping)),
+    ("select", 2, Local::Select),
+    ("time", 1, Local::Reply(time)),
+];
 
 /// The command with this name, and its implementation.
-pub(crate) fn find(name: &[u8]) -> Option<(Command, LocalHandler)> {
+pub(crate) fn find(name: &[u8]) -> Option<(Command, Local)> {
     let (name, arity, handler) = COMMANDS.into_iter().find(|(known, ..)| is(name, known))?;
     Some((Command { name, arity, keys: Keys::NONE, flags: Flags::NONE, group: "", summary: "" }, handler))
 }

@@ -1,11 +1,16 @@
 //! What `EVAL` and `FCALL` have in common: their arguments, limits and rollback.
 
-use kvstore_lua::{Exhausted, Flags, Host, Invocation, Limits};
+use kvstore_lua::{Exhausted, Flags, Host, Invocation, Limits, MemoryGate};
 
 use super::{caller::Caller, grant::Grant};
 use crate::commands::prelude::*;
 use crate::exec::Dispatch;
 use crate::spec::ClusterVersion;
+
+/// With a memory limit, a process runs one large script of each kind at a time, however many groups and
+/// clients it has. Log entries have their own gate, so that they do not wait for a queue of reads.
+static WRITE_GATE: MemoryGate = MemoryGate::new();
+static READ_GATE: MemoryGate = MemoryGate::new();
 
 /// One call of a script or function.
 pub(super) struct Run<'a> {
@@ -46,6 +51,7 @@ impl<'a> Run<'a> {
     ) -> Outcome {
         let (keys, arguments) = self.operands.split_at(self.key_count);
         let is_out_of_memory = is_out_of_memory || ctx.allowance.was_full;
+        let gate = if ctx.is_read_only() { &READ_GATE } else { &WRITE_GATE };
         let work = |ctx: &mut Context<'_>| {
             let (limits, reply_bytes) = (ctx.limits().script, ctx.limits().reply_bytes);
             let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
@@ -54,9 +60,9 @@ impl<'a> Run<'a> {
             // At earlier versions the memory limit alone bounds the reply.
             let is_reply_limited = ctx.version() >= ClusterVersion::V4;
             let mut caller =
-                Caller::new(self.dispatch, ctx, keys, self.grant, is_out_of_memory && !flags.allow_oom);
+                Caller::new(self.dispatch, ctx, keys, self.grant, gate, is_out_of_memory && !flags.allow_oom);
             let (mut outcome, steps_left) = interpret(&invocation, &mut caller, reply);
-            if is_reply_limited && reply.len() > reply_bytes {
+            if is_reply_limited && reply.len() > reply_bytes || caller.has_passed_too_much() {
                 outcome = Err(Exhausted::Bytes);
             }
             caller.finish(limits.steps - steps_left);

@@ -13,6 +13,7 @@ mod long_commands;
 mod memory;
 mod peak_memory;
 mod scans;
+mod scripts;
 mod strings;
 mod tiered;
 mod typed;

@@ -2,6 +2,7 @@
 
 use crate::{
     budget::Fault,
+    heap::Known,
     library::check,
     machine::{Arguments, Machine, library_error, wrong_argument},
     number,
@@ -45,6 +46,9 @@ pub(super) fn decode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
             Token::Sign("T_OBJ_BEGIN" | "T_ARR_BEGIN") => {
                 let is_array = matches!(token, Token::Sign("T_ARR_BEGIN"));
                 let table = reader.open(m, levels.len())?;
+                if is_array && m.options.json.marks_arrays {
+                    mark_as_array(m, table)?;
+                }
                 token = reader.next(m)?;
                 if !matches!(token, Token::Sign("T_OBJ_END" | "T_ARR_END")) {
                     levels.push(if is_array {
@@ -72,6 +76,15 @@ pub(super) fn decode(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
             Stored::NextBegins(next) => token = next,
         }
     }
+}
+
+/// As in Redis, each array gets a read-only metatable of its own.
+fn mark_as_array(m: &mut Machine<'_>, table: TableId) -> Result<(), Fault> {
+    let metatable = m.heap.new_table(0, 0)?;
+    m.heap.set(metatable, m.heap.known(Known::JsonArray), Value::Boolean(true))?;
+    m.heap.table_mut(metatable).frozen = true;
+    m.heap.table_mut(table).metatable = Some(metatable);
+    Ok(())
 }
 
 /// What follows a decoded value.

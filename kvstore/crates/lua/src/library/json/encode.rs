@@ -2,11 +2,15 @@
 
 use crate::{
     budget::Fault,
+    heap::Known,
     machine::{Arguments, Machine, library_error, wrong_argument},
     number,
-    options::Invalid,
+    options::{Dialect, Invalid},
     value::{TableId, Text, Value},
 };
+
+/// The memory of a [`Level`], including spare capacity. A table that contains itself needs any number of them.
+const LEVEL_BYTES: usize = 48;
 
 /// A partially encoded table and the position within it.
 enum Level {
@@ -48,6 +52,7 @@ fn write(m: &mut Machine<'_>, out: &mut Vec<u8>, levels: &mut Vec<Level>, value:
                 let depth = levels.len() + 1;
                 return Err(library_error(m, &format!("Cannot serialise, excessive nesting ({depth})")));
             }
+            m.heap.budget.memory.check(levels.len() * LEVEL_BYTES)?;
             levels.push(if let Some(length) = array_length(m, table)? {
                 out.push(b'[');
                 Level::Array { table, next: 1, length }
@@ -110,9 +115,25 @@ fn write_key(m: &mut Machine<'_>, out: &mut Vec<u8>, key: Value) -> Result<(), F
     Ok(())
 }
 
-/// The length of a table if it encodes as an array: all keys are positive integers, and it is not excessively
-/// sparse.
+/// Whether the table's metatable has a true `__is_cjson_array`, itself or through `__index` tables. An
+/// `__index` function is not called, because the encoder's state is not among the collector's roots.
+fn is_marked_as_array(m: &Machine<'_>, table: TableId) -> bool {
+    const MAX_CHAIN: usize = 8;
+    let parent = |table: &TableId| match m.metamethod(Value::Table(*table), Known::Index) {
+        Value::Table(parent) => Some(parent),
+        _ => None,
+    };
+    let chain = std::iter::successors(m.heap.table(table).metatable, parent).take(MAX_CHAIN);
+    let mut marks = chain.map(|table| m.heap.get_known(table, Known::JsonArray));
+    marks.find(|mark| !mark.is_nil()).is_some_and(Value::is_true)
+}
+
+/// The length of a table if it encodes as an array: it is marked as one, or all keys are positive integers and
+/// it is not excessively sparse.
 fn array_length(m: &mut Machine<'_>, table: TableId) -> Result<Option<usize>, Fault> {
+    if m.options.dialect >= Dialect::Redis8 && is_marked_as_array(m, table) {
+        return Ok(Some(m.heap.table(table).length()));
+    }
     m.heap.budget.steps(m.heap.table(table).places() / 4)?;
     let (mut largest, mut items) = (0.0_f64, 0.0);
     for (key, _) in m.heap.table(table).iter() {

@@ -27,6 +27,8 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("new", new),
 ];
 
+pub(super) const SINCE_REDIS_8: &[(&str, Native)] = &[("decode_array_with_array_mt", mark_arrays)];
+
 pub(super) const CONSTANTS: &[(&str, Value)] = &[("null", Value::Null)];
 
 const MAX_DEPTH: (i64, i64) = (1, i32::MAX as i64);
@@ -78,21 +80,27 @@ fn sparse_array(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Faul
     ])
 }
 
+/// The first argument, as the name of an option.
+fn option(m: &mut Machine<'_>, arguments: Arguments) -> Result<String, Fault> {
+    let option = check::text(m, arguments, 0)?;
+    m.message(option)
+}
+
+fn invalid_option(m: &mut Machine<'_>, option: &str) -> Fault {
+    wrong_argument(m, 0, &format!("invalid option '{option}'"))
+}
+
 fn encode_invalid_numbers(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
     m.options.json.encode_invalid = match m.argument(arguments, 0) {
         Value::Nil => m.options.json.encode_invalid,
         Value::Boolean(true) => Invalid::Written,
         Value::Boolean(false) => Invalid::Refused,
-        _ => {
-            let option = check::text(m, arguments, 0)?;
-            let option = String::from_utf8_lossy(m.heap.strings.get(option)).into_owned();
-            match &*option {
-                "off" => Invalid::Refused,
-                "on" => Invalid::Written,
-                "null" => Invalid::Null,
-                _ => return Err(wrong_argument(m, 0, &format!("invalid option '{option}'"))),
-            }
-        }
+        _ => match &*option(m, arguments)? {
+            "off" => Invalid::Refused,
+            "on" => Invalid::Written,
+            "null" => Invalid::Null,
+            other => return Err(invalid_option(m, other)),
+        },
     };
     match m.options.json.encode_invalid {
         Invalid::Null => m.give_string(b"null"),
@@ -105,6 +113,22 @@ fn decode_invalid_numbers(m: &mut Machine<'_>, arguments: Arguments) -> Result<u
         m.options.json.decode_invalid = m.argument(arguments, 0).is_true();
     }
     m.give(Value::Boolean(m.options.json.decode_invalid))
+}
+
+fn mark_arrays(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize, Fault> {
+    if arguments.count > 1 {
+        return Err(wrong_argument(m, 1, "found too many arguments"));
+    }
+    m.options.json.marks_arrays = match m.argument(arguments, 0) {
+        Value::Nil => m.options.json.marks_arrays,
+        Value::Boolean(yes) => yes,
+        _ => match &*option(m, arguments)? {
+            "off" => false,
+            "on" => true,
+            other => return Err(invalid_option(m, other)),
+        },
+    };
+    m.give(Value::Boolean(m.options.json.marks_arrays))
 }
 
 /// A no-op for compatibility: the encoder has no persistent buffer.

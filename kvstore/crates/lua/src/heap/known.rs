@@ -1,0 +1,63 @@
+//! Strings that every heap contains.
+
+/// Keys that the interpreter itself looks up in tables: metatable fields and reply fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Known {
+    Index,
+    NewIndex,
+    Call,
+    Add,
+    Subtract,
+    Multiply,
+    Divide,
+    Modulo,
+    Power,
+    Negate,
+    Concat,
+    Equal,
+    Less,
+    LessOrEqual,
+    ToString,
+    Metatable,
+    Err,
+    Ok,
+    Double,
+    Map,
+    Set,
+    BigNumber,
+    Verbatim,
+    String,
+    Format,
+    JsonArray,
+}
+
+impl Known {
+    pub(super) const NAMES: [&str; 26] = [
+        "__index",
+        "__newindex",
+        "__call",
+        "__add",
+        "__sub",
+        "__mul",
+        "__div",
+        "__mod",
+        "__pow",
+        "__unm",
+        "__concat",
+        "__eq",
+        "__lt",
+        "__le",
+        "__tostring",
+        "__metatable",
+        "err",
+        "ok",
+        "double",
+        "map",
+        "set",
+        "big_number",
+        "verbatim_string",
+        "string",
+        "format",
+        "__is_cjson_array",
+    ];
+}
