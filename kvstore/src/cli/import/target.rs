@@ -35,6 +35,8 @@ pub(super) struct KeyCommands {
     pub(super) bytes: BytesMut,
     pub(super) count: usize,
     pub(super) has_ttl: bool,
+    /// The hash slot of the key.
+    pub(super) slot: u16,
 }
 
 /// Why a batch was not stored completely.

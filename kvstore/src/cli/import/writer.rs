@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, mem};
 
 use anyhow::Result;
 use bytes::BytesMut;
+use kvstore_engine::hash_slot;
 
 use super::{
     report::Report,
@@ -77,13 +78,16 @@ impl<F: FnMut(Batch) -> Result<()> + Send> Consumer for Writer<F> {
             report.skip(format!("{what} longer than {limit} bytes"), key);
             return Ok(());
         }
-        self.push(*database, KeyCommands { bytes, count, has_ttl: deadline.is_some() })?;
+        self.push(
+            *database,
+            KeyCommands { bytes, count, has_ttl: deadline.is_some(), slot: hash_slot(key) },
+        )?;
         report.imported += 1;
         Ok(())
     }
 
     fn library(&mut self, source: &[u8]) -> Result<()> {
-        let commands = KeyCommands { bytes: export::load_library(source), count: 1, has_ttl: false };
+        let commands = KeyCommands { bytes: export::load_library(source), count: 1, has_ttl: false, slot: 0 };
         self.push(self.batch.database, commands)
     }
 
@@ -92,6 +96,8 @@ impl<F: FnMut(Batch) -> Result<()> + Send> Consumer for Writer<F> {
             return Ok(());
         }
         self.batch_bytes = 0;
+        // Each change of group in a pipeline costs a commit. The sort is stable, for the parts of one key.
+        self.batch.keys.sort_by_key(|key| key.slot);
         (self.output)(mem::take(&mut self.batch))
     }
 }
