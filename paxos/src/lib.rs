@@ -128,6 +128,9 @@ pub mod node;
 #[cfg(feature = "std")]
 mod persistent;
 #[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+mod poison;
+#[cfg(feature = "std")]
 pub mod record;
 #[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]

@@ -11,6 +11,7 @@ use alloc::{
 use crate::{
     core::batch,
     persistent::Persistent,
+    poison::{self, Cause, Progress, Skips, scope},
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
@@ -32,8 +33,9 @@ pub struct Replayed {
     pub chosen: Slot,
     /// The last slot that the store has an entry for.
     pub last: Slot,
-    /// Why the replay stopped before `last`: an entry is missing or damaged, and later entries cannot be
-    /// applied without it.
+    /// Why the replay stopped before `last`: an entry is missing or damaged, or holds a
+    /// [poison command](crate::docs::service#poison-commands) that has not been skipped. Later entries cannot
+    /// be applied without it.
     pub gap: Option<String>,
 }
 
@@ -58,6 +60,7 @@ pub enum ReplayError {
 /// Replays a group's stored state into `machine`, which must not have applied anything. `recovered` is the
 /// group's part of the result of [`Storage::recover`].
 /// A [`Persistent`] machine is the exception: it is given the node's database, and continues from there.
+/// Commands that the group has agreed to skip are skipped.
 pub async fn replay(
     storage: &mut impl Storage,
     snapshots: &impl SnapshotStore,
@@ -68,8 +71,10 @@ pub async fn replay(
     let newest = start(snapshots, group, recovered.trimmed, machine)?;
     let (mut upto, mut origins) = (newest.upto, newest.origins);
     let last = recovered.index.keys().next_back().copied().unwrap_or_default().max(upto);
+    let (mut progress, skips) = poison::load(snapshots, group)?;
+    progress.count_failure();
     let mut gap = None;
-    while upto < last {
+    'log: while upto < last {
         let next = upto.next();
         let mut read = storage.read(group, next..last.next(), MAX_READ_BYTES).await;
         if matches!(read, Err(StorageError::Corrupt(_))) {
@@ -102,7 +107,13 @@ pub async fn replay(
                 }));
             }
             if slot > machine.applied() {
-                machine.apply(Chosen { upto: slot, commands: &commands }, &mut Vec::new())?;
+                gap = poison_at(slot, &commands, &progress, &skips);
+                if gap.is_some() {
+                    break 'log;
+                }
+                let skipped = commands.extract_if(.., |command| skips.is_skipped(command)).collect();
+                let chosen = Chosen { upto: slot, commands: &commands };
+                scope::with_skipped(skipped, || machine.apply(chosen, &mut Vec::new()))?;
             }
             upto = slot;
         }
@@ -112,6 +123,23 @@ pub async fn replay(
         }
     }
     Ok(Replayed { upto: upto.max(machine.reaches()), chosen: recovered.hard_state.chosen, last, gap })
+}
+
+/// Why the `commands` of `slot` must not be applied. A replay that crashed like the node would recover nothing.
+fn poison_at(slot: Slot, commands: &[ApplyCommand], progress: &Progress, skips: &Skips) -> Option<String> {
+    if let Some(skip) = skips.promised_at(slot) {
+        return Some(alloc::format!("the skip of command {} in slot {slot} is undecided", skip.command));
+    }
+    let place = progress.repeated_failure()?;
+    // An error may have been a local fault, and so must a failure at a slot that was applied before.
+    if place.cause == Cause::Error || slot <= progress.applied {
+        return None;
+    }
+    let is_suspect = |command: &ApplyCommand| place.covers(slot, command.id) && !skips.is_skipped(command);
+    commands
+        .iter()
+        .any(is_suspect)
+        .then(|| alloc::format!("{} repeatedly while applying {place}", place.cause))
 }
 
 /// Brings the machine to the checkpoint or snapshot from which the log continues, and returns its header.

@@ -63,6 +63,7 @@ use self::{reader::Readers, snapshot::Frozen};
 use crate::{
     error::{ProposeError, ReadError},
     persistent::Persistent,
+    poison::scope,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
         StateMachine,
@@ -406,8 +407,17 @@ impl StateMachine for Router {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         self.sort(chosen, replies);
+        let skipped = scope::skipped();
         for (id, routed) in &mut self.machines {
-            routed.apply(*id, chosen.upto, replies)?;
+            if skipped.is_empty() {
+                routed.apply(*id, chosen.upto, replies)?;
+                continue;
+            }
+            let own = skipped.iter().filter_map(|command| {
+                let (to, payload) = split(&command.payload);
+                (to == Some(*id)).then_some(ApplyCommand { payload, ..*command })
+            });
+            scope::with_skipped(own.collect(), || routed.apply(*id, chosen.upto, replies))?;
         }
         self.applied = chosen.upto;
         Ok(())

@@ -27,7 +27,7 @@ pub use self::{
     from_checkpoint::save_from_checkpoint,
     memory::MemorySnapshots,
     read_back::ReadBack,
-    store::{CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotStore},
+    store::{CheckpointStore, Chunk, Found, Metadata, MetadataStore, Received, SnapshotError, SnapshotStore},
 };
 use crate::types::{ChosenMembership, GroupId, Incarnation, NodeId, ProposalId, Slot};
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     persistent::Persistent,
+    poison::scope,
     types::{Ballot, ProposalId, Slot},
 };
 
@@ -22,6 +23,22 @@ pub struct ApplyCommand {
     pub id: ProposalId,
     /// The command's bytes.
     pub payload: Bytes,
+}
+
+impl ApplyCommand {
+    /// Runs `execute`, which applies this command. If it panics, returns an error, crashes the process or
+    /// never returns, the node can then name the [poison command](crate::docs::service#poison-commands).
+    /// Otherwise the node knows only the slot, which may hold many commands.
+    ///
+    /// Call it on the thread of [`StateMachine::apply`]. It costs a few nanoseconds. Typed services do this
+    /// automatically.
+    #[inline]
+    pub fn track<T, E>(&self, execute: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        scope::executing(Some(self));
+        let result = execute()?;
+        scope::executing(None);
+        Ok(result)
+    }
 }
 
 /// A *run*: a batch of consecutive chosen commands, in log order.
@@ -161,7 +178,8 @@ impl DigestSource for u64 {
 /// A command that the service rejects or cannot parse must produce a *reply*, the same on every replica. An
 /// error or a panic in `apply` means that this replica cannot continue: the group halts on this node, its
 /// status shows the reason, and the machine is not called again. An error or a panic in a query fails only
-/// that read, unless the machine also reports it in [`health`](Self::health).
+/// that read, unless the machine also reports it in [`health`](Self::health). A command that fails on every
+/// replica can be [skipped](crate::docs::service#poison-commands).
 ///
 /// # Crash recovery
 ///

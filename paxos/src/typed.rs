@@ -181,7 +181,8 @@ impl<M: TypedStateMachine> Typed<M> {
 
     /// Skips commands in these slots that no version of the service can decode, and that would otherwise halt
     /// the group on every node. Their proposers get an error and the state is unchanged. All nodes must be
-    /// given the same slots until a snapshot covers them.
+    /// given the same slots until a snapshot covers them. Commands that can be decoded are still executed;
+    /// [`Group::skip`](crate::Group::skip) skips any command.
     #[must_use]
     pub fn skip_slots(mut self, slots: impl IntoIterator<Item = Slot>) -> Self {
         self.dispatcher.skip_slots(slots);

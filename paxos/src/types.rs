@@ -182,6 +182,13 @@ pub struct ProposalId {
     pub sequence: u64,
 }
 
+/// Formats as `node.incarnation.sequence`.
+impl fmt::Display for ProposalId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.node, self.incarnation.0, self.sequence)
+    }
+}
+
 /// The type of an [`Entry`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]

@@ -16,6 +16,7 @@ use crate::{
     core::{Message, Token},
     error::{ChangeError, TransferError},
     peers::Change,
+    poison::Skip,
     snapshot::{Chunk, Received, SnapshotError},
     types::{self, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Report, Round},
@@ -123,6 +124,10 @@ pub(super) enum Event {
         upto: Slot,
         machine: Result<Box<dyn AnyMachine>, String>,
     },
+    /// A paused state machine may be able to continue.
+    Resume,
+    /// The group has skipped a command that this replica has applied.
+    AppliedSkipped(Skip),
     /// Stops the group, with this reason.
     Stop(&'static str),
 }

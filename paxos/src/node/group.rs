@@ -11,6 +11,7 @@ use tokio::{
 use super::{
     audit::DigestComparison,
     event::Event,
+    poison::Poison,
     query::Inspection,
     request::{Answers, Batch, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
     shared::Shared,
@@ -432,6 +433,12 @@ impl Group {
             }
             shared.stop_reason()
         }
+    }
+
+    /// Watches the [poison command](crate::docs::service#poison-commands) that this node's state machine is
+    /// stuck at, if any. [`skip`](Self::skip) gets the group past it.
+    pub fn poison(&self) -> watch::Receiver<Option<Poison>> {
+        self.0.guard.poison()
     }
 
     /// The latest comparison of this replica's state digest with its peers', updated as their digests arrive.

@@ -11,12 +11,14 @@ use tokio::time::Instant;
 
 use super::{
     caught,
+    poison::Guard,
     query::{self, Failure},
     request::Queries,
 };
 use crate::{
     core::{ChosenEntry, Token},
     persistent::Provenance,
+    poison::{Cause, scope},
     recovery,
     snapshot::SnapshotHeader,
     state_machine::{ApplyCommand, Chosen, MachineError, ParallelReader, SnapshotSource, StateMachine},
@@ -63,6 +65,8 @@ pub(super) struct Machine {
     waiting_bytes: usize,
     /// An empty run, kept for its allocations.
     spare: Run,
+    /// The next run holds a poison command, so no step is taken.
+    pub(super) is_paused: bool,
 }
 
 /// The machine's [`ParallelReader`].
@@ -124,6 +128,8 @@ pub(super) struct Run {
     pub(super) replies: Vec<Bytes>,
     /// The machine predicted that the run may be slow, so its duration says nothing about other runs.
     pub(super) is_declared_slow: bool,
+    /// The commands that were removed because the group has skipped them.
+    skipped: Vec<ApplyCommand>,
     bytes: usize,
 }
 
@@ -139,9 +145,44 @@ impl Run {
         self.commands.len() >= RUN_COMMANDS
     }
 
-    /// Applies the run. A machine that fails is dropped, because it must not be called again.
-    pub(super) fn apply(mut self, mut machine: Box<dyn AnyMachine>, began: Instant) -> Applied {
-        let machine = match self.apply_checked(&mut *machine) {
+    /// Removes and returns the part of the run after slot `upto`.
+    pub(super) fn split_after(&mut self, upto: Slot) -> Self {
+        let at = self.commands.partition_point(|command| command.slot <= upto);
+        let (commands, tokens) = (self.commands.split_off(at), self.tokens.split_off(at));
+        let bytes = commands.iter().map(|command| COMMAND_BYTES + command.payload.len()).sum();
+        self.bytes -= bytes;
+        Self { upto: mem::replace(&mut self.upto, upto), commands, tokens, bytes, ..Self::default() }
+    }
+
+    /// Removes the `skipped` commands, and returns the tokens of those that were proposed on this node.
+    pub(super) fn skip(&mut self, skipped: Vec<ApplyCommand>) -> Vec<Token> {
+        let mut tokens = Vec::new();
+        while let Some(at) = self.commands.iter().position(|command| skipped.contains(command)) {
+            self.commands.remove(at);
+            tokens.extend(self.tokens.remove(at));
+        }
+        self.skipped = skipped;
+        tokens
+    }
+
+    /// Applies the run, which `guard` has admitted. A machine that fails is dropped, because it must not be
+    /// called again.
+    pub(super) fn apply(
+        mut self,
+        mut machine: Box<dyn AnyMachine>,
+        guard: &Arc<Guard>,
+        began: Instant,
+    ) -> Applied {
+        let chosen = Chosen { upto: self.upto, commands: &self.commands };
+        let mut apply = || apply_checked(&mut *machine, chosen, &mut self.replies);
+        let applied = guard.apply(chosen.commands, || {
+            if self.skipped.is_empty() {
+                apply()
+            } else {
+                scope::with_skipped(mem::take(&mut self.skipped), apply)
+            }
+        });
+        let machine = match applied {
             Ok(()) => Ok(machine),
             Err(error) => {
                 let _ = caught("dropping the state machine panicked", || drop(machine));
@@ -150,25 +191,26 @@ impl Run {
         };
         Applied { machine, run: self, began }
     }
+}
 
-    fn apply_checked(&mut self, machine: &mut dyn StateMachine) -> Result<(), MachineError> {
-        let chosen = Chosen { upto: self.upto, commands: &self.commands };
-        let replies = &mut self.replies;
-        replies.reserve(chosen.commands.len());
-        let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
-        let applied = caught("apply panicked", apply).map_err(MachineError)??;
-        let (replies, commands, upto) = (replies.len(), self.commands.len(), self.upto);
-        let breach = if replies != commands {
-            format!(
-                "apply pushed {replies} replies for {commands} commands; it must push exactly one for each"
-            )
-        } else if applied != upto {
-            format!("applied() is {applied} after a run up to slot {upto}; it must be that slot")
-        } else {
-            return Ok(());
-        };
-        Err(MachineError(breach))
-    }
+fn apply_checked(
+    machine: &mut dyn StateMachine,
+    chosen: Chosen<'_>,
+    replies: &mut Vec<Bytes>,
+) -> Result<(), (Cause, MachineError)> {
+    replies.reserve(chosen.commands.len());
+    let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
+    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why)))?;
+    let applied = applied.map_err(|error| (Cause::Error, error))?;
+    let (replies, commands, upto) = (replies.len(), chosen.commands.len(), chosen.upto);
+    let breach = if replies != commands {
+        format!("apply pushed {replies} replies for {commands} commands; it must push exactly one for each")
+    } else if applied != upto {
+        format!("applied() is {applied} after a run up to slot {upto}; it must be that slot")
+    } else {
+        return Ok(());
+    };
+    Err((Cause::Error, MachineError(breach)))
 }
 
 impl Machine {
@@ -182,6 +224,7 @@ impl Machine {
             steps: VecDeque::new(),
             waiting_bytes: 0,
             spare: Run::default(),
+            is_paused: false,
         };
         this.open_reader();
         this
@@ -241,7 +284,10 @@ impl Machine {
 
     /// Whether a step can be taken now.
     pub(super) fn has_step(&self) -> bool {
-        !self.steps.is_empty() && !self.is_lent() && (self.state_users == 0 || !self.is_restore_next())
+        !self.steps.is_empty()
+            && !self.is_lent()
+            && !self.is_paused
+            && (self.state_users == 0 || !self.is_restore_next())
     }
 
     pub(super) fn is_restore_next(&self) -> bool {
@@ -260,6 +306,12 @@ impl Machine {
             self.waiting_bytes -= run.bytes;
         }
         Some(step)
+    }
+
+    /// Makes `run` the next step again.
+    pub(super) fn put_back(&mut self, run: Run) {
+        self.waiting_bytes += run.bytes;
+        self.steps.push_front(Step::Apply(run));
     }
 
     pub(super) const fn waiting_bytes(&self) -> usize {
@@ -446,7 +498,8 @@ mod tests {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("expected a pending run");
         };
-        let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), Instant::now());
+        let guard = Arc::new(Guard::open(None, Default::default(), Slot::ZERO, Slot::ZERO).unwrap());
+        let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), &guard, Instant::now());
         machine.reclaim(back?, run.upto);
         let answers = run.tokens.iter().copied().zip(run.replies.iter().cloned()).collect();
         machine.recycle(run);

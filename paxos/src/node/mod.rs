@@ -45,6 +45,7 @@ mod load;
 mod machine;
 mod offload;
 mod outbox;
+mod poison;
 mod prometheus;
 mod query;
 mod read_queue;
@@ -89,6 +90,7 @@ pub use self::{
     discovery::Discovery,
     group::Group,
     liveness::{PeerEvent, PeerHealth},
+    poison::{Poison, PoisonState, SkipError},
     request::{Answers, Read},
     status::{GroupStatus, InSync, Obstacle},
 };
@@ -190,10 +192,19 @@ struct Environment {
     address_book: Mutex<AddressBook>,
     liveness: Arc<Liveness>,
     routes: Arc<Routes>,
+    exchange: poison::Exchange,
     halt: Halt,
 }
 
 impl Environment {
+    /// Runs a job that may block on the snapshot store, if there is one. `None` if the runtime ends first.
+    async fn blocking<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        match &self.snapshots {
+            Some(snapshots) => snapshots.run(|_| job()).await,
+            None => Some(job()),
+        }
+    }
+
     /// The error for a request that the store did not answer.
     fn stopped(&self) -> NodeError {
         NodeError::Stopped(self.halt.reason().unwrap_or_else(|| "the store is closed".into()))
@@ -425,12 +436,21 @@ impl Node {
     /// It transfers leadership to other nodes (for at most [`Config::max_hand_over`]), stops accepting
     /// proposals, answers pending requests, and closes the transport and then the store. When it returns, the
     /// store can be opened again.
+    ///
+    /// It does not wait for a state machine that has [stalled](PoisonState::Stalled), and returns an error
+    /// instead. End the process with [`std::process::exit`] then: dropping a tokio runtime would wait for the
+    /// machine's thread.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.transfer_leaderships().await;
         self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
-        for served in groups.into_values() {
-            let _ = served.ended.await;
+        for Served { handle, ended, .. } in groups.into_values() {
+            let guard = handle.0.guard.clone();
+            tokio::select! {
+                _ = ended => {}
+                why = guard.stalled() => return Err(NodeError::Stopped(why)),
+            }
+            self.environment.blocking(move || guard.close()).await;
         }
         self.workers.close().await;
         // If this future is dropped before this point, `Drop` closes the transport.

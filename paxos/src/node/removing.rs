@@ -10,7 +10,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    Environment, Node, NodeError, lock,
+    Environment, Node, NodeError, Served, lock,
     storage::{Done, Job, Write},
 };
 use crate::types::{GroupId, Incarnation, WriteOp};
@@ -109,14 +109,15 @@ impl Node {
         let changing = Changing::begin(&self.changes, group, true)?;
         lock(&self.recovered).remove(&group);
         self.environment.routes.remove(group);
-        let ended = lock(&self.groups).remove(&group).map(|served| served.ended);
-        if ended.is_some() {
+        let served = lock(&self.groups).remove(&group);
+        if served.is_some() {
             *lock(&self.removals).entry(group).or_default() += 1;
         }
         let environment = self.environment.clone();
         let removal = tokio::spawn(async move {
-            if let Some(ended) = ended {
+            if let Some(Served { handle, ended, .. }) = served {
                 let _ = ended.await;
+                environment.blocking(move || handle.0.guard.close()).await;
             }
             delete(&environment, group, changing).await
         });

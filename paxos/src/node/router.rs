@@ -17,6 +17,7 @@ use super::{
     event::Event,
     inbox::Dropped,
     liveness::Liveness,
+    poison::{Exchange, Received},
     shared::{Routes, Shared},
 };
 use crate::{
@@ -34,6 +35,7 @@ pub(super) struct Router {
     pub(super) routes: Arc<Routes>,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) liveness: Arc<Liveness>,
+    pub(super) exchange: Exchange,
     /// Broadcasts are dropped until this is set.
     pub(super) peer_message_handler: OnceLock<PeerMessageHandler>,
     pub(super) closed: AtomicBool,
@@ -77,8 +79,12 @@ impl Router {
             let group = self.routes.get(group)?;
             let reserved = group.inbox.take_now(frame.len())?;
             group.notify(Event::Audit { from, storage: prefix.storage, message, reserved });
+        } else if frame.is_skip() {
+            let (group, message) = self.well_formed(frame.skip())?;
+            let group = self.routes.get(group)?;
+            self.exchange.deliver(Received { group, from, storage: prefix.storage, message });
         } else if let Some(group) = self.routes.get(prefix.group) {
-            return Some((group, prefix));
+            return group.gate.may_receive(from, prefix.storage).then_some((group, prefix));
         } else {
             self.metrics.unknown_group_frames.increment();
         }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     slice,
     string::String,
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak},
     time::Duration,
     vec::Vec,
 };
@@ -12,13 +12,14 @@ use std::{
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
-    Clock,
+    Clock, Environment,
     admission::{Admissions, Refusal, Weight},
     audit::DigestComparison,
     durable::Durable,
     event::Event,
     inbox::InboxCapacity,
     lock,
+    poison::{Gate, Guard},
     request::{Queries, UserRequest},
     status::GroupStatus,
 };
@@ -39,6 +40,9 @@ pub(super) struct Shared {
     pub(super) mailbox: Mailbox,
     pub(super) inbox: InboxCapacity,
     pub(super) durable: Durable,
+    pub(super) environment: Weak<Environment>,
+    pub(super) guard: Arc<Guard>,
+    pub(super) gate: Gate,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
@@ -63,7 +67,8 @@ impl Shared {
     }
 
     pub(super) fn last_status(&self) -> GroupStatus {
-        GroupStatus { halted: self.stopped.get().cloned(), ..lock(&self.last_status).clone() }
+        let halted = self.stopped.get().cloned().or_else(|| self.guard.pause_reason());
+        GroupStatus { halted, ..lock(&self.last_status).clone() }
     }
 
     /// Counts rejected requests and returns the error for their caller.
@@ -96,18 +101,27 @@ impl Shared {
     /// Fails an admitted request that never reached the replica because the group has stopped. It was
     /// definitely not executed.
     pub(super) fn refuse_stopped(&self, request: UserRequest) {
+        self.refuse(request, self.stop_reason());
+    }
+
+    /// Fails an admitted request with `Stopped(why)`.
+    pub(super) fn refuse(&self, request: UserRequest, why: String) {
+        self.metrics.rejected.stopped.add(match &request {
+            UserRequest::Read(read) => read.queries.all().len(),
+            _ => request.count(),
+        } as u64);
         match request {
             UserRequest::Propose { command, reply, .. } => {
                 self.admissions.commands.ended(Weight::of(slice::from_ref(&command)));
-                reply.send(Err(self.refused(Refusal::Stopped, 1)));
+                reply.send(Err(ProposeError::Stopped(why)));
             }
             UserRequest::ProposeAll { commands, batch, .. } => {
                 self.admissions.commands.ended(Weight::of(&commands));
-                batch.set_from(0, Err(self.refused(Refusal::Stopped, commands.len())));
+                batch.set_from(0, Err(ProposeError::Stopped(why)));
             }
             UserRequest::Read(read) => {
                 self.admissions.reads.ended(read.queries.weight());
-                self.refuse_reads(read.queries, Refusal::Stopped);
+                read.queries.refuse(ReadError::Stopped(why));
             }
         }
     }

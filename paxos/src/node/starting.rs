@@ -32,6 +32,7 @@ use super::{
     load::{Loaded, Range},
     lock,
     machine::{AnyMachine, Machine},
+    poison::{self, Exchange, Gate, Guard},
     removing::{Changing, UnfinishedGroups},
     router::Router,
     scrub,
@@ -118,7 +119,9 @@ impl Node {
         let clock = Clock { origin: Instant::now() };
         let routes = Arc::new(Routes::default());
         let liveness = Arc::new(Liveness::new(&config, clock, recovered.incarnation, routes.clone()));
+        let (exchange, skip_messages) = Exchange::new();
         let router = Arc::new(Router {
+            exchange: exchange.clone(),
             identity,
             routes: routes.clone(),
             metrics: metrics.clone(),
@@ -146,12 +149,14 @@ impl Node {
             address_book: Mutex::default(),
             liveness,
             routes,
+            exchange,
             halt,
         });
         let mut background = vec![
             tokio::spawn(liveness::monitor(environment.clone())),
             tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
             tokio::spawn(duplicates::watch(environment.clone())),
+            tokio::spawn(poison::serve(environment.clone(), skip_messages)),
         ];
         background.extend(discovery.map(|with| tokio::spawn(discovery::search(environment.clone(), with))));
         if environment.config.scrub_bytes_per_second > 0 {
@@ -316,6 +321,8 @@ impl Node {
         let chosen = recovered.hard_state.chosen.max(newest);
         let tail = self.load_tail(group, recovered, chosen, &mut damaged).await?;
         self.log_damage(group, &damaged, &in_force);
+        let reached = if distrusted.is_some() { Slot::ZERO } else { machine.reaches() };
+        let guard = self.open_guard(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
         let start = Start {
             group,
             identity: self.environment.identity,
@@ -352,11 +359,18 @@ impl Node {
         self.environment.update_peers(|book| book.put_in_force(group, in_force));
         let needs_confirmation = !is_persistent && machine.reaches() > chosen;
         let (unconfirmed, machine) = Unconfirmed::new(machine, chosen, distrusted.is_some());
-        let group = self.begin(group, replica, Machine::new(machine), unconfirmed, &found);
+        let group = self.begin(group, replica, Machine::new(machine), guard, unconfirmed, &found);
         if needs_confirmation {
             tokio::spawn(confirm_history(group.clone(), self.environment.config.replica.election_timeout));
         }
         Ok(group)
+    }
+
+    async fn open_guard(&self, group: GroupId, reached: Slot, stored: Slot) -> Result<Guard, NodeError> {
+        let store = self.environment.snapshots.as_ref().map(|snapshots| snapshots.store.clone());
+        let node = self.environment.identity.node;
+        let open = move || Guard::open(store.as_ref(), (group, node), reached, stored);
+        Ok(self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??)
     }
 
     fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
@@ -529,6 +543,7 @@ impl Node {
         id: GroupId,
         replica: Replica,
         machine: Machine,
+        guard: Guard,
         unconfirmed: Unconfirmed,
         snapshots: &Found,
     ) -> Group {
@@ -558,6 +573,9 @@ impl Node {
             mailbox: worker.mailbox.clone(),
             inbox: InboxCapacity::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
+            environment: Arc::downgrade(&self.environment),
+            gate: Gate::new(!guard.decided().is_empty()),
+            guard: Arc::new(guard),
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
             metrics: Arc::new(metrics),

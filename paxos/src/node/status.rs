@@ -26,6 +26,7 @@ pub struct GroupStatus {
     /// not reported here.
     pub snapshots_off: Option<String>,
     /// Why the group stopped or halted. If set, the other fields describe its last state before that.
+    /// Also set while the state machine is [paused](super::PoisonState::Paused) before a poison command.
     pub halted: Option<String>,
 }
 

@@ -12,13 +12,14 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    io,
+    io, mem,
     sync::{
         Arc, Mutex, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
         mpsc::{self, RecvTimeoutError},
     },
     thread::{self, JoinHandle},
+    time::Duration,
     vec::Vec,
 };
 
@@ -36,6 +37,9 @@ const CHECKS_PER_ELECTION_TIMEOUT: u32 = 5;
 
 /// A worker that is stalled for longer is presumed hung, and its groups are left to elect other leaders.
 const MAX_STALLED_CHECKS: u32 = 10 * CHECKS_PER_ELECTION_TIMEOUT;
+
+/// How often the groups are checked for an `apply` that does not return.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that a worker shares with the watchdog.
 #[derive(Default)]
@@ -118,8 +122,13 @@ impl Watchdog {
         let thread = thread::Builder::new().name("paxos-watchdog".into()).spawn(move || {
             // A transport may rely on being called inside a runtime.
             let _entered = runtime.enter();
+            let mut unchecked = Duration::ZERO;
             while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
                 check(&environment, &watched);
+                unchecked += period;
+                if unchecked >= STALL_CHECK_INTERVAL {
+                    check_machines(&environment, mem::take(&mut unchecked));
+                }
             }
         })?;
         Ok(Self { workers, thread: Some((running, thread)) })
@@ -136,6 +145,15 @@ impl Drop for Watchdog {
         if let Some((running, thread)) = self.thread.take() {
             drop(running);
             let _ = thread.join();
+        }
+    }
+}
+
+/// Raises the alarm for machines that have been applying one run for too long, on any thread.
+fn check_machines(environment: &Environment, interval: Duration) {
+    for group in environment.routes.all() {
+        if group.guard.check_stall(interval) {
+            group.metrics.alarms.increment();
         }
     }
 }

@@ -53,8 +53,8 @@ impl Default for ClientOptions {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The command was not executed and never will be: no node accepted it before the deadline, or it is too
-    /// large or invalid. Holds the last error.
+    /// The command was not executed and never will be: no node accepted it before the deadline, it is too
+    /// large or invalid, or an operator has skipped it. Holds the last error.
     #[error("the command was not executed: {0}")]
     NotExecuted(ProposeError),
     /// The command may have been executed, or may still be. It can no longer take effect once all earlier
@@ -420,6 +420,9 @@ fn classify(
 ) -> (Option<Pending>, Option<Result<Bytes, SessionError>>) {
     let settled = |result| (None, Some(result));
     let answer = match outcome {
+        Ok(bytes) if Answer::is_skipped(&bytes) => {
+            return settled(Err(SessionError::NotExecuted(ProposeError::Skipped)));
+        }
         Ok(bytes) => Answer::decode(&bytes),
         Err(error) if is_permanent(&error) => {
             item.last = error;

@@ -42,6 +42,9 @@
 //! When the reply cache is full, the oldest replies are evicted. Their commands are still never executed
 //! twice: a retry is answered with [`ReplyDropped`](Answer::ReplyDropped).
 //!
+//! A retry of a command that the group has [skipped](crate::docs::service#poison-commands) is not executed
+//! either; see [`Answer::is_skipped`].
+//!
 //! # The inner machine
 //!
 //! It receives each command's payload with the original slot, ballot (the fencing token) and proposal id, and
@@ -89,6 +92,7 @@ pub use self::{
 };
 use crate::{
     persistent::Persistent,
+    poison::scope,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
         StateMachine,
@@ -222,6 +226,18 @@ impl<M: StateMachine> Sessions<M> {
         }
     }
 
+    /// Uses up the sequence number of a skipped command, so that a retry is not executed either.
+    #[cold]
+    fn skip(&mut self, command: &ApplyCommand) {
+        let Some(Command::Call(call, _)) = Command::decode(&command.payload) else { return };
+        self.table.call(&call, &mut self.steps);
+        self.mix(!(call.session.0.rotate_left(32) ^ call.sequence));
+        // The last step would produce the answer, which nobody expects.
+        if let Some(Step::Execute { index, sequence, acked }) = self.steps.pop() {
+            self.steps.push(Step::Skip { index, sequence, acked });
+        }
+    }
+
     /// `None` while the table is behind the database.
     fn table_digest(&self) -> Option<u64> {
         (self.machine.applied() == self.applied).then_some(self.hash)
@@ -305,6 +321,10 @@ impl<M: StateMachine> Sessions<M> {
                 }
                 Step::Bare => self.answers.wrap(&next()),
                 Step::Answer(ref answer) => answer.encode(),
+                Step::Skip { index, sequence, acked } => {
+                    self.replies.keep(index, sequence, acked, Bytes::from_static(Answer::SKIPPED));
+                    continue;
+                }
                 Step::Forget(index) => {
                     self.replies.forget(index);
                     continue;
@@ -345,6 +365,7 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        scope::skipped().iter().for_each(|command| self.skip(command));
         let mut commands = chosen.commands;
         let held = self.machine.reaches().min(chosen.upto);
         if held > self.applied && self.machine.persistent().is_some() {

@@ -108,6 +108,8 @@ pub(super) enum Step {
     Execute { index: SessionIndex, sequence: u64, acked: u64 },
     /// Answer a duplicate from the cache. It was executed earlier, possibly in this run.
     Repeat { index: SessionIndex, sequence: u64, acked: u64 },
+    /// Cache the answer for a command that the group has skipped. Produces no answer.
+    Skip { index: SessionIndex, sequence: u64, acked: u64 },
     /// Answer with the machine's next reply, without caching it.
     Bare,
     /// Answer without involving the machine.

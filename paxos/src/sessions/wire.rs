@@ -5,7 +5,7 @@
 //!         | 1 time-to-live stamp                                   opens a session
 //!         | 2 session stamp                                        closes a session
 //!         | 3 payload                                              a command without a session
-//! answer  = 0 reply | 1 session | 2 | 3 | 4 | 5 | 6 | 7            see `Answer`
+//! answer  = 0 reply | 1 session | 2 | 3 | 4 | 5 | 6 | 7 | 8        see `Answer`
 //! ```
 //!
 //! The kind is one byte. In a call, the session and the stamp are little-endian `u64`s, since varints would
@@ -196,6 +196,16 @@ pub enum Answer {
 impl Answer {
     /// The first byte of an encoded [`Answer::Reply`].
     pub(super) const REPLY: u8 = 0;
+
+    /// The encoded answer to a retry of a skipped command.
+    pub(super) const SKIPPED: &[u8] = &[8];
+
+    /// Whether `bytes` answer the retry of a command that the group has
+    /// [skipped](crate::docs::service#poison-commands). No attempt of that command was executed, or ever will
+    /// be. Check this first: [`decode`](Self::decode) has no variant for it.
+    pub fn is_skipped(bytes: &[u8]) -> bool {
+        bytes == Self::SKIPPED
+    }
 
     /// Encodes an [`Answer::Reply`] into a new allocation.
     pub(super) fn wrap(reply: &[u8]) -> Bytes {

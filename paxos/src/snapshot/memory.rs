@@ -15,7 +15,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore,
+    CheckpointStore, Chunk, Found, Metadata, MetadataStore, Received, SnapshotError, SnapshotHeader,
+    SnapshotStore,
     files::KEEP,
     format::{self as encoding, Decoder},
     progress::Progress,
@@ -40,6 +41,7 @@ struct Held {
     read: BTreeSet<Slot>,
     partial: Option<Partial>,
     checkpoint: Option<(Slot, Bytes)>,
+    metadata: BTreeMap<Metadata, Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -203,6 +205,21 @@ impl SnapshotStore for MemorySnapshots {
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         Some(self)
+    }
+
+    fn metadata(&self) -> Option<&dyn MetadataStore> {
+        Some(self)
+    }
+}
+
+impl MetadataStore for MemorySnapshots {
+    fn read_metadata(&self, group: GroupId, kind: Metadata) -> Result<Option<Vec<u8>>, SnapshotError> {
+        Ok(self.groups().get(&group).and_then(|held| held.metadata.get(&kind).cloned()))
+    }
+
+    fn write_metadata(&self, group: GroupId, kind: Metadata, bytes: &[u8]) -> Result<(), SnapshotError> {
+        self.groups().entry(group).or_default().metadata.insert(kind, bytes.to_vec());
+        Ok(())
     }
 }
 

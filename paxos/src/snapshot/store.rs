@@ -83,6 +83,43 @@ pub trait SnapshotStore: Send + Sync + 'static {
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         None
     }
+
+    /// A store that implements [`MetadataStore`] returns `Some(self)`. With any other store, the node does not
+    /// notice that it died while applying a command, and cannot confirm that a
+    /// [poison command](crate::docs::service#poison-commands) may be skipped.
+    fn metadata(&self) -> Option<&dyn MetadataStore> {
+        None
+    }
+}
+
+/// A [`SnapshotStore`] that also keeps a few small, opaque records per group.
+/// [`remove_group`](SnapshotStore::remove_group) deletes them.
+pub trait MetadataStore {
+    /// Returns the record that was last written. It may be followed by other bytes, since a record delimits
+    /// and checks itself.
+    fn read_metadata(&self, group: GroupId, kind: Metadata) -> Result<Option<Vec<u8>>, SnapshotError>;
+
+    /// Replaces a record, with the guarantee that [`Metadata::is_durable`] selects. Calls for one group never
+    /// overlap.
+    fn write_metadata(&self, group: GroupId, kind: Metadata, bytes: &[u8]) -> Result<(), SnapshotError>;
+}
+
+/// The kind of a record in a [`MetadataStore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Metadata {
+    /// How far the state machine has got, and where it has failed.
+    Progress,
+    /// The commands that the group has agreed to skip.
+    Skips,
+}
+
+impl Metadata {
+    /// If `true`, a write must be atomic, and durable when it returns. Otherwise it only has to survive a
+    /// crash of the process, and must be fast, since it may happen in the event loop before each command.
+    pub const fn is_durable(self) -> bool {
+        matches!(self, Self::Skips)
+    }
 }
 
 /// A [`SnapshotStore`] that also keeps one checkpoint per group, for [`Persistent`](crate::Persistent)
@@ -285,5 +322,9 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Box<S> {
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         (**self).checkpoints()
+    }
+
+    fn metadata(&self) -> Option<&dyn MetadataStore> {
+        (**self).metadata()
     }
 }

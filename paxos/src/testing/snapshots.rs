@@ -1,4 +1,5 @@
-//! The conformance suite for [`SnapshotStore`] and [`CheckpointStore`](crate::snapshot::CheckpointStore).
+//! The conformance suite for [`SnapshotStore`], [`CheckpointStore`](crate::snapshot::CheckpointStore) and
+//! [`MetadataStore`](crate::snapshot::MetadataStore).
 //!
 //! One macro call in a test file turns every check into a test:
 //!
@@ -53,6 +54,7 @@ macro_rules! ensure {
 
 mod checkpoints;
 mod fixture;
+mod metadata;
 
 use self::checkpoints::{
     a_checkpoint_is_never_served_as_a_snapshot, a_checkpoint_replaces_the_previous_one_whatever_its_slot,
@@ -63,6 +65,8 @@ use self::checkpoints::{
 use self::fixture::{
     A, B, Failing, Fixture, gives, header, holds, holds_nothing, save, state, store_all, store_piece, whole,
 };
+
+use self::metadata::metadata_is_kept_by_group_and_kind_until_the_group_is_removed;
 
 type Open = dyn FnMut() -> Result<Box<dyn SnapshotStore>, SnapshotError>;
 
@@ -454,4 +458,5 @@ suite! { ($)
     a_checkpoint_is_never_served_as_a_snapshot,
     removing_snapshots_spares_newer_ones_and_the_checkpoint,
     removing_a_group_removes_only_its_checkpoint,
+    metadata_is_kept_by_group_and_kind_until_the_group_is_removed,
 }

@@ -82,7 +82,8 @@ impl<S> Dispatcher<S> {
     }
 
     /// Answers undecodable commands in these slots with an error instead of halting. All nodes must skip the
-    /// same slots until their logs are trimmed past them.
+    /// same slots until their logs are trimmed past them. Other commands in these slots are executed, with a
+    /// warning. [`Group::skip`](crate::Group::skip) skips any command, and needs no change to the program.
     pub fn skip_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
         self.skipped.extend(slots);
     }
@@ -101,8 +102,24 @@ impl<S: Service> Dispatcher<S> {
         command: &ApplyCommand,
         execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
     ) -> Result<Bytes, MachineError> {
+        command.track(|| self.dispatch(command, execute))
+    }
+
+    fn dispatch(
+        &self,
+        command: &ApplyCommand,
+        execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
+    ) -> Result<Bytes, MachineError> {
         let reply = match read_command(&command.payload) {
-            Ok(decoded) => Outcome::Ok(execute(decoded)?),
+            Ok(decoded) => {
+                if self.skipped.contains(&command.slot) {
+                    tracing::warn!(
+                        slot = %command.slot, command = %command.id,
+                        "skip_slots does not apply to a command that can be decoded; use Group::skip"
+                    );
+                }
+                Outcome::Ok(execute(decoded)?)
+            }
             // No version can decode it, so every replica gives the same reply.
             Err(why) if !codec::is_value(&command.payload) => Outcome::Err(why.to_string()),
             Err(why) if self.skipped.contains(&command.slot) => Outcome::Err(why.to_string()),

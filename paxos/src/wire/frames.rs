@@ -163,6 +163,17 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all().map(|super::audit::Audit(group, message)| (group, message))
     }
 
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_skip(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES) == Some(&super::skip::KIND)
+    }
+
+    /// Decodes a frame for which [`is_skip`](Self::is_skip) holds.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn skip(&self) -> Result<(crate::GroupId, super::skip::SkipMessage), WireError> {
+        self.from(PREFIX_BYTES).take_all().map(|super::skip::SkipFrame(group, message)| (group, message))
+    }
+
     fn beat_frame(&self) -> Result<BeatFrame, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }

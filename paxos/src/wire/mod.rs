@@ -18,6 +18,8 @@ mod field;
 mod frames;
 mod message;
 mod peer_message;
+#[cfg(feature = "runtime")]
+pub(crate) mod skip;
 #[cfg(test)]
 mod tests;
 mod writer;

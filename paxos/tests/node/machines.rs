@@ -182,8 +182,9 @@ async fn wait_halted_returns_when_the_machine_or_the_disk_fails_or_the_node_stop
     group.propose(text("a")).await.unwrap();
     assert!(!halted.is_finished());
     group.propose(text("fail")).await.unwrap_err();
-    assert_eq!(halted.await.unwrap(), "state machine failed: asked to fail");
-    assert_eq!(group.wait_halted().await, "state machine failed: asked to fail", "also after the halt");
+    let why = halted.await.unwrap();
+    assert!(why.starts_with("state machine failed: asked to fail (while applying slot "), "{why}");
+    assert_eq!(group.wait_halted().await, why, "also after the halt");
 
     disk.fail(crate::doubles::Fault::Broken);
     other.propose(text("a")).await.unwrap_err();

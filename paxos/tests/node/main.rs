@@ -20,6 +20,7 @@ mod machines;
 mod membership;
 mod overload;
 mod persistent;
+mod poison;
 mod proposals;
 mod queries;
 mod router;

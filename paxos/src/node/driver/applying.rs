@@ -31,7 +31,11 @@ impl Driver {
             }
             self.reads.yields_to_apply = false;
             match self.machine.next_step() {
-                Some(Step::Apply(run)) => self.apply(iteration, run, since)?,
+                Some(Step::Apply(run)) => {
+                    if let Some(run) = self.admit(run) {
+                        self.apply(iteration, run, since)?;
+                    }
+                }
                 Some(Step::Freeze(header)) => self.take_snapshot(header),
                 Some(Step::Digest(round)) => self.take_digest(round, iteration.clock_read_at),
                 Some(Step::Restore(upto)) => {
@@ -62,12 +66,13 @@ impl Driver {
         // full run amortizes the thread switches.
         let is_large = run.is_full() && self.environment.config.storage_thread;
         if is_large || run.is_declared_slow || self.offload_applies.is_on(iteration.clock_read_at) {
+            let guard = self.shared.guard.clone();
             self.spawn_blocking(move || {
-                Event::Applied(Box::new(span.in_scope(|| run.apply(machine, Instant::now()))))
+                Event::Applied(Box::new(span.in_scope(|| run.apply(machine, &guard, Instant::now()))))
             });
         } else {
-            iteration.clock_read_at =
-                self.applied(span.in_scope(|| run.apply(machine, iteration.clock_read_at)))?;
+            let applied = span.in_scope(|| run.apply(machine, &self.shared.guard, iteration.clock_read_at));
+            iteration.clock_read_at = self.applied(applied)?;
             // Many short runs in one iteration block the event loop like one long run.
             self.offload_applies.note(iteration.clock_read_at - since, iteration.clock_read_at);
         }
@@ -82,7 +87,9 @@ impl Driver {
     /// its disk.
     pub(super) fn hold_apply(&mut self, now: Time) {
         let is_full = self.machine.waiting_bytes() > self.environment.config.max_unapplied_bytes;
-        let holds = self.snapshots.restoring.is_some() || (is_full && !self.machine.has_step());
+        let holds = self.snapshots.restoring.is_some()
+            || self.machine.is_paused
+            || (is_full && !self.machine.has_step());
         if holds != self.holds_apply {
             self.holds_apply = holds;
             self.step(now, Input::HoldApply(holds));

@@ -29,7 +29,10 @@ impl Driver {
             Event::Digested { round, report } => self.digested(now, round, report),
             Event::CompareDigests => self.audit.request_urgently(now),
             Event::Connected(peer) => self.step(now, Input::Connected(peer)),
-            Event::Disconnected(peer) => self.step(now, Input::Disconnected(peer)),
+            Event::Disconnected(peer) => {
+                self.shared.gate.disconnected(peer);
+                self.step(now, Input::Disconnected(peer));
+            }
             Event::Peer(change) => self.step(now, change.into()),
             Event::Refused(peer) => {
                 self.shared.metrics.refused_sends.increment();
@@ -70,12 +73,15 @@ impl Driver {
             Event::ChunkLoaded { request, chunk } => self.chunk_loaded(now, request, chunk),
             Event::ChunkStored { upto, stored } => self.chunk_stored(now, upto, stored),
             Event::Restored { upto, machine } => self.restored(now, upto, machine)?,
+            Event::Resume => self.resume(),
+            Event::AppliedSkipped(skip) => self.applied_skipped(skip),
             Event::Stop(why) => return Err(End::Stopped(why.into())),
         }
         Ok(())
     }
 
     pub(in crate::node) fn take_request(&mut self, iteration: &Iteration, request: UserRequest) {
+        let Some(request) = self.unless_paused(request) else { return };
         let now = iteration.now;
         let since = request.since();
         self.shared.metrics.queue_delay.record(iteration.clock_read_at.saturating_duration_since(since));

@@ -14,6 +14,7 @@ mod audit;
 mod foreign;
 mod intake;
 mod outputs;
+mod poison;
 mod reads;
 mod snapshots;
 mod status;

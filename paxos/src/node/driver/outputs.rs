@@ -31,7 +31,8 @@ impl Driver {
                     if is_heartbeat {
                         iteration.activity.record_heartbeat(self.shared.id, &to, &frame);
                     }
-                    iteration.outbox.frames.extend(to.iter().map(|peer| (*peer, frame.clone())));
+                    let informed = to.iter().filter(|peer| self.shared.gate.may_send(**peer));
+                    iteration.outbox.frames.extend(informed.map(|peer| (*peer, frame.clone())));
                 }
             }
             Output::Persist { id, ops, sync } => {

@@ -111,6 +111,9 @@ impl Driver {
         if let Some(why) = self.snapshots.off.clone() {
             return reply.answer(Err(SnapshotError::Off(why)));
         }
+        if let Some(why) = self.pause_reason() {
+            return reply.answer(Err(SnapshotError::Stopped(why)));
+        }
         let upto = self.machine.applied();
         if !self.machine.is_lent() && self.replica.status(now).applied < upto {
             // The machine persists its own state, and log replay has not reached its slot yet.
@@ -370,6 +373,7 @@ impl Driver {
         let machine = self.unconfirmed.distrusted.take().unwrap_or(machine);
         log!(info, self, %upto, "restoring the state machine from a snapshot");
         self.snapshots.restoring = Some((upto, Instant::now()));
+        self.shared.guard.restoring(upto);
         let (store, own, cancel) =
             (snapshots.store.clone(), self.provenance(), self.snapshots.cancel.clone());
         self.spawn_blocking(move || {

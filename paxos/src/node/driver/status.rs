@@ -18,6 +18,7 @@ impl Driver {
         if let Some(ballot) = leader {
             self.shared.metrics.leader_changes.increment();
             log!(info, self, leader = %ballot.node, %ballot, "leader changed");
+            self.retire_if_paused();
         } else {
             log!(info, self, "no leader");
         }
@@ -47,7 +48,7 @@ impl Driver {
             digest: None,
             restoring: self.snapshots.restoring.map(|(upto, _)| upto),
             snapshots_off: self.snapshots.blocker(),
-            halted: self.shared.stopped.get().cloned(),
+            halted: self.shared.stopped.get().cloned().or_else(|| self.pause_reason()),
         }
     }
 

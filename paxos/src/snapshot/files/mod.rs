@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod disk;
+mod metadata;
 mod names;
 mod space;
 #[cfg(test)]
@@ -28,7 +29,7 @@ use self::{
     names::{Kind, Name},
 };
 use super::{
-    CheckpointStore, Chunk, Found, Received, SnapshotError, SnapshotHeader, SnapshotStore,
+    CheckpointStore, Chunk, Found, MetadataStore, Received, SnapshotError, SnapshotHeader, SnapshotStore,
     format::{self as encoding, Decoder},
     progress::Progress,
 };
@@ -48,6 +49,8 @@ pub(super) const KEEP: usize = 2;
 /// lock                                  locked by the process that has the store open
 /// group-<id>/<slot>.snapshot            complete and durable
 /// group-<id>/checkpoint                 the last checkpoint of a persistent machine
+/// group-<id>/progress                   how far the machine has got, and where it has failed
+/// group-<id>/skips                      the commands that the group has agreed to skip
 /// group-<id>/<slot>.saving              being written; removed when the store is opened
 /// group-<id>/<slot>-<bytes>.partial     being received from a peer; resumed after a restart
 /// group-<id>/<slot>.damaged             found to be damaged, and set aside
@@ -413,6 +416,10 @@ impl SnapshotStore for FileSnapshots {
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
+        Some(self)
+    }
+
+    fn metadata(&self) -> Option<&dyn MetadataStore> {
         Some(self)
     }
 }

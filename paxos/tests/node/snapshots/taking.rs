@@ -64,6 +64,7 @@ async fn node_with_files(disk: &Disk, directory: &std::path::Path, config: &Conf
 fn snapshot_files(directory: &std::path::Path) -> Vec<std::path::PathBuf> {
     let files = std::fs::read_dir(directory.join("group-1")).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    files.retain(|file| file.extension().is_some());
     files.sort();
     files.reverse();
     files

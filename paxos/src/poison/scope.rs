@@ -1,0 +1,58 @@
+//! The context of one call of `apply`.
+//!
+//! It is thread-local because it has to reach the innermost state machine through wrappers that know nothing
+//! about it.
+
+use alloc::{sync::Arc, vec::Vec};
+use core::cell::RefCell;
+use std::thread::LocalKey;
+
+use crate::state_machine::ApplyCommand;
+
+/// Observes which command of a run is executing.
+pub(crate) trait Tracker {
+    /// `None` between commands.
+    fn executing(&self, command: Option<&ApplyCommand>);
+}
+
+std::thread_local! {
+    static TRACKER: RefCell<Option<Arc<dyn Tracker>>> = const { RefCell::new(None) };
+    static SKIPPED: RefCell<Vec<ApplyCommand>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `apply` with `value` in `key`, and restores the previous value even after a panic.
+fn with<V, T>(key: &'static LocalKey<RefCell<V>>, value: V, apply: impl FnOnce() -> T) -> T {
+    struct Restore<V: 'static>(&'static LocalKey<RefCell<V>>, V);
+
+    impl<V> Drop for Restore<V> {
+        fn drop(&mut self) {
+            self.0.with_borrow_mut(|current| core::mem::swap(current, &mut self.1));
+        }
+    }
+
+    let _restore = Restore(key, key.replace(value));
+    apply()
+}
+
+pub(crate) fn with_tracker<T>(tracker: Arc<dyn Tracker>, apply: impl FnOnce() -> T) -> T {
+    with(&TRACKER, Some(tracker), apply)
+}
+
+pub(crate) fn executing(command: Option<&ApplyCommand>) {
+    TRACKER.with_borrow(|tracker| {
+        if let Some(tracker) = tracker {
+            tracker.executing(command);
+        }
+    });
+}
+
+/// Runs `apply` for a run from which `skipped` were removed. Such a run is always a single entry, so that
+/// their effect on sessions does not depend on run boundaries.
+pub(crate) fn with_skipped<T>(skipped: Vec<ApplyCommand>, apply: impl FnOnce() -> T) -> T {
+    with(&SKIPPED, skipped, apply)
+}
+
+/// The commands that were removed from the current run.
+pub(crate) fn skipped() -> Vec<ApplyCommand> {
+    SKIPPED.with_borrow(|skipped| if skipped.is_empty() { Vec::new() } else { skipped.clone() })
+}

@@ -1,0 +1,297 @@
+//! The agreement to skip a command, within one process.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use paxos::{
+    ApplyCommand, Change, Group, MemorySnapshots, Node, NodeId, ProposeError, Read, ReadError, Slot,
+    StateMachine, Storage,
+    node::{Poison, PoisonState, SkipError},
+    replay::replay,
+    router::{MachineId, Router},
+    sessions::{Answer, Call, Command, Sessions},
+    typed::{Typed, TypedGroup, encode_command},
+};
+use tokio::time::{Instant, sleep};
+
+use super::Words;
+use crate::{
+    cluster::{GROUP, config, members, text},
+    doubles::{Disk, Network},
+    list::List,
+};
+
+/// Nodes 1 to 3 are the initial members.
+#[derive(Default)]
+struct Cluster {
+    network: Network,
+    stores: BTreeMap<u64, (Disk, MemorySnapshots)>,
+    nodes: BTreeMap<u64, Node>,
+}
+
+fn words(is_fixed: bool) -> Typed<Words> {
+    Typed::new(Words { words: Vec::new(), is_fixed })
+}
+
+fn word(word: &str) -> Bytes {
+    encode_command(&word.to_owned()).unwrap()
+}
+
+impl Cluster {
+    async fn start<M: StateMachine>(machine: impl Fn() -> M) -> Self {
+        let mut cluster = Self::default();
+        cluster.restart_all(machine).await;
+        for node in 1..=3 {
+            cluster.group(node).read_barrier().await.unwrap();
+        }
+        cluster
+    }
+
+    /// Starts a node, after crashing it if it is running.
+    async fn restart(&mut self, id: u64, machine: impl StateMachine) {
+        self.crash(id).await;
+        let (disk, snapshots) =
+            self.stores.entry(id).or_insert_with(|| (Disk::new(id), MemorySnapshots::new())).clone();
+        let node = Node::builder(disk, self.network.transport()).config(config()).snapshots(snapshots);
+        let node = node.spawn().await.unwrap();
+        if id <= 3 {
+            node.add_group(GROUP, members(1..=3), machine).await.unwrap();
+        } else {
+            node.join_group(GROUP, machine).await.unwrap();
+        }
+        self.nodes.insert(id, node);
+    }
+
+    async fn restart_all<M: StateMachine>(&mut self, machine: impl Fn() -> M) {
+        for node in 1..=3 {
+            self.restart(node, machine()).await;
+        }
+    }
+
+    async fn crash(&mut self, node: u64) {
+        drop(self.nodes.remove(&node));
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    fn group(&self, node: u64) -> Group {
+        self.nodes[&node].group(GROUP).unwrap()
+    }
+
+    fn poison(&self, node: u64) -> Option<Poison> {
+        self.group(node).poison().borrow().clone()
+    }
+
+    /// Restarts halted nodes, as a supervisor would, until `nodes` are paused. Returns the first one's report.
+    async fn supervise<M: StateMachine>(&mut self, nodes: &[u64], machine: impl Fn() -> M) -> Poison {
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while !nodes.iter().all(|node| self.poison(*node).is_some_and(|it| it.state == PoisonState::Paused)) {
+            assert!(Instant::now() < deadline, "{:?}", nodes.iter().map(|node| self.poison(*node)));
+            for node in nodes {
+                if self.group(*node).halted().is_some() {
+                    self.restart(*node, machine()).await;
+                }
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+        self.poison(nodes[0]).unwrap()
+    }
+
+    /// A cluster whose log holds `first`, and then one entry with `a`, `panic` and `b`. All nodes are paused.
+    async fn poisoned() -> (Self, ApplyCommand) {
+        let mut cluster = Self::start(|| words(false)).await;
+        cluster.group(1).propose(word("first")).await.unwrap();
+        drop(cluster.group(1).propose_all(["a", "panic", "b"].map(word).into(), None));
+        let poison = cluster.supervise(&[1, 2, 3], || words(false)).await;
+        let [command] = <[_; 1]>::try_from(poison.suspects).unwrap();
+        (cluster, command)
+    }
+
+    async fn words(&self, node: u64) -> String {
+        for _ in 0..20 {
+            match TypedGroup::<Words>::new(self.group(node)).query(Read::Linearizable, &()).await {
+                Ok(words) => return words,
+                Err(_) => sleep(Duration::from_millis(100)).await,
+            }
+        }
+        panic!("node {node} serves no read: {:?}", self.group(node).status().await)
+    }
+}
+
+fn objections(error: SkipError) -> String {
+    assert!(matches!(error, SkipError::Unconfirmed { .. }), "{error}");
+    error.to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_node_names_the_command_and_rejects_requests_that_would_wait() {
+    let (cluster, command) = Cluster::poisoned().await;
+    assert_eq!(command.payload, word("panic"));
+    let group = cluster.group(2);
+    let why = group.status().await.halted.unwrap();
+    assert!(why.contains(&format!("command {} in slot {}", command.id, command.slot)), "{why}");
+    assert_eq!(group.halted(), None, "a service that exits when its group halts must stay up");
+    assert_eq!(group.propose(word("c")).await, Err(ProposeError::Stopped(why.clone())));
+    assert_eq!(group.read_barrier().await, Err(ReadError::Stopped(why)));
+    let stale = TypedGroup::<Words>::new(group).query(Read::Stale { at_least: Slot::ZERO }, &()).await;
+    assert_eq!(stale.unwrap(), "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_keeps_the_rest_of_the_entry_and_outlasts_a_fix_of_the_bug() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(2).skip(&command, false).await.unwrap();
+    cluster.group(3).skip(&command, false).await.unwrap();
+    for node in 1..=3 {
+        assert_eq!((cluster.words(node).await.as_str(), cluster.poison(node)), ("first a b", None));
+    }
+    cluster.restart_all(|| words(true)).await;
+    assert_eq!(cluster.words(1).await, "first a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_reaches_new_and_rebuilt_replicas_before_the_log_does() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    let group = cluster.group(1);
+    group.skip(&command, false).await.unwrap();
+    cluster.words(1).await;
+    cluster.restart(4, words(true)).await;
+    let version = group.membership().borrow().version;
+    let add = Change::AddLearner { node: NodeId(4), address: "node-4".into() };
+    group.change_membership(version, vec![add], false).await.unwrap();
+    assert_eq!(cluster.words(4).await, "first a b");
+    cluster.stores.insert(3, (Disk::another(3), MemorySnapshots::new()));
+    cluster.restart(3, words(true)).await;
+    assert_eq!(cluster.words(3).await, "first a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_voter_prevents_a_skip_unless_it_is_forced_and_follows_when_it_returns() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.crash(3).await;
+    let error = objections(cluster.group(1).skip(&command, false).await.unwrap_err());
+    assert!(error.starts_with("not skipped: node 3 did not answer"), "{error}");
+    cluster.network.cut_off(2);
+    objections(cluster.group(1).skip(&command, true).await.unwrap_err());
+    cluster.network.reconnect(2);
+    cluster.group(1).skip(&command, true).await.unwrap();
+    assert_eq!(cluster.words(2).await, "first a b");
+    // It may reach the command in its own log before it hears of the decision.
+    for _ in 0..2 {
+        cluster.restart(3, words(false)).await;
+        sleep(Duration::from_secs(2)).await;
+    }
+    assert_eq!(cluster.words(3).await, "first a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_has_applied_the_command_objects_and_is_quarantined_if_overruled() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.restart(3, words(true)).await;
+    assert_eq!(cluster.words(3).await, "first a panic b");
+    let error = objections(cluster.group(1).skip(&command, false).await.unwrap_err());
+    assert!(error.starts_with("not skipped: node 3 has applied the command"), "{error}");
+    cluster.group(1).skip(&command, true).await.unwrap();
+    assert!(cluster.group(3).wait_halted().await.contains("quarantined"));
+    assert_eq!(cluster.words(1).await, "first a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_skip_leaves_the_nodes_free_to_apply_the_command_after_a_fix() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.crash(3).await;
+    objections(cluster.group(1).skip(&command, false).await.unwrap_err());
+    cluster.restart_all(|| words(true)).await;
+    assert_eq!(cluster.words(1).await, "first a panic b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_command_that_fails_only_on_replay_is_not_skipped_unasked() {
+    let mut cluster = Cluster::start(|| words(true)).await;
+    cluster.group(1).propose(word("panic")).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    cluster.restart_all(|| words(false)).await;
+    let poison = cluster.supervise(&[1, 2, 3], || words(false)).await;
+    let error = objections(cluster.group(1).skip(&poison.suspects[0], false).await.unwrap_err());
+    assert!(error.contains("node 1 applied the command before its last restart"), "{error}");
+    cluster.group(1).skip(&poison.suspects[0], true).await.unwrap();
+    assert_eq!(cluster.words(2).await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn halted_groups_agree_and_continue_after_one_restart() {
+    let mut cluster = Cluster::start(|| words(false)).await;
+    drop(cluster.group(1).propose_all(["panic", "a"].map(word).into(), None));
+    sleep(Duration::from_secs(5)).await;
+    let (node, poison) = (1..=3).find_map(|node| Some((node, cluster.poison(node)?))).unwrap();
+    assert_eq!((poison.state, Some(poison.description)), (PoisonState::Failed, cluster.group(node).halted()));
+    cluster.group(node).skip(&poison.suspects[0], false).await.unwrap();
+    cluster.restart_all(|| words(false)).await;
+    assert_eq!(cluster.words(1).await, "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_of_two_poison_commands_in_one_entry_needs_its_own_skip() {
+    let mut cluster = Cluster::start(|| words(false)).await;
+    drop(cluster.group(1).propose_all(["panic", "a", "panic"].map(word).into(), None));
+    for _ in 0..2 {
+        let poison = cluster.supervise(&[1, 2, 3], || words(false)).await;
+        cluster.group(1).skip(&poison.suspects[0], false).await.unwrap();
+    }
+    assert_eq!(cluster.words(1).await, "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_commands_of_the_entry_are_suspects_if_the_machine_tracks_none() {
+    let mut cluster = Cluster::start(List::default).await;
+    drop(cluster.group(1).propose_all(["a", "fail", "b"].map(text).into(), None));
+    let poison = cluster.supervise(&[1, 2, 3], List::default).await;
+    assert_eq!(poison.suspects.iter().map(|it| &it.payload).collect::<Vec<_>>(), ["a", "fail", "b"]);
+    cluster.group(1).skip(&poison.suspects[1], false).await.unwrap();
+    assert_eq!(cluster.group(1).query(Read::Linearizable, Bytes::new()).await.unwrap(), "a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_after_errors_ends_by_itself() {
+    let mut cluster = Cluster::start(List::default).await;
+    drop(cluster.group(1).propose(text("fail")));
+    cluster.supervise(&[1, 2, 3], List::default).await;
+    assert!(cluster.group(1).wait_halted().await.contains("asked to fail"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_in_the_same_session_is_not_executed() {
+    let machine = || Router::new().machine(MachineId(1), Sessions::new(words(false)));
+    let routed = |command: Bytes| Bytes::from([&[1], &command[..]].concat());
+    let mut cluster = Cluster::start(machine).await;
+    let open = Command::Open { ttl_ms: 60_000, stamp_ms: 1 }.encode();
+    let opened = cluster.group(1).propose(routed(open)).await.unwrap();
+    let Some(Answer::Opened(session)) = Answer::decode(&opened.slice(1..)) else { panic!("{opened:?}") };
+    let call = |stamp_ms| routed(Call { session, sequence: 1, acked: 1, stamp_ms }.encode(&word("panic")));
+    // The first retry is already in the log when the group halts.
+    drop(cluster.group(1).propose_all(vec![call(2), call(3)], None));
+    let poison = cluster.supervise(&[1, 2, 3], machine).await;
+    cluster.group(1).skip(&poison.suspects[0], false).await.unwrap();
+    let answer = cluster.group(2).propose(call(4)).await.unwrap();
+    assert!(Answer::is_skipped(&answer[1..]), "{answer:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offline_replay_stops_before_a_poison_command_until_it_is_skipped() {
+    for is_skipped in [false, true] {
+        let (mut cluster, command) = Cluster::poisoned().await;
+        if is_skipped {
+            cluster.group(1).skip(&command, false).await.unwrap();
+        }
+        cluster.crash(1).await;
+        let (mut disk, snapshots) = cluster.stores.remove(&1).unwrap();
+        let (recovered, mut machine) = (disk.recover().await.unwrap(), words(false));
+        let replayed = replay(&mut disk, &snapshots, GROUP, &recovered.groups[&GROUP], &mut machine).await;
+        let (gap, words) = (replayed.unwrap().gap, machine.state().words.join(" "));
+        if is_skipped {
+            assert_eq!((gap, words.as_str()), (None, "first a b"));
+        } else {
+            assert!(gap.unwrap().contains("panicked repeatedly while applying command"));
+            assert_eq!(words, "first");
+        }
+    }
+}
