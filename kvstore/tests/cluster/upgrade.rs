@@ -22,6 +22,8 @@ use crate::{
 const FIRST: &str = "bf358fe";
 /// Release 0.2.0, which has all types and cluster version 3.
 const SECOND: &str = "debf896";
+/// Release 0.2.1, which has cluster version 4.
+const THIRD: &str = "8fe12f38";
 
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
@@ -305,8 +307,8 @@ fn rolled_back_under_load(storage: &str) {
 }
 
 /// Nodes of both releases write values of every type and end up with the same state.
-fn types_in_both_releases(storage: &str) {
-    let Some(released) = released(SECOND) else {
+fn types_in_both_releases(release: &str, storage: &str) {
+    let Some(released) = released(release) else {
         return;
     };
     let new = Path::new(program());
@@ -338,6 +340,12 @@ fn types_in_both_releases(storage: &str) {
     end(&cluster, load);
 }
 
+#[cfg(feature = "wal")]
+#[test]
+fn an_upgrade_may_skip_a_release() {
+    types_in_both_releases(SECOND, "wal");
+}
+
 macro_rules! with_storage {
     ($($feature:literal $upgraded:ident $rolled_back:ident $types:ident)*) => {$(
         #[cfg(feature = $feature)]
@@ -355,7 +363,7 @@ macro_rules! with_storage {
         #[cfg(feature = $feature)]
         #[test]
         fn $types() {
-            types_in_both_releases($feature);
+            types_in_both_releases(THIRD, $feature);
         }
     )*};
 }
