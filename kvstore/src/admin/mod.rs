@@ -5,6 +5,7 @@ mod health;
 pub(crate) mod leadership;
 pub(crate) mod membership;
 mod outcome;
+pub(crate) mod poison;
 mod prometheus;
 mod report;
 mod startup;

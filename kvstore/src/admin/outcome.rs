@@ -1,4 +1,5 @@
-//! The JSON result of `KV.LEADER`, `KV.MEMBER` and `KV.SNAPSHOT`. Field names are a stable interface.
+//! The JSON result of `KV.LEADER`, `KV.MEMBER`, `KV.SNAPSHOT` and `KV.SKIP`. Field names are a stable
+//! interface.
 
 use serde::{Deserialize, Serialize};
 

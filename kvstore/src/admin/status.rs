@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use paxos::{
     GroupId, Member, NodeId, Role,
     core::{Standing, Status},
-    node::{GroupStatus, Obstacle},
+    node::{GroupStatus, Obstacle, PoisonState},
 };
 
 use super::{
@@ -94,6 +94,10 @@ fn group_alarms(replica: &Replica, status: &GroupStatus) -> impl Iterator<Item =
     let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
     let alarms = [
         status.halted.as_ref().map(|why| format!("has halted: {why}")),
+        replica.poison().map(|poison| match poison.state {
+            PoisonState::Stalled => format!("is stalled: {}", poison.description),
+            _ => format!("cannot apply slot {}: see 'kvstore skip'", poison.slot),
+        }),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
         (replica.metrics().digest_mismatches.get() > 0)
             .then(|| "has different data here than on another node; rebuild the quarantined node".into()),

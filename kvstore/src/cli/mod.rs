@@ -21,6 +21,7 @@ mod request;
 mod restart;
 mod runtime;
 mod serve;
+mod skip;
 mod status;
 mod systemd;
 mod terminal;

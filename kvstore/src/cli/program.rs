@@ -15,7 +15,7 @@ use super::{
     import, keys, member,
     options::ClientOptions,
     runtime::{block_on, unless_interrupted},
-    serve, status,
+    serve, skip, status,
     terminal::{self, eprint_line},
     values,
 };
@@ -60,6 +60,8 @@ enum Action {
     /// Take snapshots
     #[command(subcommand)]
     Snapshot(admin::SnapshotCommand),
+    /// List or skip a command that crashes or halts every node
+    Skip(skip::SkipOptions),
     /// Save, verify or inspect a backup, which 'serve --restore' turns into a new cluster
     #[command(subcommand)]
     Backup(Box<backup::BackupCommand>),
@@ -135,6 +137,7 @@ fn parse_and_run() -> Result {
         Action::Status { watch, wide, client } => block_on(status::run(&client, watch, wide)),
         Action::Member(action) => block_on(member::run(&action)),
         Action::Snapshot(action) => block_on(admin::snapshot(&action)),
+        Action::Skip(options) => block_on(skip::run(&options)),
         Action::Backup(action) => block_on(backup::run(&action)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options)),

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, may_read_values};
 use paxos::{
-    Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
+    ApplyCommand, Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError,
+    TransferError,
     metrics::GroupMetrics,
-    node::{Answers, Group, GroupStatus, Read},
+    node::{Answers, Group, GroupStatus, Poison, Read, SkipError},
     sessions::Sessions,
 };
 use tokio::{sync::watch, task::spawn_blocking};
@@ -90,6 +91,14 @@ impl Replica {
 
     pub(crate) fn halted(&self) -> Option<String> {
         self.group.halted()
+    }
+
+    pub(crate) fn poison(&self) -> Option<Poison> {
+        self.group.poison().borrow().clone()
+    }
+
+    pub(crate) async fn skip(&self, command: &ApplyCommand, force: bool) -> Result<(), SkipError> {
+        self.group.skip(command, force).await
     }
 
     /// Runs an encoded read command. Like all reads, it is submitted at the call and not when first polled.

@@ -289,7 +289,9 @@ impl Coordinator {
                     "the outcome is unknown: the command may have been executed, or may be later",
                 ),
                 ProposeError::Overloaded { retry_after } => overloaded(*retry_after),
-                ProposeError::TooLarge { .. } => RequestError::Invalid(error.to_string()),
+                ProposeError::TooLarge { .. } | ProposeError::Skipped => {
+                    RequestError::Invalid(error.to_string())
+                }
                 ProposeError::Stopped(_) => RequestError::Loading(format!("{error}{NOT_EXECUTED}")),
                 ProposeError::NotLeader { .. } | ProposeError::Leaving => {
                     self.unavailable(format!("{error}{NOT_EXECUTED}"))

@@ -19,7 +19,7 @@ use super::{
     server::{Groups, Servers, Starting},
     store,
 };
-use crate::net::NodeTls;
+use crate::{admin::poison, net::NodeTls};
 
 /// How long handing over leadership and closing the store may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,6 +66,9 @@ impl Node {
         );
         if let Some(first) = servers.groups.first() {
             servers.background.spawn(log_leader_changes(first.leader()));
+        }
+        for group in &servers.groups {
+            servers.background.spawn(poison::log_suspects(group.clone()));
         }
         let (data_dir, groups, promotion) =
             (config.data_dir.clone(), servers.groups.clone(), servers.promotion());

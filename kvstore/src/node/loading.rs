@@ -7,7 +7,7 @@ use std::{
 
 use paxos::{
     FileSnapshots, GroupId, Slot, SnapshotError, SnapshotHeader, SnapshotSource, SnapshotStore,
-    snapshot::{CheckpointStore, Chunk, Found, Received},
+    snapshot::{CheckpointStore, Chunk, Found, MetadataStore, Received},
 };
 
 use crate::admin::Startup;
@@ -64,5 +64,9 @@ impl SnapshotStore for Tracked<FileSnapshots> {
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         self.0.checkpoints()
+    }
+
+    fn metadata(&self) -> Option<&dyn MetadataStore> {
+        self.0.metadata()
     }
 }

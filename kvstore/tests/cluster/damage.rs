@@ -250,7 +250,7 @@ fn a_node_with_only_damaged_snapshots_recovers_from_its_peers() {
     let writer = Writer::start(&cluster, other);
     cluster.kill(victim);
     let files = files(&cluster.data_dir(victim).join("snapshots"));
-    let files = files.iter().filter(|file| fs::metadata(file).expect("a file").len() > 100);
+    let files = files.iter().filter(|file| file.extension().is_some_and(|kind| kind == "snapshot"));
     let damaged = files.map(|file| {
         let mut contents = fs::read(file).expect("a file");
         let middle = contents.len() / 2;

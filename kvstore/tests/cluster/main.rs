@@ -11,6 +11,8 @@ mod eviction;
 mod failover;
 mod identity;
 mod load;
+#[cfg(feature = "wal")]
+mod poison;
 mod readiness;
 mod released;
 mod restored_settings;

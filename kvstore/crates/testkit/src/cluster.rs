@@ -7,12 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{TIMEOUT, eventually, free_ports, kvstore, signal, wait_for_end};
+use crate::{TIMEOUT, eventually, free_ports, process::wrapped, signal, wait_for_end};
 
 /// The nodes of a cluster, one process each. Dropping it kills them.
 pub struct Cluster {
     pub directory: tempfile::TempDir,
     pub flags: Vec<String>,
+    /// A program and its arguments, through which nodes are started from now on.
+    pub wrapper: Vec<&'static str>,
     pub peers: Vec<u16>,
     pub resp: Vec<u16>,
     pub http: Vec<u16>,
@@ -39,6 +41,7 @@ impl Cluster {
         let mut cluster = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+            wrapper: Vec::new(),
             peers: ports,
             resp,
             http,
@@ -121,8 +124,18 @@ impl Cluster {
             .expect("a log file");
         let args = self.arguments(node);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let child = kvstore(&args).stdout(Stdio::null()).stderr(log).spawn().expect("the node starts");
-        self.nodes[node - 1] = Some(child);
+        let mut command = wrapped(&self.wrapper, &args);
+        self.nodes[node - 1] =
+            Some(command.stdout(Stdio::null()).stderr(log).spawn().expect("the node starts"));
+    }
+
+    /// Starts the nodes whose process has ended by itself, as a supervisor would.
+    pub fn restart_exited(&mut self) {
+        for node in 1..=self.size() {
+            if self.nodes[node - 1].as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(Some(_)))) {
+                self.start_node(node);
+            }
+        }
     }
 
     /// Kills `node` and starts it with `flags`, which replace the extra flags of all later starts.

@@ -19,8 +19,14 @@ pub fn program() -> &'static str {
 
 /// A `kvstore` command that inherits no `KVSTORE_*` variable.
 pub fn kvstore(args: &[&str]) -> Command {
-    let mut command = Command::new(program());
-    command.args(args).stdin(Stdio::null());
+    wrapped(&[], args)
+}
+
+/// Like [`kvstore`], but started through the program and arguments in `wrapper`.
+pub(crate) fn wrapped(wrapper: &[&str], args: &[&str]) -> Command {
+    let words = [wrapper, &[program()], args].concat();
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).stdin(Stdio::null());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("KVSTORE_") {
             command.env_remove(name);

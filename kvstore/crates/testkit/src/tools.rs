@@ -8,6 +8,7 @@ pub fn has_tool(name: &str) -> bool {
     let found = Path::new(name).is_file() || env::split_paths(&path).any(|each| each.join(name).is_file());
     if !found {
         let package = match name {
+            "prlimit" => "util-linux",
             "promtool" => "prometheus",
             "redis-cli" => "redis-tools",
             "xz" => "xz-utils",

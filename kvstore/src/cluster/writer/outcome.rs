@@ -51,6 +51,9 @@ pub(super) enum Attempt {
 impl Attempt {
     pub(super) fn of(outcome: Result<Bytes, ProposeError>) -> Self {
         let bytes = match outcome {
+            Ok(bytes) if Answer::is_skipped(&bytes) => {
+                return Self::Final(Err(WriteError::Proposal(ProposeError::Skipped)));
+            }
             Ok(bytes) => bytes,
             Err(ProposeError::Overloaded { retry_after }) => return Self::Rejected(retry_after),
             Err(ProposeError::Unknown) => return Self::Unknown,
@@ -70,6 +73,8 @@ impl Attempt {
     /// outcome is unknown.
     pub(super) fn into_result(self, maybe_executed: bool) -> WriteResult {
         Err(WriteError::Proposal(match self {
+            // The session rules out that any attempt was executed.
+            Self::Final(Err(WriteError::Proposal(ProposeError::Skipped))) => ProposeError::Skipped,
             Self::Final(Err(WriteError::Proposal(_))) | Self::Rejected(_) | Self::SessionExpired
                 if maybe_executed =>
             {

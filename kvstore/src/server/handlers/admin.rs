@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use kvstore_engine::{CommandError::Syntax, Flags};
-use paxos::{ClusterId, NodeId};
+use paxos::{ClusterId, NodeId, Slot};
 
 use crate::{
     admin::{
         leadership,
         membership::{self, Goal},
-        status,
+        poison, status,
     },
     backup::Header,
     cluster::Replica,
@@ -50,6 +50,13 @@ pub(super) const ROWS: &[Row] = &[
         "Lists and changes the members of the cluster",
     )
     .subcommands(MEMBER),
+    Row::new(
+        "kv.skip",
+        -1,
+        Flags::ADMIN,
+        run_async!(skip),
+        "Lists the commands that this node cannot apply, or skips the one in a slot on all nodes",
+    ),
     Row::new("kv.snapshot", -2, Flags::ADMIN, run_async!(snapshot), "SAVE takes snapshots on this node"),
     Row::new("kv.status", 1, ALWAYS, run_async!(report), "Returns the status of this node")
         .traits(Traits::DIAGNOSTIC),
@@ -90,6 +97,21 @@ async fn snapshot(cx: &mut Context<'_>) -> HandlerResult {
     }
     let outcomes = join_all(options(cx, 2)?.0.iter().map(leadership::save_snapshot)).await;
     cx.json(&outcomes)
+}
+
+/// `KV.SKIP`, `KV.SKIP slot [COMMAND id] [GROUP n] [FORCE]`
+async fn skip(cx: &mut Context<'_>) -> HandlerResult {
+    if cx.args.len() == 1 {
+        return cx.json(&cx.env.cluster.replicas.iter().filter_map(poison::report).collect::<Vec<_>>());
+    }
+    let slot = number::integer(cx.args.get(1)).and_then(|slot| u64::try_from(slot).ok());
+    let slot =
+        slot.map(Slot).ok_or_else(|| invalid!("invalid slot: expected a number that KV.SKIP lists"))?;
+    let id = is(cx.args.get(2), "COMMAND").then(|| String::from_utf8_lossy(cx.args.get(3)));
+    let (replicas, force) = options(cx, if id.is_some() { 4 } else { 2 })?;
+    let [replica] = replicas else { return Err(invalid!("this cluster has several groups; add GROUP n")) };
+    let outcome = poison::skip(replica, slot, id.as_deref(), force).await;
+    cx.json(&[outcome.ok_or_else(|| invalid!("this node is not stuck at such a command; see KV.SKIP"))?])
 }
 
 /// `KV.MEMBER subcommand ... [GROUP n] [FORCE]`

@@ -7,7 +7,11 @@ use std::{
 };
 
 use kvstore_engine::{ClusterVersion, Reply, op};
-use paxos::{ReadError, core::Standing, node::Read};
+use paxos::{
+    ReadError,
+    core::Standing,
+    node::{PoisonState, Read},
+};
 
 use super::users::{Snapshot, Users};
 use crate::{
@@ -102,7 +106,13 @@ impl Auth {
         let version = self.users.version();
         // After a start the local replica may be outdated or empty, so the first read is linearizable.
         let known = self.users.are_known().then(|| self.users.revision());
-        match self.read_users(if known.is_some() { read } else { Read::Linearizable }, known).await {
+        let read = match known {
+            // A replica that is paused before a poison command gets no further until an operator can log in.
+            None if self.is_paused() => LOCAL,
+            None => Read::Linearizable,
+            Some(_) => read,
+        };
+        match self.read_users(read, known).await {
             Ok(Some(snapshot)) => self.users.install(snapshot),
             Ok(None) => {}
             Err(_) => return false,
@@ -111,6 +121,11 @@ impl Auth {
             self.clients.kill(|session| !self.may_stay_connected(session));
         }
         true
+    }
+
+    fn is_paused(&self) -> bool {
+        let poison = self.cluster.replicas.first().and_then(Replica::poison);
+        poison.is_some_and(|poison| poison.state == PoisonState::Paused)
     }
 
     /// `None` if the users are at revision `known`.

@@ -189,7 +189,8 @@ impl Machine {
                 }
             }
             for command in commands {
-                apply_entry(&mut self.store, &mut self.events, &command.payload, buffer)
+                command
+                    .track(|| apply_entry(&mut self.store, &mut self.events, &command.payload, buffer))
                     .map_err(MachineError::new)?;
                 replies.push(if buffer[..] == *write::OK {
                     // `OK`, the most common reply, needs no allocation.

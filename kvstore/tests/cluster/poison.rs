@@ -1,0 +1,80 @@
+//! A command that ends the process on every node, and `kvstore skip`.
+
+use kvstore_testkit::{
+    Cluster, eventually, has_tool, http, run,
+    wire::{Client, command},
+};
+
+/// Without `--max-memory`, nothing keeps this script from exceeding the limit of its process.
+const POISON: &str = "return#string.rep('x',500*2^20)..string.rep('y',500*2^20)";
+
+fn kvstore(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
+    let endpoints: Vec<_> =
+        cluster.resp.iter().map(|port| format!("redis://:secret@127.0.0.1:{port}")).collect();
+    let output = run(&[args, &["--endpoints", &endpoints.join(",")]].concat());
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn client(cluster: &Cluster, node: usize) -> Client {
+    cluster.connect(node);
+    eventually("logging in", || {
+        let mut client = Client::of_node(cluster.resp[node - 1]);
+        let reply = client.say("AUTH secret");
+        if reply.contains("OK") { Ok(client) } else { Err(reply) }
+    })
+}
+
+#[test]
+fn an_operator_skips_a_command_that_aborts_every_node() {
+    if !has_tool("prlimit") {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &[]);
+    assert!(Client::of_node(cluster.resp[0]).say("CONFIG SET requirepass secret").contains("OK"));
+    cluster.wrapper = vec!["prlimit", "--core=0", "--data=471859200"];
+    for node in 1..=3 {
+        cluster.kill(node);
+        cluster.start_node(node);
+    }
+    eventually("writing", || {
+        Some(kvstore(&cluster, &["put", "a", "1"])).filter(|it| it.0 == Some(0)).ok_or(())
+    });
+    let commands = ["SET b 2", &format!("EVAL {POISON} 0"), "SET c 3"].map(command);
+    let mut sender = client(&cluster, 1);
+    sender.send(&commands);
+
+    let listed = eventually("all nodes pause", || {
+        cluster.restart_exited();
+        let (_, listed) = kvstore(&cluster, &["skip"]);
+        if listed.matches(" paused ").count() == 3 { Ok(listed) } else { Err((listed, cluster.log(1))) }
+    });
+    let row: Vec<_> = listed.lines().nth(1).unwrap().split_whitespace().collect();
+    assert_eq!(
+        row[5..7],
+        ["EVAL", &format!("\"{}...\"", POISON.as_bytes()[..48].escape_ascii())],
+        "{listed}"
+    );
+    let slot = row[3];
+    assert!(cluster.log(1).contains(&format!("in slot {slot} is EVAL")), "{}", cluster.log(1));
+    let probe = |path| http::get(cluster.http[0], path).unwrap().status;
+    assert_eq!((probe("/livez"), probe("/readyz")), (200, 503));
+    assert!(Client::of_node(cluster.resp[0]).say(&format!("KV.SKIP {slot}")).contains("NOAUTH"));
+    assert_eq!(kvstore(&cluster, &["skip", "1"]).0, Some(3));
+
+    assert_eq!(
+        kvstore(&cluster, &["skip", slot]),
+        (Some(0), format!("Skipped the command in slot {slot} of group 0.\n"))
+    );
+    for node in 1..=3 {
+        eventually("reading", || {
+            let reply = client(&cluster, node).say("EXISTS a b c");
+            if reply.trim_start_matches(':').trim() == "3" { Ok(()) } else { Err(reply) }
+        });
+    }
+
+    cluster.kill(1);
+    let (backup, directory) = (cluster.directory.path().join("backup"), cluster.data_dir(1));
+    let saved = run(&["backup", "save", backup.to_str().unwrap(), "--data-dir", directory.to_str().unwrap()]);
+    let said = String::from_utf8_lossy(&[saved.stdout, saved.stderr].concat()).into_owned();
+    assert!(saved.status.success() && said.contains("3 keys") && !said.contains("omitted"), "{said}");
+}
