@@ -15,7 +15,7 @@ const MAX_FAILURES: u32 = 2;
 pub(crate) enum Cause {
     /// The process ended during the call.
     Crash,
-    /// The process ended during a call that had raised the alarm for taking too long.
+    /// The call raised the alarm for taking too long, and then failed or never returned.
     Stall,
     Panic,
     /// The machine returned an error, which may be a local fault such as a full disk.
@@ -26,7 +26,7 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Crash => "the process died",
-            Self::Stall => "the state machine did not return",
+            Self::Stall => "the state machine stalled",
             Self::Panic => "the state machine panicked",
             Self::Error => "the state machine failed",
         })
@@ -85,9 +85,13 @@ pub(crate) struct Progress {
 impl Progress {
     /// Counts an unfinished attempt as a failure, and returns it.
     pub(crate) fn count_failure(&mut self) -> Option<Attempt> {
-        let attempt = self.attempt.take()?;
-        let is_repeated = self.suspect.is_some_and(|suspect| suspect.includes(&attempt));
-        self.failures = if is_repeated { self.failures.saturating_add(1) } else { 1 };
+        let mut attempt = self.attempt.take()?;
+        let earlier = self.suspect.filter(|suspect| suspect.includes(&attempt));
+        self.failures = if earlier.is_some() { self.failures.saturating_add(1) } else { 1 };
+        // An operator need not wait for the alarm again before the next restart.
+        if earlier.is_some_and(|earlier| earlier.cause == Cause::Stall) {
+            attempt.cause = Cause::Stall;
+        }
         (self.suspect, self.has_paused) = (Some(attempt), false);
         Some(attempt)
     }
@@ -146,6 +150,14 @@ mod tests {
         fail(&mut progress, 10, 20, None);
         let repeated = fail(&mut progress, 15, 15, Some(4)).unwrap();
         assert_eq!(alloc::format!("{repeated}"), "command 0.0.4 in slot 15");
+    }
+
+    #[test]
+    fn a_stall_remains_the_cause_when_the_next_attempt_is_cut_short() {
+        let stalled = Attempt { first: Slot(5), last: Slot(6), command: None, cause: Cause::Stall };
+        let mut progress = Progress { attempt: Some(stalled), ..Progress::default() };
+        progress.count_failure();
+        assert_eq!(fail(&mut progress, 5, 5, Some(1)).unwrap().cause, Cause::Stall);
     }
 
     #[test]

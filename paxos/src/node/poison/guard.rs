@@ -240,7 +240,9 @@ impl Guard {
 
     #[cold]
     fn fail(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
-        let Some(place) = self.record(cause) else { return error };
+        // A machine may end a stall with an error, at a timeout of its own.
+        let has_stalled = lock(&self.state).running.is_some_and(|(_, took)| took >= STALL);
+        let Some(place) = self.record(if has_stalled { Cause::Stall } else { cause }) else { return error };
         let mut state = lock(&self.state);
         (state.running, state.reached) = (None, state.reached.max(place.first.previous()));
         let error = MachineError(format!("{} (while applying {place})", error.0));
