@@ -11,7 +11,7 @@ use paxos_transports::{Tcp, TcpConfig};
 const CLUSTER: &str = "orders";
 const GROUP: GroupId = GroupId(1);
 const USAGE: &str = "orders bootstrap|serve ID ADDRESS DIRECTORY [FILE] | restock|order ADDRESSES ITEM COUNT | stock ADDRESSES ITEM";
-const CONSOLE: &str = "add ID ADDRESS, promote ID, remove ID, backup PATH, checkpoint, verify, vacuum, compare, fingerprint, status";
+const CONSOLE: &str = "add ID ADDRESS, promote ID, remove ID, backup PATH, checkpoint, verify, vacuum, compare, fingerprint, poison, skip SLOT, status";
 type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
 
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -89,7 +89,8 @@ async fn serve(bootstrap: bool, id: NodeId, address: &str, data: &Path, file: &[
 
 /// Executes a line that the operator typed on the node's standard input.
 async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fallible<String> {
-    if line != "status" {
+    let poison = group.poison().borrow().clone();
+    if line != "status" && poison.is_none() {
         // Waits for a leader, and for this node to have the latest membership and data.
         group.read_barrier().await?;
     }
@@ -108,6 +109,11 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
         ["vacuum"] => database.vacuum().await?,
         ["compare"] => return Ok(database.fingerprint_replicas(group).await?.to_string()),
         ["fingerprint"] => return Ok(database.fingerprint().await?.to_string()),
+        ["poison"] => return Ok(poison.map_or("none".into(), |poison| poison.description)),
+        ["skip", slot] => match &poison.map(|poison| poison.suspects).unwrap_or_default()[..] {
+            [command] if command.slot.0 == slot.parse::<u64>()? => group.skip(command, false).await?,
+            _ => Err("this node is not stuck at a single command in that slot")?,
+        },
         ["status"] => {
             let status = group.status().await;
             return Ok(format!("{:?} {} {:x?}", status.replica.standing, status.applied, status.digest));

@@ -92,7 +92,7 @@ impl<S: SqlService> SqlMachine<S> {
         let failure =
             |error| MachineError(format!("slot {}: {}", command.slot, failure(&self.readers, error).0));
         if let Some(migration) = Migration::decode(&command.payload) {
-            let outcome = writer.migrate::<S>(&migration, watch).map_err(failure)?;
+            let outcome = command.track(|| writer.migrate::<S>(&migration, watch)).map_err(failure)?;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
         }
         self.dispatcher.apply(command, |command| writer.apply::<S>(command, watch).map_err(failure))

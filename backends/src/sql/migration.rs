@@ -169,7 +169,10 @@ pub(super) async fn propose_idempotent(group: &Group, payload: Bytes) -> Result<
         match group.propose(command.clone()).await {
             result @ (Ok(_)
             | Err(
-                ProposeError::Stopped(_) | ProposeError::Leaving | ProposeError::TooLarge { .. },
+                ProposeError::Stopped(_)
+                | ProposeError::Leaving
+                | ProposeError::Skipped
+                | ProposeError::TooLarge { .. },
             )) => {
                 return result;
             }

@@ -35,7 +35,8 @@ pub struct Options {
     /// The limits of the exactly-once sessions.
     pub sessions: Limits,
     /// Slots whose commands no version of the service can decode: see
-    /// [`Dispatcher::skip_slots`](paxos::typed::Dispatcher::skip_slots).
+    /// [`Dispatcher::skip_slots`](paxos::typed::Dispatcher::skip_slots). To skip any other command, use
+    /// [`Group::skip`](paxos::Group::skip).
     pub skip_slots: Vec<Slot>,
 }
 

@@ -92,6 +92,11 @@ async fn operate(group: &Group, line: &str) -> Result<String, Box<dyn std::error
             return Ok(format!("{:?} {} {:x?}", status.replica.standing, status.applied, status.digest));
         }
         ["halted"] => return Ok(group.halted().ok_or("running")?),
+        ["paused"] => return Ok(group.status().await.halted.ok_or("running")?),
+        ["skip"] => {
+            let poison = group.poison().borrow().clone().ok_or("no poison")?;
+            group.skip(&poison.suspects[0], false).await?;
+        }
         _ => panic!("unknown request: {line}"),
     }
     Ok("ok".into())
@@ -151,7 +156,7 @@ fn terminate_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn three_replicas_in_an_endless_command_obey_sigterm_and_halt_at_their_timeout() {
+fn three_replicas_in_an_endless_command_obey_sigterm_halt_at_their_timeout_and_skip_it() {
     let mut cluster = start(program, TABLE);
     call(&cluster, "INSERT INTO t VALUES (1, 'acknowledged')").unwrap();
     cluster.wait_for_equal_digests();
@@ -181,4 +186,18 @@ fn three_replicas_in_an_endless_command_obey_sigterm_and_halt_at_their_timeout()
         assert_eq!(sqlite(&cluster.path(id).join("orders.db"), "SELECT v FROM t"), "acknowledged");
     }
     terminate_all(&mut cluster);
+
+    (1..=3).for_each(|id| cluster.start("serve", id));
+    for process in cluster.processes.values_mut() {
+        eventually(|| {
+            let why = process.console("paused");
+            if why.starts_with("paused before command") { Ok(()) } else { Err(why) }
+        });
+    }
+    cluster.operate("skip", "no poison");
+    call(&cluster, "INSERT INTO t VALUES (3, 'later')").unwrap();
+    cluster.wait_for_equal_digests();
+    for id in 1..=3 {
+        assert_eq!(sqlite(&cluster.path(id).join("orders.db"), "SELECT v FROM t"), "acknowledged later");
+    }
 }
