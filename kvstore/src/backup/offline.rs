@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_engine::{Machine, events::Feed, session_limits};
+use kvstore_engine::{Machine, ReplyBudget, events::Feed, session_limits};
 use paxos::{
     FileSnapshots, GroupId, SnapshotError, StorageError,
     replay::{ReplayError, Replayed, replay},
@@ -103,7 +103,8 @@ pub async fn save_directory<W: Write>(
                 .map_err(failed("reading the value store of", directory))?,
             None => Machine::default(),
         };
-        let mut machine = Sessions::with_limits(machine, session_limits());
+        let mut machine =
+            Sessions::with_limits(machine.with_reply_budget(ReplyBudget::OFFLINE), session_limits());
         let stored = recovered.groups.get(&GroupId(group)).cloned().unwrap_or_default();
         let replayed = replay(&mut storage, &snapshots, GroupId(group), &stored, &mut machine).await;
         let replayed = replayed.map_err(|cause| DirectoryError::Group { group, cause })?;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_engine::{NodeAddresses, events::Feed, session_limits};
+use kvstore_engine::{NodeAddresses, ReplyBudget, events::Feed, session_limits};
 use paxos::{
     GroupId, Member, Membership, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions,
 };
@@ -28,7 +28,7 @@ use crate::{
     net::{self, ListenerKind, Listeners, NodeTls},
     resp::Limits,
     server::{self, Server, http},
-    settings::{Settings, Tuning},
+    settings::{Settings, Tuning, cgroup},
     values::{ValueDirectory, ValueStore},
 };
 
@@ -66,6 +66,7 @@ impl Groups {
         let membership = Membership::new(voters.map(|(id, address)| Member::voter(NodeId(id), address)));
         let mut groups = Vec::new();
         for (id, machine) in (0..).zip(by_group) {
+            let machine = machine.with_reply_budget(reply_budget(config));
             // Sessions make the server's retries idempotent.
             let machine = Sessions::with_limits(machine, session_limits());
             let group = if membership.members.is_empty() {
@@ -241,6 +242,13 @@ impl Promotion {
     pub(super) fn finish(&self) {
         self.0.cluster.availability.awaits_promotion.store(false, Relaxed);
     }
+}
+
+/// A dropped reply may hold a popped element, so the node drops those of its own clients only where they would
+/// otherwise exhaust its container.
+fn reply_budget(config: &Config) -> ReplyBudget {
+    let local_bytes = cgroup::memory_limit().and_then(|limit| usize::try_from(limit / 8).ok());
+    ReplyBudget::serving(NodeId(config.id), local_bytes.unwrap_or(usize::MAX))
 }
 
 fn group_error(config: &Config, group: u32, error: NodeError) -> Cause {

@@ -54,6 +54,7 @@ pub use self::{
         database::{Database, Page},
         interleaved::{InterleavedReads, ReadBatch},
         replay::Replay,
+        reply_budget::ReplyBudget,
         residency::{Prefetch, may_read_values},
         restore::{BackupRecord, restore_record, try_restore_record},
         state_machine::{Machine, session_limits},

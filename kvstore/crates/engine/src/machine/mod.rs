@@ -6,6 +6,7 @@ pub(crate) mod interleaved;
 pub(crate) mod memory;
 mod reader;
 pub(crate) mod replay;
+pub(crate) mod reply_budget;
 pub(crate) mod residency;
 pub(crate) mod restore;
 pub(crate) mod snapshot;

@@ -19,6 +19,7 @@ use super::{
     interleaved::InterleavedReads,
     memory::GroupMemory,
     reader::{Reader, answer_observed},
+    reply_budget::{DROPPED, ReplyBudget},
     residency::{self, Prefetch},
     snapshot,
     tier::{Access, Tier},
@@ -60,6 +61,7 @@ pub struct Machine {
     applied: Slot,
     /// Replies are written here and then split off.
     replies: RefCell<BytesMut>,
+    reply_budget: ReplyBudget,
     /// The events of the current batch.
     events: EventBuffer,
     feed: Feed,
@@ -100,6 +102,13 @@ impl Machine {
     pub fn open_read_only(cache: &ValueCache, group: u32) -> io::Result<Self> {
         let (tier, store, applied) = Tier::open(cache, group, Access::ReadOnly)?;
         Ok(Self { store, applied, tier: Some(tier), ..Self::default() })
+    }
+
+    /// Makes the machine replace large replies with an error once a run of commands has used up `budget`.
+    #[must_use]
+    pub const fn with_reply_budget(mut self, budget: ReplyBudget) -> Self {
+        self.reply_budget = budget;
+        self
     }
 
     /// Runs `read`, unless it needs a value that is only on disk. In that case it returns a copy of the
@@ -180,6 +189,7 @@ impl Machine {
         prepare(buffer);
         // Reads are registered before their writes are proposed.
         let has_reads = !self.interleaved.is_empty();
+        let (mut budget, has_caught_up) = (self.reply_budget, self.has_caught_up.get());
         for commands in chosen.commands.chunks(PREFETCH_BATCH) {
             if commands.len() > 1 {
                 let keys = || commands.iter().filter_map(|command| likely_key(&command.payload));
@@ -196,8 +206,11 @@ impl Machine {
                     // `OK`, the most common reply, needs no allocation.
                     buffer.clear();
                     Bytes::from_static(write::OK)
-                } else {
+                } else if budget.admit(has_caught_up.then_some(command.id.node), buffer.len()) {
                     buffer.split().freeze()
+                } else {
+                    buffer.clear();
+                    Bytes::from_static(DROPPED)
                 });
                 if has_reads && let Some(tag) = codec::header(&command.payload).client {
                     self.interleaved.run_after(tag, &self.store, self.feed.lookups());
@@ -210,7 +223,7 @@ impl Machine {
             self.feed.record_loss();
         }
         if self.events.len() > 0 {
-            self.feed.send(self.events.take(), self.has_caught_up.get());
+            self.feed.send(self.events.take(), has_caught_up);
         }
         Ok(())
     }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use kvstore_lua::sha1;
-use paxos::StateMachine;
+use paxos::{ApplyCommand, Ballot, Chosen, NodeId, ProposalId, Slot, StateMachine};
 
 use super::workload::Workload;
 use crate::{
-    ClusterVersion,
+    ClusterVersion, Machine, ReplyBudget,
     eviction::{EvictionPolicy, UsageTracker},
     op,
     testing::{Drive, Replica, encoded},
@@ -235,4 +235,25 @@ fn one_of_several_groups_creates_only_its_share_of_the_free_memory_at_once() {
     assert_eq!(accepted, 30);
     assert!(limit(&mut replica, 100 * MIB, policy, 0));
     assert_eq!(replica.ask("SET k v"), "+OK");
+}
+
+#[test]
+fn a_run_keeps_large_replies_only_for_waiting_clients_and_within_their_budget() {
+    let mut replica = Replica::new();
+    call(&mut replica, &["SET", "big", &"x".repeat(4 << 20)]);
+    let kept = |proposer, has_caught_up| {
+        let machine = Machine::with_store(replica.machine.store().clone(), Slot::ZERO);
+        let mut machine = machine.with_reply_budget(ReplyBudget::serving(NodeId(1), 48 << 20));
+        if has_caught_up {
+            machine.mark_caught_up();
+        }
+        let payload = crate::codec::encoded(0, op::GETEX.code, [&b"big"[..]]).freeze();
+        let id = ProposalId { node: NodeId(proposer), ..ProposalId::default() };
+        let commands = vec![ApplyCommand { slot: Slot(1), ballot: Ballot::ZERO, id, payload }; 20];
+        let mut replies = Vec::new();
+        machine.apply(Chosen { upto: Slot(1), commands: &commands }, &mut replies).unwrap();
+        assert!(replies[19].starts_with(b"-UNKNOWN the command was executed"));
+        replies.iter().filter(|reply| reply.starts_with(b"$")).count()
+    };
+    assert_eq!([kept(1, true), kept(2, true), kept(1, false)], [12, 8, 8]);
 }
