@@ -42,6 +42,9 @@ const MAX_MEMORY_HELP: &str = "The memory limit for keys and values, such as 500
 /// Stands for `--max-memory auto`.
 const AUTO_MAX_MEMORY: u64 = u64::MAX;
 
+/// Even in a small container, client buffers hold a few values of the maximum size.
+const MIN_DERIVED_BUFFER_BYTES: u64 = 64 << 20;
+
 /// The flags of `serve`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "'kvstore serve --help' lists all flags.", after_long_help = "")]
@@ -306,8 +309,14 @@ fn max_memory(text: &str) -> Result<u64, String> {
     if text == "auto" { Ok(AUTO_MAX_MEMORY) } else { size::parse(text) }
 }
 
-/// Derives the memory limit from that of the cgroup, or warns if the given one does not fit.
+/// Lowers the default for client buffers to fit the cgroup. Derives the memory limit from that of the cgroup,
+/// or warns if the given one does not fit.
 fn fit_to_cgroup(config: &mut Config) {
+    let buffers = &mut config.server.waiting.all_clients;
+    if let Some(limit) = cgroup::memory_limit().filter(|_| *buffers == Options::default().waiting.all_clients)
+    {
+        *buffers = (limit / 4).clamp(MIN_DERIVED_BUFFER_BYTES, *buffers);
+    }
     // `--max-memory` also counts values on disk, which the cgroup does not limit.
     let Some(limit) = cgroup::memory_limit().filter(|_| config.value_cache == 0) else { return };
     let (max_memory, fitting) = (&mut config.server.room.max_memory, cgroup::max_memory_within(limit));
