@@ -1,6 +1,6 @@
 //! The keys and values of one database, organized by hash slot.
 
-use std::{hint::black_box, mem};
+use std::{convert::Infallible, hint::black_box, mem};
 
 use triomphe::Arc;
 
@@ -11,7 +11,7 @@ use super::{
     prefetch::{PREFETCH_BATCH, prefetch_records},
     record::{Contribution, HashedKey, POSITION_BITS, Record},
     slot::HashSlot,
-    string::{MAX_FLAT_BYTES, StringRef},
+    string::{MAX_FLAT_BYTES, StringBuf, StringRef},
     tables::Tables,
     tier::{Blob, Disk, Pins},
     undo::{Mark, Undo, UndoLog},
@@ -382,6 +382,37 @@ impl Keyspace {
         match record.kind() {
             Kind::String => self.put_string(key, record.string(&Pins::default()), self.revision, expires_at),
             kind => self.put_tables(key, kind, record.to_tables(), self.revision, expires_at),
+        }
+    }
+
+    /// Gives `key`, a fresh copy of `record`, memory of its own, as it would have after loading a snapshot.
+    /// Values on disk stay shared, since loading them needs no memory.
+    pub(crate) fn unshare(&mut self, record: &Record, key: &[u8]) {
+        if self.disk().is_some() {
+            return;
+        }
+        let (pins, expires_at) = (Pins::bulk(), record.expires_at());
+        match (record.kind(), record.string(&pins)) {
+            (_, StringRef::Chunked(chunks, _)) => {
+                let mut string = StringBuf::default();
+                string.pad(chunks.len());
+                let Ok(()) = chunks.visit_pieces(|offset, piece| {
+                    string.write(offset, piece);
+                    Ok::<_, Infallible>(())
+                });
+                self.put_string(key, string.view(), self.revision, expires_at);
+            }
+            (Kind::String, _) => {}
+            (kind, _) => {
+                let mut tables = Tables::new(kind);
+                for table in 0..kind.tables() {
+                    let Ok(()) = record.tables(&pins).table(table).visit_all(|row| {
+                        tables[table].push(row.key, row.value);
+                        Ok::<_, Infallible>(())
+                    });
+                }
+                self.put_tables(key, kind, tables, self.revision, expires_at);
+            }
         }
     }
 

@@ -1,12 +1,13 @@
 //! Commands that inspect, delete, copy and rename keys of any type.
 
 use crate::commands::prelude::*;
+use crate::spec::ClusterVersion;
 
 operations! {
     group = "generic";
 
     /// Copies a value and its TTL to another key.
-    COPY = writes(309, copy).named("copy", -3, Keys::TWO).deny_oom()
+    COPY = writes(309, copy).named("copy", -3, Keys::TWO).deny_oom().slow()
         .access_first_and_rest(key::READ, key::OVERWRITE);
     /// Deletes keys.
     DEL = writes(9, del).named("del", -2, Keys::ALL).access(key::REMOVE);
@@ -82,6 +83,11 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
                 // The copy shares its chunks, but snapshots and backups hold both strings in full.
                 ctx.charge(cost::STRING_PASS, record.string_len());
                 store_as_new(ctx, &record, to);
+                // A limit counts shared memory in full. Without one, sharing would let a node hold a state that it
+                // cannot load again.
+                if ctx.version() >= ClusterVersion::V5 && ctx.store().memory_limit().is_none() {
+                    ctx.keyspace_mut().unshare(&record, to);
+                }
                 ctx.notify(Classes::GENERIC, "copy_to", to);
             }
             may_write

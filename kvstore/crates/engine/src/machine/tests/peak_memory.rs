@@ -7,7 +7,7 @@ use paxos::{Slot, StateMachine};
 
 use crate::{
     Machine,
-    testing::{new_store, saved},
+    testing::{Replica, new_store, saved},
 };
 
 const KEYS: u64 = 2_000;
@@ -49,4 +49,20 @@ fn a_snapshot_releases_old_values_as_it_writes_them() {
     let source = filled().snapshot().unwrap();
     let extra = measure(|| source.write_to(&mut Retain(Vec::new())).unwrap()).bytes_max;
     assert!(extra < DATA_BYTES / 10, "{extra} bytes");
+}
+
+#[test]
+fn without_a_memory_limit_copies_occupy_the_memory_that_loading_them_needs() {
+    let mut replica = Replica::new();
+    for row in 0..250_u32 {
+        replica.call(&[b"APPEND", b"string", &VALUE]);
+        replica.call(&[b"HSET", b"hash", &row.to_le_bytes(), &VALUE]);
+    }
+    for key in ["string", "hash"] {
+        let held = measure(|| replica.check(&[(&format!("COPY {key} copy-of-{key}"), ":1")])).bytes_current;
+        assert!(held >= 1_000_000, "{key}: {held} bytes");
+    }
+    let mut restored = Machine::default();
+    restored.restore(Slot(1), &mut &saved(&replica.machine)[..]).unwrap();
+    assert_eq!(restored.digest(), replica.machine.digest());
 }
