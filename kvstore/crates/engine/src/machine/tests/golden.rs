@@ -56,3 +56,9 @@ fn released_cluster_versions_behave_as_recorded() {
         [0xa80c_1bf2_593e_f17d, 0xa735_8448_2461_2605, 0x77ed_8e32_316e_43be, 0x0e42_1bc0_e7e8_2ab6]
     );
 }
+
+/// These values may be updated for a deliberate change until cluster version 5 is released.
+#[test]
+fn cluster_version_5_behaves_as_recorded() {
+    assert_eq!(fingerprint(5), [0, 0, 0, 0]);
+}
