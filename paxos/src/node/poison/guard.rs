@@ -171,6 +171,8 @@ impl Guard {
             self.poison.send_if_modified(|poison| poison.take().is_some());
         }
         self.records_commands.store(special.is_some(), Relaxed);
+        // A machine may have turned the error of a tracked command into a reply.
+        self.executing[0].store(0, Relaxed);
         state.running = Some((Attempt { first, last, command: None, cause: Cause::Crash }, Duration::ZERO));
         Admission::Apply { skipped }
     }
