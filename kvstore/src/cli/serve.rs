@@ -456,7 +456,9 @@ mod tests {
         let matches =
             ServeOptions::augment_args(clap::Command::new("serve")).get_matches_from(["serve", "--id=1"]);
         let config = ServeOptions::from_arg_matches(&matches).unwrap().node_config().unwrap();
-        assert_eq!(format!("{config:#?}"), format!("{:#?}", Config::new(1, "kvstore-data")));
+        // An embedded node shares its container with the rest of the program.
+        let embedded = Config { derives_max_memory: true, ..Config::new(1, "kvstore-data") };
+        assert_eq!(format!("{config:#?}"), format!("{embedded:#?}"));
     }
 
     #[test]

@@ -31,7 +31,10 @@ fn connect(cluster: &Cluster, node: usize) -> Client {
 /// Writes keys in one pipeline, and returns the errors.
 fn write(client: &mut Client, prefix: &str, keys: Range<usize>, options: &str) -> Vec<String> {
     let value = "x".repeat(VALUE_BYTES);
-    let commands: Vec<_> = keys.map(|key| command(&format!("SET {prefix}{key} {value}{options}"))).collect();
+    let mut commands: Vec<_> =
+        keys.map(|key| command(&format!("SET {prefix}{key} {value}{options}"))).collect();
+    // Each change of group costs a commit.
+    commands.sort_by_key(|command| kvstore::engine::hash_slot(&command[1]));
     client.send(&commands);
     commands.iter().map(|_| client.reply().to_string()).filter(|reply| reply != "+OK").collect()
 }
