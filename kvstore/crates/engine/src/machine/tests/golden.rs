@@ -60,5 +60,8 @@ fn released_cluster_versions_behave_as_recorded() {
 /// These values may be updated for a deliberate change until cluster version 5 is released.
 #[test]
 fn cluster_version_5_behaves_as_recorded() {
-    assert_eq!(fingerprint(5), [0, 0, 0, 0]);
+    assert_eq!(
+        fingerprint(5),
+        [0xccd1_71a0_030e_b5a8, 0xd811_4867_4e3d_3050, 0x0d29_7098_4e46_7a89, 0x81b6_44e5_4b92_1996]
+    );
 }
