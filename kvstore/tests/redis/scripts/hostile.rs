@@ -7,8 +7,8 @@ use kvstore_testkit::Cluster;
 use redis::{ErrorKind, Value, cmd};
 
 /// Uses all but one million of the budget's 256 million cost units. Spending them on real work would take
-/// minutes in a debug build. A copy of the list costs a million units for its memory, but is copy-on-write
-/// and fast.
+/// minutes in a debug build. A copy of the list costs a million units for its memory, but with a memory
+/// limit it is copy-on-write and fast.
 const USE_MOST_OF_THE_BUDGET: &str =
     "for i = 1, 255 do redis.call('copy', 'list', 'copy') redis.call('del', 'copy') end";
 
@@ -45,7 +45,7 @@ const HOSTILE: &[(&str, &str)] = &[
 
 #[test]
 fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
-    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let cluster = Cluster::start(1, &["--storage", "memory", "--max-memory", "4gb"]);
     let mut client = cluster.connect(1);
     // This timeout is only meant to catch a hang.
     client.set_read_timeout(Some(Duration::from_mins(2))).expect("a timeout");

@@ -184,10 +184,12 @@ fn an_infinite_loop_is_stopped_and_rolled_back() {
     }
 }
 
-/// The copies share their memory at first, which makes this test fast.
+/// With a memory limit, the copies share their memory at first, which makes this test fast.
 #[test]
 fn a_script_or_transaction_adds_at_most_two_gigabytes() {
     let mut replica = Replica::new();
+    let limit = (16_u64 << 30).to_string();
+    replica.apply(encoded(crate::op::LIMIT_MEMORY, &[&limit, &limit, &limit, "0"]));
     let element = vec![b'x'; 1_000_000];
     replica.call(&[b"RPUSH", b"l", &element, &element]);
     let script = |count| format!("for i = 1, {count} do redis.call('COPY', 'l', i) end");
