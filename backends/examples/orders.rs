@@ -94,7 +94,7 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
         // Waits for a leader, and for this node to have the latest membership and data.
         group.read_barrier().await?;
     }
-    let members = group.membership().borrow().clone();
+    let (now, members) = (group.status().await, group.membership().borrow().clone());
     let change = |change| group.change_membership(members.version, vec![change], false);
     match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["add", id, at] => {
@@ -114,10 +114,7 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
             [command] if command.slot.0 == slot.parse::<u64>()? => group.skip(command, false).await?,
             _ => Err("this node is not stuck at a single command in that slot")?,
         },
-        ["status"] => {
-            let status = group.status().await;
-            return Ok(format!("{:?} {} {:x?}", status.replica.standing, status.applied, status.digest));
-        }
+        ["status"] => return Ok(format!("{:?} {} {:x?}", now.replica.standing, now.applied, now.digest)),
         _ => Err(format!("expected {CONSOLE}"))?,
     }
     Ok("ok".into())

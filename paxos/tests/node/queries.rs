@@ -293,6 +293,8 @@ async fn a_running_query_delays_no_barrier_and_ends_when_the_node_stops() {
     let database = Database::default();
     let (node, group) = alone(threaded(), database.serial()).await;
     group.propose(text("a")).await.unwrap();
+    // The entry that records the disk would otherwise wait for the scan, and the barrier for that entry.
+    group.membership().wait_for(|members| members.members[0].storage.is_some()).await.unwrap();
     let applied = group.read_barrier().await.unwrap();
     let scan = group.query(STALE, text("scan"));
     database.until_scans_run(1).await;
