@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::report::{GroupReport, Report};
 
+/// The end of the alarm of a group that has halted at a poison command.
+pub(super) const SKIP_ADVICE: &str = "see 'kvstore skip'";
+
 /// The health of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -38,13 +41,18 @@ impl Verdict {
         }
         let worst =
             groups.values().filter_map(|replicas| assess_group(replicas)).max_by_key(|(health, _)| *health);
-        let alarm = reports.iter().find_map(|report| Some((report.node_id, report.alarms.first()?)));
-        let (health, text) = match (worst, alarm) {
-            (None, _) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
-            (Some((Health::Good, text)), Some((node, alarm))) => {
+        let alarms = || reports.iter().flat_map(|it| it.alarms.iter().map(|alarm| (it.node_id, alarm)));
+        let poison = alarms().find(|(_, alarm)| alarm.ends_with(SKIP_ADVICE));
+        let (health, text) = match (worst, alarms().next(), poison) {
+            (None, ..) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
+            (Some((Health::Good, text)), Some((node, alarm)), _) => {
                 (Health::Warning, format!("{text}; but node {node}: {alarm}"))
             }
-            (Some(worst), _) => worst,
+            // Paused nodes count as down, but they are running and their data is intact.
+            (Some((Health::Down, _)), _, Some((node, alarm))) => {
+                (Health::Down, format!("on node {node}, {alarm}"))
+            }
+            (Some(worst), ..) => worst,
         };
         Self { health, text }
     }

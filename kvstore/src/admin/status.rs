@@ -9,6 +9,7 @@ use paxos::{
 };
 
 use super::{
+    health::SKIP_ADVICE,
     report::{BallotReport, FetchReport, FullReport, GroupReport, HashReport, MemberReport, Report},
     warnings::identity_warnings,
 };
@@ -96,7 +97,7 @@ fn group_alarms(replica: &Replica, status: &GroupStatus) -> impl Iterator<Item =
         status.halted.as_ref().map(|why| format!("has halted: {why}")),
         replica.poison().map(|poison| match poison.state {
             PoisonState::Stalled => format!("is stalled: {}", poison.description),
-            _ => format!("cannot apply slot {}: see 'kvstore skip'", poison.slot),
+            _ => format!("cannot apply slot {}: {SKIP_ADVICE}", poison.slot),
         }),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
         (replica.metrics().digest_mismatches.get() > 0)

@@ -56,6 +56,9 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     );
     let slot = row[3];
     assert!(cluster.log(1).contains(&format!("in slot {slot} is EVAL")), "{}", cluster.log(1));
+    let (_, status) = kvstore(&cluster, &["status"]);
+    assert!(status.contains(&format!("on node 1, group 0 cannot apply slot {slot}")), "{status}");
+    assert!(!status.contains("--restore"), "{status}");
     let probe = |path| http::get(cluster.http[0], path).unwrap().status;
     assert_eq!((probe("/livez"), probe("/readyz")), (200, 503));
     assert!(Client::of_node(cluster.resp[0]).say(&format!("KV.SKIP {slot}")).contains("NOAUTH"));
