@@ -20,7 +20,8 @@ unsafe extern "C" {
 /// `mi_option_purge_delay`, in milliseconds.
 const PURGE_DELAY: c_int = 15;
 
-/// How often free memory is returned. Under load, most of it is reused sooner.
+/// How often free memory is returned, unless the process is close to its cgroup's limit. Under load, most of it
+/// is reused sooner.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Starts a thread that periodically returns free memory to the operating system.
@@ -29,7 +30,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// keys expire. It also purges nothing while the process is idle, and can miss concurrent frees.
 pub(crate) fn return_memory() {
     let purge = || loop {
-        thread::sleep(PERIOD);
+        kvstore::settings::wait_for_memory_pressure(PERIOD);
         // SAFETY: `mi_collect` may be called at any time, from any thread.
         unsafe { mi_collect(true) }
     };

@@ -11,7 +11,7 @@ mod table;
 mod tuning;
 
 #[doc(hidden)]
-pub use self::tuning::Tuned;
+pub use self::{cgroup::wait_for_memory_pressure, tuning::Tuned};
 pub use self::{
     keyspace_events::KeyspaceEvents,
     options::{AccessOptions, BufferLimits, ClusterMode, Options, QuotaLimits, UpgradeOptions},
