@@ -161,7 +161,7 @@ impl Demo {
                 _ = poll.tick() => {
                     self.report_exits();
                     self.report_leader().await;
-                    if !has_started && self.leader.is_some() {
+                    if !has_started && self.leader.is_some() && self.has_settled().await {
                         has_started = true;
                         self.print_banner().await;
                     }
@@ -298,6 +298,13 @@ impl Demo {
         if leader.is_some() {
             self.leader_seen_at = Instant::now();
         }
+    }
+
+    /// Whether the first status is worth showing: nodes become ready shortly after the first election.
+    async fn has_settled(&self) -> bool {
+        let answers = status::ask_all(&self.awake(), POLL_INTERVAL * 5).await;
+        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|report| report.ready))
+            || self.started.elapsed() > STARTUP_TIMEOUT / 2
     }
 
     async fn show_status(&self) {
