@@ -6,8 +6,10 @@
 use std::{
     ffi::{c_int, c_long},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
+
+use crate::cgroup::{anonymous_bytes, memory_limit};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -24,13 +26,16 @@ const PURGE_DELAY: c_int = 15;
 /// is reused sooner.
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// How often [`wait_for_memory_pressure`] looks at the resident memory.
+const PRESSURE_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Starts a thread that periodically returns free memory to the operating system.
 ///
 /// By default, mimalloc purges on whichever thread frees memory, so clients would stall after millions of
 /// keys expire. It also purges nothing while the process is idle, and can miss concurrent frees.
 pub(crate) fn return_memory() {
     let purge = || loop {
-        kvstore::settings::wait_for_memory_pressure(PERIOD);
+        wait_for_memory_pressure(PERIOD);
         // SAFETY: `mi_collect` may be called at any time, from any thread.
         unsafe { mi_collect(true) }
     };
@@ -42,9 +47,27 @@ pub(crate) fn return_memory() {
     }
 }
 
+/// Sleeps for `timeout`, or until this process uses three quarters of its cgroup's limit.
+fn wait_for_memory_pressure(timeout: Duration) {
+    match memory_limit() {
+        Some(limit) => wait_until_above(limit / 4 * 3, timeout, anonymous_bytes),
+        None => thread::sleep(timeout),
+    }
+}
+
+fn wait_until_above(threshold: u64, timeout: Duration, mut resident: impl FnMut() -> Option<u64>) {
+    let started = Instant::now();
+    while started.elapsed() < timeout {
+        thread::sleep(PRESSURE_INTERVAL);
+        if resident().is_some_and(|bytes| bytes > threshold) {
+            return;
+        }
+    }
+}
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use std::{fs, time::Instant};
+    use std::fs;
 
     use super::*;
 
@@ -56,6 +79,13 @@ mod tests {
     fn resident() -> usize {
         let statm = fs::read_to_string("/proc/self/statm").unwrap();
         statm.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn memory_pressure_ends_the_wait() {
+        let mut readings = [Some(10), None, Some(11), Some(12)].into_iter();
+        wait_until_above(10, Duration::MAX, || readings.next().unwrap());
+        assert_eq!(readings.next(), Some(Some(12)));
     }
 
     #[test]

@@ -2,6 +2,9 @@
 
 #[cfg(feature = "mimalloc")]
 mod allocator;
+#[cfg(feature = "mimalloc")]
+#[path = "settings/cgroup.rs"]
+mod cgroup;
 
 fn main() -> std::process::ExitCode {
     #[cfg(feature = "mimalloc")]

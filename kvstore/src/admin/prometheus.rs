@@ -79,7 +79,7 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     let expiring = totals.iter().flatten().map(|totals| totals.expiring_keys).sum();
     for (name, help, value) in [
         ("kvstore_connected_clients", "Connected clients", clients.len() as u64),
-        ("kvstore_subscribers", "Clients with a subscription", pubsub.client_count() as u64),
+        ("kvstore_subscribers", "Clients with a subscription", pubsub.local.client_count() as u64),
         ("kvstore_tracking_clients", "Clients with CLIENT TRACKING on", tracking.counts().clients as u64),
         ("kvstore_max_clients", "The maxclients setting", services.tuning.client_limit()),
         ("kvstore_http_connections", "Open HTTP connections", metrics.http_connections.get()),

@@ -26,7 +26,7 @@ use crate::{
     node::{self, Config, Node, ValueStorage},
     output,
     settings::{
-        Options, Route, Shutdown, cgroup,
+        Options, Route, Shutdown, cgroup, max_memory_within,
         size::{self, Size},
     },
 };
@@ -319,7 +319,7 @@ fn fit_to_cgroup(config: &mut Config) {
     }
     // `--max-memory` also counts values on disk, which the cgroup does not limit.
     let Some(limit) = cgroup::memory_limit().filter(|_| config.value_cache == 0) else { return };
-    let (max_memory, fitting) = (&mut config.server.room.max_memory, cgroup::max_memory_within(limit));
+    let (max_memory, fitting) = (&mut config.server.room.max_memory, max_memory_within(limit));
     let (limit, size) = (Size(limit), Size(fitting));
     if config.derives_max_memory {
         *max_memory = fitting;

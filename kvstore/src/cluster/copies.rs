@@ -9,7 +9,10 @@ use bytes::BytesMut;
 use futures_util::future::join_all;
 use paxos::{NodeId, Slot, node::GroupStatus};
 
-use super::{calls::Callee, state::Cluster};
+use super::{
+    calls::{Callee, Calls},
+    replica::Replica,
+};
 use crate::resp::write;
 
 /// The reply has one integer per group: the slot that the node's copy has reached, or 0 if it has none.
@@ -23,27 +26,28 @@ pub(crate) struct Copies {
 impl Copies {
     /// Stops offering this node's copies, and returns whether every group has one on another live member. The
     /// order matters: two damaged nodes must not rely on each other.
-    pub(crate) async fn withdraw(&self, cluster: &Cluster) -> bool {
+    pub(crate) async fn withdraw(&self, replicas: &[Replica], calls: &Calls) -> bool {
         self.is_withdrawn.store(true, Relaxed);
         let ask = |Callee { node, .. }| async move {
-            let reply = cluster.calls.call(node, &[COPIES_REQUEST]).await;
+            let reply = calls.call(node, &[COPIES_REQUEST]).await;
             (node, decode(&reply.unwrap_or_default()))
         };
-        let copies = join_all(cluster.calls.callees().into_iter().map(ask)).await;
-        cluster.statuses().await.iter().enumerate().all(|(group, GroupStatus { replica, .. })| {
+        let copies = join_all(calls.callees().into_iter().map(ask)).await;
+        let statuses = join_all(replicas.iter().map(Replica::status)).await;
+        statuses.iter().enumerate().all(|(group, GroupStatus { replica, .. })| {
             let mut members = replica.membership.members.iter();
             members.any(|member| can_replace(&copies, member.node, group, replica.trimmed))
         })
     }
 
     /// Answers [`COPIES_REQUEST`].
-    pub(crate) async fn report(&self, cluster: &Cluster, reply: &mut BytesMut) {
-        let statuses = cluster.statuses().await;
+    pub(crate) async fn report(&self, replicas: &[Replica], reply: &mut BytesMut) {
+        let statuses = join_all(replicas.iter().map(Replica::status)).await;
         // A failed read is recorded before the repair withdraws the copies.
-        let is_damaged = |status: &GroupStatus| {
-            cluster.value_store().is_some_and(|store| store.cache.damage(status.replica.group.0).is_some())
+        let is_damaged = |replica: &Replica| {
+            replica.value_cache.get().is_some_and(|cache| cache.damage(replica.id().0).is_some())
         };
-        let is_offered = !self.is_withdrawn.load(Relaxed) && !statuses.iter().any(is_damaged);
+        let is_offered = !self.is_withdrawn.load(Relaxed) && !replicas.iter().any(is_damaged);
         write::array(reply, statuses.len());
         for status in statuses {
             let is_intact = is_offered && status.halted.is_none() && !status.replica.lacks_snapshot;

@@ -9,8 +9,9 @@ use kvstore_engine::{Functions, Machine, Reply, codec::Header, op};
 use paxos::{NodeId, node::Read};
 
 use super::{
+    calls::Calls,
     replica::{LOCAL, Replica},
-    state::Cluster,
+    view::View,
     writer::Proposal,
 };
 use crate::resp::{Limits, Parser, number, write};
@@ -57,29 +58,29 @@ async fn install(replica: &Replica, operands: Vec<&[u8]>) -> bool {
 }
 
 /// Completes the copies that a node left unfinished because it failed or found no leader. Never returns.
-pub(super) async fn repair_functions(cluster: &Cluster) {
-    let [first, others @ ..] = &cluster.replicas[..] else { return };
+pub(super) async fn repair_functions(own: NodeId, replicas: &[Replica], view: &View, calls: &Calls) {
+    let [first, others @ ..] = replicas else { return };
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !cluster.view.is_removed(0) && first.members().contains(&cluster.settings.node) {
-            copy_functions(&cluster.replicas, LOCAL, Replica::is_leader).await;
+        if !view.is_removed(0) && first.members().contains(&own) {
+            copy_functions(replicas, LOCAL, Replica::is_leader).await;
             continue;
         }
         // This node no longer learns who the members of the first group are, so it asks every peer.
-        for callee in cluster.calls.callees() {
-            fetch(cluster, callee.node, others.iter().filter(|replica| replica.is_leader())).await;
+        for callee in calls.callees() {
+            fetch(calls, callee.node, others.iter().filter(|replica| replica.is_leader())).await;
         }
     }
 }
 
 /// Copies the libraries of `peer` to those of `replicas` that have an earlier revision.
-async fn fetch(cluster: &Cluster, peer: NodeId, replicas: impl Iterator<Item = &Replica>) -> Option<()> {
+async fn fetch(calls: &Calls, peer: NodeId, replicas: impl Iterator<Item = &Replica>) -> Option<()> {
     let mut known = Vec::new();
     for replica in replicas {
         known.extend(revision_of(replica).await.map(|revision| (replica, revision)));
     }
     let oldest = known.iter().map(|(_, revision)| revision).min()?.to_string();
-    let reply = cluster.calls.call(peer, &[FUNCTIONS_REQUEST, oldest.as_bytes()]).await.ok()?;
+    let reply = calls.call(peer, &[FUNCTIONS_REQUEST, oldest.as_bytes()]).await.ok()?;
     // An earlier release replies with an error.
     let mut reply = reply.starts_with(b"*").then(|| reply.to_vec())?;
     let mut parser = Parser::new(Limits::NONE);
@@ -93,8 +94,8 @@ async fn fetch(cluster: &Cluster, peer: NodeId, replicas: impl Iterator<Item = &
 }
 
 /// Answers [`FUNCTIONS_REQUEST`].
-pub(crate) async fn offer_functions(cluster: &Cluster, known: &[u8], reply: &mut BytesMut) {
-    let (Some(first), Some(known)) = (cluster.replicas.first(), parse_revision(known)) else {
+pub(crate) async fn offer_functions(replicas: &[Replica], known: &[u8], reply: &mut BytesMut) {
+    let (Some(first), Some(known)) = (replicas.first(), parse_revision(known)) else {
         return write::null(reply);
     };
     match first.inspect(LOCAL, |machine| machine.store().functions().clone()).await {

@@ -96,11 +96,11 @@ impl Cluster {
     ) {
         tokio::join!(
             join_all(self.replicas.iter().map(Replica::connect)),
-            repair_functions(self),
             self.view.run(&self.replicas),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
             self.peers.run(&self.replicas, announcement),
             self.version.run(&self.replicas, &self.peers),
+            repair_functions(self.settings.node, &self.replicas, &self.view, &self.calls),
             self.expiry.run(self.settings.node, &self.replicas, &self.clock, &self.peers, &self.version),
         );
     }

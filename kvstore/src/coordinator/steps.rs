@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     error::RequestError,
-    quota::{Quota, update_limit},
+    quota::Quota,
     request::{Caller, Failure, Request},
 };
 use crate::{
@@ -225,7 +225,7 @@ impl Coordinator {
 
     /// Brings the memory limit of a group up to date. Call this before proposing writes to it.
     pub(super) fn update_limit(&self, group: usize) -> impl Future<Output = ()> {
-        update_limit(&self.quota.memory, &self.cluster, group)
+        self.quota.limits.update(&self.quota.memory, &self.cluster, group)
     }
 
     /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so

@@ -9,11 +9,11 @@ use paxos_backends::Backend;
 use super::{
     ValueStorage,
     error::{ConfigError, Error},
-    values,
 };
 use crate::{
     net::{self, PeerTls, TlsConfig, is_address, is_wildcard},
     settings::{Options, Route, Shutdown},
+    values::ValueDirectory,
 };
 
 /// The settings of a node. Each field corresponds to a flag of `kvstore serve`, whose `--help` has the
@@ -157,9 +157,29 @@ impl Config {
         if !self.storage.is_built_in() {
             return Err(ConfigError::MissingEngine(self.storage.name()).into());
         }
-        values::engine(self)?;
+        self.value_engine()?;
         self.tls.security().map_err(ConfigError::Tls)?;
         Ok(self.check_listeners()?)
+    }
+
+    /// The engine that the node is to use; `None` without `--value-cache`.
+    pub(super) fn value_engine(&self) -> Result<Option<ValueStorage>, ConfigError> {
+        if self.storage == Backend::Memory {
+            return match self.value_cache {
+                0 => Ok(None),
+                _ => Err(ConfigError::Requires("--value-cache", "a --storage other than memory")),
+            };
+        }
+        let existing = ValueDirectory::new(&self.data_dir).engine();
+        let built_in = ValueStorage::ALL.iter().copied().find(|engine| engine.is_built_in());
+        let wanted = self.value_storage.or(existing).or(built_in).unwrap_or(ValueStorage::Fjall);
+        let wanted = (self.value_cache > 0).then_some(wanted);
+        match [(wanted, "--value-cache"), (existing, "the data directory")] {
+            [(Some(engine), user), _] | [_, (Some(engine), user)] if !engine.is_built_in() => {
+                Err(ConfigError::MissingValueEngine(user, engine))
+            }
+            _ => Ok(wanted),
+        }
     }
 
     /// Valid settings that have no effect, or not the expected one.

@@ -3,13 +3,9 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use kvstore_engine::Shards;
-use paxos::{NodeError, SnapshotError, StorageError, TransportError};
+use paxos::{GroupId, NodeError, SnapshotError, StorageError, TransportError};
 
-use super::{
-    ValueStorage,
-    stranded::Stranded,
-    values::{Restart, ValueError},
-};
+use super::{ValueStorage, values::Restart};
 use crate::{backup::FileError, net::TlsConfigError};
 
 /// Why a node cannot start, or has stopped. The message says what to do, and names settings by the flags of
@@ -163,6 +159,36 @@ pub(super) enum Cause {
     Halted(u64, String),
     #[error("node {0} has stopped serving {1} unexpectedly; see its log")]
     ServiceEnded(u64, &'static str),
+}
+
+/// The data that a node waits for, and that no other node can send.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Stranded {
+    #[error(
+        "the values of group {0} are damaged, and the group has no other member ({1}); if the error was \
+         temporary, start the node again, otherwise restore a backup"
+    )]
+    Damaged(GroupId, String),
+    #[error(
+        "the snapshots or values of group {0} are missing, and this node knows no other member; start it with \
+         the files and the --value-cache that it had, pass --join if the cluster has other nodes, or restore a \
+         backup"
+    )]
+    Missing(GroupId),
+}
+
+/// Completes the sentence "the value store in DIRECTORY ...".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("cannot be opened: {0}")]
+    Open(#[from] io::Error),
+    #[error("cannot be converted to a snapshot: {0}; start with its earlier --value-cache settings")]
+    Conversion(#[from] SnapshotError),
+    #[error(
+        "is damaged or has no complete checkpoint, so it cannot be converted; start with its earlier \
+         --value-cache settings, wait until the node is ready, and run 'kvstore snapshot save'"
+    )]
+    Incomplete,
 }
 
 /// How an existing data directory contradicts the configuration.

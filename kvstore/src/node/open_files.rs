@@ -2,7 +2,8 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::{config::Config, error::Cause, server::MAX_HTTP_CONNECTIONS};
+use super::{config::Config, error::Cause};
+use crate::server::http;
 
 /// The limit on incoming peer connections: two per node, plus those that are closing.
 pub(super) const MAX_PEER_CONNECTIONS: usize = 64;
@@ -44,7 +45,7 @@ pub(super) fn capacity(config: &Config) -> Result<usize, Cause> {
 
 fn reserved(config: &Config) -> u64 {
     // There are as many outgoing peer connections as incoming ones.
-    (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + MAX_HTTP_CONNECTIONS) as u64
+    (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + http::MAX_CONNECTIONS) as u64
         + config.storage.max_open_files()
         + if config.value_cache > 0 { kvstore_blobs::Engine::MAX_OPEN_FILES } else { 0 }
 }

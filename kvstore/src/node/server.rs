@@ -14,11 +14,10 @@ use tokio::{sync::SetOnce, time::sleep};
 
 use super::{
     config::Config,
-    error::{Cause, Error},
+    error::{Cause, Error, Stranded},
     listeners::{Addresses, Ports},
     manifest::Manifest,
-    open_files,
-    stranded::{self, Stranded},
+    open_files, stranded,
     tasks::Tasks,
     values::{Machines, Maintenance, Restart},
 };
@@ -32,7 +31,6 @@ use crate::{
     values::{ValueDirectory, ValueStore},
 };
 
-pub(super) const MAX_HTTP_CONNECTIONS: usize = http::MAX_CONNECTIONS;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The running servers of a node, and their tasks in the order in which they are stopped.

@@ -78,7 +78,7 @@ fn prepare_machines(
     snapshots: &dyn SnapshotStore,
     startup: &Startup,
 ) -> Result<Machines, Error> {
-    let engine = values::engine(config)?;
+    let engine = config.value_engine()?;
     let failed = |error| Cause::Values(config.data_dir.clone(), error);
     if config.storage != Backend::Memory {
         startup.begin("preparing the value store", 0);

@@ -2,31 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use paxos::GroupId;
 use tokio::time::{Instant, sleep};
 
-use super::manifest::Manifest;
+use super::{error::Stranded, manifest::Manifest};
 use crate::cluster::Cluster;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A cluster that has grown since its bootstrap gets this long to contact a node that has lost its membership.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Why the node cannot continue.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Stranded {
-    #[error(
-        "the values of group {0} are damaged, and the group has no other member ({1}); if the error was \
-         temporary, start the node again, otherwise restore a backup"
-    )]
-    Damaged(GroupId, String),
-    #[error(
-        "the snapshots or values of group {0} are missing, and this node knows no other member; start it with \
-         the files and the --value-cache that it had, pass --join if the cluster has other nodes, or restore a \
-         backup"
-    )]
-    Missing(GroupId),
-}
 
 /// Returns when a group needs a snapshot and has nobody to ask.
 pub(super) fn watch(cluster: Arc<Cluster>, manifest: &Manifest) -> impl Future<Output = Stranded> + use<> {

@@ -111,7 +111,7 @@ impl Server {
         let share_subscriptions = async {
             // In a Redis Cluster each node counts its own subscribers, and clients add up the counts.
             if !self.cluster.is_redis_cluster() {
-                pubsub.sharing.run(pubsub, &self.cluster).await;
+                pubsub.sharing.run(&pubsub.local, &pubsub.remote, &self.cluster.calls).await;
             }
         };
         tokio::join!(

@@ -58,7 +58,7 @@ impl Notifier {
             self.tuning.keyspace_events().classes() != Classes::NONE || self.scripts_publish.load(Relaxed);
         self.blocked.is_active()
             || self.tracking.counts().clients > 0
-            || (publishes && self.pubsub.client_count() > 0)
+            || (publishes && self.pubsub.local.client_count() > 0)
     }
 
     /// Never returns.
@@ -99,6 +99,7 @@ impl Notifier {
         let scripts_publish = self.scripts_publish.load(Relaxed);
         if scripts_publish || self.tuning.keyspace_events().classes() != Classes::NONE {
             self.pubsub
+                .local
                 .disconnect(Duration::ZERO, |channel| scripts_publish || channel.starts_with(b"__key"));
         }
     }
@@ -125,7 +126,7 @@ impl Notifier {
             Event::Key { class, name, database, key, .. } => {
                 self.blocked.wake(*class, *database, key);
                 let setting = self.tuning.keyspace_events();
-                let is_wanted = setting.classes().intersects(*class) && self.pubsub.client_count() > 0;
+                let is_wanted = setting.classes().intersects(*class) && self.pubsub.local.client_count() > 0;
                 if !*is_new || !is_wanted || !publishes_events_of(cluster, key) {
                     return;
                 }

@@ -1,22 +1,15 @@
 //! The memory limit of the process's control group, as set by a container runtime or systemd.
+//!
+//! The program compiles this file too, for its allocator, so it must import nothing from the library.
 
 use std::{
     fs,
     io::{self, ErrorKind},
     path::Path,
-    thread,
-    time::{Duration, Instant},
 };
 
 /// Version 1 of cgroups reports a number near 2^63 instead of `max`.
 const UNLIMITED_BYTES: u64 = 1 << 60;
-
-/// The memory that a node needs however few keys it has: the program, cached log entries, client buffers and
-/// partly used huge pages.
-const BASE_BYTES: u64 = 128 << 20;
-
-/// How often [`wait_for_memory_pressure`] looks at the resident memory.
-const PRESSURE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes above which the kernel kills or throttles this process; `None` if there is no limit.
 pub(crate) fn read_memory_limit() -> io::Result<Option<u64>> {
@@ -28,37 +21,12 @@ pub(crate) fn memory_limit() -> Option<u64> {
     read_memory_limit().ok().flatten()
 }
 
-/// The `--max-memory` that fits a cgroup. A third of the remainder is left for fragmentation, and for the old
-/// values that a snapshot retains.
-pub(crate) fn max_memory_within(limit: u64) -> u64 {
-    (limit.saturating_sub(BASE_BYTES) / 3 * 2).max(limit / 8)
-}
-
 /// The resident memory of this process that the kernel cannot reclaim.
 pub(crate) fn anonymous_bytes() -> Option<u64> {
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let mut pages = statm.split_ascii_whitespace().skip(1).map(|field| field.parse::<u64>().ok());
     let (resident, file_backed) = (pages.next()??, pages.next()??);
     Some(resident.saturating_sub(file_backed) * rustix::param::page_size() as u64)
-}
-
-/// Sleeps for `timeout`, or until this process uses three quarters of its cgroup's limit. For the allocator of
-/// the `kvstore` program.
-pub fn wait_for_memory_pressure(timeout: Duration) {
-    match memory_limit() {
-        Some(limit) => wait_until_above(limit / 4 * 3, timeout, anonymous_bytes),
-        None => thread::sleep(timeout),
-    }
-}
-
-fn wait_until_above(threshold: u64, timeout: Duration, mut resident: impl FnMut() -> Option<u64>) {
-    let started = Instant::now();
-    while started.elapsed() < timeout {
-        thread::sleep(PRESSURE_INTERVAL);
-        if resident().is_some_and(|bytes| bytes > threshold) {
-            return;
-        }
-    }
 }
 
 /// The limits of all ancestors apply. In a container, `root` may be the cgroup itself.
@@ -126,17 +94,5 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("memory.max"), "").unwrap();
         assert!(lowest_limit("0::/\n", root.path()).is_err());
-    }
-
-    #[test]
-    fn memory_pressure_ends_the_wait() {
-        let mut readings = [Some(10), None, Some(11), Some(12)].into_iter();
-        wait_until_above(10, Duration::MAX, || readings.next().unwrap());
-        assert_eq!(readings.next(), Some(Some(12)));
-    }
-
-    #[test]
-    fn the_derived_limit_leaves_headroom() {
-        assert_eq!([64, 416, 3_200].map(|limit| max_memory_within(limit << 20) >> 20), [8, 192, 2_048]);
     }
 }

@@ -8,16 +8,18 @@ mod push_limits;
 pub(crate) mod size;
 mod startup;
 mod table;
+mod tuned;
 mod tuning;
 
 #[doc(hidden)]
-pub use self::{cgroup::wait_for_memory_pressure, tuning::Tuned};
+pub use self::tuned::Tuned;
 pub use self::{
     keyspace_events::KeyspaceEvents,
     options::{AccessOptions, BufferLimits, ClusterMode, Options, QuotaLimits, UpgradeOptions},
     startup::{Route, Settings, Shutdown},
 };
 pub(crate) use self::{
+    options::max_memory_within,
     push_limits::PushLimits,
     table::{Effect, Setting},
     tuning::Tuning,

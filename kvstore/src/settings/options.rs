@@ -134,3 +134,23 @@ pub enum ClusterMode {
     /// As one server that rejects `CLUSTER`.
     No,
 }
+
+/// The memory that a node needs however few keys it has: the program, cached log entries, client buffers and
+/// partly used huge pages.
+const BASE_BYTES: u64 = 128 << 20;
+
+/// The `--max-memory` that fits a cgroup. A third of the remainder is left for fragmentation, and for the old
+/// values that a snapshot retains.
+pub(crate) fn max_memory_within(limit: u64) -> u64 {
+    (limit.saturating_sub(BASE_BYTES) / 3 * 2).max(limit / 8)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_derived_limit_leaves_headroom() {
+        assert_eq!([64, 416, 3_200].map(|limit| max_memory_within(limit << 20) >> 20), [8, 192, 2_048]);
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{size, tuning::Tuned};
+use super::{size, tuned::Tuned};
 
 /// The limits on a client's queue of push messages. Clones share the values.
 #[derive(Clone, Debug)]

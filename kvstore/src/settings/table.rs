@@ -7,9 +7,11 @@ use super::{
         Format::{self, Bytes, BytesOrPercent, Choice, Events, Integer},
         YES_NO,
     },
-    options::{MAX_BUFFER_BYTES, MIN_BUFFER_BYTES},
+    options::{MAX_BUFFER_BYTES, MIN_BUFFER_BYTES, Options},
     push_limits::PushLimits,
-    tuning::{Tuned, Tuning},
+    startup::Settings,
+    tuned::Tuned,
+    tuning::Tuning,
 };
 use crate::resp::is;
 
@@ -243,6 +245,20 @@ impl Setting {
             (Effect::PushLimits, _) => Some(tuning.push_limits.to_string()),
             _ => None,
         }
+    }
+}
+
+impl Tuning {
+    /// The values at startup: the flags, and the table's defaults for the other settings.
+    pub(crate) fn new(settings: &Settings, options: &Options) -> Self {
+        let tuning = Self::default();
+        Setting::all().for_each(|setting| setting.apply(&tuning, setting.default));
+        tuning.max_clients.set(settings.max_clients as u64);
+        tuning.max_memory.set(options.room.max_memory);
+        tuning.one_client.set(options.waiting.one_client);
+        tuning.all_clients.set(options.waiting.all_clients);
+        tuning.events.set(options.notify_keyspace_events.bits());
+        tuning
     }
 }
 

@@ -1,41 +1,15 @@
 //! The current values of the settings that can change while the node runs.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kvstore_engine::eviction::{EvictionPolicy, EvictionSettings};
 
-use super::{
-    format::as_percentage, keyspace_events::KeyspaceEvents, options::Options, push_limits::PushLimits,
-    startup::Settings, table::Setting,
-};
+use super::{format::as_percentage, keyspace_events::KeyspaceEvents, push_limits::PushLimits, tuned::Tuned};
 
 /// As in Redis, a lower `maxmemory-clients` is raised to this, so that a client can still change the setting.
 const MIN_CLIENT_MEMORY: u64 = 128 << 10;
 
-/// A value that can change at any time. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub struct Tuned(Arc<AtomicU64>);
-
-impl Tuned {
-    pub(crate) fn new(value: u64) -> Self {
-        Self(Arc::new(AtomicU64::new(value)))
-    }
-
-    /// The current value.
-    pub fn get(&self) -> u64 {
-        self.0.load(Relaxed)
-    }
-
-    /// Changes the value, with immediate effect.
-    pub fn set(&self, value: u64) {
-        self.0.store(value, Relaxed);
-    }
-}
-
-/// The values that the rest of the server reads. The table of [`Setting`]s maps Redis' names to these fields.
+/// The values that the rest of the server reads. The table of `Setting`s maps Redis' names to these fields.
 #[derive(Debug, Default)]
 pub(crate) struct Tuning {
     pub(crate) max_clients: Tuned,
@@ -71,18 +45,6 @@ pub(crate) struct Tuning {
 }
 
 impl Tuning {
-    /// The values at startup: the flags, and the table's defaults for the other settings.
-    pub(crate) fn new(settings: &Settings, options: &Options) -> Self {
-        let tuning = Self::default();
-        Setting::all().for_each(|setting| setting.apply(&tuning, setting.default));
-        tuning.max_clients.set(settings.max_clients as u64);
-        tuning.max_memory.set(options.room.max_memory);
-        tuning.one_client.set(options.waiting.one_client);
-        tuning.all_clients.set(options.waiting.all_clients);
-        tuning.events.set(options.notify_keyspace_events.bits());
-        tuning
-    }
-
     /// Whether the cluster's stored settings have been applied. Until then, the values may be outdated.
     pub(crate) fn is_loaded(&self) -> bool {
         self.is_loaded.load(Relaxed)
@@ -122,6 +84,7 @@ impl Tuning {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Setting;
 
     #[test]
     fn the_client_memory_limit_is_a_size_a_share_of_maxmemory_or_absent() {

@@ -15,7 +15,7 @@ use kvstore_engine::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::memory::Memory;
+use super::memory::{Memory, is_evictor};
 use crate::cluster::{Cluster, LOCAL, Proposal, Replica};
 
 /// How soon the evictor notices a change of the settings or of the leader, and retries after a failure.
@@ -34,10 +34,6 @@ const MAX_SAMPLE_KEYS: u64 = 32_768;
 
 /// The number of coldness values that `Distribution` keeps for one sweep over all keys.
 const DISTRIBUTION_SIZE: usize = 512;
-
-pub(super) fn is_evictor(cluster: &Cluster) -> bool {
-    cluster.replicas.first().is_some_and(Replica::is_leader)
-}
 
 /// Never returns.
 pub(super) async fn run(memory: &Memory, cluster: &Cluster) {

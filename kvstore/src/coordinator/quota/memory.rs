@@ -16,11 +16,10 @@ use kvstore_engine::{
 use paxos::metrics::{Counter, Exposition, Kind};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::groups::GroupLimits;
 use crate::{
     cluster::{Announcement, Cluster, Replica, VersionError},
     coordinator::error::RequestError,
-    settings::{Tuning, cgroup, size::Size},
+    settings::{Tuning, cgroup, max_memory_within, size::Size},
 };
 
 /// How soon a waiting command notices a change of the settings.
@@ -40,7 +39,6 @@ const MEASUREMENTS_PER_CGROUP: u64 = 64;
 pub(crate) struct Memory {
     pub(crate) tracker: UsageTracker,
     pub(super) tuning: Arc<Tuning>,
-    pub(super) groups: GroupLimits,
     started: Instant,
     /// Held while the tracker's clock is set, so that it never goes back.
     configuring: Mutex<()>,
@@ -77,7 +75,6 @@ impl Memory {
         Self {
             tracker: UsageTracker::default(),
             tuning,
-            groups: GroupLimits::default(),
             started: Instant::now(),
             configuring: Mutex::default(),
             lowest_peer_limit: u64::MAX.into(),
@@ -173,7 +170,7 @@ impl Memory {
     /// The current value of `--max-memory auto`, where 0 means no limit. `None` if the flag has another
     /// value.
     pub(crate) fn derived_limit(&self) -> Option<u64> {
-        self.is_limit_derived.load(Relaxed).then(|| self.cgroup_limit().map_or(0, cgroup::max_memory_within))
+        self.is_limit_derived.load(Relaxed).then(|| self.cgroup_limit().map_or(0, max_memory_within))
     }
 
     /// The limit in effect.
@@ -266,7 +263,7 @@ impl Memory {
     /// evictions, and the evictor must see the writes that make them necessary.
     pub(crate) fn needs_prompt_commits(&self, cluster: &Cluster) -> bool {
         self.started.elapsed().as_secs() < self.throttled_until.load(Relaxed)
-            || self.policy().evicts() && super::evictor::is_evictor(cluster)
+            || self.policy().evicts() && is_evictor(cluster)
     }
 
     /// The reply to commands that add data, if memory is full.
@@ -321,6 +318,11 @@ impl Memory {
             to.value(&[], value);
         }
     }
+}
+
+/// Whether this node chooses the keys to evict.
+pub(super) fn is_evictor(cluster: &Cluster) -> bool {
+    cluster.replicas.first().is_some_and(Replica::is_leader)
 }
 
 /// Aims to keep an eighth of the cgroup free. Something other than keys may be using the memory, so the

@@ -9,7 +9,6 @@ mod memory;
 mod monitor;
 mod state;
 
-pub(super) use self::groups::update_limit;
 pub(crate) use self::{
     accesses::{HISTORY_REQUEST, export_accesses, receive_accesses},
     disk::fit_log_to_disk,

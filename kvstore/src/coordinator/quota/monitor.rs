@@ -15,7 +15,7 @@ use paxos::{NodeId, directory};
 use paxos_backends::Backend;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{accesses, disk, evictor, groups, state::Quota};
+use super::{accesses, disk, evictor, state::Quota};
 use crate::{
     cluster::{Cluster, Replica},
     coordinator::error::RequestError,
@@ -42,10 +42,10 @@ pub(crate) async fn monitor_quota(
     min_free_disk: Option<u64>,
 ) {
     tokio::join!(
-        groups::run(&quota.memory, cluster),
         quota.memory.follow_cgroup(),
         measure(quota, cluster, data_dir, min_free_disk),
         evictor::run(&quota.memory, cluster),
+        quota.limits.run(&quota.memory, cluster),
         accesses::share(&quota.memory, cluster),
         accesses::fetch(&quota.memory, cluster),
     );

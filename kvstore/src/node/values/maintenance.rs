@@ -149,7 +149,7 @@ impl Maintenance {
     /// because a repair could not fetch that group.
     async fn request_repair(&self, why: String) -> Restart {
         let mut is_logged = false;
-        while !self.cluster.copies.withdraw(&self.cluster).await {
+        while !self.cluster.copies.withdraw(&self.cluster.replicas, &self.cluster.calls).await {
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::error!(
                     why,

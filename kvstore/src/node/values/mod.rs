@@ -9,5 +9,5 @@ mod startup;
 
 pub(super) use self::{
     maintenance::{Maintenance, Restart},
-    startup::{Machines, ValueError, convert, engine, open_machines, with_scratch_cache},
+    startup::{Machines, convert, open_machines, with_scratch_cache},
 };

@@ -4,10 +4,10 @@ use std::{io, sync::Arc};
 
 use kvstore_blobs::Engine;
 use kvstore_engine::{Machine, ValueCache, events::Feed, session_limits};
-use paxos::{GroupId, SnapshotError, SnapshotStore, sessions::Sessions, snapshot::save_from_checkpoint};
+use paxos::{GroupId, SnapshotStore, sessions::Sessions, snapshot::save_from_checkpoint};
 
 use crate::{
-    node::{config::Config, error::ConfigError},
+    node::{config::Config, error::ValueError},
     values::{DAMAGED, ValueDirectory, ValueStore},
 };
 
@@ -16,46 +16,12 @@ const MIN_CAPACITY: u64 = 1 << 20;
 /// The cache for copying a store into snapshots.
 const CONVERSION_CAPACITY: u64 = 16 << 20;
 
-/// Completes the sentence "the value store in DIRECTORY ...".
-#[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum ValueError {
-    #[error("cannot be opened: {0}")]
-    Open(#[from] io::Error),
-    #[error("cannot be converted to a snapshot: {0}; start with its earlier --value-cache settings")]
-    Conversion(#[from] SnapshotError),
-    #[error(
-        "is damaged or has no complete checkpoint, so it cannot be converted; start with its earlier \
-         --value-cache settings, wait until the node is ready, and run 'kvstore snapshot save'"
-    )]
-    Incomplete,
-}
-
 /// The state machines, and what they share.
 #[derive(Debug)]
 pub(in crate::node) struct Machines {
     pub(in crate::node) by_group: Vec<Machine>,
     pub(in crate::node) feed: Feed,
     pub(in crate::node) values: Option<Arc<ValueStore>>,
-}
-
-/// The engine that the node is to use; `None` without `--value-cache`.
-pub(in crate::node) fn engine(config: &Config) -> Result<Option<Engine>, ConfigError> {
-    if config.storage == paxos_backends::Backend::Memory {
-        return match config.value_cache {
-            0 => Ok(None),
-            _ => Err(ConfigError::Requires("--value-cache", "a --storage other than memory")),
-        };
-    }
-    let existing = ValueDirectory::new(&config.data_dir).engine();
-    let built_in = Engine::ALL.iter().copied().find(|engine| engine.is_built_in());
-    let wanted = config.value_storage.or(existing).or(built_in).unwrap_or(Engine::Fjall);
-    let wanted = (config.value_cache > 0).then_some(wanted);
-    match [(wanted, "--value-cache"), (existing, "the data directory")] {
-        [(Some(engine), user), _] | [_, (Some(engine), user)] if !engine.is_built_in() => {
-            Err(ConfigError::MissingValueEngine(user, engine))
-        }
-        _ => Ok(wanted),
-    }
 }
 
 fn capacity(config: &Config) -> u64 {

@@ -149,7 +149,7 @@ fn clients(out: &mut Fields, services: &Services, session: &Session) {
     out.add("blocked_clients", clients.iter().filter(|(_, is_blocked)| *is_blocked).count());
     out.add("total_blocking_keys", services.blocked.key_count());
     out.add("tracking_clients", services.tracking.counts().clients);
-    out.add("pubsub_clients", services.pubsub.client_count());
+    out.add("pubsub_clients", services.pubsub.local.client_count());
     out.add("kvstore_this_client", session.id);
 }
 
@@ -243,9 +243,9 @@ fn stats(out: &mut Fields, env: Env<'_>) {
     let (tracked, last) = (tracking.counts(), traffic.recent().pop().unwrap_or_default());
     out.add("instantaneous_ops_per_sec", (last.reads + last.writes) as u64);
     counters(env).into_iter().for_each(|(name, value)| out.add(name, stats.since_reset(name, value)));
-    out.add("pubsub_channels", pubsub.name_count(SubscriptionKind::Channel));
-    out.add("pubsub_patterns", pubsub.name_count(SubscriptionKind::Pattern));
-    out.add("pubsubshard_channels", pubsub.name_count(SubscriptionKind::Shard));
+    out.add("pubsub_channels", pubsub.local.name_count(SubscriptionKind::Channel));
+    out.add("pubsub_patterns", pubsub.local.name_count(SubscriptionKind::Pattern));
+    out.add("pubsubshard_channels", pubsub.local.name_count(SubscriptionKind::Shard));
     out.add("tracking_total_keys", tracked.keys);
     out.add("tracking_total_items", tracked.items);
     out.add("tracking_total_prefixes", tracked.prefixes);

@@ -40,8 +40,8 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         }
         INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
         HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
-        COPIES_REQUEST => env.cluster.copies.report(env.cluster, reply).await,
-        FUNCTIONS_REQUEST => offer_functions(env.cluster, args.get(1), reply).await,
+        COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
+        FUNCTIONS_REQUEST => offer_functions(&env.cluster.replicas, args.get(1), reply).await,
         RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
         RESET_SETTINGS_REQUEST => services.config.forget(args.from(1).filter_map(Setting::find)),
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,

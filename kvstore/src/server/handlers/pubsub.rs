@@ -70,7 +70,7 @@ fn subscribe(cx: &mut Context<'_>, kind: SubscriptionKind) -> HandlerResult {
 fn unsubscribe(cx: &mut Context<'_>, kind: SubscriptionKind) -> HandlerResult {
     cx.local.has_changed_subscriptions = true;
     let pubsub = &cx.env.services.pubsub;
-    let all = if cx.args.len() == 1 { pubsub.names(cx.session.id, kind) } else { Vec::new() };
+    let all = if cx.args.len() == 1 { pubsub.local.of_client(cx.session.id, kind) } else { Vec::new() };
     let names: Vec<&[u8]> = cx.args.from(1).chain(all.iter().map(|name| &name[..])).collect();
     for name in &names {
         pubsub.unsubscribe(cx.session, kind, name);

@@ -1,13 +1,13 @@
 //! A bounded pool of HTTP connections. When it is full the oldest one is closed, so idle ones lock nobody
 //! out.
 
-use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use hyper::{Request, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
-use super::site::Site;
+use super::{login::Peer, site::Site};
 use crate::net::{Incoming, Listeners};
 
 /// The maximum number of open HTTP connections.
@@ -17,10 +17,6 @@ const MAX_IDLE: Duration = Duration::from_mins(2);
 /// How long a closing connection may take to finish its response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// The address of the client, which every request carries as an extension.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Peer(pub(super) SocketAddr);
 
 /// Serves connections until `stopped` completes, then closes them gracefully.
 pub(crate) async fn serve(site: Arc<Site>, listeners: Listeners, stopped: impl Future) {

@@ -1,7 +1,13 @@
-//! HTTP basic authentication.
+//! Who sends a request: the client's address, and its credentials from HTTP basic authentication.
+
+use std::net::SocketAddr;
 
 use axum::http::{HeaderMap, header};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+
+/// The address of the client, which every request carries as an extension.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Peer(pub(super) SocketAddr);
 
 /// The username and password of a request.
 pub(super) fn credentials(headers: &HeaderMap) -> Option<(String, String)> {

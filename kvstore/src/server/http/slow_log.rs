@@ -16,7 +16,7 @@ use paxos::NodeId;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{connections::Peer, login::credentials};
+use super::login::{Peer, credentials};
 use crate::{
     net::{CallError, Client, Login, Secret, is_loopback},
     resp::Value,

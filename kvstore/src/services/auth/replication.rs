@@ -148,7 +148,7 @@ impl Auth {
     fn may_stay_connected(&self, session: &Session) -> bool {
         let Some(user) = self.users.user_of(&session.access) else { return false };
         let is_allowed = |kind: &SubscriptionKind| {
-            let names = self.pubsub.names(session.id, *kind);
+            let names = self.pubsub.local.of_client(session.id, *kind);
             names.iter().all(|name| user.may_subscribe(name, *kind == SubscriptionKind::Pattern))
         };
         !session.handle.is_subscribed()

@@ -12,7 +12,9 @@
 //! cluster without asking another node.
 
 mod broadcast;
+mod local;
 mod losses;
+mod pattern;
 mod relay;
 mod remote;
 mod sharing;

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use paxos::NodeId;
 
-use super::subscribers::matches;
+use super::pattern::matches;
 use crate::{
     resp::{Args, number},
     services::clients::SubscriptionKind as Kind,

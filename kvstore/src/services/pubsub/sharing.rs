@@ -19,11 +19,8 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
-use super::subscribers::PubSub;
-use crate::{
-    cluster::{Calls, Cluster},
-    services::clients::SubscriptionKind as Kind,
-};
+use super::{local::LocalSubscribers, remote::RemoteSubscribers};
+use crate::{cluster::Calls, services::clients::SubscriptionKind as Kind};
 
 pub(crate) const SUBSCRIPTIONS_REQUEST: &[u8] = b"subscriptions";
 
@@ -76,7 +73,7 @@ impl Sharing {
     }
 
     /// Runs a feed for every reachable peer, and drops the counts of unreachable ones. Never returns.
-    pub(crate) async fn run(&self, pubsub: &PubSub, cluster: &Cluster) {
+    pub(crate) async fn run(&self, local: &LocalSubscribers, remote: &RemoteSubscribers, calls: &Calls) {
         let (mut feeds, mut running) = (FuturesUnordered::new(), BTreeSet::new());
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -86,17 +83,17 @@ impl Sharing {
                     running.remove(&peer);
                 }
                 _ = ticks.tick() => {
-                    let reachable = reachable(&cluster.calls);
-                    pubsub.remote.retain_nodes(|node| reachable.contains(&node));
+                    let reachable = reachable(calls);
+                    remote.retain_nodes(|node| reachable.contains(&node));
                     let new = reachable.into_iter().filter(|peer| running.insert(*peer));
-                    feeds.extend(new.map(|peer| self.run_feed(pubsub, &cluster.calls, peer)));
+                    feeds.extend(new.map(|peer| self.run_feed(local, calls, peer)));
                 }
             }
         }
     }
 
     /// Runs until `peer` becomes unreachable or fails to reply, and then returns its ID.
-    async fn run_feed(&self, pubsub: &PubSub, calls: &Calls, peer: NodeId) -> NodeId {
+    async fn run_feed(&self, local: &LocalSubscribers, calls: &Calls, peer: NodeId) -> NodeId {
         self.lock().feeds.insert(peer, Feed::default());
         let disconnected = async {
             while reachable(calls).contains(&peer) {
@@ -104,7 +101,7 @@ impl Sharing {
             }
         };
         tokio::select! {
-            _ = self.send_changes(pubsub, calls, peer) => {}
+            _ = self.send_changes(local, calls, peer) => {}
             () = disconnected => {}
         }
         self.lock().feeds.remove(&peer);
@@ -113,7 +110,7 @@ impl Sharing {
     }
 
     /// Returns only after a failure.
-    async fn send_changes(&self, pubsub: &PubSub, calls: &Calls, peer: NodeId) -> Option<()> {
+    async fn send_changes(&self, local: &LocalSubscribers, calls: &Calls, peer: NodeId) -> Option<()> {
         let (mut changed, mut is_reset) = (self.changed.subscribe(), true);
         loop {
             changed.mark_unchanged();
@@ -122,17 +119,17 @@ impl Sharing {
                 (state.version, mem::take(&mut state.feeds.get_mut(&peer)?.unsent))
             };
             if is_reset {
-                let of_kind = |kind| pubsub.local_names(kind).into_iter().map(move |name| (kind, name));
+                let of_kind = |kind| local.names(kind).into_iter().map(move |name| (kind, name));
                 names = Kind::ALL.into_iter().flat_map(of_kind).collect();
             }
-            is_reset = !send_counts(pubsub, calls, peer, names, is_reset).await?;
+            is_reset = !send_counts(local, calls, peer, names, is_reset).await?;
             if is_reset {
                 continue;
             }
             self.lock().feeds.get_mut(&peer)?.acknowledged = Some(version);
             self.acknowledged.send_replace(());
             // Wait for a change. A node with subscribers also sends an empty update when the interval ends.
-            while timeout(REFRESH_INTERVAL, changed.changed()).await.is_err() && pubsub.client_count() == 0 {}
+            while timeout(REFRESH_INTERVAL, changed.changed()).await.is_err() && local.client_count() == 0 {}
         }
     }
 
@@ -148,7 +145,7 @@ fn reachable(calls: &Calls) -> Vec<NodeId> {
 /// Sends the counts of `names`, or an empty update if there are none. Returns `Some(false)` if the peer needs
 /// a reset, and `None` if it did not reply.
 async fn send_counts(
-    pubsub: &PubSub,
+    local: &LocalSubscribers,
     calls: &Calls,
     peer: NodeId,
     mut names: Names,
@@ -157,7 +154,7 @@ async fn send_counts(
     names.retain(|(_, name)| name.len() <= MAX_NAME_BYTES);
     let mut names = names.into_iter().peekable();
     loop {
-        let counted = |(kind, name): (Kind, Bytes)| (kind, pubsub.local_count(kind, &name).to_string(), name);
+        let counted = |(kind, name): (Kind, Bytes)| (kind, local.count(kind, &name).to_string(), name);
         let counts: Vec<_> = names.by_ref().take(NAMES_PER_REQUEST).map(counted).collect();
         let mode = if mem::take(&mut is_reset) { "reset" } else { "change" };
         let mut request = vec![SUBSCRIPTIONS_REQUEST, mode.as_bytes()];
