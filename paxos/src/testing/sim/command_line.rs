@@ -16,7 +16,13 @@ use std::{
 };
 
 use super::{
-    Coverage, Failure, Fault, FaultSet, Options, Progress, Report, Workload, run, shrink_with_progress,
+    coverage::Coverage,
+    faults::{Fault, FaultSet},
+    machine::Workload,
+    phases::run,
+    plan::Options,
+    report::{Failure, Report},
+    shrink::{Progress, shrink_with_progress},
 };
 
 /// The help text of [`command_line`].

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::oracle::{Violation, ensure};
+use super::oracle::{Check, Violation, ensure};
 use crate::{
     core::{ChosenEntry, Command, Token, batch},
     state_machine::ApplyCommand,
@@ -79,8 +79,6 @@ pub(super) struct History {
     answered: u64,
     duplicates: u64,
 }
-
-type Check = Result<(), Violation>;
 
 impl History {
     pub(super) fn begin(&mut self, token: Token, node: NodeId, incarnation: Incarnation, request: Request) {

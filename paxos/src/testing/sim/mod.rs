@@ -87,39 +87,38 @@
 //! | exactly once | A proposal completes exactly once, and takes effect at most once and never after a rejection. |
 //! | order | The proposals of one node take effect in order. |
 //! | quarantine | A node with an altered or rolled-back disk, and no other, is quarantined or halts. The group continues. |
+//! | wire | Every frame that a node encodes passes its peer's checks and is decoded. |
 //! | L1 | After a period without faults, every node answers writes and reads. |
 //! | L2 | At the end, all replicas have applied the same log. |
 
+mod clients;
 mod cluster;
 mod command_line;
 mod coverage;
 mod disk;
-mod event;
+mod erased;
+mod explain;
 mod faults;
 mod files;
 mod history;
 mod machine;
-mod network;
+mod nemesis;
 mod on_disk;
+mod operator;
 mod oracle;
+mod phases;
+mod plan;
 pub(in crate::testing) mod random;
+mod report;
 mod rig;
 mod sessions;
 mod shrink;
+mod simulation;
 mod store;
+mod timers;
 pub mod trace;
 mod typed;
 
-use core::{
-    any::Any,
-    fmt::{self, Write},
-};
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    string::String,
-};
-
-use self::cluster::{Cluster, Explain};
 pub use self::{
     command_line::{HELP, command_line, command_line_with},
     coverage::{Coverage, Event, MachineEvent},
@@ -128,7 +127,10 @@ pub use self::{
     machine::{Auditor, Checking, Ledger, OnStorage, PayloadKind, Script, Workload},
     on_disk::{DiskLedger, OnDisk},
     oracle::{Oracle, Violation},
+    phases::run,
+    plan::Options,
     random::Random,
+    report::{Failure, Report},
     rig::{DiskCopy, Ending, NodeCopy, Packet, Rig},
     sessions::Retrying,
     shrink::{Progress, Shrunk, shrink, shrink_with_progress},
@@ -140,116 +142,3 @@ pub use self::{
 pub use self::{
     machine::PayloadKind as What, rig::Packet as Letter, shrink::shrink_with_progress as shrink_telling,
 };
-
-/// Overrides for the parameters that a run draws from its seed.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// The number of initial members; drawn from the seed if `None`.
-    pub nodes: Option<usize>,
-    /// The number of groups that share each node's disk; drawn from the seed if `None`.
-    pub groups: Option<usize>,
-    /// The number of concurrent clients; drawn from the seed if `None`.
-    pub clients: Option<usize>,
-    /// The number of fault periods; drawn from the seed if `None`.
-    pub storms: Option<u32>,
-    /// The fault classes that may be drawn.
-    pub faults: FaultSet,
-    /// Called with one line for every event.
-    pub trace: Option<fn(&str)>,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { nodes: None, groups: None, clients: None, storms: None, faults: FaultSet::ALL, trace: None }
-    }
-}
-
-impl Options {
-    /// These options as command-line flags, each preceded by a space.
-    pub fn flags(&self) -> String {
-        let mut flags = String::new();
-        let numbers = [
-            ("nodes", self.nodes),
-            ("groups", self.groups),
-            ("clients", self.clients),
-            ("storms", self.storms.map(|storms| storms as usize)),
-        ];
-        for (name, number) in numbers {
-            if let Some(number) = number {
-                let _ = write!(flags, " --{name} {number}");
-            }
-        }
-        if self.faults != FaultSet::ALL {
-            let _ = write!(flags, " --faults {}", self.faults);
-        }
-        flags
-    }
-}
-
-/// A failed run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The seed of the run.
-    pub seed: u64,
-    /// The violated invariant. A panic is reported as the oracle `panic`.
-    pub violation: Violation,
-    /// The virtual time in microseconds; `None` after a panic outside the state machine.
-    pub at: Option<u64>,
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Violation { oracle, detail } = &self.violation;
-        write!(f, "seed {} failed", self.seed)?;
-        if let Some(at) = self.at {
-            write!(f, " after {}.{:06} s", at / 1_000_000, at % 1_000_000)?;
-        }
-        write!(f, ": {oracle}: {detail}")
-    }
-}
-
-/// The result of a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// A fingerprint of all events. The same seed and options give the same fingerprint.
-    pub hash: u64,
-    /// How the run failed, if it did.
-    pub failure: Option<Failure>,
-    /// The number of initial members.
-    pub nodes: usize,
-    /// The number of groups.
-    pub groups: usize,
-    /// The rare events that the run reached.
-    pub coverage: Coverage,
-    /// The number of messages sent.
-    pub messages: u64,
-    /// The number of slots chosen.
-    pub chosen: u64,
-    /// The number of commands that had been applied when the last request was answered.
-    pub answered: u64,
-    /// The duration of the run, in microseconds of virtual time.
-    pub virtual_micros: u64,
-}
-
-/// Runs one seed. A panic in the code under test is reported as a failure.
-pub fn run<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, Explain::Commands)
-}
-
-/// Like [`run`], without the search for an explanation.
-fn run_unexplained<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, Explain::Nothing)
-}
-
-fn run_and<W: Workload>(seed: u64, options: &Options, workload: &W, explain: Explain) -> Report {
-    let attempt = catch_unwind(AssertUnwindSafe(|| Cluster::run(seed, options, workload, explain)));
-    attempt.unwrap_or_else(|panic| {
-        let failure = Failure { seed, violation: Violation::new("panic", panic_text(&*panic)), at: None };
-        Report { failure: Some(failure), ..Report::default() }
-    })
-}
-
-fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message")
-}

@@ -3,11 +3,12 @@
 use std::string::String;
 
 use super::{
-    Failure, Options,
-    faults::{Fault, Plan},
+    faults::Fault,
     machine::Workload,
+    phases::{run, run_unexplained},
+    plan::{Options, Plan},
     random::Random,
-    run, run_unexplained,
+    report::Failure,
 };
 
 /// A minimized failing run.

@@ -4,6 +4,7 @@
 mod messages;
 mod replica;
 
+use core::any::Any;
 use std::{
     collections::{BTreeMap, BTreeSet},
     string::String,
@@ -30,7 +31,15 @@ impl Violation {
     pub(super) fn new(oracle: &'static str, detail: impl Into<String>) -> Self {
         Self { oracle, detail: detail.into() }
     }
+
+    pub(super) fn of_panic(panic: &(dyn Any + Send)) -> Self {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        Self::new("panic", text.unwrap_or("a panic without a message"))
+    }
 }
+
+pub(super) type Check = Result<(), Violation>;
 
 /// Returns a violation of `$oracle` unless the condition holds.
 macro_rules! ensure {
@@ -99,8 +108,6 @@ pub struct Oracle {
     /// The log hash at each slot for which a replica has reported one.
     hashes: BTreeMap<Slot, u64>,
 }
-
-type Check = Result<(), Violation>;
 
 impl Oracle {
     /// Creates the oracle of a group with this initial membership.

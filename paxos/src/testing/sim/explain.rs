@@ -1,4 +1,4 @@
-//! Detects replicas that disagree, and explains the failure with a minimal sequence of commands.
+//! Explains why replicas disagree, with a minimal sequence of commands.
 
 use core::mem::discriminant;
 use std::{
@@ -10,16 +10,13 @@ use std::{
 
 use bytes::Bytes;
 
-use super::Cluster;
+use super::{
+    erased::{AnyWorkload, Machine},
+    machine::PayloadKind,
+    random::Random,
+};
 use crate::{
-    core::ChosenEntry,
-    sessions::Answer,
     state_machine::{ApplyCommand, Chosen, StateMachine},
-    testing::sim::{
-        machine::{PayloadKind, Workload},
-        oracle::Violation,
-        random::Random,
-    },
     types::Slot,
 };
 
@@ -34,76 +31,10 @@ const QUERIES: u64 = 8;
 /// An explanation shows at most this many commands, the last ones.
 const MAX_SHOWN: usize = 12;
 
-type Check = Result<(), Violation>;
-
-impl<W: Workload> Cluster<'_, W> {
-    /// I8: a replica's replies and digest at a slot equal those of the first replica that applied it.
-    pub(super) fn agrees(
-        &mut self,
-        node: usize,
-        group: usize,
-        chosen: &ChosenEntry,
-        replies: &[Bytes],
-    ) -> Check {
-        let (id, workload, slot) = (self.nodes[node].id, self.workload, chosen.slot);
-        let Some(instance) = self.nodes[node].instance(group) else {
-            return Ok(());
-        };
-        let (digest, snapshot) = (instance.machine.digest(), instance.snapshot);
-        // While the database is ahead of the rest of the machine, replies are lost and there is no digest.
-        if instance.machine.reaches() > slot {
-            return Ok(());
-        }
-        // A replica that reopened its database may have lost replies that its peers still cache for retries.
-        let dropped = self.nodes[node].is_on_disk().then(|| Answer::ReplyDropped.encode());
-        let is_dropped = |reply: &Bytes| dropped.as_ref() == Some(reply);
-        let first = self.groups[group].history.applied(id, chosen, replies, digest)?;
-        let who = match snapshot {
-            Slot::ZERO => format!("{id}"),
-            _ => format!("{id} (restored at slot {snapshot})"),
-        };
-        let mut pairs = first.replies.iter().zip(replies).zip(&chosen.commands);
-        let differing =
-            pairs.find(|((one, other), _)| one != other && !is_dropped(one) && !is_dropped(other));
-        let detail = if let Some(((one, other), command)) = differing {
-            format!(
-                "two replicas reply differently to one command, at slot {slot}\n    \
-                 the command:  {}\n    {} replies:   {}\n    {who} replies:   {}",
-                workload.show(PayloadKind::Command, &command.command.payload),
-                first.node,
-                workload.show(PayloadKind::Reply, one),
-                workload.show(PayloadKind::Reply, other),
-            )
-        } else if first.digest == digest {
-            return Ok(());
-        } else {
-            format!(
-                "{who} and {} give the same replies, but have different states at slot {slot}",
-                first.node
-            )
-        };
-        Err(self.dispute(group, slot, detail))
-    }
-
-    /// Reports that two machines differ after applying the log up to this slot.
-    pub(super) fn dispute(&mut self, group: usize, slot: Slot, detail: impl Into<String>) -> Violation {
-        self.record.disputed = Some((group, slot));
-        Violation::new("I8", detail)
-    }
-
-    /// If the state machine is at fault, adds an explanation derived from the log alone.
-    pub(super) fn explain(&self, mut violation: Violation) -> Violation {
-        if let Some((group, slot)) = self.record.disputed {
-            let log = self.groups[group].history.log(slot);
-            let search =
-                || Search { workload: self.workload, mode: Mode::Independent, applied: 0 }.explain(log);
-            if let Ok(explanation) = catch_unwind(AssertUnwindSafe(search)) {
-                violation.detail.push('\n');
-                violation.detail.push_str(&explanation);
-            }
-        }
-        violation
-    }
+/// Explains from this log alone why two machines that applied it differ. `None` if a machine panics.
+pub(super) fn explain(workload: &dyn AnyWorkload, log: Vec<ApplyCommand>) -> Option<String> {
+    let search = Search { workload, mode: Mode::Independent, applied: 0 };
+    catch_unwind(AssertUnwindSafe(|| search.explain(log))).ok()
 }
 
 /// How the second of two machines reaches its state.
@@ -131,13 +62,13 @@ enum Fault {
     Invariant(String),
 }
 
-struct Search<'a, W> {
-    workload: &'a W,
+struct Search<'a> {
+    workload: &'a dyn AnyWorkload,
     mode: Mode,
     applied: usize,
 }
 
-impl<W: Workload> Search<'_, W> {
+impl Search<'_> {
     fn explain(mut self, log: Vec<ApplyCommand>) -> String {
         let length = log.len();
         for mode in [Mode::Independent, Mode::Restored] {
@@ -168,7 +99,7 @@ impl<W: Workload> Search<'_, W> {
         let mut replies: Vec<[Bytes; 2]> = Vec::new();
         for (command, slot) in log.iter().zip((1..).map(Slot)) {
             if self.mode == Mode::Restored && !replies.is_empty() {
-                machines[1] = self.restored(&machines[1])?;
+                machines[1] = self.restored(&*machines[1])?;
             }
             let [one, other] = &mut machines;
             let pair = [apply(one, command, slot)?, apply(other, command, slot)?];
@@ -187,13 +118,13 @@ impl<W: Workload> Search<'_, W> {
             }
         }
         if self.mode == Mode::Restored && !replies.is_empty() {
-            machines[1] = self.restored(&machines[1])?;
+            machines[1] = self.restored(&*machines[1])?;
         }
-        let fault = Fault::States(differing_answer(self.workload, &machines[0], &machines[1])?);
+        let fault = Fault::States(differing_answer(self.workload, &*machines[0], &*machines[1])?);
         Some(Difference { replies, fault })
     }
 
-    fn restored(&self, machine: &W::Machine) -> Option<W::Machine> {
+    fn restored(&self, machine: &dyn StateMachine) -> Option<Machine> {
         let mut bytes = Vec::new();
         machine.snapshot().ok()?.write_to(&mut bytes).ok()?;
         let mut copy = self.workload.machine();
@@ -268,7 +199,7 @@ impl<W: Workload> Search<'_, W> {
     }
 }
 
-fn apply<M: StateMachine>(machine: &mut M, command: &ApplyCommand, slot: Slot) -> Option<Bytes> {
+fn apply(machine: &mut Machine, command: &ApplyCommand, slot: Slot) -> Option<Bytes> {
     let mut replies = Vec::new();
     let commands = [ApplyCommand { slot, ..command.clone() }];
     machine.apply(Chosen { upto: slot, commands: &commands }, &mut replies).ok()?;
@@ -276,10 +207,10 @@ fn apply<M: StateMachine>(machine: &mut M, command: &ApplyCommand, slot: Slot) -
 }
 
 /// Describes a query that two machines answer differently, if one is found.
-pub(super) fn differing_answer<W: Workload>(
-    workload: &W,
-    one: &W::Machine,
-    other: &W::Machine,
+pub(super) fn differing_answer(
+    workload: &dyn AnyWorkload,
+    one: &dyn StateMachine,
+    other: &dyn StateMachine,
 ) -> Option<String> {
     // A separate generator, so that the comparison does not affect the run.
     let mut random = Random::new(one.applied().0);

@@ -1,0 +1,149 @@
+//! Simulated clients. They propose and read at random nodes, time out, and retry elsewhere.
+
+use std::{boxed::Box, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{
+    cluster::{Cluster, Exposure, World, index_of},
+    faults::Fault,
+    history::Request,
+    machine::Script,
+    timers::Timers,
+};
+use crate::{core::Token, types::NodeId};
+
+/// A client with at most one operation in flight.
+struct Client {
+    /// The operation in flight, and its group if it is a write.
+    waits_for: Option<(Token, Option<usize>)>,
+    /// The leader named in the last rejection.
+    hint: Option<usize>,
+    /// One for each group, if the workload has scripts.
+    scripts: Vec<Box<dyn Script>>,
+}
+
+enum Timer {
+    Act(usize),
+    Timeout(Token),
+}
+
+pub(super) struct Clients {
+    all: Vec<Client>,
+    timers: Timers<Timer>,
+    are_enabled: bool,
+    /// Clients are mostly idle until this time.
+    lull_until: u64,
+}
+
+impl Clients {
+    pub(super) fn new(world: &World<'_>) -> Self {
+        let client = |_| Client {
+            waits_for: None,
+            hint: None,
+            scripts: (0..world.plan.groups).map_while(|_| world.workload.script()).collect(),
+        };
+        let all = (0..world.plan.clients).map(client).collect();
+        Self { all, timers: Timers::default(), are_enabled: false, lull_until: 0 }
+    }
+
+    pub(super) fn start(&mut self, world: &mut World<'_>) {
+        self.are_enabled = true;
+        for client in 0..self.all.len() {
+            self.think(world, client);
+        }
+    }
+
+    /// Starts no more operations. Those in flight still end or time out.
+    pub(super) const fn stop(&mut self) {
+        self.are_enabled = false;
+    }
+
+    pub(super) const fn due(&self) -> u64 {
+        self.timers.due()
+    }
+
+    pub(super) fn step(&mut self, cluster: &mut Cluster<'_>) {
+        match self.timers.pop() {
+            Some(Timer::Act(client)) => self.act(cluster, client),
+            Some(Timer::Timeout(token)) => {
+                if !cluster.world.random.chance(100) {
+                    cluster.cancel(token);
+                }
+                self.ended(&mut cluster.world, token, None, None);
+            }
+            None => {}
+        }
+    }
+
+    fn think(&mut self, world: &mut World<'_>, client: usize) {
+        self.timers.push(world.after_about(world.plan.think_mean), Timer::Act(client));
+    }
+
+    fn act(&mut self, cluster: &mut Cluster<'_>, client: usize) {
+        if !self.are_enabled || self.all[client].waits_for.is_some() {
+            return;
+        }
+        if let Some(until) = self.lull(&mut cluster.world) {
+            return self.timers.push(until, Timer::Act(client));
+        }
+        let node = self.all[client].hint.take().unwrap_or_else(|| cluster.any_node());
+        let group = cluster.any_group();
+        if cluster.nodes[node].instance(group).is_none() {
+            return self.think(&mut cluster.world, client);
+        }
+        if cluster.world.has(Fault::Overload) && cluster.world.random.chance(50) {
+            cluster.world.expose(Exposure::Burst { group });
+            for _ in 0..cluster.world.random.between(10, 100) {
+                let group = cluster.any_group();
+                cluster.propose(node, group);
+            }
+        }
+        let (client, unique) = (&mut self.all[client], cluster.unique());
+        let request = if cluster.world.random.chance(cluster.world.plan.reads_permille) {
+            Request::Read
+        } else if let Some(script) = client.scripts.get_mut(group) {
+            Request::Write(script.command(&mut cluster.world.random, unique))
+        } else {
+            Request::Write(cluster.command())
+        };
+        let written = (request != Request::Read).then_some(group);
+        if let Some(token) = cluster.request(node, group, request) {
+            client.waits_for = Some((token, written));
+            self.timers.push(cluster.world.now + cluster.world.plan.client_timeout, Timer::Timeout(token));
+        }
+    }
+
+    /// Occasionally makes all clients nearly idle for a while. Returns until when this one stays idle.
+    fn lull(&mut self, world: &mut World<'_>) -> Option<u64> {
+        if !world.has(Fault::Lull) {
+            return None;
+        }
+        if world.now >= self.lull_until && world.random.chance(6) {
+            self.lull_until = world.now + world.random.between(1, 6) * world.plan.election();
+        }
+        if world.now >= self.lull_until || world.random.chance(100) {
+            return None;
+        }
+        Some(world.random.below(2 * (self.lull_until - world.now)) + world.after_about(world.plan.think_mean))
+    }
+
+    /// Lets the client that was waiting for an operation continue.
+    pub(super) fn ended(
+        &mut self,
+        world: &mut World<'_>,
+        token: Token,
+        reply: Option<&Bytes>,
+        leader: Option<NodeId>,
+    ) {
+        let is_waiting = |client: &Client| client.waits_for.is_some_and(|(awaited, _)| awaited == token);
+        let Some(number) = self.all.iter().position(is_waiting) else { return };
+        let client = &mut self.all[number];
+        let written = client.waits_for.take().and_then(|(_, group)| group);
+        if let Some(script) = written.and_then(|group| client.scripts.get_mut(group)) {
+            script.ended(&mut world.random, reply);
+        }
+        client.hint = leader.map(index_of);
+        self.think(world, number);
+    }
+}

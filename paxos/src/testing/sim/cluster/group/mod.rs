@@ -1,0 +1,210 @@
+//! The simulator's global view of one group: the oracles to which all of its replicas report.
+
+mod leases;
+pub(super) mod observer;
+mod promotions;
+mod results;
+
+use std::{format, vec::Vec};
+
+use bytes::Bytes;
+
+pub(super) use self::results::Subject;
+use self::{leases::Leases, observer::Observer, promotions::Promotions, results::Results};
+use super::world::{Notice, World};
+use crate::{
+    core::{ChosenEntry, Rejection, Token},
+    testing::sim::{
+        coverage::Event,
+        disk::DiskState,
+        erased::AnyWorkload,
+        history::History,
+        oracle::{Acceptor, Check, Oracle, ensure},
+    },
+    types::{EntryKind, GroupId, HardState, Incarnation, Membership, NodeId, Slot, WriteOp},
+};
+
+/// Groups are numbered from 0, and their ids from 1.
+pub(crate) const fn group_id(index: usize) -> GroupId {
+    GroupId(index as u32 + 1)
+}
+
+pub(crate) struct Group {
+    pub(crate) index: usize,
+    /// The initial membership.
+    pub(super) first: Membership,
+    pub(crate) oracle: Oracle,
+    pub(crate) history: History,
+    pub(crate) results: Results,
+    pub(crate) promotions: Promotions,
+    pub(super) leases: Leases,
+    pub(super) observer: Observer,
+    /// The number of chosen membership changes that have been checked and announced.
+    changes_seen: usize,
+}
+
+impl Group {
+    pub(super) fn new(index: usize, first: Membership, workload: &dyn AnyWorkload) -> Self {
+        Self {
+            index,
+            oracle: Oracle::new(first.clone()),
+            first,
+            history: History::default(),
+            results: Results::new(workload),
+            promotions: Promotions::default(),
+            leases: Leases::default(),
+            observer: Observer::default(),
+            changes_seen: 0,
+        }
+    }
+
+    pub(crate) const fn id(&self) -> GroupId {
+        group_id(self.index)
+    }
+
+    /// The node's replica has stopped, so the outcome of its pending requests is unknown.
+    pub(super) fn stopped(&mut self, node: NodeId) {
+        self.history.crashed(node);
+        self.leases.forget(node);
+    }
+
+    /// Checks a write as a replica submits it. `view` is the disk before the write, and `covered` the last
+    /// slot whose state the node can recover without its log.
+    pub(super) fn submitted(
+        &mut self,
+        world: &mut World<'_>,
+        acceptor: Acceptor,
+        (view, covered): (&DiskState, Slot),
+        ops: &[WriteOp],
+    ) -> Check {
+        let (node, mut after) = (acceptor.0, view.hard);
+        for op in ops {
+            world.require_unless_altered(node, self.oracle.submitted(acceptor, view, op))?;
+            match op {
+                WriteOp::HardState { state, .. } => {
+                    ensure!(state.promised >= after.promised, "I6", "{node} lowers its promise in one write");
+                    after = *state;
+                }
+                WriteOp::Accept { slot, entry, .. } => {
+                    let overwrites = view.entries.get(slot).is_some_and(|held| held.entry != *entry);
+                    world.coverage.record_if(overwrites, Event::AcceptedOverwritten);
+                }
+                WriteOp::Trim { upto, .. } => {
+                    let repairs = view.damaged.first().is_some_and(|first| first <= upto);
+                    world.coverage.record_if(repairs, Event::RepairedBySnapshot);
+                    ensure!(
+                        *upto <= covered && *upto <= after.chosen,
+                        "I7",
+                        "{node} trims up to {upto}; its newest snapshot is of {covered}, its commit index {}",
+                        after.chosen
+                    );
+                }
+                WriteOp::RemoveGroup { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks writes that have become durable. `disk` includes them, and `hard` precedes them.
+    pub(super) fn durable<'a>(
+        &mut self,
+        world: &mut World<'_>,
+        acceptor: Acceptor,
+        (disk, mut hard): (&DiskState, HardState),
+        ops: impl Iterator<Item = &'a WriteOp>,
+    ) -> Check {
+        for op in ops {
+            world.require_unless_altered(acceptor.0, self.oracle.durable(acceptor, op, disk, hard))?;
+            if let WriteOp::HardState { state, .. } = op {
+                hard = *state;
+            }
+            if let WriteOp::Accept { slot, .. } = op {
+                let (ballots, values) = self.oracle.contention(*slot);
+                world.coverage.record_if(ballots > 1, Event::TwoBallots);
+                world.coverage.record_if(values > 1, Event::TwoValues);
+            }
+        }
+        self.follow_log(world)?;
+        self.follow_memberships(world)
+    }
+
+    fn follow_log(&mut self, world: &mut World<'_>) -> Check {
+        while let Some(entry) = self.oracle.decided(self.history.upto().next()) {
+            let duplicates = self.history.duplicates();
+            self.history.decided(entry)?;
+            let slot = self.history.upto();
+            let commands = self.history.commands(slot).len();
+            world.coverage.record_if(self.history.duplicates() > duplicates, Event::CopySkipped);
+            world.coverage.record_if(entry.kind == EntryKind::Noop, Event::NoopFilled);
+            world.coverage.record_if(commands > 1, Event::BatchOfMany);
+            world.trace(|| {
+                format!("--{} slot {slot} is chosen ({commands} new commands)", world.tag(self.index))
+            });
+        }
+        Ok(())
+    }
+
+    fn follow_memberships(&mut self, world: &mut World<'_>) -> Check {
+        let later = self.oracle.memberships().skip(self.changes_seen + 1);
+        let changes: Vec<_> = later.zip(self.oracle.memberships().skip(self.changes_seen)).collect();
+        for ((at, after), (_, before)) in changes {
+            self.changes_seen += 1;
+            self.promotions.check(before, at, after)?;
+            let (group, before, after) = (self.index, before.clone(), after.clone());
+            world.notify(Notice::MembershipChosen { group, before, after });
+        }
+        Ok(())
+    }
+
+    /// Checks the replies of a machine that has just applied an entry, and passes them to their clients.
+    pub(super) fn applied(
+        &mut self,
+        world: &mut World<'_>,
+        subject: Subject<'_>,
+        incarnation: Incarnation,
+        chosen: &ChosenEntry,
+        replies: &[Bytes],
+    ) -> Check {
+        self.results.compare(world.workload, &mut self.history, subject, chosen, replies)?;
+        self.results.audit(world.workload, chosen, replies)?;
+        for (offset, (command, reply)) in chosen.commands.iter().zip(replies).enumerate() {
+            world.coverage.record_if(command.command.payload.is_empty(), Event::EmptyCommand);
+            if let Some(token) = command.token {
+                self.history.write_answered(subject.node, incarnation, token, chosen.slot, offset)?;
+                world.notify(Notice::Ended { token, reply: Some(reply.clone()), leader: None });
+            }
+        }
+        Ok(())
+    }
+
+    /// A read was answered from the state at slot `applied`.
+    pub(super) fn read_answered(
+        &mut self,
+        world: &mut World<'_>,
+        node: NodeId,
+        token: Token,
+        applied: Slot,
+    ) -> Check {
+        world.notify(Notice::Ended { token, reply: None, leader: None });
+        self.history.read_answered(node, token, applied)
+    }
+
+    pub(super) fn rejected(
+        &mut self,
+        world: &mut World<'_>,
+        node: NodeId,
+        token: Token,
+        reason: Rejection,
+    ) -> Check {
+        world.coverage.record(observer::rejection(reason));
+        let leader = if let Rejection::NotLeader { leader } = reason { leader } else { None };
+        world.notify(Notice::Ended { token, reply: None, leader });
+        self.history.rejected(node, token)
+    }
+
+    pub(super) fn unknown(&mut self, world: &mut World<'_>, node: NodeId, token: Token) -> Check {
+        world.coverage.record(Event::ProposalUnknown);
+        world.notify(Notice::Ended { token, reply: None, leader: None });
+        self.history.unknown(node, token)
+    }
+}

@@ -1,0 +1,132 @@
+//! A network that drops, duplicates, delays and reorders frames, and can be partitioned.
+
+use std::{vec, vec::Vec};
+
+use bytes::Bytes;
+
+use super::world::World;
+use crate::{
+    testing::sim::{
+        coverage::Event,
+        faults::{Fault, MS, SECOND},
+        timers::Timers,
+    },
+    types::Ballot,
+};
+
+/// An encoded frame between two nodes.
+#[derive(Clone, Debug)]
+pub(super) struct Packet {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) frame: Bytes,
+    /// The highest ballot of the frame's group when it was sent. Only copies that arrive much later keep it.
+    pub(super) sent_under: Option<Ballot>,
+}
+
+/// The transport has refused a frame, which its sender notices.
+pub(super) struct Refused;
+
+/// One direction between two nodes.
+#[derive(Clone, Debug, Default)]
+struct Link {
+    /// The number of active faults that cut this link.
+    cuts: u32,
+    /// Nothing arrives before this time.
+    clogged_until: u64,
+    /// The arrival time of the last frame, used to preserve order.
+    last: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Network {
+    nodes: usize,
+    links: Vec<Link>,
+    in_flight: Timers<Packet>,
+}
+
+impl Network {
+    pub(super) fn new(nodes: usize) -> Self {
+        Self { nodes, links: vec![Link::default(); nodes * nodes], in_flight: Timers::default() }
+    }
+
+    fn link(&mut self, from: usize, to: usize) -> &mut Link {
+        &mut self.links[from * self.nodes + to]
+    }
+
+    pub(crate) fn cut(&mut self, from: usize, to: usize) {
+        self.link(from, to).cuts += 1;
+    }
+
+    pub(crate) fn heal(&mut self, from: usize, to: usize) {
+        let link = self.link(from, to);
+        link.cuts = link.cuts.saturating_sub(1);
+    }
+
+    pub(crate) fn clog(&mut self, from: usize, to: usize, until: u64) {
+        self.link(from, to).clogged_until = until;
+    }
+
+    pub(crate) fn heal_all(&mut self) {
+        self.links.fill(Link::default());
+    }
+
+    pub(crate) fn has_cuts(&self) -> bool {
+        self.links.iter().any(|link| link.cuts > 0)
+    }
+
+    pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.links[from * self.nodes + to].cuts > 0
+    }
+
+    /// Decides when, and how many times, a packet arrives.
+    pub(super) fn send(&mut self, world: &mut World<'_>, mut packet: Packet) -> Result<(), Refused> {
+        let refuses = world.has(Fault::Refusal);
+        let link = self.link(packet.from, packet.to);
+        if link.cuts > 0 {
+            if refuses && world.random.chance(300) {
+                return Err(Refused);
+            }
+            world.coverage.record(Event::Cut);
+            return Ok(());
+        }
+        if refuses && link.clogged_until > world.now && world.random.chance(200) {
+            return Err(Refused);
+        }
+        if world.goes_wrong(world.plan.loss_permille) {
+            world.coverage.record(Event::Lost);
+            return Ok(());
+        }
+        let mut at = if world.is_calm {
+            100 + world.within(MS)
+        } else {
+            (50 + world.after_about(world.plan.delay_mean)).max(link.clogged_until)
+        };
+        if world.is_calm || !world.has(Fault::Reordering) {
+            at = at.max(link.last);
+            link.last = at;
+        }
+        if world.goes_wrong(world.plan.replay_permille) {
+            self.in_flight.push(at + world.random.between(SECOND / 2, 5 * SECOND), packet.clone());
+        }
+        packet.sent_under = None;
+        if world.goes_wrong(world.plan.duplication_permille) {
+            world.coverage.record(Event::Duplicated);
+            self.in_flight.push(at + world.random.exponential(world.plan.delay_mean), packet.clone());
+        }
+        self.in_flight.push(at, packet);
+        Ok(())
+    }
+
+    pub(super) const fn due(&self) -> u64 {
+        self.in_flight.due()
+    }
+
+    /// Takes the next packet out of the network. `None` if its link has been cut since it was sent.
+    pub(super) fn receive(&mut self, world: &mut World<'_>) -> Option<Packet> {
+        let packet = self.in_flight.pop()?;
+        let is_cut = self.is_cut(packet.from, packet.to);
+        world.coverage.record_if(is_cut, Event::Cut);
+        (!is_cut).then_some(packet)
+    }
+}

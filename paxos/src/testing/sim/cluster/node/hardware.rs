@@ -1,0 +1,211 @@
+//! The parts of a node that survive a crash: its clock, its disk and its files.
+
+use core::time::Duration;
+use std::{boxed::Box, collections::BTreeMap, format, string::String, vec::Vec};
+
+use crate::{
+    core::PersistId,
+    persistent::Provenance,
+    testing::sim::{
+        cluster::{
+            group::{Group, group_id},
+            world::{CLUSTER, World, index_of},
+        },
+        coverage::Event,
+        disk::{Disk, Write},
+        erased::{AnyDatabase, AnyWorkload},
+        faults::{MS, SECOND},
+        files::Files,
+        oracle::{Acceptor, Check, Violation},
+        store::Store,
+    },
+    types::{GroupId, Identity, Incarnation, NodeId, StorageId, Time},
+};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    /// The reading at virtual time zero, in microseconds.
+    base: u64,
+    /// In thousandths of true speed.
+    rate: u64,
+}
+
+impl Clock {
+    pub(crate) fn read(self, now: u64) -> Time {
+        Time::at(Duration::from_micros(self.base + now * self.rate / 1_000))
+    }
+
+    /// The earliest virtual time at which this clock shows at least `time`.
+    pub(crate) fn when(self, time: Time) -> u64 {
+        let nanos = time.since_origin().as_nanos() as u64;
+        let micros = nanos.div_ceil(1_000).saturating_sub(self.base);
+        (micros * 1_000).div_ceil(self.rate)
+    }
+}
+
+/// The database of one group on one node.
+pub(crate) struct NodeDatabase {
+    pub(crate) current: Box<dyn AnyDatabase>,
+    /// A copy from an earlier crash.
+    pub(crate) backup: Option<Box<dyn AnyDatabase>>,
+}
+
+pub(crate) struct Hardware {
+    pub(crate) id: NodeId,
+    pub(crate) storage: StorageId,
+    pub(crate) address: String,
+    pub(crate) clock: Clock,
+    pub(crate) disk: Disk,
+    /// One snapshot store per group.
+    pub(crate) files: Vec<Files>,
+    /// The user's storage, if the workload has one.
+    pub(crate) store: Option<Store>,
+    /// One per group, or none if the machine is in memory.
+    pub(crate) databases: Vec<NodeDatabase>,
+    pub(crate) is_disk_slow: bool,
+    pub(crate) is_disk_full: bool,
+    /// The node starts without an initial membership.
+    pub(crate) joins: bool,
+}
+
+impl Hardware {
+    pub(super) fn new(world: &mut World<'_>, id: NodeId) -> Self {
+        let mut hardware = Self {
+            id,
+            storage: StorageId(1_000 + id.0),
+            address: format!("{id}"),
+            clock: Clock {
+                base: world.random.below(100 * SECOND),
+                rate: world.plan.clock_rates[index_of(id)],
+            },
+            disk: Disk::default(),
+            files: (0..world.plan.groups).map(|_| Files::default()).collect(),
+            store: None,
+            databases: Vec::new(),
+            is_disk_slow: false,
+            is_disk_full: false,
+            joins: index_of(id) >= world.plan.nodes,
+        };
+        hardware.create_databases(world.workload);
+        hardware
+    }
+
+    pub(crate) const fn index(&self) -> usize {
+        index_of(self.id)
+    }
+
+    pub(crate) const fn acceptor(&self) -> Acceptor {
+        (self.id, self.storage)
+    }
+
+    pub(crate) const fn identity(&self) -> Identity {
+        Identity { cluster: CLUSTER, node: self.id, storage: self.storage }
+    }
+
+    pub(super) fn provenance(&self, group: usize) -> Provenance {
+        Provenance::new(self.identity(), group_id(group))
+    }
+
+    pub(crate) const fn has_databases(&self) -> bool {
+        !self.databases.is_empty()
+    }
+
+    /// Creates an empty database for each group, if the workload's machine is on disk.
+    pub(crate) fn create_databases(&mut self, workload: &dyn AnyWorkload) {
+        let databases = self.files.iter().map_while(|_| workload.database());
+        self.databases = databases.map(|current| NodeDatabase { current, backup: None }).collect();
+    }
+
+    /// Empties the log and the snapshot store of a stopped node. Its databases are kept.
+    pub(crate) fn replace_disk(&mut self) {
+        self.disk.replace();
+        self.files.fill_with(Files::default);
+        self.storage = StorageId(self.storage.0 + 1_000);
+    }
+
+    /// Opens the disk and the user's storage, if any. Returns the new incarnation.
+    pub(super) fn open(&mut self, workload: &dyn AnyWorkload) -> Result<Incarnation, Violation> {
+        if self.store.is_none()
+            && let Some(place) = workload.place()
+        {
+            self.store = Some(Store::new(CLUSTER, self.id, place)?);
+        }
+        self.disk.incarnation += 1;
+        if let Some(store) = &self.store {
+            (self.storage, Incarnation(self.disk.incarnation)) = store.identity_and_incarnation();
+        }
+        Ok(Incarnation(self.disk.incarnation))
+    }
+
+    /// Starts a sync if one is needed and none is in progress. Returns when it ends.
+    pub(super) fn begin_sync(&mut self, world: &mut World<'_>) -> Option<u64> {
+        if !self.disk.begin_sync() {
+            return None;
+        }
+        world.coverage.record_if(self.disk.unsynced().len() > 1, Event::GroupCommit);
+        let is_shared = self.disk.syncing_writes().any(|write| write.ids.len() > 1);
+        world.coverage.record_if(is_shared, Event::SharedWrite);
+        let usual = if world.is_calm { MS.min(world.plan.sync_mean) } else { world.plan.sync_mean };
+        let mean = usual * if self.is_disk_slow { 20 } else { 1 };
+        Some(world.now + (50 + world.random.exponential(mean)).min(500 * MS))
+    }
+
+    /// Completes the sync in progress. Returns each group's last write in it.
+    pub(super) fn finish_sync(
+        &mut self,
+        world: &mut World<'_>,
+        groups: &mut [Group],
+    ) -> Result<BTreeMap<GroupId, PersistId>, Violation> {
+        if let Some(store) = &mut self.store {
+            store.write(self.disk.syncing_writes(), true)?;
+        }
+        let writes = self.make_durable(world, groups, Disk::finish_sync)?;
+        Ok(writes.iter().flat_map(|write| write.ids.iter().copied()).collect())
+    }
+
+    /// A power failure: the disk and each database keep a random prefix of their unsynced writes.
+    pub(super) fn lose_power(&mut self, world: &mut World<'_>, groups: &mut [Group]) -> Check {
+        for database in &mut self.databases {
+            database.current.lose_unsynced(&mut world.random);
+            if database.backup.is_none() || world.random.chance(300) {
+                database.backup = Some(database.current.backup());
+            }
+        }
+        let (disk, coverage) = (&self.disk, &mut world.coverage);
+        let unsynced = disk.unsynced().len();
+        let mut keep = world.random.index(unsynced + 1);
+        if let Some(store) = &mut self.store {
+            keep = store.crash(&disk.durable, disk.unsynced().iter().take(keep))?;
+        }
+        let is_shared = disk.unsynced().iter().skip(keep).any(|write| write.ids.len() > 1);
+        coverage.record_if(is_shared, Event::SharedWriteLost);
+        coverage.record_if(keep < disk.syncing_writes().count(), Event::WriteTorn);
+        coverage.record_if(keep < unsynced, Event::WritesLost);
+        coverage.record_if(keep > 0, Event::WritesKept);
+        coverage.record_if(keep > 0 && keep < unsynced, Event::WritesCut);
+        for files in &mut self.files {
+            coverage.record_if(files.is_receiving(), Event::ReceiverCrashed);
+            files.crash();
+        }
+        world.trace(|| format!("n{} crashes, keeps {keep} of {unsynced} unsynced writes", self.id));
+        self.make_durable(world, groups, |disk| disk.crash(keep)).map(drop)
+    }
+
+    /// Passes the writes that `flush` makes durable to the oracles, and returns them.
+    fn make_durable(
+        &mut self,
+        world: &mut World<'_>,
+        groups: &mut [Group],
+        flush: impl FnOnce(&mut Disk) -> Vec<Write>,
+    ) -> Result<Vec<Write>, Violation> {
+        let before = self.disk.durable.hard_states();
+        let writes = flush(&mut self.disk);
+        for group in groups {
+            let id = group.id();
+            let disk = (self.disk.durable.group(id), before.get(&id).copied().unwrap_or_default());
+            let ops = writes.iter().flat_map(|write| &write.ops).filter(|op| op.group() == id);
+            group.durable(world, self.acceptor(), disk, ops)?;
+        }
+        Ok(writes)
+    }
+}

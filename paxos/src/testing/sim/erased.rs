@@ -1,0 +1,110 @@
+//! A [`Workload`] without its machine's type, so that the simulator is compiled once, not once per workload.
+
+use std::{
+    boxed::Box,
+    format,
+    panic::{AssertUnwindSafe, catch_unwind},
+    string::String,
+    vec::Vec,
+};
+
+use bytes::Bytes;
+
+use super::{
+    machine::{Auditor, PayloadKind, Script, Workload},
+    oracle::Violation,
+    random::Random,
+};
+use crate::{
+    state_machine::{MachineError, SnapshotSource, StateMachine},
+    testing::{database::Database, storage::Place},
+    types::NodeId,
+};
+
+pub(super) type Machine = Box<dyn StateMachine>;
+
+pub(super) trait AnyWorkload {
+    fn machine(&self) -> Machine;
+    fn database(&self) -> Option<Box<dyn AnyDatabase>>;
+    fn command(&self, random: &mut Random, unique: u64) -> Bytes;
+    fn query(&self, random: &mut Random) -> Bytes;
+    fn script(&self) -> Option<Box<dyn Script>>;
+    fn auditor(&self) -> Option<Box<dyn Auditor>>;
+    fn place(&self) -> Option<Box<dyn Place>>;
+    fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String;
+}
+
+impl<W: Workload> AnyWorkload for W {
+    fn machine(&self) -> Machine {
+        Box::new(W::machine(self))
+    }
+
+    fn database(&self) -> Option<Box<dyn AnyDatabase>> {
+        Some(Box::new(Typed(W::database(self)?)))
+    }
+
+    fn command(&self, random: &mut Random, unique: u64) -> Bytes {
+        W::command(self, random, unique)
+    }
+
+    fn query(&self, random: &mut Random) -> Bytes {
+        W::query(self, random)
+    }
+
+    fn script(&self) -> Option<Box<dyn Script>> {
+        W::script(self)
+    }
+
+    fn auditor(&self) -> Option<Box<dyn Auditor>> {
+        W::auditor(self)
+    }
+
+    fn place(&self) -> Option<Box<dyn Place>> {
+        W::place(self)
+    }
+
+    fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
+        W::show(self, kind, bytes)
+    }
+}
+
+pub(super) trait AnyDatabase {
+    fn open(&mut self) -> Machine;
+    fn backup(&self) -> Box<dyn AnyDatabase>;
+    fn lose_unsynced(&mut self, random: &mut Random);
+}
+
+struct Typed<M>(Box<dyn Database<M>>);
+
+impl<M: StateMachine> AnyDatabase for Typed<M> {
+    fn open(&mut self) -> Machine {
+        Box::new(self.0.open())
+    }
+
+    fn backup(&self) -> Box<dyn AnyDatabase> {
+        Box::new(Self(self.0.backup()))
+    }
+
+    fn lose_unsynced(&mut self, random: &mut Random) {
+        self.0.lose_unsynced(random);
+    }
+}
+
+/// Calls into a node's state machine, and turns an error or a panic into a violation.
+pub(super) fn call_machine<T>(
+    node: NodeId,
+    call: impl FnOnce() -> Result<T, MachineError>,
+) -> Result<T, Violation> {
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(result) => result.map_err(|error| Violation::new("machine", format!("{node}: {error}"))),
+        Err(panic) => Err(Violation::of_panic(&*panic)),
+    }
+}
+
+pub(super) fn write_source(node: NodeId, source: Box<dyn SnapshotSource>) -> Result<Vec<u8>, Violation> {
+    let mut bytes = Vec::new();
+    let written = call_machine(node, || Ok(source.write_to(&mut bytes)))?;
+    written
+        .map_err(|error| Violation::new("machine", format!("{node} cannot write its snapshot: {error}")))?;
+    Ok(bytes)
+}

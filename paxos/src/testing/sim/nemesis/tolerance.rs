@@ -1,0 +1,79 @@
+//! Which losses a group can survive. The nemesis never destroys the last copy of anything.
+
+use std::vec::Vec;
+
+use crate::{
+    testing::sim::cluster::Cluster,
+    types::{Member, Membership, NodeId, Role, Slot},
+};
+
+/// Whether the other voters can restore this node's state for all the slots that it has trimmed from its log.
+pub(super) fn can_spare_state(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
+    let trimmed = cluster.nodes[victim].durable(group).trimmed;
+    (1..=trimmed.0).all(|slot| can_spare_record(cluster, victim, group, Slot(slot)))
+}
+
+/// Whether the group can recover if this node loses its record of a slot. The voters with undamaged records
+/// must form a quorum, so that they find whatever was chosen in that slot. If the slot was chosen under an
+/// earlier membership, a quorum of the current voters must hold it. The same must be true of every proposed
+/// membership.
+pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usize, slot: Slot) -> bool {
+    let oracle = &cluster.groups[group].oracle;
+    let is_later = oracle.memberships().all(|(at, _)| at < slot);
+    let is_intact = |voter: &Member| {
+        let node = cluster.node(voter.node);
+        node.filter(|node| node.hardware.index() != victim && voter.admits(node.hardware.storage))
+            .is_some_and(|node| {
+                let disk = node.durable(group);
+                let covered = slot <= disk.trimmed && node.hardware.files[group].covered() >= disk.trimmed;
+                let held = covered || disk.entries.contains_key(&slot);
+                !disk.damaged.contains(&slot) && (held || is_later)
+            })
+    };
+    oracle.membership().is_quorum(is_intact)
+        && oracle.proposed_memberships().all(|next| next.is_quorum(is_intact))
+}
+
+/// Whether every damaged record of the group can still be repaired if this node loses its disk.
+pub(super) fn damage_stays_repairable(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
+    let mut damaged = cluster.nodes.iter().flat_map(|node| &node.durable(group).damaged);
+    damaged.all(|slot| can_spare_record(cluster, victim, group, *slot))
+}
+
+/// Whether the other nodes know the storage id of this node's disk, and form a quorum without it.
+pub(crate) fn can_lose_disk(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
+    let (id, storage) = cluster.nodes[victim].hardware.acceptor();
+    let oracle = &cluster.groups[group].oracle;
+    let pinned =
+        |membership: &Membership| membership.member(id).is_some_and(|member| member.storage == Some(storage));
+    let known: Vec<(Slot, &Membership)> = oracle.memberships().collect();
+    let since = known.iter().rev().take_while(|(_, membership)| pinned(membership)).last();
+    let Some((since, _)) = since.copied() else {
+        return false;
+    };
+    let knows = |node: NodeId, membership: Slot| {
+        node != id && cluster.node(node).is_some_and(|node| node.durable(group).hard.membership >= membership)
+    };
+    // A node that still uses a membership from before this disk's storage id was recorded would count the new
+    // disk's votes.
+    let forgets = |(at, membership): &(Slot, &Membership)| {
+        let counts = membership
+            .member(id)
+            .is_some_and(|member| member.role == Role::Voter && member.storage.is_none());
+        let unaware = membership.voters().filter(|node| !knows(*node, since)).count();
+        *at < since && counts && unaware >= membership.quorum()
+    };
+    let has_quorum = |membership: &Membership| {
+        membership.is_quorum(|voter| {
+            let has = cluster.node(voter.node).map(|node| node.hardware.storage);
+            voter.node != id && voter.storage.is_none_or(|storage| has == Some(storage))
+        })
+    };
+    // If no surviving node knows that the latest membership is chosen, the previous voters must choose it
+    // again.
+    let latest = known.last().map_or(Slot::ZERO, |(at, _)| *at);
+    oracle.membership().is_quorum(|voter| knows(voter.node, latest))
+        && !known.iter().any(forgets)
+        && has_quorum(oracle.membership())
+        && oracle.proposed_memberships().all(|next| has_quorum(&next))
+}

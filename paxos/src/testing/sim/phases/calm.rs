@@ -1,0 +1,253 @@
+//! Liveness checks: after a period without faults, every node answers and all replicas converge.
+
+use std::{format, string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use crate::{
+    core::{Input, Token, TransferRejection},
+    testing::sim::{
+        cluster::{Cluster, group_id, index_of},
+        coverage::Event,
+        faults::Fault,
+        history::{Outcome, Request},
+        oracle::{Check, Violation, ensure},
+        simulation::Simulation,
+    },
+    types::{NodeId, Slot},
+};
+
+/// Ends all faults, waits, and checks that every node answers.
+pub(super) fn calm(sim: &mut Simulation<'_>) -> Check {
+    sim.cluster.world.trace(|| String::from("-- calm"));
+    sim.nemesis.end_storm(&mut sim.cluster)?;
+    scrub(&mut sim.cluster);
+    if sim.cluster.world.random.chance(500) {
+        sim.run_for_elections(2)?;
+    }
+    sim.clients.stop();
+    sim.run_for(sim.cluster.world.plan.client_timeout)?;
+    sim.run_for_elections(4)?;
+    cancel_outside(&mut sim.cluster);
+    align(sim)?;
+    disturb_quiesced_leader(sim)?;
+    probe(sim)?;
+    if sim.cluster.world.has(Fault::Transfer) {
+        probe_transfer(sim)?;
+        probe(sim)?;
+    }
+    sim.run_for_elections(2)
+}
+
+/// Every running node scans its log for damage.
+fn scrub(cluster: &mut Cluster<'_>) {
+    for node in 0..cluster.nodes.len() {
+        for group in 0..cluster.groups.len() {
+            let damaged = &cluster.nodes[node].hardware.disk.view.group(group_id(group)).damaged;
+            let slots: Vec<Slot> = damaged.iter().copied().collect();
+            if !slots.is_empty() {
+                cluster.world.coverage.record(Event::DamageAtRead);
+                cluster.input(node, group, Input::Damaged { slots });
+            }
+        }
+    }
+}
+
+/// Cancels the pending requests at nodes that are not members of the group.
+fn cancel_outside(cluster: &mut Cluster<'_>) {
+    for group in 0..cluster.groups.len() {
+        for node in 0..cluster.nodes.len() {
+            if !cluster.is_member(node, group) {
+                for token in cluster.groups[group].history.open_at(cluster.nodes[node].id()) {
+                    cluster.cancel(token);
+                }
+            }
+        }
+    }
+}
+
+/// Checks that all replicas catch up without any further requests.
+pub(super) fn align(sim: &mut Simulation<'_>) -> Check {
+    sim.run_until(|cluster| is_aligned(cluster).is_ok())?;
+    is_aligned(&sim.cluster)
+}
+
+fn is_aligned(cluster: &Cluster<'_>) -> Check {
+    for group in &cluster.groups {
+        let chosen = group.oracle.chosen();
+        for node in cluster.members(group.index) {
+            let applied = cluster.nodes[node].applied(group.index);
+            ensure!(
+                applied == Some(chosen),
+                "L2",
+                "{} has applied {applied:?} of group {} in an idle, healthy cluster; the last chosen slot is {chosen}",
+                node + 1,
+                group.id()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Wakes a quiesced leader while it cannot reach one peer, for less than an election timeout. The leader must
+/// bring that peer up to date before the group quiesces again.
+fn disturb_quiesced_leader(sim: &mut Simulation<'_>) -> Check {
+    let cluster = &mut sim.cluster;
+    let group = cluster.any_group();
+    let is_quiesced = |node: &usize| cluster.nodes[*node].status(group).is_some_and(|status| status.resting);
+    let Some(leader) =
+        cluster.leader(group).filter(|node| is_quiesced(node) && cluster.world.has(Fault::Lull))
+    else {
+        return Ok(());
+    };
+    let members = cluster.members(group);
+    let peer = cluster.world.random.pick(&members);
+    cluster.world.trace(|| format!("-- n{} cannot reach n{}, and receives a proposal", leader + 1, peer + 1));
+    if cluster.world.random.chance(500) {
+        cluster.network.cut(peer, leader);
+        sim.run_for_elections(2)?;
+    }
+    sim.cluster.network.cut(leader, peer);
+    sim.cluster.propose(leader, group);
+    sim.run_for(sim.cluster.world.plan.election() * 6 / 10)?;
+    sim.cluster.network.heal_all();
+    sim.run_for_elections(2)?;
+    align(sim)
+}
+
+/// L1: sends a write and a read to every member of every group.
+pub(super) fn probe(sim: &mut Simulation<'_>) -> Check {
+    (0..sim.cluster.groups.len()).try_for_each(|group| probe_group(sim, group))
+}
+
+/// A command that is within the size limit, so that a healthy cluster has no reason to reject it.
+fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Violation> {
+    let (unique, world) = (cluster.unique(), &mut cluster.world);
+    let limit = world.plan.config.max_command_bytes;
+    let mut commands = (0..100).map(|_| world.workload.command(&mut world.random, unique));
+    commands.find(|command| command.len() <= limit).ok_or_else(|| {
+        let detail = format!(
+            "100 commands in a row exceed {limit} bytes, a limit derived from the workload's first commands; \
+             do not let the size of commands grow with `unique`"
+        );
+        Violation::new("workload", detail)
+    })
+}
+
+fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
+    let mut tokens: Vec<(Token, bool)> = Vec::new();
+    for node in sim.cluster.members(group) {
+        let command = admissible_command(&mut sim.cluster)?;
+        tokens.extend(sim.cluster.request(node, group, Request::Write(command)).map(|token| (token, true)));
+        tokens.extend(sim.cluster.request(node, group, Request::Read).map(|token| (token, false)));
+    }
+    sim.run_until(|cluster| tokens.iter().all(|(token, _)| cluster.outcome(*token).is_some()))?;
+    let (cluster, config) = (&sim.cluster, &sim.cluster.world.plan.config);
+    let cancels = cluster.world.has(Fault::Oddities);
+    let mut answered = [0, 0];
+    for (token, is_write) in tokens {
+        match cluster.outcome(token) {
+            Some(Outcome::Answered) => answered[usize::from(is_write)] += 1,
+            Some(_) if cancels => {}
+            // If no entries are kept behind a snapshot, a follower that lags at all is sent a snapshot, and
+            // the outcome of its proposals is then unknown.
+            Some(Outcome::Unknown) if config.snapshots && config.keep_entries == 0 => {}
+            Some(Outcome::Rejected) if !config.forward => {}
+            _ => {
+                let (what, operation) = (if is_write { "write" } else { "read" }, cluster.operation(token));
+                return Err(Violation::new(
+                    "L1",
+                    format!("without faults, the {what} {operation:?} is not answered"),
+                ));
+            }
+        }
+    }
+    ensure!(
+        cancels || answered.iter().all(|count| *count > 0),
+        "L1",
+        "without faults, no node answers ({answered:?} reads and writes)"
+    );
+    Ok(())
+}
+
+/// Without faults, a transfer to any voter must succeed.
+fn probe_transfer(sim: &mut Simulation<'_>) -> Check {
+    let group = sim.cluster.any_group();
+    let voters: Vec<NodeId> = sim.cluster.membership(group).voters().collect();
+    let world = &mut sim.cluster.world;
+    let (node, to) = (world.random.pick(&voters), world.random.pick(&voters));
+    world.trace(|| format!("-- n{node} asks n{to} to lead"));
+    let mut outcome = None;
+    for _ in 0..3 {
+        let token = sim.operator.transfers.request(&mut sim.cluster, index_of(node), group, Some(to));
+        sim.run_for_elections(4)?;
+        outcome = token.and_then(|token| sim.operator.transfers.outcome(token));
+        match outcome {
+            Some(Ok(leader)) if leader == to => return Ok(()),
+            // The leader has just started a transfer of its own, to its preferred node.
+            Some(Err(
+                TransferRejection::UnderWay { .. }
+                | TransferRejection::OtherLeader { .. }
+                | TransferRejection::NoLeader,
+            )) => {}
+            _ => break,
+        }
+    }
+    Err(Violation::new("L1", format!("without faults, the transfer to {to} returns {outcome:?}")))
+}
+
+/// The final check: all replicas have applied the same log, and no request is pending.
+pub(super) fn converge(sim: &mut Simulation<'_>) -> Check {
+    let cluster = &mut sim.cluster;
+    is_aligned(cluster)?;
+    all_admitted(cluster)?;
+    for group in &cluster.groups {
+        let open = group.history.any_open();
+        ensure!(
+            open.is_none(),
+            "exactly once",
+            "{open:?} is still pending: {:?}",
+            open.and_then(|token| group.history.operation(token))
+        );
+        all_repaired(cluster, group.index)?;
+    }
+    sim.operator.transfers.all_ended(cluster)?;
+    for hardware in cluster.nodes.iter_mut().map(|node| &mut node.hardware) {
+        if let Some(store) = &mut hardware.store {
+            store.close(&hardware.disk.durable)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that every member has been admitted with its current disk.
+pub(super) fn all_admitted(cluster: &Cluster<'_>) -> Check {
+    for member in cluster.groups.iter().flat_map(|group| &group.oracle.membership().members) {
+        let has = cluster.node(member.node).map(|node| node.hardware.storage);
+        ensure!(
+            member.storage.is_none() || member.storage == has || !cluster.world.has(Fault::LostDisk),
+            "L2",
+            "{} has not been admitted with its new disk at the end",
+            member.node
+        );
+    }
+    Ok(())
+}
+
+/// No member may have a damaged chosen entry, or lack the snapshot that its log starts from.
+fn all_repaired(cluster: &Cluster<'_>, group: usize) -> Check {
+    let id = group_id(group);
+    for node in cluster.members(group).into_iter().map(|node| &cluster.nodes[node]) {
+        let Some(status) = node.status(group) else { continue };
+        ensure!(!status.lacks_snapshot, "repair", "{} still lacks a snapshot of group {id}", node.id());
+        let damaged =
+            node.hardware.disk.view.group(id).damaged.first().filter(|slot| **slot <= status.chosen);
+        ensure!(
+            damaged.is_none(),
+            "repair",
+            "{}'s record of slot {damaged:?} of group {id} is still damaged",
+            node.id()
+        );
+    }
+    Ok(())
+}

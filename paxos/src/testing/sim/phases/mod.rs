@@ -1,0 +1,102 @@
+//! The course of a run: storms, each followed by a calm period, then the faults that need a healthy cluster.
+
+mod alteration;
+mod calm;
+
+use std::{
+    format,
+    panic::{AssertUnwindSafe, catch_unwind},
+    string::String,
+};
+
+use super::{
+    erased,
+    explain::explain,
+    faults::{Fault, SECOND},
+    machine::Workload,
+    oracle::{Check, Violation},
+    plan::Options,
+    report::{Failure, Report},
+    simulation::Simulation,
+};
+
+/// Whether a failure report includes an explanation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Explain {
+    Nothing,
+    /// If the state machine is at fault, search for a minimal sequence of commands. This takes a while.
+    Commands,
+}
+
+/// Runs one seed. A panic in the code under test is reported as a failure.
+pub fn run<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
+    run_and(seed, options, workload, Explain::Commands)
+}
+
+/// Like [`run`], without the search for an explanation.
+pub(super) fn run_unexplained<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
+    run_and(seed, options, workload, Explain::Nothing)
+}
+
+fn run_and(seed: u64, options: &Options, workload: &dyn erased::AnyWorkload, explain: Explain) -> Report {
+    let attempt = catch_unwind(AssertUnwindSafe(|| {
+        let mut sim = Simulation::new(seed, options, workload);
+        let violation = run_phases(&mut sim).err();
+        let violation =
+            violation.map(|found| if explain == Explain::Commands { explained(&sim, found) } else { found });
+        report(sim, seed, violation)
+    }));
+    attempt.unwrap_or_else(|panic| {
+        let failure = Failure { seed, violation: Violation::of_panic(&*panic), at: None };
+        Report { failure: Some(failure), ..Report::default() }
+    })
+}
+
+fn run_phases(sim: &mut Simulation<'_>) -> Check {
+    sim.cluster.world.trace(|| format!("{:?}", sim.cluster.world.plan));
+    for node in 0..sim.cluster.nodes.len() {
+        sim.cluster.start(node)?;
+    }
+    for _ in 0..sim.cluster.world.plan.storms {
+        storm(sim)?;
+        calm::calm(sim)?;
+    }
+    alteration::tamper(sim)?;
+    calm::converge(sim)
+}
+
+fn storm(sim: &mut Simulation<'_>) -> Check {
+    let world = &mut sim.cluster.world;
+    world.trace(|| String::from("-- storm"));
+    let loses_disks = world.has(Fault::LostDisk) && world.random.chance(400);
+    sim.operator.reconfigures = world.has(Fault::Reconfiguration) && !loses_disks;
+    sim.clients.start(world);
+    sim.nemesis.begin_storm(world);
+    let duration = SECOND / 2 + world.random.exponential(world.plan.storm_mean).min(10 * SECOND);
+    sim.run_for(duration)
+}
+
+/// If the state machine is at fault, adds an explanation derived from the log alone.
+fn explained(sim: &Simulation<'_>, mut violation: Violation) -> Violation {
+    let log = sim.cluster.groups.iter().find_map(|group| Some(group.history.log(group.results.disputed()?)));
+    if let Some(explanation) = log.and_then(|log| explain(sim.cluster.world.workload, log)) {
+        violation.detail.push('\n');
+        violation.detail.push_str(&explanation);
+    }
+    violation
+}
+
+fn report(Simulation { cluster, .. }: Simulation<'_>, seed: u64, violation: Option<Violation>) -> Report {
+    let world = cluster.world;
+    Report {
+        hash: world.fingerprint(),
+        failure: violation.map(|violation| Failure { seed, violation, at: Some(world.now) }),
+        nodes: world.plan.nodes,
+        groups: world.plan.groups,
+        messages: cluster.messages,
+        chosen: cluster.groups.iter().map(|group| group.oracle.chosen().0).sum(),
+        answered: cluster.groups.iter().map(|group| group.history.answered()).sum(),
+        virtual_micros: world.now,
+        coverage: world.coverage,
+    }
+}

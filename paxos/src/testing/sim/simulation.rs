@@ -1,0 +1,113 @@
+//! A cluster with its clients, its operator and its nemesis, in one thread and on virtual time.
+
+use super::{
+    clients::Clients,
+    cluster::{Cluster, Notice, World},
+    erased::AnyWorkload,
+    faults::MS,
+    nemesis::Nemesis,
+    operator::Operator,
+    oracle::{Check, ensure},
+    plan::{Options, Plan},
+    random::Random,
+};
+
+/// More events than any healthy run has.
+const MAX_EVENTS: u64 = 3_000_000;
+/// The time limit of [`Simulation::run_until`], in tenths of a second. It is generous because bursts may have
+/// left a backlog.
+pub(super) const TIMEOUT_STEPS: u64 = 200;
+
+pub(super) struct Simulation<'w> {
+    pub(super) cluster: Cluster<'w>,
+    pub(super) clients: Clients,
+    pub(super) operator: Operator,
+    pub(super) nemesis: Nemesis,
+}
+
+impl<'w> Simulation<'w> {
+    pub(super) fn new(seed: u64, options: &Options, workload: &'w dyn AnyWorkload) -> Self {
+        let mut random = Random::new(seed);
+        let mut plan = Plan::draw(&mut random, options);
+        plan.fit_commands(largest_sampled_command(workload));
+        let cluster = Cluster::new(World::new(workload, plan, random, options.trace));
+        let clients = Clients::new(&cluster.world);
+        Self { cluster, clients, operator: Operator::default(), nemesis: Nemesis::default() }
+    }
+
+    /// Processes the events of the next `duration` microseconds.
+    pub(super) fn run_for(&mut self, duration: u64) -> Check {
+        let end = self.cluster.world.now + duration;
+        loop {
+            while let Some(notice) = self.cluster.world.notices.pop_front() {
+                self.react(notice)?;
+            }
+            let Self { cluster, clients, operator, nemesis } = self;
+            let (in_cluster, node) = cluster.due();
+            let next = in_cluster.min(clients.due()).min(operator.due()).min(nemesis.due());
+            cluster.world.now = next.min(end);
+            if next > end {
+                return Ok(());
+            }
+            cluster.world.events += 1;
+            ensure!(
+                cluster.world.events < MAX_EVENTS,
+                "events",
+                "more than {MAX_EVENTS} events: probably a busy loop"
+            );
+            if next == in_cluster {
+                cluster.step(node)?;
+            } else if next == clients.due() {
+                clients.step(cluster);
+            } else if next == operator.due() {
+                operator.step(cluster);
+            } else {
+                nemesis.step(cluster, operator)?;
+            }
+        }
+    }
+
+    /// Processes events for this many election timeouts.
+    pub(super) fn run_for_elections(&mut self, count: u64) -> Check {
+        self.run_for(count * self.cluster.world.plan.election())
+    }
+
+    /// Processes events until the condition holds or the time limit has passed, which is not an error.
+    pub(super) fn run_until(&mut self, condition: impl Fn(&Cluster<'_>) -> bool) -> Check {
+        for _ in 0..TIMEOUT_STEPS {
+            if condition(&self.cluster) {
+                break;
+            }
+            self.run_for(100 * MS)?;
+        }
+        Ok(())
+    }
+
+    fn react(&mut self, notice: Notice) -> Check {
+        let Self { cluster, clients, operator, nemesis } = self;
+        match notice {
+            Notice::Ended { token, reply, leader } => {
+                clients.ended(&mut cluster.world, token, reply.as_ref(), leader);
+            }
+            Notice::Transferred { node, token, result } => {
+                operator.transfers.ended(cluster, node, token, result)?;
+            }
+            Notice::ChangeEnded { node, token, result } => {
+                operator.changes.ended(cluster, node, token, result)?;
+            }
+            Notice::MembershipChosen { group, before, after } => {
+                operator.membership_chosen(cluster, group, &before, &after);
+            }
+            Notice::Inherited { node, group } => operator.inherited(&mut cluster.world, node, group),
+            Notice::SyncFailed { node } => nemesis.crash_for_a_while(cluster, node)?,
+            Notice::Exposed(exposure) => nemesis.exploit(cluster, exposure),
+        }
+        Ok(())
+    }
+}
+
+/// Estimates how large the workload's commands get. Uses its own generator, so the run is not affected.
+fn largest_sampled_command(workload: &dyn AnyWorkload) -> usize {
+    let mut random = Random::new(0);
+    (1..=32).map(|unique| workload.command(&mut random, unique).len()).max().unwrap_or(0)
+}
