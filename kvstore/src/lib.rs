@@ -33,6 +33,7 @@ mod input;
 pub mod net;
 pub mod node;
 pub mod output;
+mod platform;
 #[doc(hidden)]
 pub mod server;
 mod services;

@@ -351,6 +351,7 @@ async fn deliver_all(network: Network, node: NodeId, wake: Arc<Notify>) {
             Err(None) => wake.notified().await,
             Err(Some(next)) => {
                 tokio::select! {
+                    biased;
                     () = wake.notified() => {}
                     () = tokio::time::sleep_until(next) => {}
                 }

@@ -8,8 +8,10 @@ use std::{
 
 use futures_util::future::join_all;
 use paxos::{ClusterId, NodeId};
-use paxos_transports::tcp::{Answer, Introduction, Security};
+use paxos_transports::tcp::Introduction;
 use tokio::time::{sleep, timeout};
+
+use crate::platform::{Answer, Prober};
 
 /// The timeout for name resolution, and for a node's handshake.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +40,7 @@ pub(super) struct NewAddress<'a> {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) address: &'a str,
-    pub(super) security: &'a Security,
+    pub(super) prober: &'a Prober,
 }
 
 impl NewAddress<'_> {
@@ -57,7 +59,7 @@ impl NewAddress<'_> {
         }
         let current = members.get(&node).filter(|current| **current != address);
         let (at_new, at_current) =
-            tokio::join!(self.security.who_is_at(&address, TIMEOUT), self.find_at(current));
+            tokio::join!(self.prober.who_is_at(&address, TIMEOUT), self.find_at(current));
         let at_new = at_new.ok();
         if let Some(answer) = at_new.as_ref().filter(|answer| !self.is_node(answer)) {
             let Introduction { cluster, node: other, .. } = answer.introduction;
@@ -80,7 +82,7 @@ impl NewAddress<'_> {
     /// The handshake of this node at `address`, if it answers there. Retries, in case it is restarting.
     async fn find_at(self, address: Option<&String>) -> Option<Answer> {
         for attempt in 1..=ATTEMPTS {
-            match self.security.who_is_at(address?, TIMEOUT).await {
+            match self.prober.who_is_at(address?, TIMEOUT).await {
                 Ok(answer) => return Some(answer).filter(|answer| self.is_node(answer)),
                 Err(error) if error.kind() == std::io::ErrorKind::TimedOut || attempt == ATTEMPTS => break,
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -110,14 +112,20 @@ async fn resolve(address: &str) -> BTreeSet<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use paxos_transports::tcp::Security;
+
     use super::*;
+    use crate::platform::System;
 
     #[tokio::test]
     async fn the_address_of_another_member_is_rejected_in_any_spelling() {
         let members =
             [(1, "127.0.0.1:2"), (2, "[::1]:3")].map(|(node, address)| (NodeId(node), address.to_owned()));
-        let (members, security) = (BTreeMap::from(members), &Security::default());
-        let new = |address| NewAddress { cluster: ClusterId(1), node: NodeId(3), address, security };
+        let members = BTreeMap::from(members);
+        let prober = &Prober { platform: Arc::new(System), security: Security::default() };
+        let new = |address| NewAddress { cluster: ClusterId(1), node: NodeId(3), address, prober };
         for (address, owner) in [
             ("127.0.0.1:2", 1),
             ("localhost:2", 1),

@@ -4,7 +4,7 @@
 //! a failure makes the remaining changes. Each change is conditional on the version of the membership that it
 //! was derived from, so it cannot undo another operator's change.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::{Change, ChangeError, ChangeRejection, Membership, NodeId, ReadError, Role};
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     cluster::{Cluster, Replica},
     net::ListenerKind,
+    platform::Prober,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -151,8 +152,12 @@ async fn check_address(
     if matches!(goal, Goal::Replaced(..)) {
         members.remove(&subject);
     }
-    let (cluster, security) = (cluster.settings.cluster_id, &cluster.directory.tls().security);
-    if is_new { NewAddress { cluster, node, address, security }.check(&members, force).await } else { Ok(()) }
+    let prober = &Prober {
+        platform: Arc::clone(&cluster.platform),
+        security: cluster.directory.tls().security.clone(),
+    };
+    let cluster = cluster.settings.cluster_id;
+    if is_new { NewAddress { cluster, node, address, prober }.check(&members, force).await } else { Ok(()) }
 }
 
 async fn change_group(

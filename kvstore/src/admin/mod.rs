@@ -8,7 +8,6 @@ mod outcome;
 pub(crate) mod poison;
 mod prometheus;
 mod report;
-mod startup;
 pub(crate) mod status;
 mod warnings;
 
@@ -17,9 +16,5 @@ pub use self::{
     outcome::{Outcome, Reason},
     report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
 };
-pub(crate) use self::{
-    prometheus::prometheus,
-    startup::{Stage, Startup},
-    warnings::log_identity_warnings,
-};
+pub(crate) use self::{prometheus::prometheus, warnings::log_identity_warnings};
 pub use crate::{cluster::LeaderChange, services::metrics::Second};

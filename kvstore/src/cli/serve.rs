@@ -1,6 +1,6 @@
 //! `kvstore serve`: runs one node until it is stopped.
 
-use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use clap::{
     Args, ValueEnum,
@@ -25,6 +25,7 @@ use crate::{
     net::is_address,
     node::{self, Config, Node, ValueStorage},
     output,
+    platform::System,
     settings::{
         Options, Route, Shutdown, cgroup, max_memory_within,
         size::{self, Size},
@@ -301,6 +302,7 @@ impl ServeOptions {
             snapshot_keep: storage.snapshot_keep,
             scrub_bytes_per_second: storage.scrub_bytes_per_second,
             scrub_interval: storage.scrub_interval,
+            platform: Arc::new(System),
         })
     }
 }

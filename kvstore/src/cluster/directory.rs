@@ -12,6 +12,7 @@ use paxos::NodeId;
 
 use super::{
     replica::{LOCAL, Replica},
+    view::View,
     writer::Proposal,
 };
 use crate::net::{ListenerKind, NodeTls, TLS_SCHEME, has_ca};
@@ -102,17 +103,13 @@ impl Directory {
         if self.tls().is_only_way || sends_password && has_ca() { tls.or(plain) } else { plain.or(tls) }
     }
 
-    /// Keeps the directory, and this node's entries in it, up to date. Returns when the group ends.
-    pub(crate) async fn run(&self, first: &Replica, on_change: impl Fn()) {
-        let mut leader = first.watch_leader();
+    /// Keeps the directory, and this node's entries in it, up to date. Never returns.
+    pub(crate) async fn run(&self, first: &Replica, view: &View) {
         loop {
-            let is_complete = self.refresh(first, &on_change).await;
-            tokio::select! {
-                () = tokio::time::sleep(if is_complete { REFRESH_INTERVAL } else { RETRY_INTERVAL }) => {}
-                changed = leader.changed() => if changed.is_err() {
-                    return;
-                },
-            }
+            let changed = view.group_changed(0);
+            let is_complete = self.refresh(first, || view.notify()).await;
+            let interval = if is_complete { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+            let _ = tokio::time::timeout(interval, changed).await;
         }
     }
 

@@ -15,9 +15,10 @@ use paxos::{
     node::{Answers, Group, GroupStatus, Poison, Read, SkipError},
     sessions::Sessions,
 };
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 
 use super::writer::{Proposal, WriteError, Writer};
+use crate::platform::Platform;
 
 /// Reads the local replica as it is: it needs no leader, and may be stale.
 pub(crate) const LOCAL: Read = Read::Stale { at_least: Slot::ZERO };
@@ -33,6 +34,7 @@ pub(crate) struct Replica {
     group: Group,
     leader: watch::Receiver<Option<Ballot>>,
     writer: Writer,
+    platform: Arc<dyn Platform>,
     request_timeout: Duration,
     interleaved_reads: OnceLock<InterleavedReads>,
     /// Set if this node keeps values on disk.
@@ -41,10 +43,11 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(group: Group, request_timeout: Duration) -> Self {
+    pub(crate) fn new(group: Group, request_timeout: Duration, platform: Arc<dyn Platform>) -> Self {
         Self {
             leader: group.leader(),
-            writer: Writer::new(group.clone()),
+            writer: Writer::new(group.clone(), platform.unix_time()),
+            platform,
             group,
             request_timeout,
             interleaved_reads: OnceLock::new(),
@@ -61,7 +64,7 @@ impl Replica {
         *self.leader.borrow()
     }
 
-    pub(crate) fn watch_leader(&self) -> watch::Receiver<Option<Ballot>> {
+    pub(super) fn watch_leader(&self) -> watch::Receiver<Option<Ballot>> {
         self.leader.clone()
     }
 
@@ -157,7 +160,7 @@ impl Replica {
             Ok(found) => return Ok(found),
             Err(cold) => cold,
         };
-        let loaded = spawn_blocking(move || copy.read_values(inspect)).await;
+        let loaded = self.platform.blocking(move || copy.read_values(inspect)).await;
         loaded.unwrap_or_else(|error| Err(error.into())).map_err(|error| ReadError::Failed(error.to_string()))
     }
 
@@ -235,7 +238,7 @@ impl Replica {
         let commands = proposals.iter().map(Proposal::command).filter(|command| may_read_values(command));
         let commands: Vec<_> = commands.map(Bytes::copy_from_slice).collect();
         if let Ok(Some(prefetch)) = self.inspect(LOCAL, move |machine| machine.prefetch(&commands)).await {
-            let _ = spawn_blocking(|| prefetch.run()).await;
+            let _ = self.platform.blocking(|| prefetch.run()).await;
         }
     }
 

@@ -30,6 +30,7 @@ use super::{
 };
 use crate::{
     net::ListenerKind,
+    platform::Platform,
     settings::{ClusterMode, Route, Settings},
     values::ValueStore,
 };
@@ -38,6 +39,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
+    pub(crate) platform: Arc<dyn Platform>,
     mode: ClusterMode,
     /// Maps every key to an index into `replicas`.
     pub(crate) shards: Shards,
@@ -55,22 +57,29 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(settings: Settings, mode: ClusterMode, groups: Vec<Group>) -> Self {
+    pub(crate) fn new(
+        settings: Settings,
+        mode: ClusterMode,
+        groups: Vec<Group>,
+        platform: Arc<dyn Platform>,
+    ) -> Self {
+        let replica = |group| Replica::new(group, settings.request_timeout, Arc::clone(&platform));
         Self {
             mode,
             shards: Shards::new(u16::try_from(groups.len()).unwrap_or(Shards::MAX_GROUPS)),
             view: View::new(groups.len()),
-            replicas: groups.into_iter().map(|group| Replica::new(group, settings.request_timeout)).collect(),
+            replicas: groups.into_iter().map(replica).collect(),
             peers: Peers::new(settings.node),
             calls: Arc::new(Calls::new(settings.request_timeout)),
             copies: Copies::default(),
             directory: Directory::new(settings.node, settings.addresses.clone()),
             availability: AvailabilityMonitor::default(),
             version: VersionGate::default(),
-            clock: ClusterClock::default(),
+            clock: ClusterClock::new(Arc::clone(&platform)),
             expiry: Expiry::default(),
             value_store: OnceLock::new(),
             settings,
+            platform,
         }
     }
 
@@ -96,7 +105,7 @@ impl Cluster {
     ) {
         tokio::join!(
             join_all(self.replicas.iter().map(Replica::connect)),
-            self.view.run(&self.replicas),
+            self.view.run(&self.replicas, &*self.platform),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
             self.peers.run(&self.replicas, announcement),
             self.version.run(&self.replicas, &self.peers),
@@ -105,10 +114,10 @@ impl Cluster {
         );
     }
 
-    /// Announces this node's addresses and learns those of the others, until the first group ends.
+    /// Announces this node's addresses and learns those of the others. Never returns.
     pub(crate) async fn maintain_directory(&self) {
         if let Some(first) = self.replicas.first() {
-            self.directory.run(first, || self.view.notify()).await;
+            self.directory.run(first, &self.view).await;
         }
     }
 
@@ -134,10 +143,16 @@ impl Cluster {
     /// After startup, waits until every group has had a leader, at most for the request timeout.
     pub(crate) async fn wait_for_leaders(&self) {
         let unknown = (0..self.replicas.len()).filter(|group| self.last_leader(*group).is_none());
-        let elections: Vec<_> = unknown
-            .map(|group| self.replicas[group].watch_leader())
-            .map(|mut leader| async move { leader.wait_for(Option::is_some).await.is_ok() })
-            .collect();
+        let election = |group: usize| async move {
+            loop {
+                let changed = self.view.group_changed(group);
+                if self.last_leader(group).is_some() {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let elections: Vec<_> = unknown.map(election).collect();
         if !elections.is_empty() && self.availability.is_serving() {
             let _ = timeout(self.settings.request_timeout, join_all(elections)).await;
         }

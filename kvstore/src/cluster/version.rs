@@ -1,13 +1,16 @@
 //! The version gate: an operation is accepted only once every member of the cluster supports it.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::{PoisonError, RwLock, RwLockReadGuard},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use kvstore_engine::{ClusterVersion, codec::Header, op};
 use paxos::NodeId;
 use tokio::{
-    sync::watch,
-    time::{MissedTickBehavior, interval, timeout},
+    sync::Notify,
+    time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
 use super::{
@@ -34,7 +37,10 @@ pub(crate) enum VersionError {
 
 /// Tracks the active cluster version, and raises it in the groups that this node leads.
 #[derive(Debug, Default)]
-pub(crate) struct VersionGate(watch::Sender<State>);
+pub(crate) struct VersionGate {
+    state: RwLock<State>,
+    changed: Notify,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct State {
@@ -44,13 +50,22 @@ struct State {
 }
 
 impl VersionGate {
+    fn state(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set(&self, state: State) {
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        self.changed.notify_waiters();
+    }
+
     pub(crate) fn active(&self) -> ClusterVersion {
-        self.0.borrow().active
+        self.state().active
     }
 
     /// Why the newest version is not active; `None` if it is, or is about to be.
     pub(crate) fn blocker(&self) -> Option<String> {
-        self.0.borrow().blocker.clone()
+        self.state().blocker.clone()
     }
 
     pub(crate) fn check(&self, required: ClusterVersion) -> Result<(), VersionError> {
@@ -63,10 +78,17 @@ impl VersionGate {
     /// Waits while `required` is pending, at most for `limit`.
     pub(crate) async fn wait_for(&self, required: ClusterVersion, limit: Duration) {
         if self.check(required) == Err(VersionError::Pending) {
-            let mut state = self.0.subscribe();
-            let _ =
-                timeout(limit, state.wait_for(|state| state.active >= required || state.blocker.is_some()))
-                    .await;
+            let _ = timeout(limit, self.decided(required)).await;
+        }
+    }
+
+    async fn decided(&self, required: ClusterVersion) {
+        loop {
+            let changed = self.changed.notified();
+            if self.check(required) != Err(VersionError::Pending) {
+                return;
+            }
+            changed.await;
         }
     }
 
@@ -99,7 +121,7 @@ impl VersionGate {
                 }
             }
             let active = versions.iter().copied().min().unwrap_or(ClusterVersion::NEWEST);
-            self.0.send_replace(State { active, blocker });
+            self.set(State { active, blocker });
             join_all(upgrades).await;
         }
     }
@@ -187,11 +209,11 @@ mod tests {
         assert_eq!(gate.check(ClusterVersion(2)), Err(VersionError::Pending));
         let raise = async {
             tokio::task::yield_now().await;
-            gate.0.send_modify(|state| state.active = ClusterVersion(2));
+            gate.set(State { active: ClusterVersion(2), blocker: None });
         };
         tokio::join!(gate.wait_for(ClusterVersion(2), limit), raise);
         assert_eq!(gate.check(ClusterVersion(2)), Ok(()));
-        gate.0.send_modify(|state| state.blocker = Some("node 3 is unreachable".into()));
+        gate.set(State { active: ClusterVersion(2), blocker: Some("node 3 is unreachable".into()) });
         gate.wait_for(ClusterVersion(3), limit).await;
         assert_eq!(gate.check(ClusterVersion(3)), Err(VersionError::Blocked("node 3 is unreachable".into())));
     }

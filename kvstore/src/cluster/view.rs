@@ -6,15 +6,16 @@ use std::{
         Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use futures_util::future::join_all;
-use paxos::{NodeId, core::Standing};
+use paxos::{Ballot, NodeId, core::Standing};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, futures::Notified, watch};
 
 use super::replica::Replica;
+use crate::platform::Platform;
 
 const MAX_LEADER_CHANGES: usize = 20;
 
@@ -42,6 +43,7 @@ struct GroupView {
     /// 0 if no leader has been seen.
     last_leader: AtomicU64,
     is_removed: AtomicBool,
+    changed: Notify,
 }
 
 impl View {
@@ -53,6 +55,11 @@ impl View {
     /// Signals every change of a leader, a membership, a node's addresses or this node's availability.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.updates.subscribe()
+    }
+
+    /// Completes at the first change of a group's leader or membership after this call.
+    pub(crate) fn group_changed(&self, group: usize) -> Notified<'_> {
+        self.groups[group].changed.notified()
     }
 
     pub(crate) fn notify(&self) {
@@ -73,26 +80,37 @@ impl View {
     }
 
     /// Follows the groups until they end.
-    pub(crate) async fn run(&self, replicas: &[Replica]) {
-        join_all(self.groups.iter().zip(replicas).map(|(group, replica)| self.follow(group, replica))).await;
+    pub(crate) async fn run(&self, replicas: &[Replica], platform: &(dyn Platform + 'static)) {
+        join_all(
+            self.groups.iter().zip(replicas).map(|(group, replica)| self.follow(group, replica, platform)),
+        )
+        .await;
     }
 
-    async fn follow(&self, group: &GroupView, replica: &Replica) {
+    async fn follow(&self, group: &GroupView, replica: &Replica, platform: &(dyn Platform + 'static)) {
         let (mut leader, mut membership) = (replica.watch_leader(), replica.membership());
+        let mut logged = None;
         loop {
-            if let Some(ballot) = *leader.borrow_and_update() {
+            let current = *leader.borrow_and_update();
+            // Only the first group is logged, so that many groups do not flood the log.
+            if replica.id().0 == 0 && logged.replace(current) != Some(current) {
+                log_leader(current);
+            }
+            if let Some(ballot) = current {
                 // The first leader that a node sees after its start is usually not new.
                 let before = group.last_leader.swap(ballot.node.0, Relaxed);
                 if before != ballot.node.0 && before != 0 {
-                    self.record_change(replica.id().0, ballot.node);
+                    self.record_change(replica.id().0, ballot.node, platform.unix_time());
                 }
             }
             membership.mark_unchanged();
+            group.changed.notify_waiters();
             // Notify now as well, because a busy group may take long to report its status.
             self.notify();
             group.is_removed.store(replica.status().await.replica.standing == Standing::Removed, Relaxed);
             self.notify();
             tokio::select! {
+                biased;
                 Ok(()) = leader.changed() => {}
                 Ok(()) = membership.changed() => {}
                 // Blocked clients learn that the group has ended.
@@ -101,12 +119,19 @@ impl View {
         }
     }
 
-    fn record_change(&self, group: u32, leader: NodeId) {
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    fn record_change(&self, group: u32, leader: NodeId, at: Duration) {
         let mut changes = self.leader_changes.lock().unwrap_or_else(PoisonError::into_inner);
-        changes.push_back(LeaderChange { at, group, leader: leader.0 });
+        changes.push_back(LeaderChange { at: at.as_secs(), group, leader: leader.0 });
         if changes.len() > MAX_LEADER_CHANGES {
             changes.pop_front();
         }
+    }
+}
+
+fn log_leader(leader: Option<Ballot>) {
+    if let Some(ballot) = leader {
+        tracing::info!(leader = %ballot.node, %ballot, "the leader is known");
+    } else {
+        tracing::info!("there is no leader");
     }
 }

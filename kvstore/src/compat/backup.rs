@@ -49,7 +49,7 @@ pub mod text {
 
 #[deprecated = "use the `KV.BACKUP` command"]
 pub mod running {
-    use std::{io, time::Duration};
+    use std::{io, sync::Arc, time::Duration};
 
     use bytes::Bytes;
     use paxos::{ReadError, node::Group};
@@ -58,6 +58,7 @@ pub mod running {
         backup::Header,
         cluster::Replica,
         machine::Copies,
+        platform::System,
         services::backup::{self, BackupError, BackupStream},
     };
 
@@ -91,8 +92,10 @@ pub mod running {
             cluster: &str,
             node: u64,
         ) -> Result<Self, NotBegun> {
-            let replicas: Vec<_> =
-                groups.iter().map(|group| Replica::new(group.clone(), Duration::ZERO)).collect();
+            let replicas: Vec<_> = groups
+                .iter()
+                .map(|group| Replica::new(group.clone(), Duration::ZERO, Arc::new(System)))
+                .collect();
             match backups.0.begin(&replicas, Header::new(cluster, node)).await {
                 Ok((facts, stream)) => Ok(Self { facts, stream }),
                 Err(BackupError::Busy) => Err(NotBegun::Busy),

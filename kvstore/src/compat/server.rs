@@ -15,7 +15,8 @@ use crate::{
     admin::{self, status},
     coordinator::{Quota, fit_log_to_disk},
     machine::{Copies, Level, NodeAddresses, operations::Operation},
-    net::{ListenerKind, Listeners, NodeTls},
+    net::{ListenerKind, ListenerSet, Listeners, NodeTls},
+    platform::{Platform as _, Startup, System},
     server::{Ports, Server, serve_clients},
     services::clients::Clients,
     shards::Shards,
@@ -163,7 +164,7 @@ impl AsRef<NodeTls> for Shared {
 
 #[deprecated = "use `node::Node`"]
 pub async fn serve(doors: impl Into<Listeners>, shared: Arc<Shared>, stop: watch::Receiver<bool>) {
-    let ports = Ports { data: doors.into(), sentinel: Listeners::new(None) };
+    let ports = Ports { data: ListenerSet::of(doors.into()), sentinel: ListenerSet::default() };
     serve_clients(shared.server.clone(), ports, None, stopped(stop)).await;
 }
 
@@ -192,9 +193,9 @@ pub(super) async fn serve_http(
     stop: watch::Receiver<bool>,
 ) {
     shared.server.cluster.peers.attach(node);
-    let site = crate::server::http::Site::starting(Arc::new(admin::Startup::new()));
+    let site = crate::server::http::Site::starting(Arc::new(Startup::new()));
     site.attach(&shared.server);
-    crate::server::http::serve(site, doors, stopped(stop)).await;
+    crate::server::http::serve(site, ListenerSet::of(doors), stopped(stop)).await;
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
@@ -205,7 +206,7 @@ impl RoomLimits {
     #[deprecated = "`node::Node` does this itself"]
     #[doc(hidden)]
     pub fn fit_to_disk(config: &mut paxos::core::Config, data_dir: &Path, groups: u16) {
-        fit_log_to_disk(config, data_dir, groups);
+        fit_log_to_disk(config, System.disk_space(data_dir), groups);
     }
 }
 

@@ -5,8 +5,8 @@ use paxos_transports::tcp::{Security, Stream};
 pub use crate::{
     cli::credentials::{CertificateOptions, TlsOptions},
     net::{
-        Certificates, PeerTls as Peers, address::TLS_SCHEME as SCHEME, listener::ListenerKind as Door,
-        node_tls::NodeTls, tls::certificates as own,
+        Certificates, PeerTls as Peers, address::TLS_SCHEME as SCHEME, node_tls::NodeTls,
+        socket::ListenerKind as Door, tls::certificates as own,
     },
 };
 

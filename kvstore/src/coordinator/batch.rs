@@ -11,7 +11,10 @@ use super::{
     request::{Failure, Request},
     steps::Coordinator,
 };
-use crate::cluster::{Cluster, Proposal};
+use crate::{
+    cluster::{Cluster, Proposal},
+    platform::Platform,
+};
 
 /// A group stops answering a batch of reads at this size, and continues once those replies are consumed.
 const MAX_READ_REPLY_BYTES: usize = 1 << 20;
@@ -87,13 +90,16 @@ impl Batch {
     }
 
     /// The result of the next read that was [interleaved](Self::interleave).
-    pub(crate) async fn next_interleaved(&mut self) -> Result<Bytes, Failure> {
+    pub(crate) async fn next_interleaved(
+        &mut self,
+        platform: &(dyn Platform + 'static),
+    ) -> Result<Bytes, Failure> {
         let reads = &self.mixed.as_ref().ok_or(Failure::Skipped)?.reads;
         if !reads.pop_may_block() {
             return reads.pop().ok_or(Failure::Skipped);
         }
         let reads = Arc::clone(reads);
-        match tokio::task::spawn_blocking(move || reads.pop()).await {
+        match platform.blocking(move || reads.pop()).await {
             Ok(reply) => reply.ok_or(Failure::Skipped),
             Err(error) => Err(Failure::Read(ReadError::Failed(error.to_string()))),
         }

@@ -6,13 +6,17 @@ use bytes::BytesMut;
 use futures_util::StreamExt as _;
 use paxos_transports::tcp::Stream;
 use serde::de::DeserializeOwned;
-use tokio::{io::AsyncWriteExt as _, net::TcpStream};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+};
 use tokio_util::codec::{Decoder, FramedRead};
 
 use super::{
     address::{TLS_SCHEME, host, redact},
     error_code::ErrorCode,
     login::{Login, default_login, split_login},
+    socket::Duplex,
     tls,
 };
 use crate::resp::{Value, write::command};
@@ -83,7 +87,7 @@ struct LoginRejected(String);
 pub struct Client {
     address: String,
     timeout: Duration,
-    connection: Connection,
+    connection: Connection<Box<dyn Duplex>>,
 }
 
 impl Client {
@@ -102,7 +106,16 @@ impl Client {
     ) -> Result<Self, ClientError> {
         let opened = within(timeout, Connection::open(address, login)).await;
         let connection = opened.map_err(|cause| ClientError::Connect { address: redact(address), cause })?;
-        Ok(Self { address: redact(address), timeout, connection })
+        Ok(Self::over(Box::new(connection.0.into_inner()), address, timeout))
+    }
+
+    /// A client on a connection that is logged in, and has no unread replies.
+    pub(crate) fn over(stream: Box<dyn Duplex>, address: &str, timeout: Duration) -> Self {
+        Self {
+            address: redact(address),
+            timeout,
+            connection: Connection(FramedRead::new(stream, ReplyDecoder)),
+        }
     }
 
     /// The server's address, without the login.
@@ -147,9 +160,9 @@ pub async fn connect(address: &str) -> io::Result<Stream> {
 }
 
 #[derive(Debug)]
-struct Connection(FramedRead<Stream, ReplyDecoder>);
+struct Connection<S>(FramedRead<S, ReplyDecoder>);
 
-impl Connection {
+impl Connection<Stream> {
     async fn open(address: &str, login: Option<&Login>) -> io::Result<Self> {
         let (url, login_in_url) = split_login(address).map_err(io::Error::other)?;
         let tls_address = url.strip_prefix(TLS_SCHEME);
@@ -178,7 +191,9 @@ impl Connection {
         }
         Ok(connection)
     }
+}
 
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn call(&mut self, args: &[&[u8]]) -> io::Result<Value> {
         let mut bytes = BytesMut::new();
         command(&mut bytes, args);

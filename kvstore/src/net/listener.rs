@@ -1,30 +1,25 @@
 //! Listeners: a service accepts plaintext connections, TLS connections, or both on separate ports.
 
-use std::{future::pending, io, net::SocketAddr, time::Duration};
+use std::{future::pending, io, net::SocketAddr, os::fd::AsRawFd as _, time::Duration};
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use paxos_transports::tcp::Stream;
+use rustix::net::sockopt;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
 
-use super::certificates::Certificates;
+use super::{
+    certificates::Certificates,
+    socket::{Accepted, Duplex, Listener, ListenerKind},
+    tls::certificates,
+};
 
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;
-
-/// The kind of listener that accepted a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ListenerKind {
-    /// Plaintext.
-    #[default]
-    Plain,
-    /// TLS.
-    Tls,
-}
 
 /// The plaintext and TLS listeners of one service.
 #[derive(Debug)]
@@ -35,7 +30,7 @@ pub struct Listeners {
 
 /// The settings of a TLS listener.
 #[derive(Clone, Debug)]
-struct Acceptor {
+pub(crate) struct Acceptor {
     certificates: Certificates,
     client_auth: bool,
     /// Sent to clients that speak plaintext, in the service's own protocol.
@@ -52,6 +47,14 @@ impl Listeners {
     /// An optional plaintext listener, and no TLS listener.
     pub fn new(plain: Option<TcpListener>) -> Self {
         Self { plain, tls: None }
+    }
+
+    /// One listener, which speaks TLS if it has an acceptor.
+    pub(crate) fn single(listener: TcpListener, acceptor: Option<Acceptor>) -> Self {
+        match acceptor {
+            Some(acceptor) => Self { plain: None, tls: Some((listener, acceptor)) },
+            None => listener.into(),
+        }
     }
 
     /// Adds a TLS listener. Clients that speak plaintext to it receive `plaintext_reply`.
@@ -76,6 +79,12 @@ impl Listeners {
             else => pending().await,
         };
         Ok((Incoming { socket, acceptor }, peer))
+    }
+}
+
+impl Listener for Listeners {
+    fn next(&self) -> BoxFuture<'_, io::Result<(Box<dyn Accepted>, SocketAddr)>> {
+        Box::pin(async { self.accept().await.map(|(incoming, peer)| (Box::new(incoming) as _, peer)) })
     }
 }
 
@@ -112,7 +121,48 @@ impl Incoming {
     }
 }
 
+impl Accepted for Incoming {
+    fn kind(&self) -> ListenerKind {
+        Self::kind(self)
+    }
+
+    fn local_address(&self) -> Option<SocketAddr> {
+        self.socket.local_addr().ok()
+    }
+
+    fn descriptor(&self) -> i32 {
+        self.socket.as_raw_fd()
+    }
+
+    fn reject(&self, reply: &[u8]) {
+        Self::reject(self, reply);
+    }
+
+    /// TCP keepalive frees the connection of a client whose machine is gone. As in Redis, detection takes
+    /// 2 × `keepalive_seconds`.
+    fn configure(&self, keepalive_seconds: u64) {
+        let socket = &self.socket;
+        let _ = socket.set_nodelay(true);
+        if keepalive_seconds == 0 {
+            return;
+        }
+        let _ = sockopt::set_socket_keepalive(socket, true);
+        let _ = sockopt::set_tcp_keepidle(socket, Duration::from_secs(keepalive_seconds));
+        let _ = sockopt::set_tcp_keepintvl(socket, Duration::from_secs(keepalive_seconds.div_ceil(3)));
+        let _ = sockopt::set_tcp_keepcnt(socket, 3);
+    }
+
+    fn establish(self: Box<Self>) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        Box::pin(async move { Ok(Box::new(self.handshake().await?) as _) })
+    }
+}
+
 impl Acceptor {
+    /// An acceptor with the process's certificates, if it has any.
+    pub(crate) fn new(client_auth: bool, plaintext_reply: &'static str) -> Option<Self> {
+        certificates().cloned().map(|certificates| Self { certificates, client_auth, plaintext_reply })
+    }
+
     async fn accept(self, socket: TcpStream) -> io::Result<Stream> {
         let mut first = [TLS_HANDSHAKE];
         socket.peek(&mut first).await?;

@@ -12,6 +12,7 @@ pub(crate) mod listener;
 mod login;
 pub(crate) mod node_tls;
 mod secret;
+pub(crate) mod socket;
 pub(crate) mod tls;
 
 pub(crate) use self::{
@@ -19,10 +20,11 @@ pub(crate) use self::{
         TLS_SCHEME, host, is_address, is_loopback, is_wildcard, redact, with_host, without_default_login,
     },
     client::{CallError, connect, from_json},
-    listener::{Incoming, ListenerKind, Listeners},
+    listener::{Acceptor, Listeners},
     login::split_login,
     node_tls::{NodeTls, reload_certificates},
     secret::decode_text,
+    socket::{Accepted, Duplex, Listener, ListenerKind, ListenerSet},
     tls::{certificates, has_ca},
 };
 pub use self::{

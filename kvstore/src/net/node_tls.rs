@@ -133,9 +133,8 @@ fn expiry_alarms() -> Vec<String> {
 /// Reloads the certificates when their files change, and immediately on `SIGHUP`, and logs when they are
 /// about to expire. Runs until it is dropped.
 pub(crate) async fn reload_certificates(node: &NodeTls) {
-    let (Some(certificates), Ok(mut hangup)) = (certificates(), signal(SignalKind::hangup())) else {
-        return;
-    };
+    let Some(certificates) = certificates() else { return };
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
     let mut logged = Vec::new();
     loop {
         let alarms = expiry_alarms();

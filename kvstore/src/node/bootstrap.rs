@@ -1,13 +1,9 @@
 //! The first start of a node: it bootstraps a cluster, restores one from a backup, or joins a running one.
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use paxos::ClusterId;
-use paxos_transports::tcp::Security;
+use tokio::time::Instant;
 
 use super::{
     config::Config,
@@ -16,7 +12,7 @@ use super::{
     manifest::{FORMAT, Manifest},
     restore,
 };
-use crate::net::is_wildcard;
+use crate::{net::is_wildcard, platform::Prober};
 
 /// How long a joining node waits for a seed to answer. Nodes may be started in any order.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,7 +50,7 @@ impl<'a> Origin<'a> {
 }
 
 /// The manifest of a new node. May wait for other nodes.
-pub(super) async fn new_manifest(config: &Config, security: &Security) -> Result<Manifest, Error> {
+pub(super) async fn new_manifest(config: &Config, prober: &Prober) -> Result<Manifest, Error> {
     let initial_member = |members: &BTreeMap<u64, String>| {
         let groups = config.groups.unwrap_or(1);
         let peer = config.advertised_peer().or(members.get(&config.id));
@@ -75,10 +71,10 @@ pub(super) async fn new_manifest(config: &Config, security: &Security) -> Result
     match Origin::of(config)? {
         Origin::Bootstrap(members) => Ok(initial_member(members)),
         Origin::Restore(members, file) => {
-            restore::new_manifest(config, security, file, initial_member(members)).await
+            restore::new_manifest(config, prober, file, initial_member(members)).await
         }
         Origin::Join(peer) => {
-            let (cluster, Introduction { groups, name, .. }) = find_cluster(config, security).await?;
+            let (cluster, Introduction { groups, name, .. }) = find_cluster(config, prober).await?;
             let (peer, join) = (peer.clone(), config.join.clone());
             Ok(Manifest { cluster, name, groups, peer, join, ..initial_member(&BTreeMap::new()) })
         }
@@ -86,10 +82,10 @@ pub(super) async fn new_manifest(config: &Config, security: &Security) -> Result
 }
 
 /// Asks the seeds which cluster they belong to, and checks the answer against `config`.
-async fn find_cluster(config: &Config, security: &Security) -> Result<(ClusterId, Introduction), Error> {
+async fn find_cluster(config: &Config, prober: &Prober) -> Result<(ClusterId, Introduction), Error> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let (cluster, introduction) = loop {
-        match discovery::first_suitable(security, &config.join, config.id, |_, _, _| Ok(())).await {
+        match discovery::first_suitable(prober, &config.join, config.id, |_, _, _| Ok(())).await {
             Ok(found) => break found,
             Err(errors) if Instant::now() + RETRY_DELAY >= deadline => return Err(Cause::Join(errors).into()),
             Err(errors) => tracing::warn!(why = %errors, "no node of the cluster answers yet"),

@@ -1,6 +1,6 @@
 //! The settings of a node, and their validation.
 
-use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, sync::Arc, time::Duration};
 
 use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     net::{self, PeerTls, TlsConfig, is_address, is_wildcard},
+    platform::{Platform, System},
     settings::{Options, Route, Shutdown},
     values::ValueDirectory,
 };
@@ -96,6 +97,7 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// How often the scrub reads all logs.
     pub scrub_interval: Duration,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 impl Config {
@@ -140,6 +142,7 @@ impl Config {
             snapshot_keep: 2,
             scrub_bytes_per_second: 1 << 20,
             scrub_interval: Duration::from_hours(1),
+            platform: Arc::new(System),
         }
     }
 

@@ -4,10 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
-use paxos_transports::tcp::Security;
 use serde::{Deserialize, Serialize};
 
 use super::error::{ConfigError, GroupCountError, PeerError, SeedErrors};
+use crate::platform::Prober;
 
 /// How long another node may take to answer.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -49,27 +49,27 @@ impl Introduction {
 }
 
 /// The identity and the introduction of the node at `address`.
-pub(super) async fn probe(security: &Security, address: &str) -> Result<(Owner, Introduction), PeerError> {
-    let answer = security.introduction(address, PEER_TIMEOUT).await?;
+pub(super) async fn probe(prober: &Prober, address: &str) -> Result<(Owner, Introduction), PeerError> {
+    let answer = prober.who_is_at(address, PEER_TIMEOUT).await?.introduction;
     Ok((Owner { cluster: answer.cluster, node: answer.node }, Introduction::decode(&answer.text)?))
 }
 
 /// The identity of the node at `address`, if one answers. Works with every version of the program.
-pub(super) async fn identify(security: &Security, address: &str) -> Option<Owner> {
-    let answer = security.introduction(address, PEER_TIMEOUT).await.ok()?;
+pub(super) async fn identify(prober: &Prober, address: &str) -> Option<Owner> {
+    let answer = prober.who_is_at(address, PEER_TIMEOUT).await.ok()?.introduction;
     Some(Owner { cluster: answer.cluster, node: answer.node })
 }
 
 /// Probes `seeds` in order, and returns the first other node that passes `check`.
 pub(super) async fn first_suitable(
-    security: &Security,
+    prober: &Prober,
     seeds: &[String],
     own_id: u64,
     check: impl Fn(&str, ClusterId, &Introduction) -> Result<(), PeerError>,
 ) -> Result<(ClusterId, Introduction), SeedErrors> {
     let mut errors = Vec::new();
     for seed in seeds {
-        let error = match probe(security, seed).await {
+        let error = match probe(prober, seed).await {
             Ok((Owner { node, .. }, _)) if node == NodeId(own_id) => PeerError::Itself(own_id),
             Ok((Owner { cluster, .. }, introduction)) => match check(seed, cluster, &introduction) {
                 Ok(()) => return Ok((cluster, introduction)),
@@ -84,7 +84,7 @@ pub(super) async fn first_suitable(
 
 /// The other nodes of this cluster behind `seeds`. A name may resolve to many addresses, and to different
 /// ones each time.
-pub(super) async fn find_peers(security: &Security, seeds: &[String], own: Owner) -> Vec<Peer> {
+pub(super) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) -> Vec<Peer> {
     let resolve = |seed| async move {
         let resolved = tokio::net::lookup_host(seed).await;
         let resolved = resolved.inspect_err(|error| tracing::debug!(seed, %error, "cannot resolve a seed"));
@@ -93,7 +93,7 @@ pub(super) async fn find_peers(security: &Security, seeds: &[String], own: Owner
     let resolved = join_all(seeds.iter().map(resolve)).await;
     let addresses: BTreeSet<String> = resolved.into_iter().flatten().flatten().collect();
     let peer_at = |address: String| async move {
-        let Owner { cluster, node } = identify(security, &address).await?;
+        let Owner { cluster, node } = identify(prober, &address).await?;
         (cluster == own.cluster && node != own.node).then_some(Peer { node, address })
     };
     join_all(addresses.into_iter().take(MAX_PROBES).map(peer_at)).await.into_iter().flatten().collect()

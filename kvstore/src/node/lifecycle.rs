@@ -2,9 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use paxos::{Ballot, node::Group};
-use paxos_transports::tcp::{Security, Tcp, TcpConfig};
-use tokio::sync::watch;
+use paxos::node::Group;
+use paxos_transports::tcp::TcpConfig;
 
 use super::{
     bootstrap,
@@ -19,7 +18,7 @@ use super::{
     server::{Groups, Servers, Starting},
     store,
 };
-use crate::{admin::poison, net::NodeTls};
+use crate::{admin::poison, net::NodeTls, platform::Prober};
 
 /// How long handing over leadership and closing the store may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,12 +46,13 @@ impl Node {
         }
         config.check()?;
         let security = config.tls.security().map_err(ConfigError::Tls)?;
+        let prober = Prober { platform: Arc::clone(&config.platform), security };
         // Bind before opening the store: if the node is already running, "address in use" is clearer.
         let ports = Ports::bind(&config)?;
         config.max_clients = open_files::reserve(&config)?;
         let starting = Starting::new(ports);
         let Loaded { manifest, has_cluster_moved, addresses, tls, consensus, groups } =
-            starting.serve_during(Box::pin(load(&config, &security, &starting))).await?;
+            starting.serve_during(Box::pin(load(&config, &prober, &starting))).await?;
         let endpoint = tls.endpoint(&addresses.resp);
         let servers = Servers::start(&config, &manifest, &consensus, groups, starting, &addresses, tls);
         tracing::info!(
@@ -64,16 +64,13 @@ impl Node {
             groups = manifest.groups,
             "serving"
         );
-        if let Some(first) = servers.groups.first() {
-            servers.background.spawn(log_leader_changes(first.leader()));
-        }
         for group in &servers.groups {
             servers.background.spawn(poison::log_suspects(group.clone()));
         }
         let (data_dir, groups, promotion) =
             (config.data_dir.clone(), servers.groups.clone(), servers.promotion());
         let membership =
-            MembershipTask { manifest, data_dir, groups, security, endpoint, has_cluster_moved, promotion };
+            MembershipTask { manifest, data_dir, groups, prober, endpoint, has_cluster_moved, promotion };
         servers.background.spawn(membership.run());
         Ok(Self { id: config.id, addresses, request_timeout: config.request_timeout(), servers, consensus })
     }
@@ -98,6 +95,7 @@ impl Node {
     /// case. Cancel safe.
     pub async fn stop_requested(&self) -> Result<(), Error> {
         let cause = tokio::select! {
+            biased;
             () = self.servers.shutdown_requested() => return Ok(()),
             reason = self.consensus.halted() => Cause::Halted(self.id, reason),
             restart = self.servers.restart_requested() => Cause::Restart(self.id, restart),
@@ -147,7 +145,7 @@ struct Loaded {
 }
 
 /// The slow part of the startup: finds the cluster, opens the data directory and starts the groups.
-async fn load(config: &Config, security: &Security, starting: &Starting) -> Result<Loaded, Error> {
+async fn load(config: &Config, prober: &Prober, starting: &Starting) -> Result<Loaded, Error> {
     let stored = directory::load(config)?;
     if config.restore.is_some() && stored.as_ref().is_some_and(|stored| !stored.must_load_backup()) {
         tracing::warn!(
@@ -158,11 +156,11 @@ async fn load(config: &Config, security: &Security, starting: &Starting) -> Resu
         directory::with_new_addresses(config, stored)
     } else {
         starting.progress.begin("looking for its cluster", 0);
-        bootstrap::new_manifest(config, security).await?
+        bootstrap::new_manifest(config, prober).await?
     };
 
     let addresses = starting.ports.addresses(config, &manifest.peer);
-    let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
+    let mut tls = NodeTls::new(prober.security.clone(), config.resp.is_none());
     tls.clients.clone_from(&addresses.tls_resp);
     tls.client_auth = config.tls.client_auth;
     let introduction = Introduction {
@@ -176,7 +174,10 @@ async fn load(config: &Config, security: &Security, starting: &Starting) -> Resu
         max_inbound_connections: open_files::MAX_PEER_CONNECTIONS,
         ..TcpConfig::new(manifest.listen.as_deref().unwrap_or(&manifest.peer))
     };
-    let transport = Tcp::bind_with(tcp, security.clone()).map_err(Cause::Transport)?;
+    let transport = config
+        .platform
+        .bind_peers(manifest.owner(), tcp, prober.security.clone())
+        .map_err(Cause::Transport)?;
 
     // The manifest is normally written under the store's lock. A restore records its random cluster id
     // first, so that it resumes under the same id if it is interrupted.
@@ -185,7 +186,7 @@ async fn load(config: &Config, security: &Security, starting: &Starting) -> Resu
         manifest.write(&config.data_dir)?;
     }
     let (consensus, machines) =
-        store::open(config, &manifest, transport, security.clone(), &starting.progress).await?;
+        store::open(config, &manifest, transport, prober.clone(), &starting.progress).await?;
     let consensus = Arc::new(consensus);
     if let Some(backup) = &mut manifest.backup {
         backup.done |= loads_backup;
@@ -197,18 +198,4 @@ async fn load(config: &Config, security: &Security, starting: &Starting) -> Resu
     let groups = Groups::start(config, &manifest, &consensus, machines).await?;
     let has_cluster_moved = stored.is_some_and(|stored| directory::has_cluster_moved(config, &stored));
     Ok(Loaded { manifest, has_cluster_moved, addresses, tls, consensus, groups })
-}
-
-/// Logs the first group only, so that many groups do not flood the log.
-async fn log_leader_changes(mut leader: watch::Receiver<Option<Ballot>>) {
-    loop {
-        if let Some(ballot) = *leader.borrow_and_update() {
-            tracing::info!(leader = %ballot.node, %ballot, "the leader is known");
-        } else {
-            tracing::info!("there is no leader");
-        }
-        if leader.changed().await.is_err() {
-            return;
-        }
-    }
 }

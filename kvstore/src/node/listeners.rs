@@ -2,10 +2,8 @@
 
 use std::net::SocketAddr;
 
-use tokio::net::TcpListener;
-
 use super::{config::Config, error::Cause};
-use crate::net::{self, Listeners, host, is_wildcard};
+use crate::net::{Acceptor, ListenerSet, host, is_wildcard};
 
 const RESP_NEEDS_TLS: &str =
     "-ERR this port speaks TLS only: connect with rediss://, as in redis-cli --tls --cacert FILE\r\n";
@@ -37,26 +35,32 @@ pub(super) struct Ports {
 
 /// The listeners of one service, and the addresses that they are bound to.
 pub(super) struct BoundService {
-    pub(super) listeners: Listeners,
+    pub(super) listeners: ListenerSet,
     plain: Option<SocketAddr>,
     tls: Option<SocketAddr>,
 }
 
-type Bound = Option<(TcpListener, SocketAddr)>;
+/// A flag, and the address that it gives.
+type Setting<'a> = (&'static str, Option<&'a String>);
 
 impl BoundService {
-    #[cfg_attr(
-        not(feature = "tls"),
-        expect(unused_variables, unreachable_code, reason = "there are no certificates")
-    )]
-    fn new(plain: Bound, tls: Bound, client_auth: bool, plaintext_reply: &'static str) -> Self {
-        let ((plain_listener, plain), (tls_listener, tls)) = (plain.unzip(), tls.unzip());
-        let listeners = Listeners::new(plain_listener);
-        let listeners = match (tls_listener, net::certificates()) {
-            (Some(tls), Some(own)) => listeners.with_tls(tls, own.clone(), client_auth, plaintext_reply),
-            _ => listeners,
+    fn bind(
+        config: &Config,
+        plain: Setting<'_>,
+        tls: Setting<'_>,
+        acceptor: Option<Acceptor>,
+    ) -> Result<Self, Cause> {
+        let mut listeners = ListenerSet::default();
+        let mut bind = |(flag, address): Setting<'_>, acceptor| {
+            let Some(address) = address else { return Ok(None) };
+            let bound = config.platform.listen(address, acceptor);
+            let (listener, local) = bound.map_err(|error| Cause::Listen(flag, address.clone(), error))?;
+            listeners.push(listener);
+            Ok::<_, Cause>(Some(local))
         };
-        Self { listeners, plain, tls }
+        let plain = bind(plain, None)?;
+        let tls = if acceptor.is_some() { bind(tls, acceptor)? } else { None };
+        Ok(Self { listeners, plain, tls })
     }
 
     fn main_address(&self) -> Option<SocketAddr> {
@@ -66,21 +70,16 @@ impl BoundService {
 
 impl Ports {
     pub(super) fn bind(config: &Config) -> Result<Self, Cause> {
-        let resp = |plain, tls| BoundService::new(plain, tls, config.tls.client_auth, RESP_NEEDS_TLS);
-        let (plain, tls) =
-            (bind("--resp", config.resp.as_ref())?, bind("--tls-resp", config.tls.resp.as_ref())?);
-        let sentinel = bind("--sentinel", config.sentinel.as_ref())?;
-        let (http, tls_http) = (config.http.as_ref(), config.tls.http.as_ref());
+        let resp = |plain, tls| {
+            BoundService::bind(config, plain, tls, Acceptor::new(config.tls.client_auth, RESP_NEEDS_TLS))
+        };
+        let (sentinel, none) = (("--sentinel", config.sentinel.as_ref()), ("", None));
+        let (http, tls_http) = (("--http", config.http.as_ref()), ("--tls-http", config.tls.http.as_ref()));
         Ok(Self {
-            resp: resp(plain, tls),
+            resp: resp(("--resp", config.resp.as_ref()), ("--tls-resp", config.tls.resp.as_ref()))?,
             // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
-            sentinel: if config.resp.is_some() { resp(sentinel, None) } else { resp(None, sentinel) },
-            http: BoundService::new(
-                bind("--http", http)?,
-                bind("--tls-http", tls_http)?,
-                false,
-                HTTP_NEEDS_TLS,
-            ),
+            sentinel: if config.resp.is_some() { resp(sentinel, none)? } else { resp(none, sentinel)? },
+            http: BoundService::bind(config, http, tls_http, Acceptor::new(false, HTTP_NEEDS_TLS))?,
         })
     }
 
@@ -107,19 +106,6 @@ impl Ports {
             http: main(&self.http, &config.advertise_http),
         }
     }
-}
-
-fn bind(flag: &'static str, address: Option<&String>) -> Result<Bound, Cause> {
-    let Some(address) = address else { return Ok(None) };
-    let bound = std::net::TcpListener::bind(address).and_then(|listener| {
-        // Many clients connect at once after a restart or failover. The kernel caps the backlog at
-        // `net.core.somaxconn`.
-        let _ = rustix::net::listen(&listener, i32::MAX);
-        listener.set_nonblocking(true)?;
-        let local = listener.local_addr()?;
-        Ok(Some((TcpListener::from_std(listener)?, local)))
-    });
-    bound.map_err(|error| Cause::Listen(flag, address.clone(), error))
 }
 
 /// The address at which others reach a listener. A wildcard is replaced by the host of the peer address.

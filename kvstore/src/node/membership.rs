@@ -4,7 +4,6 @@
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use paxos::{ClusterId, NodeId, node::Group, storage::Owner};
-use paxos_transports::tcp::Security;
 
 use super::{
     discovery::{self, Introduction, PEER_TIMEOUT, RETRY_DELAY},
@@ -15,6 +14,7 @@ use super::{
 use crate::{
     admin::{Outcome, Reason},
     net::{CallError, Client, TLS_SCHEME, from_json, is_loopback},
+    platform::Prober,
 };
 
 /// How often the first member of a restored cluster looks for members that have not joined.
@@ -36,7 +36,7 @@ pub(super) struct MembershipTask {
     pub(super) manifest: Manifest,
     pub(super) data_dir: PathBuf,
     pub(super) groups: Vec<Group>,
-    pub(super) security: Security,
+    pub(super) prober: Prober,
     /// This node's own address for Redis clients, used if there are no seeds.
     pub(super) endpoint: String,
     /// Whether `--cluster` gave all nodes new addresses, which allows this node to update its own.
@@ -115,7 +115,7 @@ impl MembershipTask {
         if self.has_cluster_moved {
             self.retry(&format!("KV.MEMBER UPDATE {node} {peer}")).await;
             tracing::info!(address = peer, "the cluster has this node's new address");
-        } else if discovery::identify(&self.security, &old).await != Some(self.manifest.owner()) {
+        } else if discovery::identify(&self.prober, &old).await != Some(self.manifest.owner()) {
             // No warning if the node still answers at the old address: then this is a copy, and will halt.
             tracing::warn!(
                 from = old,
@@ -154,7 +154,7 @@ impl MembershipTask {
             tokio::time::sleep(MISSING_MEMBER_INTERVAL).await;
             for (id, address) in &self.manifest.members {
                 if !has_joined(*id)
-                    && let Some(Owner { cluster, .. }) = discovery::identify(&self.security, address).await
+                    && let Some(Owner { cluster, .. }) = discovery::identify(&self.prober, address).await
                     && cluster != self.manifest.cluster
                 {
                     tracing::warn!(
@@ -187,9 +187,9 @@ impl MembershipTask {
             self.endpoint.clone()
         } else {
             let check = |seed: &str, theirs, peer: &Introduction| check_seed(*cluster, seed, theirs, peer);
-            discovery::first_suitable(&self.security, join, *node, check).await?.1.clients
+            discovery::first_suitable(&self.prober, join, *node, check).await?.1.clients
         };
-        Ok(Client::connect(&address, PEER_TIMEOUT).await.map_err(CallError::from)?)
+        Ok(self.prober.platform.connect(&address, PEER_TIMEOUT).await.map_err(CallError::from)?)
     }
 }
 

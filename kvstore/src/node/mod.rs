@@ -30,7 +30,6 @@ mod discovery;
 mod error;
 mod lifecycle;
 mod listeners;
-mod loading;
 mod manifest;
 mod membership;
 mod open_files;

@@ -11,7 +11,6 @@ use kvstore_engine::{
     eviction::{EvictionPolicy, EvictionSettings, UsageTracker},
 };
 use paxos::{ClusterId, Member, NodeId, Slot, SnapshotStore};
-use paxos_transports::tcp::Security;
 
 use super::{
     config::Config,
@@ -21,6 +20,7 @@ use super::{
 };
 use crate::{
     backup::{self, FileError, Reader},
+    platform::Prober,
     settings::size::Size,
 };
 
@@ -33,13 +33,13 @@ pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error>
 /// Adapts the manifest of an initial member to a cluster that is restored from `file`.
 pub(super) async fn new_manifest(
     config: &Config,
-    security: &Security,
+    prober: &Prober,
     file: &Path,
     mut manifest: Manifest,
 ) -> Result<Manifest, Error> {
     let header = open_backup(file)?.header().clone();
     if let Some((first, address)) = manifest.members.first_key_value().filter(|(id, _)| **id != config.id) {
-        let (cluster, introduction) = wait_for_first_member(security, *first, address).await?;
+        let (cluster, introduction) = wait_for_first_member(prober, *first, address).await?;
         if introduction.backup.as_ref() != Some(&header.id) {
             return Err(Cause::OtherBackup(*first, address.clone()).into());
         }
@@ -49,7 +49,7 @@ pub(super) async fn new_manifest(
     } else {
         // A first member that has lost its disk must not restore the old backup again and serve it alone.
         for (node, address) in manifest.members.iter().skip(1) {
-            let answer = probe(security, address).await;
+            let answer = probe(prober, address).await;
             if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&header.id)) {
                 return Err(ConfigError::AlreadyRestored(*node, address.clone()).into());
             }
@@ -62,13 +62,13 @@ pub(super) async fn new_manifest(
 }
 
 async fn wait_for_first_member(
-    security: &Security,
+    prober: &Prober,
     node: u64,
     address: &str,
 ) -> Result<(ClusterId, Introduction), Error> {
     let mut logged = None;
     loop {
-        match probe(security, address).await {
+        match probe(prober, address).await {
             Ok((owner, introduction)) => return Ok((owner.cluster, introduction)),
             Err(PeerError::Io(error)) if logged.replace(error.kind()) != Some(error.kind()) => {
                 tracing::info!(why = %error, "waiting for node {node}, which restores the backup");

@@ -22,12 +22,13 @@ use super::{
     values::{Machines, Maintenance, Restart},
 };
 use crate::{
-    admin::{Startup, status},
+    admin::status,
     cluster::Replica,
-    net::{self, ListenerKind, Listeners, NodeTls},
+    net::{self, ListenerKind, NodeTls},
+    platform::Startup,
     resp::Limits,
     server::{self, Server, http},
-    settings::{Settings, Tuning, cgroup},
+    settings::{Settings, Tuning},
     values::{ValueDirectory, ValueStore},
 };
 
@@ -91,7 +92,7 @@ impl Starting {
     pub(super) fn new(mut ports: Ports) -> Self {
         let (progress, http) = (Arc::new(Startup::new()), Tasks::default());
         let site = http::Site::starting(Arc::clone(&progress));
-        let listeners = std::mem::replace(&mut ports.http.listeners, Listeners::new(None));
+        let listeners = std::mem::take(&mut ports.http.listeners);
         http.spawn(http::serve(Arc::clone(&site), listeners, http.drain_token().cancelled_owned()));
         Self { ports, progress, site, http }
     }
@@ -140,7 +141,8 @@ impl Servers {
         let mut tuning = Tuning::new(&settings, &config.server);
         tuning.eviction_policy.set(config.max_memory_policy as u64);
         tuning.client_capacity = open_files::capacity(config).ok().map(|clients| clients as u64);
-        let server = Arc::new(Server::with_tuning(settings, config.server.clone(), tuning, groups.clone()));
+        let (options, platform) = (config.server.clone(), Arc::clone(&config.platform));
+        let server = Arc::new(Server::with_tuning(settings, options, tuning, groups.clone(), platform));
         server.attach(Arc::downgrade(consensus));
         server.services.notifier.set_feed(feed);
         if config.derives_max_memory {
@@ -245,7 +247,8 @@ impl Promotion {
 /// A dropped reply may hold a popped element, so the node drops those of its own clients only where they would
 /// otherwise exhaust its container.
 fn reply_budget(config: &Config) -> ReplyBudget {
-    let local_bytes = cgroup::memory_limit().and_then(|limit| usize::try_from(limit / 8).ok());
+    let limit = config.platform.memory_limit().ok().flatten();
+    let local_bytes = limit.and_then(|limit| usize::try_from(limit / 8).ok());
     ReplyBudget::serving(NodeId(config.id), local_bytes.unwrap_or(usize::MAX))
 }
 

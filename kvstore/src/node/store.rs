@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use paxos::{FileSnapshots, MemorySnapshots, SnapshotStore, StorageError, core::Lease};
+use paxos::{MemorySnapshots, SnapshotStore, StorageError, Transport, core::Lease};
 use paxos_backends::Backend;
-use paxos_transports::tcp::{Security, Tcp};
 
 use super::{
     config::Config,
     discovery,
     error::{Cause, Error},
-    loading::Tracked,
     manifest::Manifest,
     restore,
     values::{self, Machines},
 };
-use crate::{admin::Startup, coordinator::fit_log_to_disk};
+use crate::{
+    coordinator::fit_log_to_disk,
+    platform::{Prober, Startup},
+};
 
 /// The clock drift that lease reads tolerate, in thousandths.
 const MAX_DRIFT_PERMILLE: u32 = 10;
@@ -24,8 +25,8 @@ const MAX_DRIFT_PERMILLE: u32 = 10;
 pub(super) async fn open(
     config: &Config,
     manifest: &Manifest,
-    transport: Tcp,
-    security: Security,
+    transport: Box<dyn Transport>,
+    prober: Prober,
     startup: &Arc<Startup>,
 ) -> Result<(paxos::Node, Machines), Error> {
     let owner = manifest.owner();
@@ -34,13 +35,12 @@ pub(super) async fn open(
         move || -> Result<_, Error> {
             startup.begin("opening the log", 0);
             // This creates and locks the data directory.
-            let storage =
-                paxos_backends::open(config.storage, &config.data_dir, owner).map_err(
-                    |error| match error {
-                        StorageError::Io { .. } => Cause::StorageIo(error),
-                        _ => Cause::Storage(error),
-                    },
-                )?;
+            let storage = config.platform.open_log(config.storage, &config.data_dir, owner).map_err(
+                |error| match error {
+                    StorageError::Io { .. } => Cause::StorageIo(error),
+                    _ => Cause::Storage(error),
+                },
+            )?;
             let snapshots = open_snapshots(&config, &startup)?;
             let machines = prepare_machines(&config, &manifest, &*snapshots, &startup)?;
             startup.begin("reading the log", 0);
@@ -48,14 +48,16 @@ pub(super) async fn open(
         }
     };
     let (storage, snapshots, machines) =
-        tokio::task::spawn_blocking(open).await.map_err(Cause::StartupAborted)??;
+        config.platform.blocking(open).await.map_err(Cause::StartupAborted)??;
     let mut settings = consensus_config(config, manifest.groups);
-    fit_log_to_disk(&mut settings.replica, &config.data_dir, manifest.groups);
-    let seeds = Arc::new(manifest.seeds());
+    fit_log_to_disk(&mut settings.replica, config.platform.disk_space(&config.data_dir), manifest.groups);
+    config.platform.adapt(&mut settings);
+    let (seeds, platform) = (Arc::new(manifest.seeds()), Arc::clone(&config.platform));
     let builder = paxos::Node::builder(storage, transport).config(settings).discovery(move || {
-        let (seeds, security) = (Arc::clone(&seeds), security.clone());
-        async move { discovery::find_peers(&security, &seeds, owner).await }
+        let (seeds, prober) = (Arc::clone(&seeds), prober.clone());
+        async move { discovery::find_peers(&prober, &seeds, owner).await }
     });
+    let builder = builder.wall_clock(move || platform.wall_clock());
     let node = builder.snapshots(snapshots).throttle_snapshots_only_under_load().spawn().await;
     Ok((node.map_err(Cause::Consensus)?, machines))
 }
@@ -66,8 +68,8 @@ fn open_snapshots(config: &Config, startup: &Arc<Startup>) -> Result<Box<dyn Sna
         tracing::warn!("storage is memory: everything on this node is lost when it stops");
         return Ok(Box::new(MemorySnapshots::new().keep(keep)));
     }
-    let files = FileSnapshots::open(config.data_dir.join("snapshots")).map_err(Cause::Snapshots)?;
-    Ok(Box::new(Tracked(files.keep(keep), Arc::clone(startup))))
+    let directory = config.data_dir.join("snapshots");
+    config.platform.open_snapshots(&directory, keep, Arc::clone(startup)).map_err(Cause::Snapshots)
 }
 
 /// Opens the state machines, after applying a change of `--value-cache` and loading the backup if the

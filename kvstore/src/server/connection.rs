@@ -3,13 +3,12 @@
 use std::{
     pin::{Pin, pin},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use paxos_transports::tcp::Stream;
 use tokio::{
     sync::futures::Notified,
-    time::{timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
@@ -20,6 +19,7 @@ use super::{
     transaction::Phase,
 };
 use crate::{
+    net::Duplex,
     resp::{Parser, ProtocolError, write},
     services::clients::{ConnectionState, Disconnect, Endpoints, Session, Usage},
 };
@@ -33,7 +33,7 @@ const MAX_PARSED_COMMANDS: usize = 1024;
 const DRAIN_GRACE: Duration = Duration::from_millis(200);
 
 /// Serves a client until it leaves or violates the protocol, or the future is dropped.
-pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Stream, endpoints: Endpoints) {
+pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Box<dyn Duplex>, endpoints: Endpoints) {
     let clients = &env.services.clients;
     let mut connection = Connection {
         env,
@@ -129,7 +129,7 @@ impl<'a> Connection<'a> {
             let exchange = self.exchange(is_stalled, &mut reservation, wakeup.as_mut());
             let event = if is_drained {
                 let deadline = *drain_deadline.get_or_insert_with(|| Instant::now() + DRAIN_GRACE);
-                let Ok(event) = timeout_at(deadline.into(), exchange).await else { continue };
+                let Ok(event) = timeout_at(deadline, exchange).await else { continue };
                 event?
             } else {
                 exchange.await?
@@ -167,7 +167,7 @@ impl<'a> Connection<'a> {
     async fn execute(&mut self) -> bool {
         let Self { env, budget, session, socket, parser, next, protocol_error, pipeline, .. } = self;
         let Socket { stream, input, replies, .. } = socket;
-        let mut io = Io { env: *env, session, parser, input, replies, stream };
+        let mut io = Io { env: *env, session, parser, input, replies, stream: &**stream };
         while *next < parser.len() && !io.session.is_closed() {
             if next.is_multiple_of(COMMANDS_PER_SLICE) {
                 budget.commands.spend((parser.len() - *next).min(COMMANDS_PER_SLICE)).await;

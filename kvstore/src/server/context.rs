@@ -5,12 +5,12 @@ use std::{pin::Pin, time::Duration};
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Command, Flags, Keys, Operation, Reply};
 use serde::Serialize;
-use tokio::net::TcpStream;
 
 use super::{retry::RetryGuard, transaction::Transaction};
 use crate::{
     cluster::{Callee, Cluster},
     coordinator::{Caller, Coordinator, Failure, Request, RequestError, invalid},
+    net::Duplex,
     resp::{Args, write},
     services::{
         Services,
@@ -197,7 +197,7 @@ pub(crate) struct Context<'a> {
     pub(super) session: &'a mut Session,
     pub(super) local: &'a mut Local,
     /// Lets a blocked command notice that its client has gone.
-    pub(super) socket: &'a TcpStream,
+    pub(super) socket: &'a dyn Duplex,
     pub(super) spec: &'static CommandSpec,
     /// The command's name is at position 0.
     pub(super) args: Args<'a>,

@@ -19,6 +19,7 @@ use crate::{
     admin,
     cluster::{Announcement, Cluster},
     coordinator::{Coordinator, Quota, monitor_quota, receive_accesses},
+    platform::{Platform, System},
     services::Services,
     settings::{Options, Settings, Tuning},
 };
@@ -36,7 +37,7 @@ impl Server {
     /// The state machine of each group must be a `Sessions<Machine>`.
     pub(crate) fn new(settings: Settings, options: Options, groups: Vec<Group>) -> Self {
         let tuning = Tuning::new(&settings, &options);
-        Self::with_tuning(settings, options, tuning, groups)
+        Self::with_tuning(settings, options, tuning, groups, Arc::new(System))
     }
 
     /// Like [`new`](Self::new), with initial values for the settings that `options` does not cover.
@@ -45,10 +46,11 @@ impl Server {
         options: Options,
         tuning: Tuning,
         groups: Vec<Group>,
+        platform: Arc<dyn Platform>,
     ) -> Self {
         let tuning = Arc::new(tuning);
-        let quota = Arc::new(Quota::new(Arc::clone(&tuning)));
-        let cluster = Arc::new(Cluster::new(settings, options.cluster_mode, groups));
+        let quota = Arc::new(Quota::new(Arc::clone(&tuning), &*platform));
+        let cluster = Arc::new(Cluster::new(settings, options.cluster_mode, groups, platform));
         let coordinator = Arc::new(Coordinator::new(Arc::clone(&cluster), Arc::clone(&quota)));
         let services = Services::new(&cluster, &coordinator, &TABLE.catalog, quota, tuning, &options.access);
         Self { cluster, coordinator, services, budget: Budget::new(), options }

@@ -1,21 +1,20 @@
 //! Accepts Redis clients.
 
-use std::{os::fd::AsRawFd, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use rustix::net::sockopt;
-use tokio::{net::TcpStream, task::JoinSet};
+use tokio::task::JoinSet;
 
 use super::{connection, instance::Server};
 use crate::{
     coordinator::{RequestError, invalid},
-    net::Listeners,
+    net::ListenerSet,
     services::clients::{Endpoints, Port},
 };
 
 #[derive(Debug)]
 pub(crate) struct Ports {
-    pub(crate) data: Listeners,
-    pub(crate) sentinel: Listeners,
+    pub(crate) data: ListenerSet,
+    pub(crate) sentinel: ListenerSet,
 }
 
 /// Serves clients until `stop` completes, then answers what they have sent and closes their connections.
@@ -33,6 +32,7 @@ pub(crate) async fn serve(
     let mut connections = JoinSet::new();
     let served = async {
         tokio::select! {
+            biased;
             () = accept(&server, ports, &mut connections) => {}
             _ = stop => {}
         }
@@ -40,6 +40,7 @@ pub(crate) async fn serve(
         while connections.join_next().await.is_some() {}
     };
     tokio::select! {
+        biased;
         () = served => {}
         () = server.run(quorum_loss_timeout.unwrap_or(default_timeout)) => {}
     }
@@ -49,9 +50,10 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
     let services = &server.services;
     loop {
         let (accepted, port) = tokio::select! {
-            accepted = ports.data.accept() => (accepted, Port::Data),
-            accepted = ports.sentinel.accept() => (accepted, Port::Sentinel),
+            biased;
             Some(_) = connections.join_next() => continue,
+            accepted = ports.sentinel.accept() => (accepted, Port::Sentinel),
+            accepted = ports.data.accept() => (accepted, Port::Data),
         };
         let (incoming, peer) = match accepted {
             Ok(accepted) => accepted,
@@ -64,10 +66,10 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
         };
         let endpoints = Endpoints {
             peer,
-            local: incoming.socket().local_addr().ok(),
+            local: incoming.local_address(),
             listener: incoming.kind(),
             port,
-            fd: incoming.socket().as_raw_fd(),
+            fd: incoming.descriptor(),
         };
         let rejection = if connections.len() as u64 >= services.tuning.client_limit() {
             Some(invalid!("max number of clients reached"))
@@ -80,26 +82,13 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
             incoming.reject(format!("-{error}\r\n").as_bytes());
             continue;
         }
-        configure(incoming.socket(), services.tuning.keepalive_seconds.get());
+        incoming.configure(services.tuning.keepalive_seconds.get());
         let server = Arc::clone(server);
         connections.spawn(async move {
-            match incoming.handshake().await {
+            match incoming.establish().await {
                 Ok(stream) => connection::serve(server.env(), &server.budget, stream, endpoints).await,
                 Err(error) => server.cluster.directory.tls().record_failed_handshake(peer, &error),
             }
         });
     }
-}
-
-/// TCP keepalive frees the connection of a client whose machine is gone. As in Redis, detection takes
-/// 2 × `keepalive_seconds`.
-fn configure(stream: &TcpStream, keepalive_seconds: u64) {
-    let _ = stream.set_nodelay(true);
-    if keepalive_seconds == 0 {
-        return;
-    }
-    let _ = sockopt::set_socket_keepalive(stream, true);
-    let _ = sockopt::set_tcp_keepidle(stream, Duration::from_secs(keepalive_seconds));
-    let _ = sockopt::set_tcp_keepintvl(stream, Duration::from_secs(keepalive_seconds.div_ceil(3)));
-    let _ = sockopt::set_tcp_keepcnt(stream, 3);
 }

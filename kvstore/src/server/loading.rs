@@ -11,8 +11,8 @@ use tokio::{
 };
 
 use crate::{
-    admin::{Stage, Startup},
-    net::{Incoming, Listeners},
+    net::{Accepted, ListenerSet},
+    platform::{Stage, Startup},
     resp::{Limits, Parser, is, write},
 };
 
@@ -24,11 +24,12 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Dropping the future closes its connections.
-pub(crate) async fn serve(listeners: &Listeners, startup: &Startup) -> Infallible {
+pub(crate) async fn serve(listeners: &ListenerSet, startup: &Startup) -> Infallible {
     startup.grace_ended().await;
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
+            biased;
             Some(_) = connections.next() => {}
             accepted = listeners.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                 Ok((incoming, _)) => connections.push(timeout(MAX_AGE, answer(incoming, startup))),
@@ -38,8 +39,8 @@ pub(crate) async fn serve(listeners: &Listeners, startup: &Startup) -> Infallibl
     }
 }
 
-async fn answer(incoming: Incoming, startup: &Startup) -> io::Result<()> {
-    let mut stream = incoming.handshake().await?;
+async fn answer(incoming: Box<dyn Accepted>, startup: &Startup) -> io::Result<()> {
+    let mut stream = incoming.establish().await?;
     let mut parser = Parser::new(Limits { max_command_bytes: MAX_COMMAND_BYTES, ..Limits::default() });
     let mut input = BytesMut::with_capacity(4 << 10);
     while stream.read_buf(&mut input).await? > 0 {

@@ -7,15 +7,11 @@
 //! Groups are not ordered with respect to each other, so a batch covers one group. In a Redis Cluster it
 //! covers several: those clients split a pipeline by hash slot, and rely on no order between slots.
 
-use std::{
-    collections::VecDeque,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Operation, Reply};
-use paxos_transports::tcp::Stream;
+use tokio::time::Instant;
 
 use super::{
     checks,
@@ -26,6 +22,7 @@ use super::{
 };
 use crate::{
     coordinator::{Batch, Failure, Request, RequestError},
+    net::Duplex,
     resp::{Args, Parser, write},
     services::{
         catalog::{CommandSpec, Traits},
@@ -49,7 +46,7 @@ pub(super) struct Io<'a> {
     pub(super) parser: &'a Parser,
     pub(super) input: &'a [u8],
     pub(super) replies: &'a mut ReplyBuffer,
-    pub(super) stream: &'a Stream,
+    pub(super) stream: &'a dyn Duplex,
 }
 
 impl<'a> Io<'a> {
@@ -250,7 +247,7 @@ impl Pipeline {
         }
         if call.spec.flags.has(Flags::BLOCKING)
             && self.batch.has_writes()
-            && let Some(operation) = blocking::early_attempt(env, io.session, io.stream.socket(), args)
+            && let Some(operation) = blocking::early_attempt(env, io.session, io.stream, args)
         {
             return self.add_to_batch(call, operation, Pending::Attempt, io).await;
         }
@@ -435,7 +432,7 @@ impl Pipeline {
             io.try_flush();
         }
         let (resp3, handle) = (io.session.resp3, Arc::clone(&io.session.handle));
-        let (local, reply, socket) = (&mut self.local, &mut self.handler_reply, io.stream.socket());
+        let (local, reply, socket) = (&mut self.local, &mut self.handler_reply, io.stream);
         let mut context =
             Context { env, session: io.session, local, socket, spec, args, subcommand: "", reply };
         let result = match context.local.retry.check() {
@@ -513,7 +510,7 @@ impl Pipeline {
                     }
                     let is_interleaved = matches!(pending, Pending::Interleaved(..));
                     let result = if is_interleaved {
-                        self.batch.next_interleaved().await
+                        self.batch.next_interleaved(&*io.env.cluster.platform).await
                     } else {
                         self.batch.next_result(group)
                     };

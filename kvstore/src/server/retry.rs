@@ -4,7 +4,9 @@
 //! whole pipeline, whichever command got the error. So these errors are used only while the pipeline has not
 //! written anything, and after one of them no later command of the pipeline is executed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::coordinator::RequestError;
 

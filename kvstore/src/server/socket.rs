@@ -12,14 +12,15 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use paxos_transports::tcp::Stream;
 use tokio::{
-    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, Ready},
-    net::TcpStream,
-    time::{Instant, sleep, timeout_at},
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::{Instant, timeout_at},
 };
 
-use crate::services::clients::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer};
+use crate::{
+    net::Duplex,
+    services::clients::{MAX_IDLE_BUFFER_BYTES, ReplyBuffer},
+};
 
 /// The size of a read starts at the minimum, and grows while reads fill it.
 const MIN_READ_BYTES: usize = 8 << 10;
@@ -30,8 +31,6 @@ pub(super) const MAX_STALL: Duration = Duration::from_secs(5);
 const LINGER: Duration = Duration::from_millis(500);
 /// ... and at the latest after this long.
 const MAX_LINGER: Duration = Duration::from_secs(30);
-/// How often a blocked client with unread commands is checked for a closed connection.
-const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
@@ -45,7 +44,7 @@ pub(super) enum Event {
 
 #[derive(Debug)]
 pub(super) struct Socket {
-    pub(super) stream: Stream,
+    pub(super) stream: Box<dyn Duplex>,
     pub(super) input: BytesMut,
     pub(super) replies: ReplyBuffer,
     /// The bytes read so far.
@@ -59,7 +58,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) fn new(stream: Stream) -> Self {
+    pub(super) fn new(stream: Box<dyn Duplex>) -> Self {
         let (input, replies) = Default::default();
         Self {
             stream,
@@ -95,7 +94,7 @@ impl Socket {
     }
 
     pub(super) fn try_flush(&mut self) -> io::Result<()> {
-        self.replies.try_flush(&self.stream)
+        self.replies.try_flush(&*self.stream)
     }
 
     /// Writes replies and reads input until something happens. It is cancel safe.
@@ -174,16 +173,5 @@ impl Socket {
                 Err(elapsed) => return Err(elapsed.into()),
             };
         }
-    }
-}
-
-/// Waits until the client has closed its end of the connection, without consuming input.
-pub(super) async fn closed_by_peer(socket: &TcpStream) {
-    while let Ok(1..) = socket.peek(&mut [0]).await {
-        // The FIN is behind unread data.
-        if socket.ready(Interest::READABLE).await.is_ok_and(Ready::is_read_closed) {
-            return;
-        }
-        sleep(CLOSE_POLL_INTERVAL).await;
     }
 }

@@ -1,14 +1,14 @@
 //! The queues of clients that are blocked on keys. They are served in the order of their arrival.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use kvstore_engine::{Awaited, events::Classes};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::events::{Consumer, EventFilter};
 
@@ -26,7 +26,7 @@ pub(crate) struct BlockedClients {
 
 #[derive(Debug, Default)]
 struct State {
-    queues: HashMap<Key, Vec<Queue>>,
+    queues: BTreeMap<Key, Vec<Queue>>,
     next_id: u64,
     waiters: usize,
     last_departure: Option<Instant>,

@@ -53,7 +53,12 @@ impl ValueStore {
         paxos::directory::create(path)?;
         let blobs = engine.open(path)?;
         let cache = ValueCache::new(Arc::clone(&blobs), capacity)?;
-        Ok(Self { engine, cache, blobs, samples: Mutex::default() })
+        Ok(Self::new(engine, blobs, cache))
+    }
+
+    /// `cache` must be backed by `blobs`.
+    pub(crate) fn new(engine: Engine, blobs: Arc<dyn BlobStore>, cache: ValueCache) -> Self {
+        Self { engine, cache, blobs, samples: Mutex::default() }
     }
 
     /// Updates the miss rate and the size of the files. Blocks.

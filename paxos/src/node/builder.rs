@@ -1,8 +1,8 @@
 //! The builder for [`Node`].
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::SystemTime};
 
-use super::{Config, Discovery, Node, NodeError, snapshots::Throttled};
+use super::{Config, Discovery, Node, NodeError, liveness::WallClock, snapshots::Throttled};
 use crate::{snapshot::SnapshotStore, storage::Storage, transport::Transport};
 
 /// Configures a node. Create it with [`Node::builder`] and start the node with [`spawn`](Self::spawn).
@@ -14,6 +14,7 @@ pub struct NodeBuilder<S, T> {
     pub(super) snapshots: Option<Arc<dyn SnapshotStore>>,
     pub(super) throttled: Throttled,
     pub(super) discovery: Option<Arc<dyn Discovery>>,
+    pub(super) wall_clock: WallClock,
 }
 
 impl<S: Storage, T: Transport> NodeBuilder<S, T> {
@@ -59,6 +60,14 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// ```
     pub fn discovery(mut self, discovery: impl Discovery) -> Self {
         self.discovery = Some(Arc::new(discovery));
+        self
+    }
+
+    /// Sets the wall clock that the node reports to its peers, which see it in
+    /// [`PeerHealth::wall_clock`](super::PeerHealth::wall_clock). The default is [`SystemTime::now`]. Consensus
+    /// never depends on it. A simulation uses this to give each node a virtual clock.
+    pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
+        self.wall_clock = Arc::new(now);
         self
     }
 

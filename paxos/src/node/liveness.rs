@@ -76,8 +76,11 @@ pub struct PeerHealth {
     pub wall_clock_bounds: Option<RangeInclusive<Duration>>,
 }
 
+pub(super) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
+
 pub(super) struct Liveness {
     clock: Clock,
+    wall_clock: WallClock,
     routes: Arc<Routes>,
     /// Held while notifying groups of liveness and connection changes, so that every group sees them in
     /// order.
@@ -90,10 +93,17 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    pub(super) fn new(config: &Config, clock: Clock, incarnation: Incarnation, routes: Arc<Routes>) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        clock: Clock,
+        wall_clock: WallClock,
+        incarnation: Incarnation,
+        routes: Arc<Routes>,
+    ) -> Self {
         let (interval, silence) = (config.replica.heartbeat_interval, config.replica.election_timeout);
         Self {
             clock,
+            wall_clock,
             routes,
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             addresses: Mutex::default(),
@@ -172,7 +182,7 @@ impl Liveness {
     /// This node's current wall clock and metadata.
     fn announcement(&self) -> Announcement {
         // A clock before 1970 is wrong anyway, so report zero.
-        let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let clock = (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock_millis = clock.as_millis().try_into().unwrap_or(u64::MAX);
         Announcement { clock_millis, facts: lock(&self.metadata).clone() }
     }

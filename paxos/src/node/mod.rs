@@ -72,7 +72,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     string::String,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-    time::Duration,
+    time::{Duration, SystemTime},
     vec::Vec,
 };
 
@@ -299,6 +299,7 @@ impl Node {
             snapshots: None,
             throttled: snapshots::Throttled::Always,
             discovery: None,
+            wall_clock: Arc::new(SystemTime::now),
         }
     }
 
@@ -447,6 +448,7 @@ impl Node {
         for Served { handle, ended, .. } in groups.into_values() {
             let guard = handle.0.guard.clone();
             tokio::select! {
+                biased;
                 _ = ended => {}
                 why = guard.stalled() => return Err(NodeError::Stopped(why)),
             }

@@ -94,7 +94,8 @@ impl Node {
     pub(super) async fn start<S: Storage, T: Transport>(
         builder: NodeBuilder<S, T>,
     ) -> Result<Self, NodeError> {
-        let NodeBuilder { storage, transport, mut config, snapshots, throttled, discovery } = builder;
+        let NodeBuilder { storage, transport, mut config, snapshots, throttled, discovery, wall_clock } =
+            builder;
         config.replica.snapshots = snapshots.is_some();
         config.check().map_err(NodeError::Configuration)?;
         let frame = config.replica.max_frame_bytes().saturating_add(FRAME_HEADROOM);
@@ -118,7 +119,8 @@ impl Node {
         }
         let clock = Clock { origin: Instant::now() };
         let routes = Arc::new(Routes::default());
-        let liveness = Arc::new(Liveness::new(&config, clock, recovered.incarnation, routes.clone()));
+        let liveness =
+            Arc::new(Liveness::new(&config, clock, wall_clock, recovered.incarnation, routes.clone()));
         let (exchange, skip_messages) = Exchange::new();
         let router = Arc::new(Router {
             exchange: exchange.clone(),

@@ -2,13 +2,15 @@
 
 use std::{
     ops::RangeInclusive,
-    sync::{PoisonError, RwLock, RwLockReadGuard},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    time::Duration,
 };
 
 use paxos::NodeId;
+use tokio::time::Instant;
 
 use super::estimate::{Clock, Interval, Micros, Reading, Sample};
+use crate::platform::Platform;
 
 /// A wall clock that differs from the majority by this much raises an alarm.
 const ALARM_SKEW_MILLIS: u64 = 500;
@@ -16,18 +18,17 @@ const ALARM_SKEW_MILLIS: u64 = 500;
 /// This node's source of cluster time.
 #[derive(Debug)]
 pub(crate) struct ClusterClock {
+    platform: Arc<dyn Platform>,
     origin: Instant,
     /// The system's clocks are read under this lock, so that readings reach the clock in order.
     clock: RwLock<Clock>,
 }
 
-impl Default for ClusterClock {
-    fn default() -> Self {
-        Self { origin: Instant::now(), clock: RwLock::default() }
-    }
-}
-
 impl ClusterClock {
+    pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
+        Self { platform, origin: Instant::now(), clock: RwLock::default() }
+    }
+
     /// Cluster time in milliseconds since 1970, once a majority of the voters has been sampled.
     pub(crate) fn now(&self) -> Option<u64> {
         let clock = self.state();
@@ -80,7 +81,7 @@ impl ClusterClock {
     }
 
     fn reading(&self, before: Micros) -> Reading {
-        let wall = micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let wall = micros(self.platform.unix_time());
         // Rounded up, so that it is not earlier than the wall clock reading.
         Reading { before, wall, after: self.monotonic() + 1 }
     }

@@ -2,8 +2,8 @@
 
 use std::{
     collections::VecDeque,
-    sync::{LazyLock, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use paxos::{
     node::Group,
     sessions::{Answer, Call, Command, Proposer, SessionId},
 };
+use tokio::time::Instant;
 
 use super::{
     outcome::{Attempt, INITIAL_BACKOFF, WriteError, WriteResult, retries},
@@ -27,6 +28,9 @@ pub(crate) struct Writer<P = Group> {
     group: P,
     state: Mutex<State>,
     opening: tokio::sync::Mutex<()>,
+    /// An instant and its Unix time. The wall clock is read only once, because sessions depend on elapsed time
+    /// alone.
+    origin: (Instant, Duration),
 }
 
 /// The session, and the batches in flight.
@@ -89,8 +93,15 @@ impl<P: Proposer> Drop for Sequences<'_, P> {
 }
 
 impl<P: Proposer> Writer<P> {
-    pub(crate) fn new(group: P) -> Self {
-        Self { group, state: Mutex::default(), opening: tokio::sync::Mutex::default() }
+    pub(crate) fn new(group: P, unix_time: Duration) -> Self {
+        let origin = (Instant::now(), unix_time);
+        Self { group, state: Mutex::default(), opening: tokio::sync::Mutex::default(), origin }
+    }
+
+    /// The Unix time of `at`, in milliseconds.
+    fn stamp_ms(&self, at: Instant) -> u64 {
+        let (origin, unix_time) = self.origin;
+        (unix_time + at.saturating_duration_since(origin)).as_millis().try_into().unwrap_or(u64::MAX)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -131,7 +142,7 @@ impl<P: Proposer> Writer<P> {
         let deadline = now + timeout;
         // The slow paths are boxed to keep this future small.
         let mut results = if let Some(sequences) = self.reserve(1) {
-            let command = proposal.with_call(&sequences.call(0, stamp_ms(now)));
+            let command = proposal.with_call(&sequences.call(0, self.stamp_ms(now)));
             match Attempt::of(self.group.propose(command.clone(), timeout).await) {
                 Attempt::Final(result) => return result,
                 open => Box::pin(self.retry(sequences, vec![command], vec![open], deadline)).await,
@@ -184,15 +195,17 @@ impl<P: Proposer> Writer<P> {
 
     /// Opens a session, unless one other than `expired` is already open. An error means nothing was executed.
     async fn open(&self, expired: Option<SessionId>, deadline: Instant) -> Result<(), ProposeError> {
-        let lock = tokio::time::timeout_at(deadline.into(), self.opening.lock()).await;
+        let lock = tokio::time::timeout_at(deadline, self.opening.lock()).await;
         let _one_at_a_time = lock.map_err(|_| ProposeError::Expired)?;
         if self.state().session.is_some_and(|session| Some(session) != expired) {
             return Ok(());
         }
         let mut backoff = INITIAL_BACKOFF;
         loop {
-            let open =
-                Command::Open { ttl_ms: SESSION_TTL.as_millis() as u64, stamp_ms: stamp_ms(Instant::now()) };
+            let open = Command::Open {
+                ttl_ms: SESSION_TTL.as_millis() as u64,
+                stamp_ms: self.stamp_ms(Instant::now()),
+            };
             let outcome = self.propose(vec![open.encode()], deadline).await.pop();
             let error = match outcome.unwrap_or(Err(ProposeError::Unknown)) {
                 Ok(answer) => {
@@ -259,7 +272,7 @@ impl<P: Proposer> Writer<P> {
 }
 
 fn numbered<P: Proposer>(proposals: Vec<Proposal>, sequences: &Sequences<'_, P>) -> Vec<Bytes> {
-    let stamp_ms = stamp_ms(Instant::now());
+    let stamp_ms = sequences.writer.stamp_ms(Instant::now());
     let numbered =
         |(index, proposal): (usize, Proposal)| proposal.with_call(&sequences.call(index, stamp_ms));
     proposals.into_iter().enumerate().map(numbered).collect()
@@ -271,24 +284,12 @@ fn renumber<'a, P: Proposer>(
     which: impl Iterator<Item = &'a usize>,
     sequences: &Sequences<'_, P>,
 ) {
-    let stamp_ms = stamp_ms(Instant::now());
+    let stamp_ms = sequences.writer.stamp_ms(Instant::now());
     for at in which {
         if let Some(Command::Call(_, payload)) = Command::decode(&commands[*at]) {
             commands[*at] = sequences.call(*at, stamp_ms).encode(&payload);
         }
     }
-}
-
-/// Unix time in milliseconds. The wall clock is read only once, because sessions depend on elapsed time
-/// alone.
-fn stamp_ms(at: Instant) -> u64 {
-    static ORIGIN: LazyLock<(Instant, Duration)> = LazyLock::new(|| {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-        (Instant::now(), since_1970.unwrap_or_default())
-    });
-    let (origin, since_1970) = *ORIGIN;
-    let now = since_1970 + at.saturating_duration_since(origin);
-    now.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

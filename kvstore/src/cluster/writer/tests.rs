@@ -11,6 +11,9 @@ use paxos::{
 
 use super::*;
 
+/// The Unix time at which a test starts.
+const START: Duration = Duration::from_secs(1_800_000_000);
+
 #[derive(Clone)]
 struct FaultyGroup(Arc<Mutex<Inner>>);
 
@@ -54,7 +57,7 @@ impl Inner {
     /// Advances the session clock by two hours, in the small steps that it allows.
     fn end_sessions(&mut self) {
         for hour in 1..=120_u64 {
-            let stamp_ms = stamp_ms(Instant::now()) + hour * 60_000;
+            let stamp_ms = START.as_millis() as u64 + hour * 60_000;
             let open = Command::Open { ttl_ms: 1_000, stamp_ms };
             self.apply(open.encode());
         }
@@ -100,7 +103,7 @@ fn group() -> (FaultyGroup, Writer<FaultyGroup>) {
         plan: VecDeque::new(),
         proposed: 0,
     })));
-    (group.clone(), Writer::new(group))
+    (group.clone(), Writer::new(group, START))
 }
 
 fn append(text: &str) -> Proposal {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvstore_engine::Totals;
-use paxos::{core::Config, directory};
+use paxos::{core::Config, directory::DiskSpace};
 use paxos_backends::Backend;
 
 /// Space for writes in flight when the disk fills up, and for the deletes after that.
@@ -27,8 +27,8 @@ pub(super) fn reserve(backend: Backend, data_dir: &Path, disk_bytes: u64, data: 
 }
 
 /// On a small disk, takes snapshots and trims the log earlier, so that the log uses only a fraction of it.
-pub(crate) fn fit_log_to_disk(config: &mut Config, data_dir: &Path, groups: u16) {
-    if let Some(disk) = directory::disk_space(data_dir) {
+pub(crate) fn fit_log_to_disk(config: &mut Config, disk: Option<DiskSpace>, groups: u16) {
+    if let Some(disk) = disk {
         fit(config, disk.total, groups);
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     cluster::{Announcement, Cluster, Replica, VersionError},
     coordinator::error::RequestError,
-    settings::{Tuning, cgroup, max_memory_within, size::Size},
+    settings::{Tuning, max_memory_within, size::Size},
 };
 
 /// How soon a waiting command notices a change of the settings.
@@ -66,12 +66,12 @@ pub(crate) struct Memory {
 
 impl Default for Memory {
     fn default() -> Self {
-        Self::new(Arc::default())
+        Self::new(Arc::default(), None)
     }
 }
 
 impl Memory {
-    pub(crate) fn new(tuning: Arc<Tuning>) -> Self {
+    pub(crate) fn new(tuning: Arc<Tuning>, cgroup_limit: Option<u64>) -> Self {
         Self {
             tracker: UsageTracker::default(),
             tuning,
@@ -79,7 +79,7 @@ impl Memory {
             configuring: Mutex::default(),
             lowest_peer_limit: u64::MAX.into(),
             lowest_pressure_limit: u64::MAX.into(),
-            cgroup_limit: cgroup::memory_limit().unwrap_or_default().into(),
+            cgroup_limit: cgroup_limit.unwrap_or_default().into(),
             unmeasured_bytes: AtomicU64::default(),
             is_limit_derived: AtomicBool::default(),
             is_limit_overridden: AtomicBool::default(),
@@ -145,11 +145,11 @@ impl Memory {
     }
 
     /// Notices when the container is resized. Never returns.
-    pub(super) async fn follow_cgroup(&self) {
+    pub(super) async fn follow_cgroup(&self, cluster: &Cluster) {
         loop {
             sleep(CGROUP_INTERVAL).await;
             // A failed read, as when the process is out of file descriptors, does not lift the limit.
-            let Ok(limit) = cgroup::read_memory_limit() else { continue };
+            let Ok(limit) = cluster.platform.memory_limit() else { continue };
             let bytes = limit.unwrap_or_default();
             if self.cgroup_limit.swap(bytes, Relaxed) != bytes {
                 let limit = limit.map_or("none".to_owned(), |limit| Size(limit).to_string());
@@ -182,10 +182,10 @@ impl Memory {
     /// That happens when the sizes of values shift: the pages of the old size stay until their last key is
     /// gone.
     pub(crate) fn pressure_limit(&self, cluster: &Cluster) -> Option<u64> {
-        self.pressure_limit_with(cluster, cgroup::anonymous_bytes)
+        self.pressure_limit_with(cluster, || cluster.platform.resident_bytes())
     }
 
-    fn pressure_limit_with(&self, cluster: &Cluster, resident: fn() -> Option<u64>) -> Option<u64> {
+    fn pressure_limit_with(&self, cluster: &Cluster, resident: impl Fn() -> Option<u64>) -> Option<u64> {
         let (cgroup, configured) = (self.cgroup_limit()?, self.configured_limit()?);
         // A replica that is loading a snapshot has not reported the memory that it fills. With values on
         // disk, eviction frees no memory, because the cache refills.
@@ -356,7 +356,7 @@ mod tests {
         use paxos::{GroupId, Member, Membership, Node, sessions::Sessions, storage::Owner};
         use paxos_transports::tcp::{Tcp, TcpConfig};
 
-        use crate::{server::tests::settings, settings::ClusterMode, values::ValueStore};
+        use crate::{platform::System, server::tests::settings, settings::ClusterMode, values::ValueStore};
 
         let (settings, directory) = (settings(), tempfile::tempdir().unwrap());
         let owner = Owner { cluster: settings.cluster_id, node: settings.node };
@@ -366,7 +366,7 @@ mod tests {
         let members = Membership::new([Member::voter(settings.node, "127.0.0.1:1")]);
         let machine = Sessions::with_limits(Machine::default(), session_limits());
         let group = node.add_group(GroupId(0), members, machine).await.unwrap();
-        let cluster = Cluster::new(settings, ClusterMode::No, vec![group]);
+        let cluster = Cluster::new(settings, ClusterMode::No, vec![group], Arc::new(System));
         let memory = Memory { cgroup_limit: 800.into(), ..Memory::default() };
         memory.tuning.max_memory.set(400);
         let limit = || memory.pressure_limit_with(&cluster, || Some(790));

@@ -4,15 +4,12 @@
 //! leader or a majority is full. A leader with a full disk transfers leadership if others have space. A
 //! follower with a full disk falls behind.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_engine::Totals;
-use paxos::{NodeId, directory};
+use paxos::NodeId;
 use paxos_backends::Backend;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{accesses, disk, evictor, state::Quota};
@@ -42,7 +39,7 @@ pub(crate) async fn monitor_quota(
     min_free_disk: Option<u64>,
 ) {
     tokio::join!(
-        quota.memory.follow_cgroup(),
+        quota.memory.follow_cgroup(cluster),
         measure(quota, cluster, data_dir, min_free_disk),
         evictor::run(&quota.memory, cluster),
         quota.limits.run(&quota.memory, cluster),
@@ -59,7 +56,7 @@ async fn measure(quota: &Quota, cluster: &Arc<Cluster>, data_dir: &Path, min_fre
         quota.memory.refresh(cluster);
         data.update(cluster).await;
         if let Some(backend) = backend
-            && let Some(disk) = directory::disk_space(data_dir)
+            && let Some(disk) = cluster.platform.disk_space(data_dir)
         {
             let reserve =
                 min_free_disk.unwrap_or_else(|| disk::reserve(backend, data_dir, disk.total, data.totals));

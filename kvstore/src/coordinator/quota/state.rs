@@ -8,7 +8,7 @@ use std::sync::{
 use paxos::metrics::{Counter, Exposition, Gauge, Kind};
 
 use super::{groups::GroupLimits, memory::Memory};
-use crate::{coordinator::error::RequestError, settings::Tuning};
+use crate::{coordinator::error::RequestError, platform::Platform, settings::Tuning};
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
@@ -33,8 +33,8 @@ pub(crate) struct Usage {
 }
 
 impl Quota {
-    pub(crate) fn new(tuning: Arc<Tuning>) -> Self {
-        Self { memory: Memory::new(tuning), ..Self::default() }
+    pub(crate) fn new(tuning: Arc<Tuning>, platform: &dyn Platform) -> Self {
+        Self { memory: Memory::new(tuning, platform.memory_limit().ok().flatten()), ..Self::default() }
     }
 
     pub(crate) fn set_error(&self, error: Option<RequestError>) {

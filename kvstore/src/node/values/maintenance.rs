@@ -2,11 +2,8 @@
 
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
-use paxos::{directory::disk_space, node::Group};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use paxos::node::Group;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::Cluster,
@@ -52,6 +49,7 @@ impl Maintenance {
     pub(in crate::node) async fn run(self) -> Restart {
         let routine = async { tokio::join!(self.sample(), self.checkpoint(), self.finish_repair()) };
         tokio::select! {
+            biased;
             restart = self.repair() => restart,
             restart = self.reclaim() => restart,
             _ = routine => unreachable!("sampling never ends"),
@@ -61,7 +59,7 @@ impl Maintenance {
     /// Runs `work` on a thread that may block. `None` if it panicked.
     async fn blocking<T: Send + 'static>(&self, work: fn(&ValueStore) -> T) -> Option<T> {
         let store = Arc::clone(&self.store);
-        spawn_blocking(move || work(&store)).await.ok()
+        self.cluster.platform.blocking(move || work(&store)).await.ok()
     }
 
     async fn sample(&self) {
@@ -132,7 +130,8 @@ impl Maintenance {
     }
 
     fn is_disk_full(&self) -> bool {
-        disk_space(&self.data_dir).is_some_and(|disk| disk.free < FULL_DISK_BYTES.min(disk.total / 20))
+        let disk = self.cluster.platform.disk_space(&self.data_dir);
+        disk.is_some_and(|disk| disk.free < FULL_DISK_BYTES.min(disk.total / 20))
     }
 
     /// Waits until a group fails to read a value.
@@ -162,7 +161,10 @@ impl Maintenance {
         let directory = ValueDirectory::new(&self.data_dir);
         loop {
             let directory = directory.clone();
-            match spawn_blocking(move || directory.request_repair())
+            match self
+                .cluster
+                .platform
+                .blocking(move || directory.request_repair())
                 .await
                 .unwrap_or_else(|error| Err(error.into()))
             {
@@ -182,7 +184,10 @@ impl Maintenance {
                 sleep(INTERVAL).await;
             }
         }
-        match spawn_blocking(move || directory.remove(&damaged))
+        match self
+            .cluster
+            .platform
+            .blocking(move || directory.remove(&damaged))
             .await
             .unwrap_or_else(|error| Err(error.into()))
         {

@@ -42,7 +42,7 @@ pub(in crate::node) fn convert(
         return Err(ValueError::Incomplete);
     }
     tracing::info!(%engine, "converting the value store to snapshots");
-    let store = ValueStore::open(engine, &directory.store(engine), CONVERSION_CAPACITY)?;
+    let store = config.platform.open_values(engine, &directory.store(engine), CONVERSION_CAPACITY)?;
     for group in 0..u32::from(groups) {
         let machine = Machine::open_read_only(&store.cache, group).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => ValueError::Incomplete,
@@ -65,7 +65,7 @@ pub(in crate::node) fn with_scratch_cache<T>(
 ) -> Result<T, ValueError> {
     let Some(engine) = engine else { return Ok(work(None)) };
     let directory = ValueDirectory::new(&config.data_dir);
-    let store = ValueStore::open(engine, &directory.scratch(), capacity(config))?;
+    let store = config.platform.open_values(engine, &directory.scratch(), capacity(config))?;
     let result = work(Some(&store.cache));
     drop(store);
     directory.remove_scratch()?;
@@ -89,7 +89,7 @@ pub(in crate::node) fn open_machines(
     }
     let directory = ValueDirectory::new(&config.data_dir);
     let open = || -> io::Result<Machines> {
-        let store = ValueStore::open(engine, &directory.store(engine), capacity(config))?;
+        let store = config.platform.open_values(engine, &directory.store(engine), capacity(config))?;
         let machines = (0..u32::from(groups)).map(|group| Machine::open(&store.cache, group, feed.clone()));
         let by_group = machines.collect::<io::Result<_>>()?;
         Ok(Machines { by_group, feed: feed.clone(), values: Some(Arc::new(store)) })

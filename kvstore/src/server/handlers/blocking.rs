@@ -19,32 +19,20 @@
 //! - A node that stops or becomes unavailable closes the connections of blocked clients. A node that only
 //!   leaves their keys' group replies with an error.
 
-use std::{
-    collections::BTreeMap,
-    future::pending,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, future::pending, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kvstore_engine::{Awaited, CommandError, Operation, Ready, Reply, Wait, op};
 use paxos::{ReadError, node::Read};
-use tokio::{
-    net::TcpStream,
-    time::{sleep, sleep_until},
-};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     cluster::LOCAL,
     coordinator::{Failure, Request, RequestError, invalid},
-    net::ListenerKind,
+    net::{Duplex, ListenerKind},
     resp::{Args, write},
-    server::{
-        context::{Context, Env, HandlerResult, Run, run_async},
-        socket::closed_by_peer,
-    },
+    server::context::{Context, Env, HandlerResult, Run, run_async},
     services::{
         blocking::Waiter,
         clients::{Session, Unblock},
@@ -73,7 +61,7 @@ pub(super) fn select(_: Env<'_>, args: Args<'_>) -> Run {
 pub(in crate::server) fn early_attempt(
     env: Env<'_>,
     session: &Session,
-    socket: &TcpStream,
+    socket: &dyn Duplex,
     args: Args<'_>,
 ) -> Option<&'static Operation> {
     let operation = op::named(args.get(0))?;
@@ -84,7 +72,7 @@ pub(in crate::server) fn early_attempt(
         wait.keys.iter().all(|key| !env.services.blocked.is_awaited(session.database, args.get(*key)));
     let group = env.coordinator.route(env.caller(session), operation.command.keys, args, false).ok()?;
     let has_leader = env.cluster.replicas[group].leader().is_some();
-    (is_first && has_leader && closed_by_peer(socket).now_or_never().is_none()).then_some(operation)
+    (is_first && has_leader && socket.closed_by_peer().now_or_never().is_none()).then_some(operation)
 }
 
 async fn block(cx: &mut Context<'_>) -> HandlerResult {
@@ -185,7 +173,7 @@ impl BlockingCall<'_> {
         // The probe runs concurrently with wakeups, so the client keeps its place while it awaits the leader.
         let trusted_until = Instant::now() + LOCAL_TRUST;
         let mut confirmation = pin!(async {
-            sleep_until(deadline.map_or(trusted_until, |deadline| deadline.min(trusted_until)).into()).await;
+            sleep_until(deadline.map_or(trusted_until, |deadline| deadline.min(trusted_until))).await;
             self.probe(self.env.cluster.settings.read).await
         });
         while !client.is_closing() {
@@ -197,7 +185,7 @@ impl BlockingCall<'_> {
             let reply = tokio::select! {
                 // A disconnected client must not pop anything.
                 biased;
-                () = closed_by_peer(cx.socket) => break,
+                () = cx.socket.closed_by_peer() => break,
                 () = client.interrupt.notified() => None,
                 () = self.waiter.woken() => self.retry(cx).await?,
                 probe = &mut confirmation, if needs_confirmation => {
@@ -240,7 +228,7 @@ impl BlockingCall<'_> {
         };
         let claim =
             ready.iter().find_map(|ready| self.waiter.claim(cx.args.get(ready.position), ready.elements));
-        if claim.is_none() || closed_by_peer(cx.socket).now_or_never().is_some() {
+        if claim.is_none() || cx.socket.closed_by_peer().now_or_never().is_some() {
             return Ok(None);
         }
         match cx.submit(self.group, self.request(cx)).await {
@@ -316,7 +304,7 @@ fn unless_null(reply: Bytes) -> Option<Bytes> {
 
 async fn until(deadline: Option<Instant>) {
     match deadline {
-        Some(deadline) => sleep_until(deadline.into()).await,
+        Some(deadline) => sleep_until(deadline).await,
         None => pending().await,
     }
 }

@@ -1,12 +1,13 @@
 //! Commands about the server as a whole. Some exist only because programs expect them of Redis.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kvstore_engine::{
     CommandError::{NotAnInteger, Syntax},
     Flags,
 };
 use paxos::Slot;
+use tokio::time::Instant;
 
 use super::reply::{list, texts};
 use crate::{
@@ -69,17 +70,13 @@ fn empty_list(cx: &mut Context<'_>) -> HandlerResult {
     cx.raw(b"*0\r\n")
 }
 
-fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
 fn last_save(cx: &mut Context<'_>) -> HandlerResult {
-    write::count(cx.reply, unix_time().as_secs());
+    write::count(cx.reply, cx.env.cluster.platform.unix_time().as_secs());
     Ok(())
 }
 
 fn time(cx: &mut Context<'_>) -> HandlerResult {
-    let now = unix_time();
+    let now = cx.env.cluster.platform.unix_time();
     list(cx.reply, &[now.as_secs().to_string(), now.subsec_micros().to_string()]);
     Ok(())
 }

@@ -4,10 +4,11 @@
 //! and one outcome, whichever node the client uses and whatever happens to the leader. The revisions of the
 //! watched keys are part of that command, which is executed only if none has changed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Keys, Operation, Reply, database_index, op};
+use tokio::time::Instant;
 
 use crate::{
     coordinator::{Caller, Coordinator, Request, RequestError, invalid},
@@ -317,7 +318,8 @@ async fn run_local(cx: &mut Context<'_>, command: &[u8]) -> HandlerResult {
     let (env, args) = (cx.env, parser.command(0, &buffer));
     let spec = env.table.catalog.find(args.get(0)).ok_or_else(|| invalid!("unknown queued command"))?;
     let Context { session, local, socket, .. } = cx;
-    let mut inner = Context { env, session, local, socket, spec, args, subcommand: "", reply: &mut reply };
+    let mut inner =
+        Context { env, session, local, socket: *socket, spec, args, subcommand: "", reply: &mut reply };
     let started = Instant::now();
     if let Err(error) = inner.call(env.table.resolve(env, spec, args)).await {
         reply.clear();

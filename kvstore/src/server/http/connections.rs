@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use super::{login::Peer, site::Site};
-use crate::net::{Incoming, Listeners};
+use crate::net::{Accepted, ListenerSet};
 
 /// The maximum number of open HTTP connections.
 pub const MAX_CONNECTIONS: usize = 64;
@@ -19,7 +19,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Serves connections until `stopped` completes, then closes them gracefully.
-pub(crate) async fn serve(site: Arc<Site>, listeners: Listeners, stopped: impl Future) {
+pub(crate) async fn serve(site: Arc<Site>, listeners: ListenerSet, stopped: impl Future) {
     let mut stopped = pin!(stopped);
     let mut connections = JoinSet::new();
     // Oldest first. Dropping a sender closes its connection.
@@ -29,6 +29,7 @@ pub(crate) async fn serve(site: Arc<Site>, listeners: Listeners, stopped: impl F
             metrics.http_connections.set(connections.len() as u64);
         }
         let accepted = tokio::select! {
+            biased;
             _ = &mut stopped => break,
             Some(_) = connections.join_next() => continue,
             accepted = listeners.accept() => accepted,
@@ -58,8 +59,13 @@ pub(crate) async fn serve(site: Arc<Site>, listeners: Listeners, stopped: impl F
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve_connection(incoming: Incoming, peer: Peer, site: Arc<Site>, closer: oneshot::Receiver<()>) {
-    let stream = match incoming.handshake().await {
+async fn serve_connection(
+    incoming: Box<dyn Accepted>,
+    peer: Peer,
+    site: Arc<Site>,
+    closer: oneshot::Receiver<()>,
+) {
+    let stream = match incoming.establish().await {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "HTTP: the TLS handshake failed"),
     };
@@ -72,6 +78,7 @@ async fn serve_connection(incoming: Incoming, peer: Peer, site: Arc<Site>, close
     protocol.timer(TokioTimer::new()).header_read_timeout(MAX_IDLE);
     let mut connection = pin!(protocol.serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
+        biased;
         ended = connection.as_mut() => ended,
         _ = closer => {
             connection.as_mut().graceful_shutdown();
@@ -92,7 +99,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        admin::Startup,
+        net::Listeners,
+        platform::Startup,
         server::{Server, tests::settings},
         settings::Options,
     };
@@ -110,7 +118,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let site = Site::starting(Arc::new(Startup::new()));
         let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn(serve(Arc::clone(&site), listener.into(), stopped));
+        let server =
+            tokio::spawn(serve(Arc::clone(&site), ListenerSet::of(Listeners::from(listener)), stopped));
         let mut used = TcpStream::connect(address).await.unwrap();
         assert!(request(&mut used).await.unwrap().ends_with("ok\n"));
         site.attach(&Arc::new(Server::new(settings(), Options::default(), Vec::new())));

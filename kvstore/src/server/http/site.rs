@@ -13,7 +13,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::SetOnce;
 
 use super::routes;
-use crate::{admin::Startup, server::instance::Server, services::metrics::Metrics};
+use crate::{platform::Startup, server::instance::Server, services::metrics::Metrics};
 
 #[derive(Debug)]
 pub(crate) struct Site {

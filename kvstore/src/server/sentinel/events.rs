@@ -37,6 +37,7 @@ pub(in crate::server) async fn publish_events(cluster: &Cluster, clients: &Clien
             *before = now;
         }
         tokio::select! {
+            biased;
             _ = changes.changed() => {}
             () = next_peer_event(peer_events.as_mut()) => {}
         }

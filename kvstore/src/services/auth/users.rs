@@ -7,11 +7,12 @@ use std::{
         Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kvstore_engine::{Flags, acl::Denied};
 use paxos::metrics::Counter;
+use tokio::time::Instant;
 
 use super::log::Log;
 use crate::{

@@ -1,12 +1,11 @@
 //! What a connection has been doing, for `CLIENT LIST` and the `timeout` setting.
 
-use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
-    },
-    time::Instant,
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
 };
+
+use tokio::time::Instant;
 
 /// Only the connection's own task writes to this.
 #[derive(Debug, Default)]

@@ -5,19 +5,19 @@
 
 use std::{
     collections::VecDeque,
+    future::poll_fn,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::{Buf, BufMut, Bytes};
-use paxos_transports::tcp::Stream;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::replies::ReplyBuffer;
-use crate::settings::PushLimits;
+use crate::{net::Duplex, settings::PushLimits};
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
@@ -93,7 +93,7 @@ impl Outbox {
     }
 
     /// Delivers messages while a command of the client blocks. Never returns.
-    pub(crate) async fn forward(&self, resp3: bool, replies: &mut ReplyBuffer, stream: &Stream) {
+    pub(crate) async fn forward(&self, resp3: bool, replies: &mut ReplyBuffer, stream: &dyn Duplex) {
         loop {
             self.take(resp3, replies);
             // A socket error surfaces when the command's reply is written.
@@ -101,7 +101,7 @@ impl Outbox {
             if replies.bytes.is_empty() {
                 self.filled.notified().await;
             } else {
-                let _ = stream.socket().writable().await;
+                let _ = poll_fn(|context| stream.poll_writable(context)).await;
             }
         }
     }

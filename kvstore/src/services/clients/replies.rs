@@ -3,7 +3,8 @@
 use std::io;
 
 use bytes::{Buf, BytesMut};
-use paxos_transports::tcp::Stream;
+
+use crate::net::Duplex;
 
 const MIN_LIMIT_BYTES: usize = 1 << 20;
 /// An idle connection releases a buffer that has grown beyond this.
@@ -26,7 +27,7 @@ impl ReplyBuffer {
     }
 
     /// Writes as much as the socket accepts without blocking.
-    pub(crate) fn try_flush(&mut self, stream: &Stream) -> io::Result<()> {
+    pub(crate) fn try_flush(&mut self, stream: &dyn Duplex) -> io::Result<()> {
         while !self.bytes.is_empty() {
             match stream.try_write(&self.bytes) {
                 Ok(written) => self.consume(written)?,

@@ -1,13 +1,10 @@
 //! The state of a connection. Its own task changes it; the registry holds a copy for other tasks to read.
 
-use std::{
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use kvstore_engine::ClusterVersion;
+use tokio::time::Instant;
 
 use super::{
     activity::Usage,

@@ -3,12 +3,13 @@
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use kvstore_engine::Flags;
 use paxos::metrics::HistogramSnapshot;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::counters::CommandMetrics;
 use crate::{

@@ -79,6 +79,7 @@ impl Sharing {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
+                biased;
                 Some(peer) = feeds.next() => {
                     running.remove(&peer);
                 }
@@ -101,6 +102,7 @@ impl Sharing {
             }
         };
         tokio::select! {
+            biased;
             _ = self.send_changes(local, calls, peer) => {}
             () = disconnected => {}
         }

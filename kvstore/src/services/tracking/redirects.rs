@@ -134,10 +134,11 @@ impl Redirects {
             let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
             loop {
                 tokio::select! {
-                    () = self.has_pending.notified() => {}
+                    biased;
                     Some(node) = running.next() => {
                         busy.remove(&node);
                     }
+                    () = self.has_pending.notified() => {}
                 }
                 for (node, backlogs) in self.take_pending(&busy) {
                     busy.insert(node);

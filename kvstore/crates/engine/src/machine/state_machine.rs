@@ -291,7 +291,8 @@ impl StateMachine for Machine {
         // for the disk instead.
         let may_wait = !self.is_declared_fast.get() && !chosen.commands.is_empty();
         let was_full = may_wait && self.is_cache_full();
-        if may_wait && !was_full && self.store.has_unloaded_values() {
+        let has_threads = || self.tier.as_ref().is_some_and(|tier| tier.disk().cache().has_threads());
+        if may_wait && !was_full && self.store.has_unloaded_values() && has_threads() {
             residency::load_in_parallel(&self.store, chosen.commands);
         }
         match catch_disk_errors(|| self.apply_run(chosen, replies)) {

@@ -136,23 +136,24 @@ impl ValueCache {
                  panic = \"abort\"; build it with panic = \"unwind\", or keep all values in memory",
             ));
         }
-        let cache = Arc::new(Cache {
-            blobs,
-            capacity,
-            queues: Mutex::new(Queues::new(capacity)),
-            writing: Mutex::default(),
-            next_writer: Mutex::default(),
-            dead: Mutex::default(),
-            damage: Mutex::default(),
-            next_number: AtomicU64::default(),
-            counters: Counters::default(),
-            thread: OnceLock::new(),
-            is_stopped: AtomicBool::default(),
-        });
+        let cache = Cache::new(blobs, capacity);
         let shared = cache.clone();
         let thread = thread::Builder::new().name("value-cache".into()).spawn(move || shared.run())?;
         cache.thread.get_or_init(|| thread.thread().clone());
         Ok(Self(Arc::new(Owner { cache, thread: Some(thread) })))
+    }
+
+    /// A cache that starts no threads, for deterministic simulations. Call [`maintain`](Self::maintain)
+    /// regularly.
+    #[doc(hidden)]
+    pub fn without_threads(blobs: Arc<dyn BlobStore>, capacity: u64) -> Self {
+        Self(Arc::new(Owner { cache: Cache::new(blobs, capacity), thread: None }))
+    }
+
+    /// Does one step of the background thread's work. Returns whether there may be more.
+    #[doc(hidden)]
+    pub fn maintain(&self) -> io::Result<bool> {
+        self.inner().maintain()
     }
 
     /// The statistics of all groups together.
@@ -218,6 +219,26 @@ pub(super) const fn is_root(number: u64) -> bool {
 }
 
 impl Cache {
+    fn new(blobs: Arc<dyn BlobStore>, capacity: u64) -> Arc<Self> {
+        Arc::new(Self {
+            blobs,
+            capacity,
+            queues: Mutex::new(Queues::new(capacity)),
+            writing: Mutex::default(),
+            next_writer: Mutex::default(),
+            dead: Mutex::default(),
+            damage: Mutex::default(),
+            next_number: AtomicU64::default(),
+            counters: Counters::default(),
+            thread: OnceLock::new(),
+            is_stopped: AtomicBool::default(),
+        })
+    }
+
+    pub(crate) fn has_threads(&self) -> bool {
+        self.thread.get().is_some()
+    }
+
     pub(super) const fn min_value_bytes(&self) -> usize {
         if self.capacity == 0 { 1 } else { MIN_VALUE_BYTES }
     }
@@ -316,17 +337,22 @@ impl Cache {
         }
     }
 
+    /// Deletes some dead blobs and unloads some values. Returns whether there may be more to do.
+    fn maintain(&self) -> io::Result<bool> {
+        let is_high = self.resident_bytes() > self.high_water_mark();
+        // Run both steps even if one fails: on a full disk, deleting frees space for writing.
+        let (deleted, evicted) =
+            (self.delete_some(), if is_high { self.evict_some().map(drop) } else { Ok(()) });
+        Ok(evicted.and(deleted)? || is_high)
+    }
+
     fn run(&self) {
         let mut is_failing = false;
         while !self.is_stopped.load(Relaxed) {
-            let is_high = self.resident_bytes() > self.high_water_mark();
-            // Run both steps even if one fails: on a full disk, deleting frees space for writing.
-            let (deleted, evicted) =
-                (self.delete_some(), if is_high { self.evict_some().map(drop) } else { Ok(()) });
-            let result = evicted.and(deleted);
+            let result = self.maintain();
             match &result {
-                Ok(false) if !is_high => thread::park_timeout(INTERVAL),
-                Ok(_) => {}
+                Ok(false) => thread::park_timeout(INTERVAL),
+                Ok(true) => {}
                 Err(error) => {
                     if !is_failing {
                         tracing::warn!(%error, "cannot write values to disk; retrying");

@@ -10,7 +10,7 @@ use paxos::{
     snapshot::{CheckpointStore, Chunk, Found, MetadataStore, Received},
 };
 
-use crate::admin::Startup;
+use super::startup::Startup;
 
 /// A snapshot store, or a reader of one, that reports to [`Startup`].
 pub(super) struct Tracked<T>(pub(super) T, pub(super) Arc<Startup>);

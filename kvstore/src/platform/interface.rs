@@ -1,0 +1,121 @@
+//! The interface between a node and its machine.
+
+use std::{
+    fmt::Debug,
+    io,
+    net::SocketAddr,
+    panic::RefUnwindSafe,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use futures_util::future::BoxFuture;
+use kvstore_blobs::Engine;
+use paxos::{
+    SnapshotError, SnapshotStore, Storage, StorageError, Transport, directory::DiskSpace, storage::Owner,
+    transport::TransportError,
+};
+use paxos_backends::Backend;
+use paxos_transports::tcp::{Introduction, RunId, Security, TcpConfig};
+use tokio::{
+    sync::oneshot,
+    task::{JoinError, JoinHandle},
+};
+
+use super::startup::Startup;
+use crate::{
+    net::{Acceptor, Client, ClientError, Listener},
+    values::ValueStore,
+};
+
+/// The process behind a peer port.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) introduction: Introduction,
+    /// `None` if the process does not report one.
+    pub(crate) run: Option<RunId>,
+}
+
+/// The machine of one node.
+pub(crate) trait Platform: Debug + Send + Sync + RefUnwindSafe {
+    /// The wall clock, which may be wrong and may jump.
+    fn wall_clock(&self) -> SystemTime;
+
+    /// Runs a job that may block, outside the event loop.
+    fn offload(&self, job: Box<dyn FnOnce() + Send>) -> JoinHandle<()>;
+
+    /// Adapts the configuration of the consensus node, such as its use of threads.
+    fn adapt(&self, _: &mut paxos::node::Config) {}
+
+    /// The bytes above which the process is killed or throttled; `None` if there is no limit.
+    fn memory_limit(&self) -> io::Result<Option<u64>>;
+
+    /// The memory that counts toward [`memory_limit`](Self::memory_limit).
+    fn resident_bytes(&self) -> Option<u64>;
+
+    /// The size of the file system that holds `directory`, if it is known.
+    fn disk_space(&self, directory: &Path) -> Option<DiskSpace>;
+
+    /// Creates and locks the data directory, and opens its log. Blocks.
+    fn open_log(
+        &self,
+        backend: Backend,
+        directory: &Path,
+        owner: Owner,
+    ) -> Result<Box<dyn Storage>, StorageError>;
+
+    /// Opens a store that keeps `keep` snapshots per group, and reports its reads to `startup`. Blocks.
+    fn open_snapshots(
+        &self,
+        directory: &Path,
+        keep: usize,
+        startup: Arc<Startup>,
+    ) -> Result<Box<dyn SnapshotStore>, SnapshotError>;
+
+    /// Opens or creates a value store with a cache of `capacity` bytes. Blocks.
+    fn open_values(&self, engine: Engine, directory: &Path, capacity: u64) -> io::Result<ValueStore>;
+
+    /// Binds a port for clients, and returns the address that it got.
+    fn listen(&self, address: &str, tls: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)>;
+
+    /// Connects to the client port of a node.
+    fn connect<'a>(
+        &'a self,
+        address: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Client, ClientError>>;
+
+    /// Binds the peer port of `owner`.
+    fn bind_peers(
+        &self,
+        owner: Owner,
+        config: TcpConfig,
+        security: Security,
+    ) -> Result<Box<dyn Transport>, TransportError>;
+
+    /// Asks a peer port which node it belongs to.
+    fn who_is_at<'a>(
+        &'a self,
+        security: &'a Security,
+        address: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<Answer>>;
+}
+
+impl dyn Platform {
+    /// The wall clock as the time since 1970; zero if it is earlier.
+    pub(crate) fn unix_time(&self) -> Duration {
+        self.wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default()
+    }
+
+    /// Runs `job` where it may block. Fails if it panics.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let (sender, result) = oneshot::channel();
+        self.offload(Box::new(move || drop(sender.send(job())))).await?;
+        Ok(result.await.expect("a job that has returned has sent its result"))
+    }
+}

@@ -1,0 +1,121 @@
+//! The operating system as a [`Platform`].
+
+use std::{
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::future::BoxFuture;
+use kvstore_blobs::Engine;
+use paxos::{
+    FileSnapshots, SnapshotError, SnapshotStore, Storage, StorageError, Transport,
+    directory::{self, DiskSpace},
+    storage::Owner,
+    transport::TransportError,
+};
+use paxos_backends::Backend;
+use paxos_transports::tcp::{Security, Tcp, TcpConfig};
+use tokio::{
+    net::TcpListener,
+    task::{JoinHandle, spawn_blocking},
+};
+
+use super::{
+    interface::{Answer, Platform},
+    loading::Tracked,
+    startup::Startup,
+};
+use crate::{
+    net::{Acceptor, Client, ClientError, Listener, Listeners},
+    settings::cgroup,
+    values::ValueStore,
+};
+
+#[derive(Debug)]
+pub(crate) struct System;
+
+impl Platform for System {
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn offload(&self, job: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
+        spawn_blocking(job)
+    }
+
+    fn memory_limit(&self) -> io::Result<Option<u64>> {
+        cgroup::read_memory_limit()
+    }
+
+    fn resident_bytes(&self) -> Option<u64> {
+        cgroup::anonymous_bytes()
+    }
+
+    fn disk_space(&self, directory: &Path) -> Option<DiskSpace> {
+        directory::disk_space(directory)
+    }
+
+    fn open_log(
+        &self,
+        backend: Backend,
+        directory: &Path,
+        owner: Owner,
+    ) -> Result<Box<dyn Storage>, StorageError> {
+        paxos_backends::open(backend, directory, owner)
+    }
+
+    fn open_snapshots(
+        &self,
+        directory: &Path,
+        keep: usize,
+        startup: Arc<Startup>,
+    ) -> Result<Box<dyn SnapshotStore>, SnapshotError> {
+        Ok(Box::new(Tracked(FileSnapshots::open(directory)?.keep(keep), startup)))
+    }
+
+    fn open_values(&self, engine: Engine, directory: &Path, capacity: u64) -> io::Result<ValueStore> {
+        ValueStore::open(engine, directory, capacity)
+    }
+
+    fn listen(&self, address: &str, tls: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)> {
+        let listener = std::net::TcpListener::bind(address)?;
+        // Many clients connect at once after a restart or failover. The kernel caps the backlog at
+        // `net.core.somaxconn`.
+        let _ = rustix::net::listen(&listener, i32::MAX);
+        listener.set_nonblocking(true)?;
+        let local = listener.local_addr()?;
+        Ok((Box::new(Listeners::single(TcpListener::from_std(listener)?, tls)), local))
+    }
+
+    fn connect<'a>(
+        &'a self,
+        address: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Client, ClientError>> {
+        Box::pin(Client::connect(address, timeout))
+    }
+
+    fn bind_peers(
+        &self,
+        _: Owner,
+        config: TcpConfig,
+        security: Security,
+    ) -> Result<Box<dyn Transport>, TransportError> {
+        Ok(Box::new(Tcp::bind_with(config, security)?))
+    }
+
+    fn who_is_at<'a>(
+        &'a self,
+        security: &'a Security,
+        address: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<Answer>> {
+        Box::pin(async move {
+            let answer = security.who_is_at(address, timeout).await?;
+            Ok(Answer { introduction: answer.introduction, run: answer.run })
+        })
+    }
+}
