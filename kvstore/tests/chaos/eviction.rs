@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use kvstore::{net::Client, resp::Value};
+use kvstore::net::Client;
+use kvstore_testkit::workloads::{Cache, Target};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -22,36 +22,6 @@ const MAX_MEMORY: u64 = 100_000;
 const KEYS: u32 = 1_000;
 const POLICIES: [&str; 4] = ["allkeys-lru", "allkeys-lfu", "volatile-ttl", "volatile-lru"];
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-fn value_of(key: &str) -> String {
-    key.repeat(900 / key.len())
-}
-
-/// Reads keys through one node and writes those that are missing. Fails if a read returns a wrong value.
-async fn use_cache(address: String, seed: u64, end: Instant) -> Result<(), String> {
-    let mut random = fastrand::Rng::with_seed(seed);
-    while Instant::now() < end {
-        sleep(Duration::from_millis(20)).await;
-        let Ok(mut client) = Client::connect(&address, CALL_TIMEOUT).await else { continue };
-        while Instant::now() < end {
-            let key = format!("key:{}", random.u32(..KEYS).min(random.u32(..KEYS)));
-            let (value, policy) = (value_of(&key), POLICIES[random.usize(..POLICIES.len())]);
-            let next: &[&[u8]] = match client.call(&[b"GET", key.as_bytes()]).await {
-                Ok(Value::Null) => &[b"SET", key.as_bytes(), value.as_bytes(), b"EX", b"100000"],
-                Ok(Value::Bulk(found)) if found != value => return Err(format!("{key} is {found:?}")),
-                Ok(Value::Bulk(_)) if random.u8(..20) == 0 => {
-                    &[b"CONFIG", b"SET", b"maxmemory-policy", policy.as_bytes()]
-                }
-                Ok(Value::Bulk(_)) => continue,
-                _ => break,
-            };
-            if client.call(next).await.is_err() {
-                break;
-            }
-        }
-    }
-    Ok(())
-}
 
 /// Repeats a command until its reply passes `test`.
 async fn retry(address: &str, line: &str, test: impl Fn(&str) -> bool) -> Result<(), String> {
@@ -72,15 +42,12 @@ async fn evict_under_faults(nodes: &mut Nodes, nemesis: &mut Nemesis, seed: u64)
     let configure = format!("CONFIG SET maxmemory {MAX_MEMORY} maxmemory-policy allkeys-lru");
     retry(&addresses[0], &configure, |reply| reply == "OK").await?;
     // Fill the cache first, so that the faults hit a cluster that is evicting.
-    for key in (0..120).map(|key| format!("key:{key}")) {
-        retry(&addresses[0], &format!("SET {key} {} EX 100000", value_of(&key)), |reply| reply == "OK")
-            .await?;
+    for key in 0..120 {
+        retry(&addresses[0], &Cache::set(key), |reply| reply == "OK").await?;
     }
-    let end = Instant::now() + length;
-    let clients = (seed << 8..).zip(addresses.iter().cycle().take(2 * NODES));
-    let clients = join_all(clients.map(|(seed, address)| use_cache(address.clone(), seed, end)));
-    let (faults, clients) = tokio::join!(nemesis.inject_faults(nodes, length), clients);
-    clients.into_iter().chain([faults]).collect::<Result<(), _>>()?;
+    let cache = Cache::start(&Target::tcp(&addresses), seed, KEYS, &POLICIES);
+    nemesis.inject_faults(nodes, length).await?;
+    cache.check().await?;
     for address in &addresses {
         retry(address, "SET last 1 EX 100000", |reply| reply == "OK").await?;
         let is_full = |info: &str| {

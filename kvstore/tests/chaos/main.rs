@@ -9,19 +9,14 @@
 //! | `KVSTORE_CHAOS_SEED` | one per storage engine | the first seed, which determines faults and requests |
 //! | `KVSTORE_CHAOS_SEEDS` | 1 | the number of consecutive seeds to run |
 
-mod accounts;
 #[cfg(all(feature = "wal", feature = "fjall"))]
 mod checkpoints;
-mod clients;
 #[cfg(feature = "wal")]
 mod eviction;
 mod full_disk;
-mod jobs;
 mod links;
-mod list_append;
 mod nemesis;
 mod nodes;
-mod register;
 mod replace;
 #[cfg(feature = "wal")]
 mod restarts;

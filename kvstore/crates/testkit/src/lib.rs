@@ -1,4 +1,5 @@
-//! Test support for `kvstore`: clusters of real processes, Redis as an oracle, and small clients.
+//! Test support for `kvstore`: clusters of real processes, Redis as an oracle, small clients, and workloads whose
+//! histories are checked.
 //!
 //! It does not depend on `kvstore`, so a change to the store does not rebuild it.
 
@@ -13,6 +14,8 @@ mod redis_server;
 mod tools;
 mod wait;
 pub mod wire;
+#[cfg(feature = "workloads")]
+pub mod workloads;
 
 pub use cluster::Cluster;
 pub use ports::free_ports;

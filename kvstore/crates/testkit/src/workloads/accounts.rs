@@ -6,12 +6,17 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use fastrand::Rng;
-use kvstore::{net::Client, resp::Value};
-use tokio::{task::JoinHandle, time::sleep};
+use kvstore_resp::Value;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+
+use super::client::{Client, FINAL_READ_TIMEOUT, Target};
 
 const ACCOUNTS: i64 = 5;
 const BALANCE: i64 = 1_000;
@@ -26,18 +31,18 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What all users of a run have observed.
 #[derive(Debug, Default)]
-pub(crate) struct Observations {
-    pub(crate) transfers: usize,
-    pub(crate) audits: usize,
+struct Observations {
+    transfers: usize,
+    audits: usize,
     /// Each period in which the lock was held: the user, the start and the end.
-    pub(crate) held: Vec<(usize, Instant, Instant)>,
-    pub(crate) violations: Vec<String>,
+    held: Vec<(usize, Instant, Instant)>,
+    violations: Vec<String>,
 }
 
 /// The running bank and lock workloads.
 #[derive(Debug)]
-pub(crate) struct Users {
-    nodes: Vec<String>,
+pub struct Users {
+    target: Target,
     stop: Arc<AtomicBool>,
     observations: Arc<Mutex<Observations>>,
     tasks: Vec<JoinHandle<()>>,
@@ -52,19 +57,18 @@ enum Job {
 
 struct User {
     id: usize,
-    nodes: Vec<String>,
+    target: Target,
     random: Rng,
     stop: Arc<AtomicBool>,
     observations: Arc<Mutex<Observations>>,
 }
 
 fn account(number: i64) -> String {
-    format!("account-{number}")
+    format!("{{account}}-{number}")
 }
 
 async fn call(client: &mut Client, line: &str) -> Result<Value, ()> {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    match client.call(&words).await {
+    match client.call(line).await {
         Ok(Value::Error(_)) | Err(_) => Err(()),
         Ok(value) => Ok(value),
     }
@@ -75,34 +79,39 @@ fn number(value: &Value) -> Option<i64> {
 }
 
 impl Users {
-    pub(crate) fn start(nodes: &[String], seed: u64) -> Self {
+    /// The lock has a TTL, so it needs a cluster that evicts nothing.
+    pub fn start(target: &Target, seed: u64, with_lock: bool) -> Self {
         let (stop, observations) =
             (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Observations::default())));
         let user = |id: usize| User {
             id,
-            nodes: nodes.to_vec(),
+            target: target.clone(),
             random: Rng::with_seed(seed ^ 0xacc0_0000 ^ id as u64),
             stop: Arc::clone(&stop),
             observations: Arc::clone(&observations),
         };
-        let jobs = [(Job::Audit, 1), (Job::Transfer, TRANSFER_USERS), (Job::Lock, LOCK_USERS)];
+        let jobs = [
+            (Job::Audit, 1),
+            (Job::Transfer, TRANSFER_USERS),
+            (Job::Lock, if with_lock { LOCK_USERS } else { 0 }),
+        ];
         let jobs = jobs.into_iter().flat_map(|(job, count)| std::iter::repeat_n(job, count));
         let tasks = jobs.enumerate().map(|(id, job)| tokio::spawn(user(id).work(job))).collect();
-        Self { nodes: nodes.to_vec(), stop, observations, tasks }
+        Self { target: target.clone(), stop, observations, tasks }
     }
 
     /// Stops the users, checks the total once more, and returns a summary or the first violation.
-    pub(crate) async fn check(self, clocks_were_correct: bool) -> Result<String, String> {
+    pub async fn check(self, clocks_were_correct: bool) -> Result<String, String> {
         self.stop.store(true, Relaxed);
         for task in self.tasks {
             task.await.expect("users do not panic");
         }
-        let until = Instant::now() + Duration::from_secs(30);
+        let until = Instant::now() + FINAL_READ_TIMEOUT;
         // Try the nodes in turn, because some may have left the cluster.
-        let mut nodes = self.nodes.iter().cycle();
+        let mut nodes = self.target.rotation();
         let last = loop {
             let node = nodes.next().expect("there are nodes");
-            let mut client = Client::connect(node, TIMEOUT).await;
+            let mut client = self.target.connect(node, TIMEOUT).await;
             if let Ok(client) = &mut client
                 && let Ok(sum) = sum(client).await
             {
@@ -170,8 +179,8 @@ impl User {
     async fn work(mut self, job: Job) {
         let mut attempt = 0;
         while !self.stop.load(Relaxed) {
-            let node = self.random.choice(&self.nodes).cloned().unwrap_or_default();
-            if let Ok(mut client) = Client::connect(&node, TIMEOUT).await {
+            let node = self.target.any_node(&mut self.random);
+            if let Ok(mut client) = self.target.connect(node, TIMEOUT).await {
                 while !self.stop.load(Relaxed) {
                     attempt += 1;
                     let done = match job {
@@ -182,10 +191,10 @@ impl User {
                     if done.is_err() {
                         break;
                     }
-                    sleep(Duration::from_millis(self.random.u64(..5))).await;
+                    self.target.pause(&mut self.random, ..5).await;
                 }
             }
-            sleep(Duration::from_millis(20)).await;
+            self.target.back_off().await;
         }
     }
 

@@ -4,10 +4,9 @@
 //! follows A's, if B read A's append, if A did not read B's append, or if A completed before B was invoked.
 //! The history is strictly serializable if and only if these dependencies have no cycle.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Instant,
-};
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::time::Instant;
 
 pub(super) type Key = u64;
 

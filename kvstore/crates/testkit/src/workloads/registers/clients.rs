@@ -1,4 +1,4 @@
-//! The register workload: clients that record each request and its reply.
+//! Clients that record each request and its reply.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -7,18 +7,16 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use fastrand::Rng;
-use kvstore::{
-    net::{Client, ClientError},
-    resp::Value as Reply,
-};
+use kvstore_resp::Value as Reply;
 use paxos::testing::linearizability::Operation;
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{task::JoinHandle, time::Instant};
 
-use crate::register::{Input, Output, Value};
+use super::model::{Input, Output, Value};
+use crate::workloads::client::{Client, ClientError, FINAL_READ_TIMEOUT, Response, Target, classify};
 
 /// Most keys are used for only this long, because operations with unknown outcomes accumulate and make the
 /// linearizability check expensive.
@@ -30,18 +28,16 @@ const STEADY_PERCENT: u8 = 10;
 /// The range of client timeouts, which includes values above and below the server's timeout.
 const TIMEOUT_MILLIS: std::ops::Range<u64> = 300..3_000;
 /// The maximum pause between two operations of a client.
-const MAX_PAUSE_MILLIS: u64 = 4;
-/// The pause after a rejected command.
-const REFUSED_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE_MILLIS: u64 = 5;
 
 /// A recorded operation.
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
-    pub(crate) key: String,
-    pub(crate) client: usize,
-    pub(crate) node: usize,
+pub(super) struct Record {
+    pub(super) key: String,
+    pub(super) client: usize,
+    pub(super) node: usize,
     /// Times are in nanoseconds since the start of the run.
-    pub(crate) operation: Operation<Input, Output>,
+    pub(super) operation: Operation<Input, Output>,
 }
 
 impl std::fmt::Display for Record {
@@ -56,7 +52,7 @@ impl std::fmt::Display for Record {
             write!(outcome, "{output:?}")?;
         }
         let (client, node) = (self.client, self.node);
-        let command = input.arguments(&self.key).join(" ");
+        let command = input.line(&self.key);
         write!(
             formatter,
             "{:8.4} - {end}  client {client} at node {node}: {command} -> {outcome}",
@@ -87,52 +83,22 @@ fn outcome(reply: Result<Reply, ClientError>) -> Outcome {
     }
 }
 
-/// What a client knows about the outcome of its command.
-#[derive(Debug)]
-pub(crate) enum Response {
-    /// The command's reply, which may be a command error.
-    Reply(Reply),
-    /// Definitely not executed.
-    Refused,
-    Unknown,
-}
-
-pub(crate) fn classify(reply: Result<Reply, ClientError>) -> Response {
-    let reply = match reply {
-        Ok(reply) => reply,
-        Err(ClientError::Connect { .. }) => return Response::Refused,
-        Err(ClientError::NoReply { .. }) => return Response::Unknown,
-    };
-    if let Reply::Error(text) = &reply {
-        match text.split(' ').next().unwrap_or_default() {
-            "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Response::Refused,
-            "UNKNOWN" => return Response::Unknown,
-            // A node went down before it could report its supported cluster version.
-            "ERR" if text.contains("is not available until all nodes support it") => {
-                return Response::Refused;
-            }
-            _ => {}
-        }
-    }
-    Response::Reply(reply)
-}
-
 /// State shared by the clients of a run.
 #[derive(Debug)]
-pub(crate) struct Common {
-    nodes: Vec<String>,
+pub(super) struct Common {
+    target: Target,
     start: Instant,
     stop: AtomicBool,
 }
 
 impl Common {
-    pub(crate) fn now(&self) -> u64 {
+    pub(super) fn now(&self) -> u64 {
         self.start.elapsed().as_nanos() as u64
     }
 
-    /// Performs a linearizable read of `key` on `node`, retrying for up to `limit`.
-    pub(crate) async fn read(&self, key: &str, node: usize, limit: Duration) -> Result<Record, String> {
-        let deadline = Instant::now() + limit;
+    /// Performs a linearizable read of `key` on `node`, with retries.
+    pub(super) async fn read(&self, key: &str, node: usize) -> Result<Record, String> {
+        let deadline = Instant::now() + FINAL_READ_TIMEOUT;
         loop {
             let mut client = Caller::new(usize::MAX, self, 0);
             client.node = node;
@@ -143,28 +109,28 @@ impl Common {
             if Instant::now() > deadline {
                 return Err(format!("key {key} cannot be read at node {node} at the end: {failure}"));
             }
-            sleep(REFUSED_PAUSE).await;
+            self.target.back_off().await;
         }
     }
 }
 
 /// All clients of a run.
 #[derive(Debug)]
-pub(crate) struct Clients {
-    pub(crate) common: Arc<Common>,
+pub(super) struct Clients {
+    pub(super) common: Arc<Common>,
     tasks: Vec<JoinHandle<History>>,
 }
 
 /// The history that clients have recorded.
 #[derive(Debug, Default)]
-pub(crate) struct History {
-    pub(crate) records: Vec<Record>,
-    pub(crate) refused: usize,
-    pub(crate) invalid_replies: Vec<String>,
+pub(super) struct History {
+    pub(super) records: Vec<Record>,
+    pub(super) refused: usize,
+    pub(super) invalid_replies: Vec<String>,
 }
 
 impl History {
-    pub(crate) fn by_key(&self) -> BTreeMap<&str, Vec<&Record>> {
+    pub(super) fn by_key(&self) -> BTreeMap<&str, Vec<&Record>> {
         let mut keys: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
         for record in &self.records {
             keys.entry(&record.key).or_default().push(record);
@@ -174,9 +140,9 @@ impl History {
 }
 
 impl Clients {
-    pub(crate) fn start(count: usize, nodes: &[String], seed: u64) -> Self {
+    pub(super) fn start(count: usize, target: &Target, seed: u64) -> Self {
         let common =
-            Arc::new(Common { nodes: nodes.to_vec(), start: Instant::now(), stop: AtomicBool::new(false) });
+            Arc::new(Common { target: target.clone(), start: Instant::now(), stop: AtomicBool::new(false) });
         let tasks = (1..=count)
             .map(|client| {
                 let common = Arc::clone(&common);
@@ -187,7 +153,7 @@ impl Clients {
     }
 
     /// Stops the clients after their current operations and merges their histories.
-    pub(crate) async fn stop(self) -> History {
+    pub(super) async fn stop(self) -> History {
         self.common.stop.store(true, Relaxed);
         let mut all = History::default();
         for task in self.tasks {
@@ -212,21 +178,18 @@ async fn work(client: usize, common: &Common, seed: u64) -> History {
         let (outcome, record) = caller.call(&key, input).await;
         history.records.extend(record);
         match outcome {
-            Outcome::Answered(_) => {
-                let pause = caller.random.u64(..=MAX_PAUSE_MILLIS);
-                sleep(Duration::from_millis(pause)).await;
-            }
+            Outcome::Answered(_) => common.target.pause(&mut caller.random, ..MAX_PAUSE_MILLIS).await,
             Outcome::Unknown => caller.switch_node(),
             Outcome::Refused => {
                 history.refused += 1;
                 if caller.random.bool() {
                     caller.switch_node();
                 }
-                sleep(REFUSED_PAUSE).await;
+                common.target.back_off().await;
             }
             Outcome::Invalid(reply) => {
                 history.invalid_replies.push(reply);
-                sleep(REFUSED_PAUSE).await;
+                common.target.back_off().await;
             }
         }
     }
@@ -251,7 +214,7 @@ impl<'a> Caller<'a> {
         Self {
             client,
             common,
-            node: random.usize(1..=common.nodes.len()),
+            node: common.target.any_node(&mut random),
             random,
             connection: None,
             known: HashMap::new(),
@@ -260,7 +223,7 @@ impl<'a> Caller<'a> {
     }
 
     fn switch_node(&mut self) {
-        self.node = self.random.usize(1..=self.common.nodes.len());
+        self.node = self.common.target.any_node(&mut self.random);
         self.connection = None;
     }
 
@@ -293,21 +256,18 @@ impl<'a> Caller<'a> {
     }
 
     async fn call(&mut self, key: &str, input: Input) -> (Outcome, Option<Record>) {
-        let address = &self.common.nodes[self.node - 1];
         let connection = if let Some(connection) = self.connection.take() {
             Ok(connection)
         } else {
             let timeout = Duration::from_millis(self.random.u64(TIMEOUT_MILLIS));
-            Client::connect(address, timeout).await
+            self.common.target.connect(self.node, timeout).await
         };
         let mut connection = match connection {
             Ok(connection) => connection,
             Err(error) => return (outcome(Err(error)), None),
         };
-        let arguments = input.arguments(key);
-        let arguments: Vec<&[u8]> = arguments.iter().map(String::as_bytes).collect();
         let invoked = self.common.now();
-        let outcome = outcome(connection.call(&arguments).await);
+        let outcome = outcome(connection.call(&input.line(key)).await);
         let at = self.common.now();
         let operation = match outcome {
             Outcome::Answered(output) => {
@@ -349,10 +309,6 @@ fn replies_are_classified_by_outcome() {
     assert_eq!(reply("v7"), Outcome::Answered(Output::Value(Some(Value::Text(7)))));
     assert!(matches!(reply("LOADING"), Outcome::Invalid(_)));
     let cause = || std::io::ErrorKind::ConnectionReset.into();
-    let address = String::new();
-    assert_eq!(
-        outcome(Err(ClientError::Connect { address: address.clone(), cause: cause() })),
-        Outcome::Refused
-    );
-    assert_eq!(outcome(Err(ClientError::NoReply { address, cause: cause() })), Outcome::Unknown);
+    assert_eq!(outcome(Err(ClientError::Connect(cause()))), Outcome::Refused);
+    assert_eq!(outcome(Err(ClientError::NoReply(cause()))), Outcome::Unknown);
 }

@@ -8,22 +8,20 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use fastrand::Rng;
-use kvstore::{net::Client, resp::Value};
-use tokio::{task::JoinHandle, time::sleep};
+use kvstore_resp::Value;
+use tokio::{task::JoinHandle, time::Instant};
 
-use crate::clients::{Response, classify};
+use super::client::{Client, FINAL_READ_TIMEOUT, Response, Target, classify};
 
 const PRODUCERS: usize = 2;
 const WORKERS: usize = 4;
 /// The maximum pause between two jobs of a producer.
 const MAX_PAUSE_MILLIS: u64 = 30;
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for the final read from the healed cluster.
-const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The producer and its sequence number.
 type Job = (usize, usize);
@@ -127,14 +125,14 @@ impl History {
 
 /// The producers and workers of a run.
 #[derive(Debug)]
-pub(crate) struct Jobs {
+pub struct Jobs {
     common: Arc<Common>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
 struct Common {
-    nodes: Vec<String>,
+    target: Target,
     stop: AtomicBool,
     history: Mutex<History>,
 }
@@ -146,9 +144,9 @@ impl Common {
 }
 
 impl Jobs {
-    pub(crate) fn start(nodes: &[String], seed: u64) -> Self {
+    pub fn start(target: &Target, seed: u64) -> Self {
         let (stop, history) = (AtomicBool::new(false), Mutex::default());
-        let common = Arc::new(Common { nodes: nodes.to_vec(), stop, history });
+        let common = Arc::new(Common { target: target.clone(), stop, history });
         let caller = |id: usize| {
             let random = Rng::with_seed(seed ^ 0x10b5_0000 ^ id as u64);
             Caller { common: Arc::clone(&common), random, client: None }
@@ -160,7 +158,7 @@ impl Jobs {
     }
 
     /// Stops the workload, reads the remaining jobs, and returns a summary or the first violation.
-    pub(crate) async fn check(self) -> Result<String, String> {
+    pub async fn check(self) -> Result<String, String> {
         self.common.stop.store(true, Relaxed);
         for task in self.tasks {
             task.await.expect("producers and workers do not panic");
@@ -202,24 +200,22 @@ struct Caller {
 
 impl Caller {
     async fn call(&mut self, line: &str) -> Response {
+        let target = &self.common.target;
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => match Client::connect(self.random.choice(&self.common.nodes).expect("a node"), TIMEOUT)
-                .await
-            {
+            None => match target.connect(target.any_node(&mut self.random), TIMEOUT).await {
                 Ok(client) => client,
                 Err(error) => {
-                    sleep(Duration::from_millis(20)).await;
+                    target.back_off().await;
                     return classify(Err(error));
                 }
             },
         };
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let response = classify(client.call(&words).await);
+        let response = classify(client.call(line).await);
         if matches!(response, Response::Reply(_)) {
             self.client = Some(client);
         } else {
-            sleep(Duration::from_millis(20)).await;
+            target.back_off().await;
         }
         response
     }
@@ -231,7 +227,7 @@ impl Caller {
             }
             // Record the job first: a worker may receive it before the reply arrives.
             self.common.history().pushed.insert(job, false);
-            match self.call(&format!("LPUSH jobs {}", job_name(job))).await {
+            match self.call(&format!("LPUSH {{jobs}} {}", job_name(job))).await {
                 Response::Reply(Value::Integer(1..)) => {
                     self.common.history().pushed.insert(job, true);
                 }
@@ -243,29 +239,30 @@ impl Caller {
                 }
                 Response::Unknown => {}
             }
-            sleep(Duration::from_millis(self.random.u64(..MAX_PAUSE_MILLIS))).await;
+            self.common.target.pause(&mut self.random, ..MAX_PAUSE_MILLIS).await;
         }
     }
 
     async fn work(mut self, id: usize) {
         while !self.common.stop.load(Relaxed) {
             let requested_at = Instant::now();
-            let answer = match self.call(&format!("BLMOVE jobs worker-{id} RIGHT LEFT 0.5")).await {
-                Response::Reply(Value::Null) | Response::Refused => continue,
-                Response::Reply(answer) => answer,
-                Response::Unknown => {
-                    *self.common.history().unknown.entry(id).or_default() += 1;
-                    continue;
-                }
-            };
+            let answer =
+                match self.call(&format!("BLMOVE {{jobs}} {{jobs}}-worker-{id} RIGHT LEFT 0.5")).await {
+                    Response::Reply(Value::Null) | Response::Refused => continue,
+                    Response::Reply(answer) => answer,
+                    Response::Unknown => {
+                        *self.common.history().unknown.entry(id).or_default() += 1;
+                        continue;
+                    }
+                };
             let Some(job) = job(&answer) else {
                 self.common.history().invalid_replies.push(format!("BLMOVE: {answer:?}"));
                 continue;
             };
             let received_at = Instant::now();
             self.common.history().deliveries.push(Delivery { job, worker: id, requested_at, received_at });
-            sleep(Duration::from_millis(self.random.u64(..10))).await;
-            match self.call(&format!("LREM worker-{id} 1 {}", job_name(job))).await {
+            self.common.target.pause(&mut self.random, ..10).await;
+            match self.call(&format!("LREM {{jobs}}-worker-{id} 1 {}", job_name(job))).await {
                 Response::Refused => {}
                 Response::Unknown | Response::Reply(Value::Integer(1)) => {
                     self.common.history().done.insert(job);
@@ -280,9 +277,9 @@ impl Caller {
     /// Reads all lists atomically, because commands with unknown outcomes may still execute.
     async fn remaining(&mut self) -> Option<Remaining> {
         self.call("MULTI").await;
-        self.call("LRANGE jobs 0 -1").await;
+        self.call("LRANGE {jobs} 0 -1").await;
         for worker in 0..WORKERS {
-            self.call(&format!("LRANGE worker-{worker} 0 -1")).await;
+            self.call(&format!("LRANGE {{jobs}}-worker-{worker} 0 -1")).await;
         }
         let Response::Reply(Value::Array(lists)) = self.call("EXEC").await else { return None };
         let list = |list: &Value| match list {

@@ -2,7 +2,7 @@
 //! reveals the order of the appends before it, so [`history`] can check strict serializability without a
 //! search.
 //!
-//! Clients use `MULTI`, scripts and plain pipelines, and send `SELECT` and `MULTI` without waiting for their
+//! Clients use `MULTI`, scripts, functions and plain pipelines, and send `SELECT` and `MULTI` without waiting for their
 //! replies.
 
 mod history;
@@ -13,22 +13,18 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use bytes::BytesMut;
 use fastrand::Rng;
-use kvstore::{
-    net::{Client, ClientError},
-    resp::{Value, write::command},
+use kvstore_resp::Value;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
 };
-use tokio::{task::JoinHandle, time::sleep};
 
 use self::history::{Key, Outcome, Step, Transaction};
-use crate::{
-    clients::{Response, classify},
-    run::TIMEOUT,
-};
+use super::client::{Client, ClientError, FINAL_READ_TIMEOUT, Response, Target, classify};
 
 const CLIENTS: u64 = 8;
 /// The number of lists in use at any time. They are replaced every second, which keeps them short.
@@ -47,6 +43,8 @@ enum Form {
     Exec,
     Discard,
     Script,
+    /// A function, which the same pipeline loads again if the flag is set.
+    Function(bool),
     /// Not a transaction: the steps are separate commands, sent together.
     Pipeline,
 }
@@ -58,14 +56,15 @@ fn database_of(key: Key) -> u64 {
 }
 
 /// The running workload.
-pub(crate) struct ListAppend {
-    nodes: Vec<String>,
+#[derive(Debug)]
+pub struct ListAppend {
+    target: Target,
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Vec<Transaction>>>,
 }
 
 impl ListAppend {
-    pub(crate) fn start(nodes: &[String], seed: u64) -> Self {
+    pub fn start(target: &Target, seed: u64) -> Self {
         let (stop, started) = (Arc::new(AtomicBool::new(false)), Instant::now());
         let spawn = |id| {
             let random = Rng::with_seed(seed ^ 0x1157_0000 ^ id);
@@ -77,14 +76,14 @@ impl ListAppend {
                 next_value: id << 32,
                 history: Vec::new(),
             };
-            tokio::spawn(worker.run(nodes.to_vec(), Arc::clone(&stop)))
+            tokio::spawn(worker.run(target.clone(), Arc::clone(&stop)))
         };
         let workers = (0..CLIENTS).map(spawn).collect();
-        Self { nodes: nodes.to_vec(), stop, workers }
+        Self { target: target.clone(), stop, workers }
     }
 
     /// Stops the clients, reads every list, and checks the history.
-    pub(crate) async fn check(self) -> Result<String, String> {
+    pub async fn check(self) -> Result<String, String> {
         self.stop.store(true, Relaxed);
         let mut history = Vec::new();
         for worker in self.workers {
@@ -96,7 +95,7 @@ impl ListAppend {
         for database in [0, 1] {
             let keys = keys.iter().filter(|key| database_of(**key) == database);
             history
-                .push(read_all(&self.nodes, keys.map(|key| Step::Read(*key, Vec::new())).collect()).await?);
+                .push(read_all(&self.target, keys.map(|key| Step::Read(*key, Vec::new())).collect()).await?);
         }
         history::check(&history)?;
         if committed == 0 {
@@ -107,10 +106,10 @@ impl ListAppend {
 }
 
 /// Retries a transaction of `reads` until some node commits it.
-async fn read_all(nodes: &[String], reads: Vec<Step>) -> Result<Transaction, String> {
-    let deadline = Instant::now() + TIMEOUT;
-    for node in nodes.iter().cycle().take_while(|_| Instant::now() < deadline) {
-        if let Ok(mut client) = Client::connect(node, REPLY_TIMEOUT).await {
+async fn read_all(target: &Target, reads: Vec<Step>) -> Result<Transaction, String> {
+    let deadline = Instant::now() + FINAL_READ_TIMEOUT;
+    for node in target.rotation().take_while(|_| Instant::now() < deadline) {
+        if let Ok(mut client) = target.connect(node, REPLY_TIMEOUT).await {
             let read = execute(&mut client, Form::Exec, reads.clone(), Duration::ZERO).await;
             if matches!(read.outcome, Outcome::Committed(_)) {
                 return Ok(read);
@@ -133,24 +132,25 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self, nodes: Vec<String>, stop: Arc<AtomicBool>) -> Vec<Transaction> {
+    async fn run(mut self, target: Target, stop: Arc<AtomicBool>) -> Vec<Transaction> {
         while !stop.load(Relaxed) {
-            let node = self.random.choice(&nodes).expect("there are nodes");
-            if let Ok(mut client) = Client::connect(node, REPLY_TIMEOUT).await {
+            let node = target.any_node(&mut self.random);
+            if let Ok(mut client) = target.connect(node, REPLY_TIMEOUT).await {
                 let mut delay = if self.is_slow { self.random.u64(..MAX_DELAY_MILLIS) } else { 0 };
                 while !stop.load(Relaxed) && self.transact(&mut client, std::mem::take(&mut delay)).await {
-                    sleep(Duration::from_millis(self.random.u64(..20))).await;
+                    target.pause(&mut self.random, ..20).await;
                 }
             }
-            sleep(Duration::from_millis(20)).await;
+            target.back_off().await;
         }
         self.history
     }
 
     /// Runs one random transaction; returns whether the connection is worth keeping.
     async fn transact(&mut self, client: &mut Client, delay_millis: u64) -> bool {
-        let form =
-            [Form::Exec, Form::Exec, Form::Script, Form::Discard, Form::Pipeline][self.random.usize(..5)];
+        let function = Form::Function(self.random.u8(..4) == 0);
+        let form = [Form::Exec, Form::Exec, Form::Script, function, Form::Discard, Form::Pipeline]
+            [self.random.usize(..6)];
         let steps = (0..self.random.u8(2..6)).map(|_| self.step()).collect();
         if form == Form::Pipeline {
             let commands = execute_pipeline(client, steps).await;
@@ -181,9 +181,9 @@ async fn execute(client: &mut Client, form: Form, mut steps: Vec<Step>, delay: D
     let [head, tail] = commands(form, &steps);
     let (invoked, mut last) = (Instant::now(), Value::Null);
     let exchange = async {
-        client.exchange(&encode(&head), 0, drop).await?;
+        client.exchange(&head, 0, drop).await?;
         sleep(delay).await;
-        client.exchange(&encode(&tail), head.len() + tail.len(), |reply| last = reply).await?;
+        client.exchange(&tail, head.len() + tail.len(), |reply| last = reply).await?;
         Ok::<_, ClientError>(last)
     };
     let outcome = match classify(exchange.await) {
@@ -204,7 +204,7 @@ async fn execute_pipeline(client: &mut Client, steps: Vec<Step>) -> Vec<Transact
     let (invoked, mut replies) = (Instant::now(), Vec::new());
     let all = [&head[..], &tail[..]].concat();
     // A command whose reply did not arrive has an unknown outcome.
-    let _ = client.exchange(&encode(&all), all.len(), |reply| replies.push(reply)).await;
+    let _ = client.exchange(&all, all.len(), |reply| replies.push(reply)).await;
     let mut replies = replies.into_iter().skip(head.len());
     let record = |mut step: Step| {
         let outcome = match replies.next().map(|reply| classify(Ok(reply))) {
@@ -235,37 +235,36 @@ async fn execute_pipeline(client: &mut Client, steps: Vec<Step>) -> Vec<Transact
     commands
 }
 
-/// The two parts of a transaction: the commands that set connection state (`SELECT`, `MULTI`), and the
+/// The two parts of a transaction: the commands that set connection state (`SELECT`, `MULTI`) or load a function, and the
 /// commands that depend on that state.
 fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let select = steps.first().filter(|step| database_of(step.key()) == 1).map(|_| words("SELECT 1"));
-    if form == Form::Script {
-        let keys = steps.iter().map(|step| format!("list-{}", step.key()));
+    if let Form::Script | Form::Function(_) = form {
+        let keys = steps.iter().map(|step| format!("{{list}}-{}", step.key()));
         let values = steps.iter().map(|step| match step {
             Step::Append(_, value) => value.to_string(),
             Step::Read(..) => String::new(),
         });
-        let eval = ["EVAL".to_owned(), SCRIPT.to_owned(), steps.len().to_string()];
-        return [select.into_iter().collect(), vec![eval.into_iter().chain(keys).chain(values).collect()]];
+        let call = if form == Form::Script { ["EVAL", SCRIPT] } else { ["FCALL", "steps"] };
+        let call = call.map(str::to_owned).into_iter().chain([steps.len().to_string()]);
+        let load = (form == Form::Function(true)).then(|| {
+            let source = format!(
+                "#!lua name=lists\nredis.register_function('steps', function(KEYS, ARGV) {SCRIPT} end)"
+            );
+            [words("FUNCTION LOAD REPLACE"), vec![source]].concat()
+        });
+        return [select.into_iter().chain(load).collect(), vec![call.chain(keys).chain(values).collect()]];
     }
     let queued = steps.iter().map(|step| match step {
-        Step::Append(key, value) => words(&format!("RPUSH list-{key} {value}")),
-        Step::Read(key, _) => words(&format!("LRANGE list-{key} 0 -1")),
+        Step::Append(key, value) => words(&format!("RPUSH {{list}}-{key} {value}")),
+        Step::Read(key, _) => words(&format!("LRANGE {{list}}-{key} 0 -1")),
     });
     if form == Form::Pipeline {
         return [select.into_iter().collect(), queued.collect()];
     }
     let end = words(if form == Form::Exec { "EXEC" } else { "DISCARD" });
     [select.into_iter().chain([words("MULTI")]).collect(), queued.chain([end]).collect()]
-}
-
-fn encode(commands: &[Vec<String>]) -> BytesMut {
-    let mut bytes = BytesMut::new();
-    for words in commands {
-        command(&mut bytes, &words.iter().map(String::as_bytes).collect::<Vec<_>>());
-    }
-    bytes
 }
 
 /// Fills in what each read returned; `None` if the reply does not fit the steps.

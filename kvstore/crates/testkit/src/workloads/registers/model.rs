@@ -1,11 +1,11 @@
 //! The sequential specification of a single key.
 
-use kvstore::resp::Value as Reply;
+use kvstore_resp::Value as Reply;
 use paxos::testing::linearizability::Model;
 
 /// The values that clients write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Value {
+pub(super) enum Value {
     /// A decimal integer, which `INCR` accepts.
     Number(i64),
     /// `v` followed by a number, which `INCR` rejects.
@@ -13,7 +13,7 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         match text.strip_prefix('v') {
             Some(digits) => digits.parse().ok().map(Self::Text),
             None => text.parse().ok().map(Self::Number),
@@ -32,7 +32,7 @@ impl std::fmt::Display for Value {
 
 /// A client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Input {
+pub(super) enum Input {
     Get,
     Set(Value),
     Del,
@@ -41,24 +41,20 @@ pub(crate) enum Input {
 }
 
 impl Input {
-    pub(crate) fn arguments(self, key: &str) -> Vec<String> {
-        let with = |command: &str, values: &[Value]| {
-            let values = values.iter().map(Value::to_string);
-            [command.to_owned(), key.to_owned()].into_iter().chain(values).collect()
-        };
+    pub(super) fn line(self, key: &str) -> String {
         match self {
-            Self::Get => with("GET", &[]),
-            Self::Set(value) => with("SET", &[value]),
-            Self::Del => with("DEL", &[]),
-            Self::Incr => with("INCR", &[]),
-            Self::Cas(old, new) => with("CAS", &[old, new]),
+            Self::Get => format!("GET {key}"),
+            Self::Set(value) => format!("SET {key} {value}"),
+            Self::Del => format!("DEL {key}"),
+            Self::Incr => format!("INCR {key}"),
+            Self::Cas(old, new) => format!("CAS {key} {old} {new}"),
         }
     }
 }
 
 /// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Output {
+pub(super) enum Output {
     Value(Option<Value>),
     Integer(i64),
     Done,
@@ -67,7 +63,7 @@ pub(crate) enum Output {
 
 impl Output {
     /// Returns `None` if the reply is not the result of a command, for example a cluster error.
-    pub(crate) fn parse(reply: &Reply) -> Option<Self> {
+    pub(super) fn parse(reply: &Reply) -> Option<Self> {
         match reply {
             Reply::Null => Some(Self::Value(None)),
             Reply::Bulk(bytes) => {
@@ -86,7 +82,7 @@ impl Output {
 
 /// One key of the store.
 #[derive(Debug)]
-pub(crate) struct Register;
+pub(super) struct Register;
 
 impl Model for Register {
     type State = Option<Value>;
