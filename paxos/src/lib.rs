@@ -113,6 +113,8 @@ pub mod directory;
 #[cfg(all(doc, feature = "runtime"))]
 pub mod docs;
 mod error;
+#[cfg(feature = "runtime")]
+mod host;
 pub mod peers;
 #[cfg(paxos_planted)]
 pub mod planted;

@@ -43,6 +43,11 @@ impl Applying {
         self.is_held = is_held;
     }
 
+    #[cfg(feature = "runtime")]
+    pub(super) const fn is_held(&self) -> bool {
+        self.is_held
+    }
+
     /// Drains the peers whose clients are waiting for commands applied since the last call.
     pub(super) fn take_awaited(&mut self) -> impl Iterator<Item = NodeId> {
         self.awaited_at.drain(..)

@@ -17,6 +17,12 @@ impl Replica {
         self.role.leader()?.lease(&self.base)
     }
 
+    /// Whether [`Input::HoldApply`](super::Input::HoldApply) with this value would have an effect.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn would_change_hold(&self, is_held: bool) -> bool {
+        self.base.applying.is_held() != is_held && self.base.log.quarantine().is_none()
+    }
+
     /// The replica's current status.
     pub fn status(&self, now: Time) -> Status {
         let base = &self.base;

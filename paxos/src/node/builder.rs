@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc, time::SystemTime};
 
-use super::{Config, Discovery, Node, NodeError, liveness::WallClock, snapshots::Throttled};
+use super::{
+    config::Config, discovery::Discovery, error::NodeError, liveness::WallClock, running::Node,
+    throttle::Throttled,
+};
 use crate::{snapshot::SnapshotStore, storage::Storage, transport::Transport};
 
 /// Configures a node. Create it with [`Node::builder`] and start the node with [`spawn`](Self::spawn).
@@ -15,6 +18,30 @@ pub struct NodeBuilder<S, T> {
     pub(super) throttled: Throttled,
     pub(super) discovery: Option<Arc<dyn Discovery>>,
     pub(super) wall_clock: WallClock,
+}
+
+impl Node {
+    /// Returns a builder: `Node::builder(storage, transport).config(..).spawn().await`.
+    pub fn builder<S: Storage, T: Transport>(storage: S, transport: T) -> NodeBuilder<S, T> {
+        NodeBuilder {
+            storage,
+            transport,
+            config: Config::default(),
+            snapshots: None,
+            throttled: Throttled::Always,
+            discovery: None,
+            wall_clock: Arc::new(SystemTime::now),
+        }
+    }
+
+    /// Starts a node with `config`. Use [`builder`](Self::builder) to add a snapshot store or discovery.
+    pub async fn spawn<S: Storage, T: Transport>(
+        config: Config,
+        storage: S,
+        transport: T,
+    ) -> Result<Self, NodeError> {
+        Self::builder(storage, transport).config(config).spawn().await
+    }
 }
 
 impl<S: Storage, T: Transport> NodeBuilder<S, T> {

@@ -5,8 +5,8 @@ use std::{boxed::Box, sync::Arc, time::Duration, vec::Vec};
 use async_trait::async_trait;
 use tokio::task::JoinSet;
 
-use super::{Environment, lock};
-use crate::{transport::Peer, types::NodeId};
+use super::environment::Environment;
+use crate::{host::unwind::lock, transport::Peer, types::NodeId};
 
 /// The timeout of one search.
 const SEARCH_WITHIN: Duration = Duration::from_secs(10);

@@ -9,21 +9,20 @@ use tokio::{
 };
 
 use super::{
-    audit::DigestComparison,
     event::Event,
-    poison::Poison,
-    query::Inspection,
-    request::{Answers, Batch, Callback, Outcome, Queries, Read, ReadRequest, Reply, Responder, UserRequest},
+    request::{
+        Answers, Batch, Callback, Caller, Outcome, ReadReply, ReadRequest, Reply, Responder, UserRequest,
+    },
     shared::Shared,
-    status::{GroupStatus, InSync},
     trace::Trace,
 };
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
+    host::{self, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request, poison::Poison},
     metrics::GroupMetrics,
     snapshot::SnapshotError,
     state_machine::StateMachine,
-    types::{Ballot, Change, ChangeRejection, GroupId, Membership, NodeId, Role, Slot, Time},
+    types::{Ballot, Change, ChangeRejection, GroupId, Membership, NodeId, Role, Slot},
 };
 
 /// The pause between the retries of [`Group::promote`].
@@ -83,17 +82,13 @@ impl Group {
 
     fn push_proposal(&self, command: Bytes, timeout: Option<Duration>, reply: impl FnOnce(Trace) -> Reply) {
         let reply = reply(Trace::of(self.id(), self.node(), slice::from_ref(&command)));
-        let since = Instant::now();
-        let deadline = self.deadline(since, timeout);
+        let since = self.0.clock.now();
+        let deadline = timeout.map(|timeout| since.plus(timeout));
         let admitted = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
         if let (_, Some(refusal)) = admitted {
             return reply.send(Err(self.0.refused(refusal, 1)));
         }
         self.0.submit(UserRequest::Propose { command, reply, since, deadline });
-    }
-
-    fn deadline(&self, since: Instant, timeout: Option<Duration>) -> Option<Time> {
-        timeout.map(|timeout| self.0.clock.time_of(since).plus(timeout))
     }
 
     /// Like [`propose`](Self::propose), but passes the result to a callback. `done` is called exactly once,
@@ -137,8 +132,8 @@ impl Group {
     ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
         let count = commands.len();
         let (reply, outcomes) = oneshot::channel();
-        let since = Instant::now();
-        let deadline = self.deadline(since, timeout);
+        let since = self.0.clock.now();
+        let deadline = timeout.map(|timeout| since.plus(timeout));
         let batch = Batch::new(count, reply, Trace::of(self.id(), self.node(), &commands));
         let (admitted, refusal) = self.0.admissions.commands.admit(&commands, timeout);
         if let Some(refusal) = refusal {
@@ -159,7 +154,7 @@ impl Group {
         query: Bytes,
     ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<> {
         let (reply, answer) = oneshot::channel();
-        self.ask(read, Queries::One(query, reply), answer)
+        self.ask(read, Query::One(query), ReadReply::One(reply), answer)
     }
 
     /// Runs a batch of queries against the same state, for little more than the cost of one.
@@ -174,8 +169,7 @@ impl Group {
         max_answer_bytes: usize,
     ) -> impl Future<Output = Result<Answers, ReadError>> + Send + use<> {
         let (reply, answers) = oneshot::channel();
-        let queries = Queries::Many { queries, max_answer_bytes, reply };
-        self.ask(read, queries, answers)
+        self.ask(read, Query::Many { queries, max_answer_bytes }, ReadReply::Many(reply), answers)
     }
 
     /// Waits until this node's state machine has applied every write that was acknowledged, on any node,
@@ -187,7 +181,7 @@ impl Group {
     /// As for a [`Read::Linearizable`] query.
     pub fn read_barrier(&self) -> impl Future<Output = Result<Slot, ReadError>> + Send + use<> {
         let (reply, applied) = oneshot::channel();
-        self.ask(Read::Linearizable, Queries::Barrier(reply), applied)
+        self.ask(Read::Linearizable, Query::Barrier, ReadReply::Slot(reply), applied)
     }
 
     /// Runs a closure on this node's state machine and returns its result: a read that needs no encoding.
@@ -227,7 +221,7 @@ impl Group {
         let inspection = Inspection::new(move |machine| drop(deliver.send(inspect(machine))));
         let read = if read == Read::Lease { Read::Linearizable } else { read };
         let (reply, done) = oneshot::channel();
-        let done = self.ask(read, Queries::Inspect(inspection, reply), done);
+        let done = self.ask(read, Query::Inspect(inspection), ReadReply::Slot(reply), done);
         async move {
             done.await?;
             result.await.map_err(|_| ReadError::Failed("the closure did not run".into()))
@@ -237,15 +231,16 @@ impl Group {
     fn ask<T: Send>(
         &self,
         read: Read,
-        queries: Queries,
+        query: Query,
+        reply: ReadReply,
         answer: oneshot::Receiver<Result<T, ReadError>>,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
-        let since = Instant::now();
-        let deadline = self.0.clock.time_of(since).plus(self.0.read_timeout);
+        let since = self.0.clock.now();
+        let deadline = since.plus(self.0.read_timeout);
         let timeout = (read == Read::Linearizable).then_some(self.0.read_timeout);
-        match self.0.admissions.reads.admit_all(queries.all(), timeout) {
-            Ok(()) => self.0.submit(UserRequest::Read(ReadRequest { read, queries, since, deadline })),
-            Err(refusal) => self.0.refuse_reads(queries, refusal),
+        match self.0.admissions.reads.admit_all(query.all(), timeout) {
+            Ok(()) => self.0.submit(UserRequest::Read(ReadRequest { read, query, reply, since, deadline })),
+            Err(refusal) => self.0.refuse_reads(reply, query.all().len(), refusal),
         }
         async move {
             answer.await.unwrap_or_else(|_| Err(ReadError::Stopped("the node's runtime has ended".into())))
@@ -288,7 +283,7 @@ impl Group {
         &self,
         to: Option<NodeId>,
     ) -> impl Future<Output = Result<NodeId, TransferError>> + Send + use<> {
-        let asked = self.ask_group(|reply| Event::Transfer { to, reply });
+        let asked = self.ask_group(|reply| Event::request(Caller::Transfer(reply), Request::Transfer { to }));
         let shared = self.0.clone();
         async move {
             let answer = asked.map_err(|retry_after| TransferError::Overloaded { retry_after })?;
@@ -336,9 +331,8 @@ impl Group {
         force: bool,
     ) -> impl Future<Output = Result<Membership, ChangeError>> + Send + use<> {
         let deadline = self.0.clock.now().plus(self.0.change_timeout);
-        let expected = expected_version;
-        let asked =
-            self.ask_group(|reply| Event::ChangeMembership { expected, changes, force, reply, deadline });
+        let request = Request::ChangeMembership { expected: expected_version, changes, force, deadline };
+        let asked = self.ask_group(|reply| Event::request(Caller::Change(reply), request));
         let shared = self.0.clone();
         async move {
             let answer = asked.map_err(|retry_after| ChangeError::Overloaded { retry_after })?;
@@ -373,7 +367,7 @@ impl Group {
     /// [`Unready`](SnapshotError::Unready) and [`Overloaded`](SnapshotError::Overloaded) are transient and
     /// worth retrying. Other errors say why the snapshot could not be saved.
     pub async fn save_snapshot(&self) -> Result<Slot, SnapshotError> {
-        match self.ask_group(Event::SaveSnapshot) {
+        match self.ask_group(|reply| Event::request(Caller::Save(reply), Request::SaveSnapshot)) {
             Ok(saved) => saved.await.unwrap_or_else(|_| Err(SnapshotError::Stopped(self.0.stop_reason()))),
             Err(retry_after) => Err(SnapshotError::Overloaded { retry_after }),
         }
@@ -382,14 +376,14 @@ impl Group {
     /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting
     /// does not survive a restart.
     pub fn pause_trimming(&self, paused: bool) {
-        self.0.notify(Event::PauseTrimming(paused));
+        self.0.notify(Event::Host(host::Event::PauseTrimming(paused)));
     }
 
     /// While this node leads, it notifies `nodes` as soon as a command is chosen. Use it for nodes whose
     /// clients wait for other clients' writes. The remaining nodes may find out only with the next heartbeat,
     /// which is cheaper. Each call replaces the whole set.
     pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
-        self.0.notify(Event::NotifyPromptly(nodes));
+        self.0.notify(Event::Host(host::Event::NotifyPromptly(nodes)));
     }
 
     #[doc(hidden)]
@@ -450,7 +444,7 @@ impl Group {
     /// Asks all replicas to compare their state digests now, whatever that costs. The result appears in
     /// [`digest_comparison`](Self::digest_comparison).
     pub fn compare_digests(&self) {
-        self.0.notify(Event::CompareDigests);
+        self.0.notify(Event::Host(host::Event::CompareDigests));
     }
 
     /// The group's metrics on this node.

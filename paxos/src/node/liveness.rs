@@ -16,13 +16,15 @@ use tokio::{
 };
 
 use super::{
-    Clock, Config, Environment,
+    clock::Clock,
+    config::Config,
     event::Event,
-    lock,
     shared::{Routes, Shared},
 };
 use crate::{
+    host::{self, unwind::lock},
     peers::{self, Announcement, Beat, Change, Peers},
+    transport::Transport,
     types::{Identity, Incarnation, NodeId},
     wire::{Frame, Outgoing, WireError},
 };
@@ -133,7 +135,7 @@ impl Liveness {
     pub(super) fn connected(&self, peer: NodeId) {
         let _in_order = lock(&self.peers);
         lock(&self.connected).insert(peer);
-        self.routes.notify_all(|| Event::Connected(peer));
+        self.routes.notify_all(|| Event::Host(host::Event::Connected(peer)));
         let _ = self.events.send(PeerEvent::Connected(peer));
     }
 
@@ -141,7 +143,7 @@ impl Liveness {
         let mut in_order = lock(&self.peers);
         in_order.disconnected(peer);
         lock(&self.connected).remove(&peer);
-        self.routes.notify_all(|| Event::Disconnected(peer));
+        self.routes.notify_all(|| Event::Host(host::Event::Disconnected(peer)));
         let _ = self.events.send(PeerEvent::Disconnected(peer));
     }
 
@@ -150,17 +152,17 @@ impl Liveness {
         let peers = lock(&self.peers);
         self.routes.add(group.clone());
         for peer in lock(&self.connected).iter() {
-            group.notify(Event::Connected(*peer));
+            group.notify(Event::Host(host::Event::Connected(*peer)));
         }
         for change in peers.known() {
-            group.notify(Event::Peer(change));
+            group.notify(Event::Host(host::Event::Peer(change)));
         }
     }
 
     fn notify(&self, changes: Vec<Change>) {
         for change in changes {
             tracing::debug!(?change, "peer");
-            self.routes.notify_all(|| Event::Peer(change));
+            self.routes.notify_all(|| Event::Host(host::Event::Peer(change)));
             // It is fine to have no subscribers.
             let _ = self.events.send(match change {
                 Change::Alive(peer) => PeerEvent::Alive(peer),
@@ -243,21 +245,25 @@ impl Liveness {
 }
 
 /// Sends this node's beats and detects silent peers. Runs until aborted.
-pub(super) async fn monitor(environment: Arc<Environment>) {
-    let liveness = &environment.liveness;
-    let mut tick = interval(environment.config.replica.heartbeat_interval);
+pub(super) async fn monitor(
+    liveness: Arc<Liveness>,
+    transport: Arc<dyn Transport>,
+    identity: Identity,
+    period: Duration,
+) {
+    let mut tick = interval(period);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
         let frames = {
             let mut peers = lock(&liveness.peers);
-            let (beats, changes) = peers.tick(environment.clock.now());
+            let (beats, changes) = peers.tick(liveness.clock.now());
             liveness.notify(changes);
-            liveness.encode(environment.identity, &peers, beats)
+            liveness.encode(identity, &peers, beats)
         };
         for (peer, frame) in frames {
             // An unreachable peer misses the beat and notices the silence itself.
-            let _ = environment.transport.send(peer, &frame);
+            let _ = transport.send(peer, &frame);
         }
     }
 }

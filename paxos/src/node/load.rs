@@ -1,26 +1,11 @@
 //! Reading entries back from the store.
 
-use std::{boxed::Box, string::String, vec::Vec};
+use std::boxed::Box;
 
-use crate::types::{Accepted, GroupId, Slot};
-
-/// The result of a log read.
-#[derive(Default)]
-pub(super) struct Loaded {
-    /// The entries, up to the first damaged slot.
-    pub(super) entries: Vec<(Slot, Accepted)>,
-    /// The consecutive damaged slots after `entries`.
-    pub(super) damaged: Vec<Slot>,
-    /// The store's description of the damage.
-    pub(super) why: String,
-}
-
-impl Loaded {
-    /// The last slot that was read or found damaged.
-    pub(super) fn last(&self) -> Option<Slot> {
-        self.entries.last().map(|(slot, _)| *slot).max(self.damaged.last().copied())
-    }
-}
+use crate::{
+    host::Loaded,
+    types::{GroupId, Slot},
+};
 
 /// The slots to read. The first entry is always returned, and further ones up to `max_bytes`.
 #[derive(Clone, Copy)]

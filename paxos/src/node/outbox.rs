@@ -2,8 +2,9 @@
 
 use std::vec::Vec;
 
-use super::{Halt, caught};
+use super::halt::Halt;
 use crate::{
+    host::unwind::caught,
     transport::{Outgoing, Transport},
     types::NodeId,
 };

@@ -2,8 +2,9 @@
 
 use std::{fmt::Display, string::String, vec::Vec};
 
-use super::{Node, lock};
+use super::running::Node;
 use crate::{
+    host::unwind::lock,
     metrics::{Exposition, Kind, expose},
     types::NodeId,
 };

@@ -1,73 +1,20 @@
-//! Removes groups at run time, and prevents concurrent adding and removing of the same group.
+//! Removes groups at run time.
 
-use std::{
-    collections::BTreeMap,
-    format,
-    sync::{Arc, Mutex},
-    vec,
-};
+use std::{format, vec};
 
 use tokio::sync::oneshot;
 
 use super::{
-    Environment, Node, NodeError, Served, lock,
+    changing::Changing,
+    environment::Environment,
+    error::NodeError,
+    running::{Node, Served},
     storage::{Done, Job, Write},
 };
-use crate::types::{GroupId, Incarnation, WriteOp};
-
-/// Groups whose addition or removal is in progress, or whose removal failed.
-pub(super) type UnfinishedGroups = Arc<Mutex<BTreeMap<GroupId, Unfinished>>>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unfinished {
-    /// The group is being added or removed.
-    UnderWay,
-    /// The removal failed partway. The recovered state is gone from memory, but the store may still hold the
-    /// group, so a replica started now would have forgotten its promises.
-    HalfRemoved,
-}
-
-/// A guard that gives one caller the exclusive right to add or remove a group.
-pub(super) struct Changing {
-    changes: UnfinishedGroups,
-    group: GroupId,
-    /// A removal has started but not succeeded. Dropping the guard now marks the group as half removed.
-    removing: bool,
-}
-
-impl Changing {
-    pub(super) fn begin(
-        changes: &UnfinishedGroups,
-        group: GroupId,
-        removing: bool,
-    ) -> Result<Self, NodeError> {
-        let mut all = lock(changes);
-        match all.get(&group) {
-            Some(Unfinished::UnderWay) => Err(NodeError::Configuration(format!(
-                "group {group} is being added or removed by another call; wait for it to finish"
-            ))),
-            Some(Unfinished::HalfRemoved) if !removing => Err(NodeError::Configuration(format!(
-                "an earlier removal of group {group} did not complete, so the store may still hold part of \
-                 it; call Node::remove_group again before adding the group"
-            ))),
-            _ => {
-                all.insert(group, Unfinished::UnderWay);
-                Ok(Self { changes: changes.clone(), group, removing })
-            }
-        }
-    }
-}
-
-impl Drop for Changing {
-    fn drop(&mut self) {
-        let mut changes = lock(&self.changes);
-        if self.removing {
-            changes.insert(self.group, Unfinished::HalfRemoved);
-        } else {
-            changes.remove(&self.group);
-        }
-    }
-}
+use crate::{
+    host::{store, unwind::lock},
+    types::{GroupId, Incarnation, WriteOp},
+};
 
 /// The low bits of a replica's incarnation, which count its group's removals since the node started.
 const REMOVAL_BITS: u32 = 16;
@@ -126,10 +73,11 @@ impl Node {
 }
 
 /// Deletes the snapshots and the log of a group that has ended.
-async fn delete(environment: &Environment, group: GroupId, mut changing: Changing) -> Result<(), NodeError> {
+async fn delete(environment: &Environment, group: GroupId, changing: Changing) -> Result<(), NodeError> {
     // Delete the snapshots first: a snapshot left without its log would be trusted at the next start.
-    if let Some(snapshots) = &environment.snapshots {
-        snapshots.try_run(move |store| store.remove_group(group)).await?;
+    if let Some(snapshots) = environment.snapshots.clone() {
+        let removed = environment.blocking(move || store::call(|| snapshots.remove_group(group))).await;
+        removed.ok_or_else(|| environment.stopped())??;
     }
     let (done, removed) = oneshot::channel();
     let write = Write::new(group, vec![WriteOp::RemoveGroup { group }], true, Done::Removed(done));
@@ -138,6 +86,6 @@ async fn delete(environment: &Environment, group: GroupId, mut changing: Changin
     removed.await.map_err(|_| environment.stopped())?;
     environment.update_peers(|book| book.forget(group));
     tracing::info!(%group, node = %environment.identity.node, "group removed");
-    changing.removing = false;
+    changing.removed();
     Ok(())
 }

@@ -8,40 +8,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    time::Instant,
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tracing::Span;
 
-use super::{admission::Weight, caught, lock, query::Inspection, trace::Trace};
+use super::{admission::Weight, trace::Trace};
 use crate::{
-    error::{ProposeError, ReadError},
-    types::{Slot, Time},
-};
-
-/// The consistency level of a read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Read {
-    /// Sees every write acknowledged before the read began, on any node.
-    #[default]
-    Linearizable,
-    /// Linearizable, but a leader that holds a lease ([`core::Config::lease`](crate::core::Config::lease))
-    /// answers without contacting other nodes. This falls back to [`Read::Linearizable`] on other nodes, and
-    /// on a leader without a lease: leases are disabled, or the leader is new, is transferring leadership or
-    /// has not heard from a quorum.
-    ///
-    /// **This relies on clocks.** A deposed leader may return stale data if the monotonic clocks of two nodes
-    /// drift by more than [`Lease::max_drift_permille`](crate::core::Lease::max_drift_permille), or if a
-    /// clock stops while its machine is suspended. A paused process is safe, because the lease is checked
-    /// again after the query has run.
-    Lease,
-    /// Answered from the local state, which may be stale, once the slot `at_least` has been applied.
-    Stale {
-        /// The slot to wait for. [`Slot::ZERO`] does not wait.
-        at_least: Slot,
+    error::{ChangeError, ProposeError, ReadError, TransferError},
+    host::{
+        self, Query, Read,
+        unwind::{caught, lock},
     },
-}
+    snapshot::SnapshotError,
+    types::{Membership, NodeId, Slot, Time},
+};
 
 /// The answers to a batch of reads; see `Group::query_all`.
 #[derive(Clone, Debug)]
@@ -53,13 +32,13 @@ pub struct Answers {
 }
 
 pub(super) enum UserRequest {
-    Propose { command: Bytes, reply: Reply, since: Instant, deadline: Option<Time> },
-    ProposeAll { commands: Vec<Bytes>, batch: Arc<Batch>, since: Instant, deadline: Option<Time> },
+    Propose { command: Bytes, reply: Reply, since: Time, deadline: Option<Time> },
+    ProposeAll { commands: Vec<Bytes>, batch: Arc<Batch>, since: Time, deadline: Option<Time> },
     Read(ReadRequest),
 }
 
 impl UserRequest {
-    pub(super) const fn since(&self) -> Instant {
+    pub(super) const fn since(&self) -> Time {
         match self {
             Self::Propose { since, .. } | Self::ProposeAll { since, .. } => *since,
             Self::Read(request) => request.since,
@@ -71,7 +50,7 @@ impl UserRequest {
         match self {
             Self::Propose { .. } => 1,
             Self::ProposeAll { commands, .. } => commands.len(),
-            Self::Read(request) => request.queries.all().len(),
+            Self::Read(request) => request.query.all().len(),
         }
     }
 }
@@ -86,7 +65,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    pub(super) fn trace(&self) -> &Trace {
+    fn trace(&self) -> &Trace {
         match self {
             Self::One(_, trace) | Self::Callback(_, trace) => trace,
             Self::Batch { batch, .. } => &batch.trace,
@@ -157,86 +136,78 @@ impl Drop for Batch {
     }
 }
 
-/// One read, or several that are answered from the same state.
-pub(super) enum Queries {
-    One(Bytes, oneshot::Sender<Result<Bytes, ReadError>>),
-    Many {
-        queries: Vec<Bytes>,
-        max_answer_bytes: usize,
-        reply: oneshot::Sender<Result<Answers, ReadError>>,
-    },
-    /// No query: the caller only waits for the read's slot to be applied.
-    Barrier(oneshot::Sender<Result<Slot, ReadError>>),
-    /// A closure instead of a query. It delivers its own result; the sender reports whether it ran.
-    Inspect(Inspection, oneshot::Sender<Result<Slot, ReadError>>),
+/// Receives the outcome of a read.
+pub(super) enum ReadReply {
+    One(oneshot::Sender<Result<Bytes, ReadError>>),
+    Many(oneshot::Sender<Result<Answers, ReadError>>),
+    /// For a barrier or an inspection, which gets the applied slot.
+    Slot(oneshot::Sender<Result<Slot, ReadError>>),
 }
 
-/// A barrier or an inspection counts as one empty query against the admission limits.
-static BARRIER: Bytes = Bytes::new();
-
-impl Queries {
-    pub(super) fn all(&self) -> &[Bytes] {
+impl ReadReply {
+    /// Sends the caller `answers`, which may cover only a prefix of the queries.
+    pub(super) fn answer(self, query: Query, answers: &mut Vec<Bytes>, applied: Slot) {
         match self {
-            Self::One(query, _) => std::slice::from_ref(query),
-            Self::Many { queries, .. } => queries,
-            Self::Barrier(_) | Self::Inspect(..) => std::slice::from_ref(&BARRIER),
-        }
-    }
-
-    pub(super) const fn max_answer_bytes(&self) -> usize {
-        match self {
-            Self::Many { max_answer_bytes, .. } => *max_answer_bytes,
-            Self::One(..) | Self::Barrier(_) | Self::Inspect(..) => usize::MAX,
-        }
-    }
-
-    pub(super) const fn inspection(&self) -> Option<&Inspection> {
-        match self {
-            Self::Inspect(inspection, _) => Some(inspection),
-            _ => None,
-        }
-    }
-
-    /// Whether the caller has stopped waiting.
-    pub(super) fn is_abandoned(&self) -> bool {
-        match self {
-            Self::One(_, reply) => reply.is_closed(),
-            Self::Many { reply, .. } => reply.is_closed(),
-            Self::Barrier(reply) | Self::Inspect(_, reply) => reply.is_closed(),
-        }
-    }
-
-    /// Sends the caller `answers`, which may cover only a prefix of the queries. A barrier gets the `applied`
-    /// slot.
-    pub(super) fn answer(self, answers: &mut Vec<Bytes>, applied: Slot) {
-        match self {
-            Self::One(_, reply) => drop(reply.send(Ok(answers.pop().unwrap_or_default()))),
-            Self::Many { mut queries, reply, .. } => {
-                let unanswered = queries.split_off(answers.len());
+            Self::One(reply) => drop(reply.send(Ok(answers.pop().unwrap_or_default()))),
+            Self::Many(reply) => {
+                let unanswered = match query {
+                    Query::Many { mut queries, .. } => queries.split_off(answers.len()),
+                    _ => Vec::new(),
+                };
                 drop(reply.send(Ok(Answers { answers: mem::take(answers), unanswered })));
             }
-            Self::Barrier(reply) | Self::Inspect(_, reply) => drop(reply.send(Ok(applied))),
+            Self::Slot(reply) => drop(reply.send(Ok(applied))),
         }
-    }
-
-    pub(super) fn weight(&self) -> Weight {
-        Weight::of(self.all())
     }
 
     pub(super) fn refuse(self, error: ReadError) {
         match self {
-            Self::One(_, reply) => drop(reply.send(Err(error))),
-            Self::Many { reply, .. } => drop(reply.send(Err(error))),
-            Self::Barrier(reply) | Self::Inspect(_, reply) => drop(reply.send(Err(error))),
+            Self::One(reply) => drop(reply.send(Err(error))),
+            Self::Many(reply) => drop(reply.send(Err(error))),
+            Self::Slot(reply) => drop(reply.send(Err(error))),
         }
     }
 }
 
 pub(super) struct ReadRequest {
     pub(super) read: Read,
-    pub(super) queries: Queries,
-    pub(super) since: Instant,
+    pub(super) query: Query,
+    pub(super) reply: ReadReply,
+    pub(super) since: Time,
     pub(super) deadline: Time,
+}
+
+/// Whoever waits for a request that the host has taken.
+pub(super) enum Caller {
+    Proposal { reply: Reply, since: Time, bytes: usize },
+    Read(Reader),
+    Change(Responder<Result<Membership, ChangeError>>),
+    Transfer(Responder<Result<NodeId, TransferError>>),
+    Save(Responder<Result<Slot, SnapshotError>>),
+}
+
+/// The caller of a read.
+pub(super) struct Reader {
+    pub(super) reply: ReadReply,
+    pub(super) since: Time,
+    pub(super) read: Read,
+    pub(super) weight: Weight,
+}
+
+impl host::Caller for Caller {
+    fn is_abandoned(&self) -> bool {
+        let Self::Read(Reader { reply, .. }) = self else { return false };
+        match reply {
+            ReadReply::One(reply) => reply.is_closed(),
+            ReadReply::Many(reply) => reply.is_closed(),
+            ReadReply::Slot(reply) => reply.is_closed(),
+        }
+    }
+
+    fn span(&self) -> Option<&Span> {
+        let Self::Proposal { reply, .. } = self else { return None };
+        reply.trace().span()
+    }
 }
 
 /// Answers an administrative request: status, leadership transfer, membership change or snapshot. If the

@@ -15,12 +15,13 @@ use bytes::Bytes;
 
 use super::{
     event::Event,
+    exchange::{Exchange, Received},
     inbox::Dropped,
     liveness::Liveness,
-    poison::{Exchange, Received},
     shared::{Routes, Shared},
 };
 use crate::{
+    host,
     metrics::NodeMetrics,
     transport::{Deliver, InboxClosed, Incoming},
     types::{Identity, NodeId},
@@ -78,13 +79,15 @@ impl Router {
             let (group, message) = self.well_formed(frame.audit())?;
             let group = self.routes.get(group)?;
             let reserved = group.inbox.take_now(frame.len())?;
-            group.notify(Event::Audit { from, storage: prefix.storage, message, reserved });
+            group.notify(Event::Received(
+                host::Event::Audit { from, storage: prefix.storage, message },
+                reserved,
+            ));
         } else if frame.is_skip() {
             let (group, message) = self.well_formed(frame.skip())?;
-            let group = self.routes.get(group)?;
             self.exchange.deliver(Received { group, from, storage: prefix.storage, message });
         } else if let Some(group) = self.routes.get(prefix.group) {
-            return group.gate.may_receive(from, prefix.storage).then_some((group, prefix));
+            return group.guard.gate.may_receive(from, prefix.storage).then_some((group, prefix));
         } else {
             self.metrics.unknown_group_frames.increment();
         }
@@ -105,7 +108,10 @@ impl Router {
                 group.inbox.take(frame.len()).await
             };
             match reserved {
-                Ok(reserved) => events.push((group, Event::Message { from, storage, message, reserved })),
+                Ok(reserved) => events.push((
+                    group,
+                    Event::Received(host::Event::Message { from, storage, message }, reserved),
+                )),
                 Err(Dropped::Busy) => group.metrics.dropped_messages.increment(),
                 Err(Dropped::Ended) => self.metrics.unknown_group_frames.increment(),
             }

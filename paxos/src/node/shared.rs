@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     slice,
     string::String,
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak},
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
     time::Duration,
     vec::Vec,
 };
@@ -12,19 +12,17 @@ use std::{
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
-    Clock, Environment,
     admission::{Admissions, Refusal, Weight},
-    audit::DigestComparison,
+    clock::Clock,
     durable::Durable,
     event::Event,
+    exchange::Exchange,
     inbox::InboxCapacity,
-    lock,
-    poison::{Gate, Guard},
-    request::{Queries, UserRequest},
-    status::GroupStatus,
+    request::{ReadReply, UserRequest},
 };
 use crate::{
     error::{ProposeError, ReadError},
+    host::{DigestComparison, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
     types::{Ballot, GroupId, Membership, NodeId},
 };
@@ -40,9 +38,8 @@ pub(super) struct Shared {
     pub(super) mailbox: Mailbox,
     pub(super) inbox: InboxCapacity,
     pub(super) durable: Durable,
-    pub(super) environment: Weak<Environment>,
+    pub(super) exchange: Exchange,
     pub(super) guard: Arc<Guard>,
-    pub(super) gate: Gate,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
@@ -90,26 +87,19 @@ impl Shared {
     }
 
     /// Counts and fails rejected reads. They must already have been released from admission.
-    pub(super) fn refuse_reads(&self, queries: Queries, refusal: Refusal) {
-        let error = match self.refused(refusal, queries.all().len()) {
+    pub(super) fn refuse_reads(&self, reply: ReadReply, count: usize, refusal: Refusal) {
+        let error = match self.refused(refusal, count) {
             ProposeError::Stopped(why) => ReadError::Stopped(why),
             _ => ReadError::Overloaded { retry_after: self.admissions.reads.retry_after() },
         };
-        queries.refuse(error);
+        reply.refuse(error);
     }
 
     /// Fails an admitted request that never reached the replica because the group has stopped. It was
     /// definitely not executed.
     pub(super) fn refuse_stopped(&self, request: UserRequest) {
-        self.refuse(request, self.stop_reason());
-    }
-
-    /// Fails an admitted request with `Stopped(why)`.
-    pub(super) fn refuse(&self, request: UserRequest, why: String) {
-        self.metrics.rejected.stopped.add(match &request {
-            UserRequest::Read(read) => read.queries.all().len(),
-            _ => request.count(),
-        } as u64);
+        let why = self.stop_reason();
+        self.metrics.rejected.stopped.add(request.count() as u64);
         match request {
             UserRequest::Propose { command, reply, .. } => {
                 self.admissions.commands.ended(Weight::of(slice::from_ref(&command)));
@@ -120,8 +110,8 @@ impl Shared {
                 batch.set_from(0, Err(ProposeError::Stopped(why)));
             }
             UserRequest::Read(read) => {
-                self.admissions.reads.ended(read.queries.weight());
-                read.queries.refuse(ReadError::Stopped(why));
+                self.admissions.reads.ended(Weight::of(read.query.all()));
+                read.reply.refuse(ReadError::Stopped(why));
             }
         }
     }

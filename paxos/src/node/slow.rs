@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use crate::types::Time;
 
 /// The minimum interval between two lines of the same kind.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -12,15 +12,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct SlowLog {
     threshold: Duration,
-    logged_at: Option<Instant>,
+    logged_at: Option<Time>,
     suppressed: u64,
-}
-
-#[derive(Debug)]
-pub(super) struct SlowLogs {
-    pub(super) proposals: SlowLog,
-    pub(super) applies: SlowLog,
-    pub(super) reads: SlowLog,
 }
 
 impl SlowLog {
@@ -30,11 +23,11 @@ impl SlowLog {
 
     /// Records an operation's duration. If it should be logged, returns how many were suppressed since the
     /// last line.
-    pub(super) fn note(&mut self, took: Duration, now: Instant) -> Option<u64> {
+    pub(super) fn note(&mut self, took: Duration, now: Time) -> Option<u64> {
         if took < self.threshold {
             return None;
         }
-        if self.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < PAUSE) {
+        if self.logged_at.is_some_and(|logged_at| now.since(logged_at) < PAUSE) {
             self.suppressed += 1;
             return None;
         }
@@ -51,13 +44,13 @@ mod tests {
     fn slow_operations_are_logged_once_per_second_with_a_count_of_suppressed_ones() {
         let mut log = SlowLog::new(Duration::from_millis(10));
         let (fast, slow) = (Duration::from_millis(9), Duration::from_millis(10));
-        let begin = Instant::now();
+        let begin = Time::default();
         assert_eq!(log.note(fast, begin), None);
         assert_eq!(log.note(slow, begin), Some(0));
         assert_eq!(log.note(slow, begin), None);
-        assert_eq!(log.note(slow, begin + PAUSE / 2), None);
-        assert_eq!(log.note(fast, begin + PAUSE), None);
-        assert_eq!(log.note(slow, begin + PAUSE), Some(2));
-        assert_eq!(log.note(slow, begin + PAUSE * 3), Some(0));
+        assert_eq!(log.note(slow, begin.plus(PAUSE / 2)), None);
+        assert_eq!(log.note(fast, begin.plus(PAUSE)), None);
+        assert_eq!(log.note(slow, begin.plus(PAUSE)), Some(2));
+        assert_eq!(log.note(slow, begin.plus(PAUSE * 3)), Some(0));
     }
 }

@@ -9,7 +9,6 @@ use std::{
     format,
     string::String,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
-    time::Duration,
     vec,
     vec::Vec,
 };
@@ -17,33 +16,43 @@ use std::{
 use tokio::{
     sync::{Semaphore, oneshot, watch},
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::Instant,
 };
 
 use super::{
-    Clock, Environment, FRAME_HEADROOM, Group, GroupStatus, Halt, Node, NodeBuilder, NodeError, Served,
     admission::{Admission, Admissions, Weight},
-    caught, discovery,
-    driver::{Driver, Unconfirmed},
+    builder::NodeBuilder,
+    changing::{Changing, UnfinishedGroups},
+    clock::Clock,
+    discovery,
+    driver::Driver,
     durable::Durable,
+    environment::Environment,
+    error::NodeError,
     event::Event,
+    exchange::Exchange,
+    group::Group,
+    halt::Halt,
     inbox::InboxCapacity,
     liveness::{self, Liveness},
-    load::{Loaded, Range},
-    lock,
-    machine::{AnyMachine, Machine},
-    poison::{self, Exchange, Gate, Guard},
-    removing::{Changing, UnfinishedGroups},
+    load::Range,
+    request::Caller,
     router::Router,
+    running::{Node, Served},
     scrub,
     shared::{Routes, Shared},
-    snapshots::NodeSnapshots,
+    skipping,
     storage::{self, Job},
+    throttle::Throttle,
     worker::Workers,
 };
 use crate::{
-    core::{Replica, Start},
-    error::ReadError,
+    core::Start,
+    host::{
+        AnyMachine, Host, Loaded, Settings, Setup,
+        poison::Guard,
+        unwind::{caught, lock},
+    },
     metrics::{GroupMetrics, NodeMetrics},
     persistent::Provenance,
     recovery::{self, BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
@@ -54,33 +63,19 @@ use crate::{
     types::{Accepted, Ballot, ChosenMembership, GroupId, Membership, Slot},
 };
 
+/// The bytes that a frame may need in addition to its commands: other fields, and the length prefixes of a
+/// full batch.
+const FRAME_HEADROOM: usize = 1 << 20;
+
+/// See [`Settings::small_snapshot_bytes`].
+const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
+
 /// The maximum number of pending administrative requests per group.
 const MAX_RESPONDERS: usize = 1_024;
 
 /// The slot of the newest intact snapshot, or zero.
 fn newest_slot(found: &Found) -> Slot {
     found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto)
-}
-
-impl From<OpenError> for NodeError {
-    fn from(error: OpenError) -> Self {
-        match error {
-            OpenError::Foreign(why) => Self::ForeignState(why),
-            OpenError::Snapshot(error) => error.into(),
-            OpenError::Machine(error) => error.into(),
-        }
-    }
-}
-
-/// Checks a machine that starts ahead of its log and does not record which log it came from (its provenance).
-/// This obtains a read index, and the driver halts the group if the machine is ahead of that index too. The
-/// check thus happens even if no user ever reads from this node.
-async fn confirm_history(group: Group, pause: Duration) {
-    while let Err(ReadError::Expired | ReadError::NotLeader { .. } | ReadError::Overloaded { .. }) =
-        group.read_barrier().await
-    {
-        sleep(pause).await;
-    }
 }
 
 /// Wakes the groups when the node halts, since they check for that only at the start of an iteration.
@@ -121,7 +116,7 @@ impl Node {
         let routes = Arc::new(Routes::default());
         let liveness =
             Arc::new(Liveness::new(&config, clock, wall_clock, recovered.incarnation, routes.clone()));
-        let (exchange, skip_messages) = Exchange::new();
+        let (exchange, skip_messages) = Exchange::new(identity, Arc::downgrade(&transport));
         let router = Arc::new(Router {
             exchange: exchange.clone(),
             identity,
@@ -140,8 +135,15 @@ impl Node {
             node = %identity.node, cluster = %identity.cluster, storage = %identity.storage,
             incarnation = recovered.incarnation.0, "node started"
         );
+        let monitor = liveness::monitor(
+            liveness.clone(),
+            transport.clone(),
+            identity,
+            config.replica.heartbeat_interval,
+        );
         let environment = Arc::new(Environment {
-            snapshots: snapshots.map(|store| Arc::new(NodeSnapshots::new(store, &config, throttled))),
+            snapshots,
+            throttle: Throttle::new(config.max_snapshot_bytes_per_second, throttled),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,
@@ -155,10 +157,10 @@ impl Node {
             halt,
         });
         let mut background = vec![
-            tokio::spawn(liveness::monitor(environment.clone())),
+            tokio::spawn(monitor),
             tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
             tokio::spawn(duplicates::watch(environment.clone())),
-            tokio::spawn(poison::serve(environment.clone(), skip_messages)),
+            tokio::spawn(skipping::serve(environment.clone(), skip_messages)),
         ];
         background.extend(discovery.map(|with| tokio::spawn(discovery::search(environment.clone(), with))));
         if environment.config.scrub_bytes_per_second > 0 {
@@ -283,7 +285,7 @@ impl Node {
         + Send
         + 'static,
     ) -> Result<(Box<dyn AnyMachine>, Opened), NodeError> {
-        let store = self.environment.snapshots.as_ref().map(|snapshots| snapshots.store.clone());
+        let store = self.environment.snapshots.clone();
         let may_block = store.is_some() || machine.persistent().is_some();
         let job = move || {
             let opened = caught("the state machine or the snapshot store panicked", || {
@@ -311,14 +313,13 @@ impl Node {
     ) -> Result<Group, NodeError> {
         let mut damaged = recovered.damaged.iter().copied().collect();
         let in_force = self.load_membership(group, &membership, recovered, &opened, &mut damaged).await?;
-        let Opened { found, is_checkpoint, distrusted, .. } = opened;
-        let newest = newest_slot(&found);
-        let is_persistent = machine.persistent().is_some();
+        let (found, distrusted) = (&opened.found, opened.distrusted);
+        let newest = newest_slot(found);
         if let Some(slot) = distrusted {
             self.report_distrusted_state(group, slot, &in_force.membership)?;
         } else if newest < recovered.trimmed {
-            let database = is_persistent.then(|| machine.reaches());
-            self.report_lost_state(group, recovered.trimmed, &found, database, &in_force.membership)?;
+            let database = machine.persistent().is_some().then(|| machine.reaches());
+            self.report_lost_state(group, recovered.trimmed, found, database, &in_force.membership)?;
         }
         let chosen = recovered.hard_state.chosen.max(newest);
         let tail = self.load_tail(group, recovered, chosen, &mut damaged).await?;
@@ -337,39 +338,34 @@ impl Node {
             damaged: damaged.into_iter().collect(),
             snapshot: found.newest.clone(),
         };
-        let now = self.environment.clock.now();
-        let config = self.environment.replica_config.clone();
-        let mut replica =
-            caught("the recovered state contradicts itself", || Replica::new(config, start, now))
-                .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
-        let snapshots = self.environment.snapshots.as_ref();
-        if is_persistent {
-            replica.apply_after_first_write();
-            if snapshots.is_some_and(|snapshots| snapshots.store.checkpoints().is_some()) {
-                replica.use_checkpoints(is_checkpoint);
-            }
-        }
-        if let Some(slot) = distrusted {
-            replica.distrust_state(slot);
-        }
+        let (guard, metrics) = (Arc::new(guard), Arc::<GroupMetrics>::default());
+        let setup = Setup {
+            settings: Settings {
+                replica: self.environment.replica_config.clone(),
+                max_unapplied_bytes: self.environment.config.max_unapplied_bytes,
+                small_snapshot_bytes: SMALL_SNAPSHOT_BYTES,
+                has_threads: self.environment.config.storage_thread,
+            },
+            start,
+            machine,
+            opened: &opened,
+            has_checkpoints: self
+                .environment
+                .snapshots
+                .as_ref()
+                .is_some_and(|store| store.checkpoints().is_some()),
+            guard: guard.clone(),
+            metrics: metrics.clone(),
+        };
+        let host = Host::new(self.environment.clock.now(), setup)
+            .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
         // Remove the recovered state only now, because a retry after an error or cancellation needs it.
         lock(&self.recovered).remove(&group);
-        let in_force = replica.status(now).membership;
-        if in_force.members.is_empty() && !membership.members.is_empty() {
-            self.environment.update_peers(|book| book.hear_of(group, membership));
-        }
-        self.environment.update_peers(|book| book.put_in_force(group, in_force));
-        let needs_confirmation = !is_persistent && machine.reaches() > chosen;
-        let (unconfirmed, machine) = Unconfirmed::new(machine, chosen, distrusted.is_some());
-        let group = self.begin(group, replica, Machine::new(machine), guard, unconfirmed, &found);
-        if needs_confirmation {
-            tokio::spawn(confirm_history(group.clone(), self.environment.config.replica.election_timeout));
-        }
-        Ok(group)
+        Ok(self.begin(group, membership, host, guard, metrics))
     }
 
     async fn open_guard(&self, group: GroupId, reached: Slot, stored: Slot) -> Result<Guard, NodeError> {
-        let store = self.environment.snapshots.as_ref().map(|snapshots| snapshots.store.clone());
+        let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
         let open = move || Guard::open(store.as_ref(), (group, node), reached, stored);
         Ok(self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??)
@@ -539,27 +535,23 @@ impl Node {
         Ok(tail)
     }
 
-    /// Registers the fully recovered group with a worker.
+    /// Makes the members reachable, and registers the fully recovered group with a worker. `first` is the
+    /// membership that the group was added with.
     fn begin(
         &self,
         id: GroupId,
-        replica: Replica,
-        machine: Machine,
-        guard: Guard,
-        unconfirmed: Unconfirmed,
-        snapshots: &Found,
+        first: Membership,
+        host: Host<Caller>,
+        guard: Arc<Guard>,
+        metrics: Arc<GroupMetrics>,
     ) -> Group {
+        let status = host.status_without_digest(self.environment.clock.now());
+        let in_force = status.replica.membership.clone();
+        if in_force.members.is_empty() && !first.members.is_empty() {
+            self.environment.update_peers(|book| book.hear_of(id, first));
+        }
+        self.environment.update_peers(|book| book.put_in_force(id, in_force));
         let config = &self.environment.config;
-        let metrics = GroupMetrics::default();
-        metrics.snapshot_failures.add(snapshots.damaged.len() as u64);
-        let status = GroupStatus {
-            replica: replica.status(self.environment.clock.now()),
-            applied: machine.applied(),
-            digest: None,
-            restoring: None,
-            snapshots_off: None,
-            halted: None,
-        };
         let bounds = &config.replica;
         let admission = |count, bytes| Admission::new(Weight { count, bytes });
         let worker = self.workers.for_group(&self.environment);
@@ -575,12 +567,11 @@ impl Node {
             mailbox: worker.mailbox.clone(),
             inbox: InboxCapacity::new(config.max_inbox_bytes, config.max_inbox_wait),
             durable: Durable::new(),
-            environment: Arc::downgrade(&self.environment),
-            gate: Gate::new(!guard.decided().is_empty()),
-            guard: Arc::new(guard),
+            exchange: self.environment.exchange.clone(),
+            guard,
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
-            metrics: Arc::new(metrics),
+            metrics,
             comparison: watch::Sender::new(None),
             stopped: OnceLock::new(),
             has_ended: watch::Sender::new(false),
@@ -589,8 +580,7 @@ impl Node {
             change_timeout: config.change_timeout,
         });
         let (has_ended, ended) = oneshot::channel();
-        let driver =
-            Driver::new(self.environment.clone(), group.clone(), replica, machine, unconfirmed, has_ended);
+        let driver = Driver::new(self.environment.clone(), group.clone(), host, has_ended);
         let registration = worker.register(group.clone(), driver);
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");

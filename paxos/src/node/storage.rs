@@ -31,15 +31,16 @@ use self::{
     yielding::YieldPolicy,
 };
 use super::{
-    Config, Halt,
+    config::Config,
     event::Event,
-    load::{Load, Loaded, Range},
-    lock,
+    halt::Halt,
+    load::{Load, Range},
     outbox::Outbox,
     shared::Shared,
 };
 use crate::{
     core::PersistId,
+    host::{self, Loaded, unwind::lock},
     metrics::NodeMetrics,
     storage::{Recovered, Storage, StorageError},
     transport::{Outgoing, Transport},
@@ -441,7 +442,7 @@ impl<S: Storage> Server<S> {
         }
         if let Some(transport) = self.transport.upgrade() {
             let refused = outbox.flush(&*transport, &self.halt).into_iter();
-            answers.extend(refused.map(|(group, peer)| (group, Event::Refused(peer))));
+            answers.extend(refused.map(|(group, peer)| (group, Event::Host(host::Event::Refused(peer)))));
         }
         Shared::notify_all(answers);
     }

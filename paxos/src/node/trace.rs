@@ -14,11 +14,7 @@ use std::boxed::Box;
 use bytes::Bytes;
 use tracing::{Span, debug_span, field::Empty};
 
-use super::machine::Run;
-use crate::{
-    core::Token,
-    types::{GroupId, NodeId},
-};
+use crate::types::{GroupId, NodeId};
 
 /// The span of a proposal, if it is enabled.
 #[derive(Default)]
@@ -32,25 +28,8 @@ impl Trace {
         );
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
-}
 
-/// Creates the span for applying a run. `proposal` looks up the span of a local proposal.
-pub(super) fn apply<'a>(
-    group: GroupId,
-    node: NodeId,
-    run: &Run,
-    proposal: impl Fn(Token) -> Option<&'a Trace>,
-) -> Span {
-    let span = debug_span!(
-        target: "paxos::command", "apply", %group, %node, upto = run.upto.0, commands = run.commands.len()
-    );
-    if !span.is_disabled() {
-        for (token, command) in run.tokens.iter().zip(&run.commands) {
-            if let Some(Trace(Some(proposal))) = token.and_then(&proposal) {
-                proposal.record("slot", command.slot.0);
-                span.follows_from(&**proposal);
-            }
-        }
+    pub(super) fn span(&self) -> Option<&Span> {
+        self.0.as_deref()
     }
-    span
 }

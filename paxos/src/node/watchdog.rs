@@ -1,6 +1,6 @@
 //! Keeps a node's heartbeats flowing while a worker is stalled in a state machine call.
 //!
-//! A machine's first slow call cannot be [offloaded](super::offload), and may block the whole runtime. An
+//! A machine's first slow call cannot be moved to another thread, and may block the whole runtime. An
 //! election would not help, since the next leader has to apply the same command. The watchdog thread
 //! therefore sends the node's beats, and repeats the last heartbeat or heartbeat reply that each group sent
 //! to each peer. Followers then do not time out, and a leader does not step down while its followers are
@@ -25,8 +25,9 @@ use std::{
 
 use tokio::runtime;
 
-use super::{Environment, lock, outbox::Outbox};
+use super::{environment::Environment, outbox::Outbox};
 use crate::{
+    host::unwind::lock,
     types::{GroupId, NodeId},
     wire::Outgoing,
 };

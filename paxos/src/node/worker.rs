@@ -25,18 +25,20 @@ use tokio::{
 };
 
 use super::{
-    Environment, caught,
     deadlines::Deadlines,
-    driver::{Driver, End, Iteration},
+    driver::{Driver, Iteration},
+    environment::Environment,
     event::Event,
-    lock,
     request::UserRequest,
     shared::{Mail, Mailbox, Shared},
     storage::Job,
     watchdog::Watchdog,
 };
 use crate::{
-    core::Input,
+    host::{
+        self, Budget, End,
+        unwind::{caught, lock},
+    },
     types::{GroupId, Time},
 };
 
@@ -59,7 +61,7 @@ impl Registration {
         if let Ok(mut driver) = self.driver.try_lock()
             && let Some(driver) = driver.as_mut()
         {
-            driver.refresh_now();
+            driver.refresh(self.shared.clock.now());
         }
     }
 }
@@ -222,8 +224,7 @@ impl Worker {
         // Process all mail that arrived before the clock is read, so that a stalled worker does not mistake
         // its own delay for silent peers.
         let waiting = self.mail.len();
-        self.iteration.clock_read_at = Instant::now();
-        self.iteration.now = self.environment.clock.time_of(self.iteration.clock_read_at);
+        self.iteration.now = self.environment.clock.now();
         // Register new groups before handling their mail.
         self.admit_new_groups();
         if let Some(mail) = first_mail {
@@ -238,7 +239,8 @@ impl Worker {
         self.take_deadlines();
         let mut busy = mem::take(&mut self.busy);
         self.act(&busy);
-        busy.retain(|group| self.finish(group));
+        let mut budget = Budget::new(self.environment.clock.now());
+        busy.retain(|group| self.finish(group, &mut budget));
         if !busy.is_empty() {
             // Rotate, so that the groups take turns at being first to use the time budget.
             busy.rotate_left(1);
@@ -313,9 +315,8 @@ impl Worker {
             let Some(group) = self.groups.get(&id).cloned() else { continue };
             match self.drive(&group, |driver, _| Ok(driver.due())).flatten() {
                 Some(due) if due > now => self.deadlines.bring_forward(id, due),
-                Some(_) => self.include(group, |driver, _| {
-                    driver.step(now, Input::Tick);
-                    Ok(())
+                Some(_) => self.include(group, |driver, iteration| {
+                    driver.take_event(iteration, Event::Host(host::Event::Tick))
                 }),
                 None => {}
             }
@@ -364,21 +365,20 @@ impl Worker {
         }
         for (index, peer) in self.iteration.outbox.flush(&*self.environment.transport, &self.environment.halt)
         {
-            self.drive(&busy[index], |driver, iteration| driver.take_event(iteration, Event::Refused(peer)));
+            self.drive(&busy[index], |driver, iteration| {
+                driver.take_event(iteration, Event::Host(host::Event::Refused(peer)))
+            });
         }
         let writes = mem::take(&mut self.iteration.writes);
         if !writes.is_empty() {
             self.environment.storage.send(Job::Write(writes));
         }
-        self.iteration.applying_since = None;
-        self.iteration.answering_since = None;
-        self.iteration.clock_read_at = Instant::now();
     }
 
     /// Ends the iteration for a group. Returns whether it has work left.
-    fn finish(&mut self, group: &Registration) -> bool {
+    fn finish(&mut self, group: &Registration, budget: &mut Budget) -> bool {
         let done = self.drive(group, |driver, iteration| {
-            driver.end_iteration(iteration)?;
+            driver.end_iteration(iteration, budget)?;
             Ok((driver.is_busy, driver.due()))
         });
         let Some((is_busy, due)) = done else { return false };
@@ -397,7 +397,7 @@ impl Worker {
         self.groups.remove(&id);
         self.deadlines.remove(id);
         self.iteration.activity.forget_heartbeats(id);
-        match caught("ending a group panicked", || driver.end(end)) {
+        match caught("ending a group panicked", || driver.end(&mut self.iteration, &end)) {
             Ok(rest) => _ = tokio::spawn(rest),
             Err(why) => tracing::error!(group = %id, why),
         }

@@ -5,11 +5,16 @@ use std::{boxed::Box, format, string::String, sync::Arc, vec};
 use tokio::sync::oneshot;
 
 use super::super::{
-    Group, Node, NodeError,
-    snapshots::{self, Cancel},
+    error::NodeError,
+    group::Group,
+    running::Node,
     storage::{Done, Job, Write},
 };
 use crate::{
+    host::{
+        store::{self, Cancel},
+        unwind::lock,
+    },
     persistent::Provenance,
     recovery::{self, LogState, OpenError, Opened},
     snapshot::{Found, Origins, SnapshotHeader, SnapshotStore},
@@ -79,7 +84,7 @@ impl Node {
         // The group exists once this write is durable.
         let hard_state = HardState { chosen: upto, membership: upto, ..HardState::default() };
         let recovered = Arc::new(RecoveredGroup { hard_state, trimmed: upto, ..RecoveredGroup::default() });
-        super::lock(&self.recovered).insert(group, recovered.clone());
+        lock(&self.recovered).insert(group, recovered.clone());
         let ops = vec![WriteOp::HardState { group, state: hard_state }, WriteOp::Trim { group, upto }];
         let (done, written) = oneshot::channel();
         self.environment.storage.send(Job::Write(vec![Write::new(group, ops, true, Done::Written(done))]));
@@ -112,9 +117,9 @@ fn save_first(
     }
     let is_checkpoint = store.checkpoints().is_some() && machine.persistent().is_some();
     if is_checkpoint {
-        snapshots::save_checkpoint(store, &header, recovery::checkpoint(machine, own)?, Cancel::default())?;
+        store::save_checkpoint(store, &header, recovery::checkpoint(machine, own)?, Cancel::default())?;
     } else {
-        snapshots::save(store, &header, machine.snapshot()?, Cancel::default())?;
+        store::save(store, &header, machine.snapshot()?, Cancel::default())?;
     }
     let found = Found { newest: Some(header), ..Found::default() };
     Ok(Opened { found, is_checkpoint, ..Opened::default() })

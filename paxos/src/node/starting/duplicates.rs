@@ -2,7 +2,7 @@
 
 use std::{format, sync::Arc, vec::Vec};
 
-use super::super::{Environment, Node};
+use super::super::{environment::Environment, running::Node};
 use crate::transport::Duplicate;
 
 impl Node {

@@ -1,0 +1,177 @@
+//! Applies chosen commands: in the cycle, or in a job if they may be slow. Pauses before a poison command.
+
+use std::{boxed::Box, string::ToString, time::Duration};
+
+use tracing::{Span, debug_span};
+
+use super::{
+    context::{Budget, Context, End},
+    io::{Answer, Caller, Io},
+    job::{Done, Job, JobKind},
+    offload::Offload,
+    poison::Admission,
+    run::{Applied, Run},
+    steps::Step,
+};
+use crate::{core::Input, types::Time};
+
+pub(super) struct Applying {
+    offload: Offload,
+    /// When a paused machine tries a command again that has failed repeatedly.
+    retry_at: Option<Time>,
+}
+
+impl Applying {
+    pub(super) const fn new(offload: Offload) -> Self {
+        Self { offload, retry_at: None }
+    }
+
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        self.retry_at
+    }
+
+    /// Whether a run that starts `now` is applied in a job.
+    pub(super) fn is_offloaded(&self, now: Time) -> bool {
+        self.offload.is_on(now)
+    }
+
+    /// Returns the part of `run` that the poison guard allows now, and puts the rest back into the queue.
+    /// `None` if the machine has paused.
+    pub(super) fn admit<I: Io>(&mut self, cx: &mut Context<'_, I>, mut run: Run) -> Option<Run> {
+        loop {
+            match cx.group.guard.admit(cx.machine.applied().next(), run.upto, &run.commands) {
+                Admission::Apply { skipped } if skipped.is_empty() => return Some(run),
+                Admission::Apply { skipped } => {
+                    run.skip(skipped).into_iter().for_each(|token| cx.answer(token, Answer::Skipped));
+                    return Some(run);
+                }
+                Admission::Split(upto) => cx.machine.steps.put_back(Step::Apply(run.split_after(upto))),
+                Admission::Pause(limit) => {
+                    cx.machine.steps.put_back(Step::Apply(run));
+                    self.pause(cx, limit);
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Applies an admitted run, which has exclusive use of the machine until it is done. While a job applies
+    /// it, the group keeps voting and answering heartbeats.
+    pub(super) fn apply<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        budget: &mut Budget,
+        mut run: Run,
+    ) -> Result<(), End> {
+        let Some(machine) = cx.machine.lend() else {
+            return Err(End::Broken("the replica applied an entry to a database from another log".into()));
+        };
+        run.is_declared_slow = machine.declares_slow(&run.commands);
+        if run.is_declared_slow {
+            cx.waiting.pause_timeouts(budget.clock);
+        }
+        let span = span_of(cx, &run);
+        // An entry cannot be split, so even moderately slow commands can add up to many election timeouts. A
+        // full run amortizes the thread switches.
+        let is_large = run.is_full() && cx.group.settings.has_threads;
+        if is_large || run.is_declared_slow || self.offload.is_on(budget.clock) {
+            let guard = cx.group.guard.clone();
+            cx.io.spawn(Job::new(JobKind::Apply, move |runner| {
+                let applied = span.in_scope(|| run.apply(machine, &guard, runner.now()));
+                runner.report(Done::Applied(Box::new(applied)));
+            }));
+        } else {
+            let applied = span.in_scope(|| run.apply(machine, &cx.group.guard, budget.clock));
+            budget.clock = self.applied(cx, applied)?;
+            // Many short runs in one cycle block it like one long run.
+            self.offload.note(budget.spent_applying(), budget.clock);
+        }
+        Ok(())
+    }
+
+    /// Reclaims the machine after a run and replies to the proposers. Returns the time of this call.
+    pub(super) fn applied<I: Io>(&mut self, cx: &mut Context<'_, I>, applied: Applied) -> Result<Time, End> {
+        let Applied { machine, mut run, began } = applied;
+        // If the run failed, its proposers get `Unknown` when the group ends, since their commands were
+        // chosen.
+        let machine = machine.map_err(|error| End::Halted(error.to_string()))?;
+        let now = cx.io.clock();
+        let took = now.since(began);
+        cx.io.applied(&run, &*machine, took, now);
+        cx.machine.reclaim(machine, run.upto);
+        if run.is_declared_slow {
+            cx.waiting.resume_timeouts(now);
+        } else {
+            self.offload.note(took, now);
+        }
+        let metrics = &cx.group.metrics;
+        metrics.apply_duration.record(took);
+        metrics.proposals_applied.add(run.commands.len() as u64);
+        let mut committed = 0;
+        for ((token, command), reply) in run.tokens.iter().zip(&run.commands).zip(run.replies.drain(..)) {
+            if let Some(waiter) = token.and_then(|token| cx.waiting.remove(token)) {
+                committed += 1;
+                cx.io.answer(waiter.caller, Answer::Applied { command, reply, now });
+            }
+        }
+        if committed > 0 {
+            metrics.proposals_committed.add(committed);
+        }
+        metrics.applied_index.set(run.upto.0);
+        cx.machine.steps.recycle(run);
+        Ok(now)
+    }
+
+    #[cold]
+    fn pause<I: Io>(&mut self, cx: &mut Context<'_, I>, limit: Option<Duration>) {
+        cx.machine.steps.is_paused = true;
+        self.retry_at = limit.map(|limit| cx.now.plus(limit));
+        cx.group.metrics.alarms.increment();
+        cx.group.metrics.halted.set(1);
+        let why = cx.pause_reason().unwrap_or_default();
+        log!(error, cx, "alarm: the state machine is {why}");
+        Self::retire_if_paused(cx);
+        let guard = cx.group.guard.clone();
+        cx.io.spawn(Job::new(JobKind::SaveProgress, move |_| guard.save_progress()));
+    }
+
+    /// Ends a pause whose time is up.
+    pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if self.retry_at.is_some_and(|at| at <= cx.now) {
+            cx.group.guard.end_pause();
+            self.resume(cx);
+        }
+    }
+
+    /// Submits the waiting run to the guard again.
+    pub(super) fn resume<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        cx.machine.steps.is_paused = false;
+        self.retry_at = None;
+        cx.group.metrics.halted.set(0);
+    }
+
+    /// A paused leader still replicates, but its service cannot perform a leader's duties.
+    pub(super) fn retire_if_paused<I: Io>(cx: &mut Context<'_, I>) {
+        if cx.machine.steps.is_paused && cx.group.leads() {
+            let token = cx.waiting.next_token();
+            cx.step(Input::TransferLeadership { token, to: None });
+        }
+    }
+}
+
+/// Creates the span for applying a run, which follows from the spans of its local proposals.
+fn span_of<I: Io>(cx: &Context<'_, I>, run: &Run) -> Span {
+    let (group, node) = (cx.group.id, cx.group.identity.node);
+    let span = debug_span!(
+        target: "paxos::command", "apply", %group, %node, upto = run.upto.0, commands = run.commands.len()
+    );
+    if !span.is_disabled() {
+        for (token, command) in run.tokens.iter().zip(&run.commands) {
+            if let Some(proposal) = token.and_then(|token| cx.waiting.caller(token)?.span()) {
+                proposal.record("slot", command.slot.0);
+                span.follows_from(proposal);
+            }
+        }
+    }
+    span
+}

@@ -1,0 +1,172 @@
+//! The state that all parts of a host share.
+
+use std::{string::String, sync::Arc, time::Duration};
+
+use super::{
+    io::{Answer, Io},
+    machine::Machine,
+    poison::Guard,
+    status::Outline,
+    waiting::Waiting,
+};
+use crate::{
+    core::{self, Input, Rejection, Replica, Token},
+    metrics::GroupMetrics,
+    persistent::Provenance,
+    types::{Ballot, GroupId, Identity, Membership, Time},
+};
+
+/// The time budget of one cycle for answering reads.
+pub(super) const MAX_READ_TIME: Duration = Duration::from_millis(5);
+
+/// The time budget of one cycle for applying commands, so that a large backlog does not delay heartbeats.
+const MAX_APPLY_TIME: Duration = Duration::from_millis(5);
+
+/// The configuration of a host.
+pub(crate) struct Settings {
+    pub(crate) replica: Arc<core::Config>,
+    /// See [`node::Config::max_unapplied_bytes`](crate::node::Config::max_unapplied_bytes).
+    pub(crate) max_unapplied_bytes: usize,
+    /// Snapshots up to this size are cheap enough to need no minimum amount of log between them.
+    pub(crate) small_snapshot_bytes: u64,
+    /// Whether jobs run in parallel with the host. If not, moving a slow call to a job gains nothing.
+    pub(crate) has_threads: bool,
+}
+
+/// Why a group ends.
+#[derive(Debug)]
+pub(crate) enum End {
+    /// The group was stopped on request.
+    Stopped(String),
+    /// The group cannot continue, but its replica can still report the outcome of open proposals.
+    Halted(String),
+    /// The replica violated an invariant and must not be called again.
+    Broken(String),
+}
+
+impl End {
+    pub(crate) fn reason(&self) -> &str {
+        let (Self::Stopped(why) | Self::Halted(why) | Self::Broken(why)) = self;
+        why
+    }
+}
+
+/// The time that one cycle may spend in state machines. Hosts that run on one thread share it.
+pub(crate) struct Budget {
+    /// The most recent clock reading.
+    pub(super) clock: Time,
+    applying_since: Option<Time>,
+    reading_since: Option<Time>,
+}
+
+impl Budget {
+    pub(crate) const fn new(clock: Time) -> Self {
+        Self { clock, applying_since: None, reading_since: None }
+    }
+
+    /// The time since the first call.
+    pub(super) fn spent_applying(&mut self) -> Duration {
+        self.clock.since(*self.applying_since.get_or_insert(self.clock))
+    }
+
+    pub(super) fn may_apply(&mut self) -> bool {
+        self.spent_applying() <= MAX_APPLY_TIME
+    }
+
+    pub(super) fn may_read(&mut self) -> bool {
+        self.clock.since(*self.reading_since.get_or_insert(self.clock)) <= MAX_READ_TIME
+    }
+}
+
+/// The group as this node sees it.
+pub(super) struct GroupView {
+    pub(super) id: GroupId,
+    pub(super) identity: Identity,
+    pub(super) settings: Settings,
+    pub(super) metrics: Arc<GroupMetrics>,
+    pub(super) guard: Arc<Guard>,
+    pub(super) leader: Option<Ballot>,
+    pub(super) membership: Membership,
+}
+
+impl GroupView {
+    pub(super) fn leads(&self) -> bool {
+        self.leader.is_some_and(|ballot| ballot.node == self.identity.node)
+    }
+
+    /// Whether this node has been removed from the group.
+    pub(super) fn has_left(&self) -> bool {
+        let own = self.identity.node;
+        self.membership.removed.contains(&own) && self.membership.member(own).is_none()
+    }
+
+    pub(super) const fn provenance(&self) -> Provenance {
+        Provenance::new(self.identity, self.id)
+    }
+}
+
+/// The shared state, between calls into the host.
+pub(super) struct Base<C> {
+    pub(super) group: GroupView,
+    pub(super) replica: Replica,
+    pub(super) machine: Machine,
+    pub(super) waiting: Waiting<C>,
+}
+
+impl<C> Base<C> {
+    pub(super) const fn outline(&self) -> Outline {
+        Outline {
+            leader: self.group.leader,
+            is_quiesced: self.replica.is_quiesced(),
+            is_paused: self.machine.steps.is_paused,
+        }
+    }
+
+    pub(super) const fn context<'a, I: Io<Caller = C>>(
+        &'a mut self,
+        now: Time,
+        io: &'a mut I,
+    ) -> Context<'a, I> {
+        let Self { group, replica, machine, waiting } = self;
+        Context { now, io, group, replica, machine, waiting, is_busy: false }
+    }
+}
+
+/// The shared state, during one call into the host.
+pub(super) struct Context<'a, I: Io> {
+    /// The start of the cycle.
+    pub(super) now: Time,
+    pub(super) io: &'a mut I,
+    pub(super) group: &'a mut GroupView,
+    pub(super) replica: &'a mut Replica,
+    pub(super) machine: &'a mut Machine,
+    pub(super) waiting: &'a mut Waiting<I::Caller>,
+    /// Whether this call has left work for the next cycle.
+    pub(super) is_busy: bool,
+}
+
+impl<I: Io> Context<'_, I> {
+    pub(super) fn step(&mut self, input: Input) {
+        self.io.stepping(&input);
+        self.replica.step(self.now, input);
+        self.is_busy = true;
+    }
+
+    /// Completes a request, unless it is already complete.
+    pub(super) fn answer(&mut self, token: Token, answer: Answer<'_>) {
+        if let Some(waiter) = self.waiting.remove(token) {
+            self.io.answer(waiter.caller, answer);
+        }
+    }
+
+    /// Fails a proposal or read that definitely was not executed.
+    pub(super) fn reject(&mut self, token: Token, reason: Rejection) {
+        let has_left = self.group.has_left() && self.waiting.query(token).is_some();
+        self.answer(token, if has_left { Answer::Left } else { Answer::Rejected(reason) });
+    }
+
+    /// Why the machine is paused before a poison command, if it is.
+    pub(super) fn pause_reason(&self) -> Option<String> {
+        self.machine.steps.is_paused.then(|| self.group.guard.pause_reason()).flatten()
+    }
+}

@@ -1,0 +1,499 @@
+//! The host's entry points, which pass each input and each output of the replica to the part that owns it.
+
+use std::{
+    boxed::Box,
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    sync::Arc,
+    vec::Vec,
+};
+
+use super::{
+    any_machine::AnyMachine,
+    applying::Applying,
+    audit::Audit,
+    context::{Base, Budget, Context, End, GroupView, Settings},
+    event::{Event, Loaded, Request},
+    foreign::Unconfirmed,
+    io::{Answer, Io, Notice},
+    job::{ChunkRequest, Done},
+    machine::Machine,
+    offload::Offload,
+    poison::Guard,
+    query::Read,
+    reads::Reads,
+    snapshots::Snapshots,
+    status::{Gauges, GroupStatus},
+    steps::Step,
+    unwind::caught,
+    waiting::{Waiter, Waiting},
+};
+use crate::{
+    core::{Alarm, Input, Message, Output, PersistId, Replica, Start},
+    metrics::GroupMetrics,
+    poison::Skip,
+    recovery::Opened,
+    snapshot::{Chunk, SnapshotError},
+    types::{Ballot, Membership, NodeId, Slot, Time},
+};
+
+/// The recovered state from which a host is created.
+pub(crate) struct Setup<'a> {
+    pub(crate) settings: Settings,
+    pub(crate) start: Start,
+    pub(crate) machine: Box<dyn AnyMachine>,
+    /// The result of matching `machine` with the log.
+    pub(crate) opened: &'a Opened,
+    /// Whether the snapshot store keeps checkpoints.
+    pub(crate) has_checkpoints: bool,
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) metrics: Arc<GroupMetrics>,
+}
+
+/// One group on one node; see the [contract](super#contract). `C` is the [`Caller`](super::Caller) of a
+/// request.
+pub(crate) struct Host<C> {
+    base: Base<C>,
+    parts: Parts,
+    gauges: Gauges,
+    /// Peers to which the transport has refused a message since the last flush.
+    refused: BTreeSet<NodeId>,
+}
+
+struct Parts {
+    applying: Applying,
+    reads: Reads,
+    snapshots: Snapshots,
+    audit: Audit,
+    unconfirmed: Unconfirmed,
+}
+
+impl<C> Host<C> {
+    /// Fails if the recovered state contradicts itself.
+    pub(crate) fn new(now: Time, setup: Setup<'_>) -> Result<Self, String> {
+        let Setup { settings, start, mut machine, opened, has_checkpoints, guard, metrics } = setup;
+        let (id, identity) = (start.group, start.identity);
+        let chosen =
+            start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
+        let config = settings.replica.clone();
+        let mut replica =
+            caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
+        if machine.persistent().is_some() {
+            replica.apply_after_first_write();
+            if has_checkpoints {
+                replica.use_checkpoints(opened.is_checkpoint);
+            }
+        }
+        let status = replica.status(now);
+        let offload = Offload::new(machine.may_block(), settings.has_threads);
+        let unconfirmed = Unconfirmed::new(&mut *machine, chosen, now);
+        let machine = if let Some(slot) = opened.distrusted {
+            replica.distrust_state(slot);
+            Machine::distrusted(machine)
+        } else {
+            Machine::new(machine)
+        };
+        metrics.snapshot_failures.add(opened.found.damaged.len() as u64);
+        metrics.damaged_reads.add(u64::from(status.damaged > 0));
+        let parts = Parts {
+            applying: Applying::new(offload),
+            reads: Reads::new(offload),
+            snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
+            audit: Audit::new(identity.node, now),
+            unconfirmed,
+        };
+        let group =
+            GroupView { id, identity, settings, metrics, guard, leader: None, membership: status.membership };
+        let base = Base { group, replica, machine, waiting: Waiting::default() };
+        Ok(Self { base, parts, gauges: Gauges::default(), refused: BTreeSet::new() })
+    }
+
+    /// When [`Event::Tick`] is due. Valid between cycles.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        let Parts { applying, audit, unconfirmed, .. } = &self.parts;
+        let due = [
+            self.base.replica.deadline(),
+            self.base.waiting.next_deadline(),
+            audit.deadline(),
+            applying.deadline(),
+            unconfirmed.deadline(),
+        ];
+        due.into_iter().flatten().min()
+    }
+
+    /// See [`Replica::awaits`]. Valid after [`flush`](Self::flush).
+    pub(crate) fn awaits(&self) -> Option<PersistId> {
+        self.base.replica.awaits()
+    }
+
+    pub(crate) fn handle<I: Io<Caller = C>>(
+        &mut self,
+        now: Time,
+        io: &mut I,
+        event: Event,
+    ) -> Result<(), End> {
+        let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
+        match event {
+            Event::Tick => cx.step(Input::Tick),
+            Event::Message { from, storage, message } => cx.step(Input::Message { from, storage, message }),
+            Event::Audit { from, storage, message } => parts.audit.on_message(cx, (from, storage), message),
+            Event::Persisted(id) => cx.step(Input::Persisted(id)),
+            Event::Loaded { from, loaded } => {
+                repair(cx, &loaded);
+                cx.step(Input::Loaded { from, entries: loaded.entries });
+            }
+            Event::Damaged(loaded) => repair(cx, &loaded),
+            Event::Done(done) => parts.finish_job(cx, done)?,
+            Event::Connected(peer) => cx.step(Input::Connected(peer)),
+            Event::Disconnected(peer) => {
+                cx.group.guard.gate.disconnected(peer);
+                cx.step(Input::Disconnected(peer));
+            }
+            Event::Peer(change) => cx.step(change.into()),
+            Event::Refused(peer) => {
+                cx.group.metrics.refused_sends.increment();
+                self.refused.insert(peer);
+            }
+            Event::PauseTrimming(is_paused) => cx.step(Input::PauseTrimming(is_paused)),
+            Event::NotifyPromptly(nodes) => cx.step(Input::HurryTo(nodes)),
+            Event::CompareDigests => parts.audit.request_urgently(now),
+            Event::Resume => parts.applying.resume(cx),
+            Event::AppliedSkipped(Skip { slot, command }) => {
+                log!(
+                    error,
+                    cx,
+                    "alarm: this replica has applied command {command} in slot {slot}, which the group has skipped"
+                );
+                cx.replica.quarantine_diverged(slot);
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn request<I: Io<Caller = C>>(&mut self, now: Time, io: &mut I, caller: C, request: Request) {
+        let cx = &mut self.base.context(now, io);
+        if let Some(refusal) = refusal(cx, &request) {
+            return cx.io.answer(caller, refusal);
+        }
+        match request {
+            Request::Propose { command, deadline } => {
+                let token = cx.waiting.add(Waiter::of(caller), deadline);
+                cx.step(Input::Propose { token, command });
+            }
+            Request::Read { read, query, deadline } => Reads::open(cx, caller, read, query, deadline),
+            Request::ChangeMembership { expected, changes, force, deadline } => {
+                let token = cx.waiting.add(Waiter::of(caller), Some(deadline));
+                cx.step(Input::ChangeMembership { token, expected, changes, force });
+            }
+            Request::Transfer { to } => {
+                let token = cx.waiting.add(Waiter::of(caller), None);
+                cx.step(Input::TransferLeadership { token, to });
+            }
+            Request::SaveSnapshot => {
+                let token = cx.waiting.add(Waiter::of(caller), None);
+                self.parts.snapshots.want(cx, token);
+            }
+        }
+    }
+
+    /// Fires the timers that are due, and executes the replica's outputs.
+    pub(crate) fn flush<I: Io<Caller = C>>(&mut self, now: Time, io: &mut I) -> Result<(), End> {
+        let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
+        while let Some(peer) = self.refused.pop_first() {
+            cx.step(Input::SendRefused(peer));
+        }
+        while let Some(token) = cx.waiting.pop_expired(now) {
+            if cx.waiting.read_slot(token).is_some() {
+                parts.reads.expire(cx, token);
+            } else {
+                cx.step(Input::Cancel { token });
+            }
+        }
+        parts.applying.poll(cx);
+        parts.unconfirmed.poll(cx);
+        parts.audit.poll(cx);
+        while let Some(output) = cx.replica.poll() {
+            cx.io.polled(&output);
+            parts.unconfirmed.check(cx, &output)?;
+            parts.execute(cx, output)?;
+        }
+        parts.unconfirmed.check_peers(cx)?;
+        Snapshots::remove_obsolete(cx);
+        Ok(())
+    }
+
+    /// Answers reads and takes the machine's steps. Returns whether work is left for another cycle.
+    pub(crate) fn work<I: Io<Caller = C>>(
+        &mut self,
+        now: Time,
+        io: &mut I,
+        budget: &mut Budget,
+    ) -> Result<bool, End> {
+        let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
+        // Answer reads first, since a step may lend the machine out.
+        parts.reads.answer(cx, budget);
+        parts.take_steps(cx, budget)?;
+        parts.reads.answer(cx, budget);
+        cx.machine.health().map_err(|error| End::Halted(error.to_string()))?;
+        // Backpressure: the replica holds back chosen entries, which are on its disk.
+        let holds = cx.machine.is_blocked(cx.group.settings.max_unapplied_bytes);
+        if cx.replica.would_change_hold(holds) {
+            cx.step(Input::HoldApply(holds));
+        }
+        // The replica may have to send to other peers in place of an unreachable one.
+        Ok(cx.is_busy || !self.refused.is_empty())
+    }
+
+    /// Answers all open requests, with a definite outcome where possible. Returns the final status, unless
+    /// the replica is broken. Dropping the host then cancels its jobs.
+    pub(crate) fn stop<I: Io<Caller = C>>(
+        &mut self,
+        now: Time,
+        io: &mut I,
+        end: &End,
+    ) -> Option<GroupStatus> {
+        let (cx, why) = (&mut self.base.context(now, io), end.reason());
+        if let End::Stopped(_) = end {
+            log!(info, cx, "group stopped");
+        } else {
+            log!(error, cx, why, "group halted");
+            cx.group.metrics.halted.set(1);
+        }
+        let is_sane = !matches!(end, End::Broken(_)) && caught("cancelling", || cancel_all(cx, why)).is_ok();
+        cx.group.metrics.has_leader.set(0);
+        cx.group.metrics.is_leader.set(0);
+        for token in cx.waiting.tokens() {
+            cx.answer(token, Answer::Unknown);
+        }
+        is_sane.then(|| self.status(now))
+    }
+
+    /// The current status. It includes the machine's digest, which may be expensive.
+    pub(crate) fn status(&self, now: Time) -> GroupStatus {
+        GroupStatus { digest: self.base.machine.digest(), ..self.status_without_digest(now) }
+    }
+
+    pub(crate) fn status_without_digest(&self, now: Time) -> GroupStatus {
+        let Base { group, replica, machine, .. } = &self.base;
+        GroupStatus {
+            replica: replica.status(now),
+            applied: machine.applied(),
+            digest: None,
+            restoring: machine.restoring().map(|(upto, _)| upto),
+            snapshots_off: self.parts.snapshots.blocker(),
+            halted: machine.steps.is_paused.then(|| group.guard.pause_reason()).flatten(),
+        }
+    }
+
+    /// Updates the gauges, and returns the status that they now show.
+    pub(crate) fn refresh(&mut self, now: Time) -> GroupStatus {
+        let status = self.status_without_digest(now);
+        let Base { group, .. } = &self.base;
+        self.gauges.set(now, self.base.outline(), &status, &group.metrics, group.identity.node);
+        status
+    }
+
+    /// Whether the gauges are due for a [`refresh`](Self::refresh).
+    pub(crate) fn needs_refresh(&self, now: Time) -> bool {
+        self.gauges.are_outdated(now, self.base.outline())
+    }
+}
+
+impl Parts {
+    fn finish_job<I: Io>(&mut self, cx: &mut Context<'_, I>, done: Done) -> Result<(), End> {
+        match done {
+            Done::Applied(applied) => _ = self.applying.applied(cx, *applied)?,
+            Done::SerialReads(batch) => self.reads.serial_done(cx, batch),
+            Done::ParallelRead { executed, is_last } => self.reads.parallel_done(cx, executed, is_last),
+            Done::DigestFrozen { machine, round, frozen } => {
+                cx.machine.reclaim(machine, cx.machine.applied());
+                self.audit.compute(cx, round, frozen);
+            }
+            Done::Digested { round, report } => self.audit.digested(cx, round, report),
+            Done::Saved(saved) => self.snapshots.saved(cx, saved),
+            Done::Restored { upto, machine } => self.snapshots.restored(cx, upto, machine)?,
+            Done::ChunkLoaded { request, chunk } => self.snapshots.chunk_loaded(cx, request, chunk),
+            Done::ChunkStored { upto, stored } => self.snapshots.chunk_stored(cx, upto, stored),
+        }
+        Ok(())
+    }
+
+    fn execute<I: Io>(&mut self, cx: &mut Context<'_, I>, output: Output) -> Result<(), End> {
+        match output {
+            Output::Send { to, message } => send(cx, &to, message),
+            Output::Persist { id, ops, sync } => {
+                cx.io.persist(id, ops, sync, std::iter::from_fn(|| cx.replica.message_after(id)));
+            }
+            Output::Load { from, upto, max_bytes } => cx.io.load(from, upto, max_bytes),
+            Output::Apply(entry) => {
+                if !entry.commands.is_empty() {
+                    cx.group.metrics.batch_entries.record_value(entry.commands.len() as u64);
+                }
+                let slot = entry.slot;
+                cx.machine.push(entry);
+                self.audit.on_entry(cx, slot);
+            }
+            Output::TakeSnapshot(header) => cx.machine.steps.push(Step::Freeze(header)),
+            Output::InstallSnapshot { upto } => cx.machine.steps.push(Step::Restore(upto)),
+            Output::LoadChunk { to, upto, offset, max_bytes } => {
+                Snapshots::load_chunk(cx, ChunkRequest { to, upto, offset, max_bytes });
+            }
+            Output::StoreChunk { upto, total, offset, data } => {
+                self.snapshots.store_chunk(cx, upto, offset, Chunk { total, data });
+            }
+            Output::ReadReady { token, slot, lease } => cx.waiting.note_read_slot(token, slot, lease),
+            Output::Rejected { token, reason } => cx.reject(token, reason),
+            Output::Unknown { token } => cx.answer(token, Answer::Unknown),
+            Output::Transferred { token, result } => cx.answer(token, Answer::Transferred(result)),
+            Output::MembershipChanged { token, result } => cx.answer(token, Answer::Changed(result)),
+            Output::Leader(leader) => self.note_leader(cx, leader),
+            Output::Membership { membership, .. } => note_membership(cx, membership),
+            Output::Peers(peers) => cx.io.notify(Notice::Peers(peers)),
+            Output::Departed { node, address } => cx.io.notify(Notice::Departed { node, address }),
+            Output::Alarm(alarm) => raise(cx, alarm)?,
+        }
+        Ok(())
+    }
+
+    fn note_leader<I: Io>(&mut self, cx: &mut Context<'_, I>, leader: Option<Ballot>) {
+        cx.io.notify(Notice::Leader(leader));
+        if cx.group.leader == leader {
+            return;
+        }
+        cx.group.leader = leader;
+        self.audit.set_leader(leader.map(|ballot| ballot.node));
+        if let Some(ballot) = leader {
+            cx.group.metrics.leader_changes.increment();
+            log!(info, cx, leader = %ballot.node, %ballot, "leader changed");
+            Applying::retire_if_paused(cx);
+        } else {
+            log!(info, cx, "no leader");
+        }
+    }
+
+    /// Takes the machine's steps while the budget lasts. The rest waits for later cycles, unless it exceeds
+    /// `max_unapplied_bytes`.
+    fn take_steps<I: Io>(&mut self, cx: &mut Context<'_, I>, budget: &mut Budget) -> Result<(), End> {
+        if !self.uses_state() {
+            cx.machine.end_draining();
+        }
+        while cx.machine.has_step() {
+            if !budget.may_apply()
+                && cx.machine.steps.waiting_bytes() <= cx.group.settings.max_unapplied_bytes
+            {
+                cx.is_busy = true;
+                break;
+            }
+            match cx.machine.next_step() {
+                Some(Step::Apply(run)) => {
+                    if let Some(run) = self.applying.admit(cx, run) {
+                        self.applying.apply(cx, budget, run)?;
+                    } else {
+                        let paused = SnapshotError::Stopped(cx.pause_reason().unwrap_or_default());
+                        self.snapshots.refuse_wanted(cx, &paused);
+                    }
+                }
+                Some(Step::Freeze(header)) => self.snapshots.save(cx, header),
+                Some(Step::Digest(round)) if self.applying.is_offloaded(budget.clock) => {
+                    self.audit.freeze_in_job(cx, round);
+                }
+                Some(Step::Digest(round)) => self.audit.freeze(cx, round),
+                Some(Step::Restore(upto)) if self.uses_state() => cx.machine.drain(upto),
+                Some(Step::Restore(upto)) => {
+                    self.audit.reverify(cx.now);
+                    self.reads.requeue(cx);
+                    self.snapshots.restore(cx, upto);
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a job may be reading the machine's state without holding the machine.
+    const fn uses_state(&self) -> bool {
+        self.reads.uses_state() || self.audit.uses_state()
+    }
+}
+
+/// The answer to a request that would wait for a paused machine, or for the leader of a group that this node
+/// has left.
+fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
+    match request {
+        Request::Propose { .. } => cx.pause_reason().map(Answer::Stopped),
+        Request::Read { read: Read::Linearizable | Read::Lease, .. } => {
+            cx.pause_reason().map(Answer::Stopped).or_else(|| cx.group.has_left().then_some(Answer::Left))
+        }
+        _ => None,
+    }
+}
+
+/// Sends a message to the peers that know all commands that the group has skipped.
+fn send<I: Io>(cx: &mut Context<'_, I>, to: &[NodeId], message: Message) {
+    let gate = &cx.group.guard.gate;
+    if !gate.has_decisions() {
+        return cx.io.send(to, message);
+    }
+    let informed: Vec<_> = to.iter().copied().filter(|peer| gate.may_send(*peer)).collect();
+    if !informed.is_empty() {
+        cx.io.send(&informed, message);
+    }
+}
+
+/// Asks the replica to repair slots that the store could not read.
+fn repair<I: Io>(cx: &mut Context<'_, I>, loaded: &Loaded) {
+    let (Some(first), Some(last)) = (loaded.damaged.first(), loaded.damaged.last()) else { return };
+    cx.group.metrics.damaged_reads.increment();
+    log!(error, cx, %first, %last, why = loaded.why.as_str(), "the log is damaged; repairing it from peers");
+    cx.step(Input::Damaged { slots: loaded.damaged.clone() });
+}
+
+fn note_membership<I: Io>(cx: &mut Context<'_, I>, membership: Membership) {
+    log!(info, cx, version = membership.version, members = ?membership.members, "the membership changed");
+    cx.group.membership = membership.clone();
+    cx.io.notify(Notice::Membership(membership));
+    if cx.group.has_left() {
+        // No leader would answer these reads.
+        for token in cx.waiting.reads_without_slot() {
+            cx.step(Input::Cancel { token });
+        }
+    }
+}
+
+/// Reports an alarm, and halts the group if it cannot continue.
+#[cold]
+fn raise<I: Io>(cx: &Context<'_, I>, alarm: Alarm) -> Result<(), End> {
+    cx.group.metrics.alarms.increment();
+    log!(error, cx, ?alarm, "alarm");
+    Err(End::Halted(match alarm {
+        Alarm::Missing { slot } => format!("the store did not return the chosen entry at slot {slot}"),
+        Alarm::LifeReused { slot } => format!(
+            "slot {slot} holds a command with this node's current incarnation that it never proposed: the \
+             store has lost its record of earlier incarnations"
+        ),
+        Alarm::FoundedTwice { peer } => format!(
+            "node {peer} belongs to a group that was bootstrapped again after most voters lost their disks. \
+             This node's data predates that and is left unchanged. To keep it, stop the other nodes; to \
+             discard it, move this node's data directory away and start it again"
+        ),
+        Alarm::Quarantined(why) => {
+            cx.group.metrics.quarantined.set(1);
+            why.to_string()
+        }
+        _ => return Ok(()),
+    }))
+}
+
+/// Asks the replica which open requests definitely were not executed. All its other outputs are discarded.
+fn cancel_all<I: Io>(cx: &mut Context<'_, I>, why: &str) {
+    for token in cx.waiting.tokens() {
+        cx.step(Input::Cancel { token });
+    }
+    while let Some(output) = cx.replica.poll() {
+        if let Output::Rejected { token, .. } = output {
+            cx.answer(token, Answer::Stopped(why.into()));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The inputs of a host.
+
+use std::{string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{
+    job::Done,
+    query::{Query, Read},
+};
+use crate::{
+    core::{Message, PersistId},
+    peers,
+    poison::Skip,
+    types::{Accepted, Change, NodeId, Slot, StorageId, Time},
+    wire::audit::AuditMessage,
+};
+
+/// An input that expects no answer.
+pub(crate) enum Event {
+    /// The host's deadline has passed.
+    Tick,
+    Message {
+        from: NodeId,
+        storage: StorageId,
+        message: Message,
+    },
+    /// A peer's message about state digests.
+    Audit {
+        from: NodeId,
+        storage: StorageId,
+        message: AuditMessage,
+    },
+    /// This write and all earlier ones are durable.
+    Persisted(PersistId),
+    /// The entries that the host requested, starting at `from`.
+    Loaded {
+        from: Slot,
+        loaded: Loaded,
+    },
+    /// The scrub has found damage in the log.
+    Damaged(Loaded),
+    /// A result of a job.
+    Done(Done),
+    /// The transport can send to this peer.
+    Connected(NodeId),
+    /// The last connection to this peer broke.
+    Disconnected(NodeId),
+    /// A peer's liveness changed.
+    Peer(peers::Change),
+    /// The transport refused a message to this peer.
+    Refused(NodeId),
+    /// A user pauses or resumes log trimming.
+    PauseTrimming(bool),
+    /// The nodes to notify as soon as an entry is chosen.
+    NotifyPromptly(Vec<NodeId>),
+    /// A user asks for a comparison of digests.
+    CompareDigests,
+    /// A paused state machine may be able to continue.
+    Resume,
+    /// The group has skipped a command that this replica has applied.
+    AppliedSkipped(Skip),
+}
+
+/// An input that gets exactly one [`Answer`](super::Answer). It is cancelled at its deadline.
+pub(crate) enum Request {
+    Propose {
+        command: Bytes,
+        deadline: Option<Time>,
+    },
+    Read {
+        read: Read,
+        query: Query,
+        deadline: Time,
+    },
+    ChangeMembership {
+        expected: u64,
+        changes: Vec<Change>,
+        force: bool,
+        deadline: Time,
+    },
+    /// Transfers leadership. `None` means to any voter.
+    Transfer {
+        to: Option<NodeId>,
+    },
+    /// Saves a snapshot that includes everything applied so far.
+    SaveSnapshot,
+}
+
+/// The result of a log read.
+#[derive(Default)]
+pub(crate) struct Loaded {
+    /// The entries, up to the first damaged slot.
+    pub(crate) entries: Vec<(Slot, Accepted)>,
+    /// The consecutive damaged slots after `entries`.
+    pub(crate) damaged: Vec<Slot>,
+    /// The store's description of the damage.
+    pub(crate) why: String,
+}
+
+impl Loaded {
+    /// The last slot that was read or found damaged.
+    pub(crate) fn last(&self) -> Option<Slot> {
+        self.entries.last().map(|(slot, _)| *slot).max(self.damaged.last().copied())
+    }
+
+    /// The total size of the entries.
+    pub(crate) fn bytes(&self) -> usize {
+        self.entries.iter().map(|(_, accepted)| accepted.entry.size()).sum()
+    }
+}

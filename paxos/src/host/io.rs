@@ -1,0 +1,132 @@
+//! The outputs of a host.
+
+use std::{string::String, time::Duration, vec::Vec};
+
+use bytes::Bytes;
+use tracing::Span;
+
+use super::{
+    any_machine::AnyMachine,
+    job::Job,
+    query::{Failure, Query},
+    run::Run,
+    status::DigestComparison,
+};
+use crate::{
+    core::{Input, Message, Output, PersistId, Rejection, TransferRejection},
+    snapshot::SnapshotError,
+    state_machine::ApplyCommand,
+    types::{Ballot, ChangeRejection, Membership, NodeId, Slot, Time, WriteOp},
+    wire::audit::AuditMessage,
+};
+
+/// Receives a host's outputs. No method may block or call the host: results return as
+/// [`Event`](super::Event)s.
+pub(crate) trait Io {
+    type Caller: Caller;
+
+    /// Reads the monotonic clock. The host measures calls into the state machine with it.
+    fn clock(&mut self) -> Time;
+
+    /// Sends a message, which may be lost. `to` is not empty.
+    fn send(&mut self, to: &[NodeId], message: Message);
+
+    /// Sends a message about state digests, which may be lost. It must leave ahead of all later messages.
+    fn send_audit(&mut self, to: &[NodeId], message: AuditMessage);
+
+    /// Executes an [`Output::Persist`], and sends the messages in `then` once the write is durable.
+    fn persist(
+        &mut self,
+        id: PersistId,
+        ops: Vec<WriteOp>,
+        sync: bool,
+        then: impl Iterator<Item = (NodeId, Message)>,
+    );
+
+    /// Executes an [`Output::Load`].
+    fn load(&mut self, from: Slot, upto: Slot, max_bytes: usize);
+
+    /// Runs a job outside the cycle. Jobs may finish in any order.
+    fn spawn(&mut self, job: Job);
+
+    /// Completes a request.
+    fn answer(&mut self, caller: Self::Caller, answer: Answer<'_>);
+
+    fn notify(&mut self, notice: Notice);
+
+    /// The machine has applied `run`, whose proposers are answered next.
+    fn applied(&mut self, run: &Run, machine: &dyn AnyMachine, took: Duration, now: Time);
+
+    /// Observes each restore from a snapshot.
+    fn restored(&mut self, _upto: Slot, _machine: &dyn AnyMachine) {}
+
+    /// Observes each input of the replica.
+    fn stepping(&mut self, _input: &Input) {}
+
+    /// Observes each output of the replica, before the host acts on it.
+    fn polled(&mut self, _output: &Output) {}
+}
+
+/// The handle of whoever waits for a request.
+pub(crate) trait Caller {
+    /// Whether the caller of a read has stopped waiting, so that its query need not run.
+    fn is_abandoned(&self) -> bool {
+        false
+    }
+
+    /// The span of a proposal, if it is traced.
+    fn span(&self) -> Option<&Span> {
+        None
+    }
+}
+
+/// The outcome of a [`Request`](super::Request).
+pub(crate) enum Answer<'a> {
+    /// The proposal was applied.
+    Applied {
+        command: &'a ApplyCommand,
+        reply: Bytes,
+        now: Time,
+    },
+    /// The read has run.
+    Read {
+        query: Query,
+        /// The answers to a prefix of the queries.
+        result: Result<&'a mut Vec<Bytes>, Failure>,
+        /// The machine's slot now. A parallel read may have seen an earlier one.
+        applied: Slot,
+        /// Whether a lease, rather than a quorum, confirmed the read.
+        by_lease: bool,
+        now: Time,
+    },
+    Changed(Result<Membership, ChangeRejection>),
+    Transferred(Result<NodeId, TransferRejection>),
+    Saved(Result<Slot, SnapshotError>),
+    /// The proposal or read was not executed.
+    Rejected(Rejection),
+    /// The group has agreed to skip the proposal.
+    Skipped,
+    /// The read was not executed, because this node has been removed from the group.
+    Left,
+    /// The read was not executed, because its caller has stopped waiting.
+    Abandoned,
+    /// The request was not executed, because the group has stopped or its machine is paused.
+    Stopped(String),
+    /// A proposal or membership change may still take effect. Other requests end this way only when the group
+    /// stops.
+    Unknown,
+}
+
+/// A change in the host's view of its group.
+pub(crate) enum Notice {
+    /// See [`Output::Leader`].
+    Leader(Option<Ballot>),
+    /// See [`Output::Membership`].
+    Membership(Membership),
+    /// See [`Output::Peers`].
+    Peers(Membership),
+    /// See [`Output::Departed`].
+    Departed { node: NodeId, address: String },
+    /// The newest comparison of state digests has a new result.
+    Compared(DigestComparison),
+}

@@ -1,0 +1,81 @@
+//! The host: everything that one group decides on one node, without I/O.
+//!
+//! A [`Host`] owns the group's [`Replica`](crate::core::Replica) and its state machine. It takes [`Event`]s
+//! and [`Request`]s, and emits messages, writes, [`Job`]s and answers to an [`Io`]. It has no runtime, thread,
+//! clock or store, so the tokio [`node`](crate::node) and the simulator run the same code.
+//!
+//! # Contract
+//!
+//! A *cycle* has three phases:
+//!
+//! 1. [`Host::handle`] and [`Host::request`], once for each pending input.
+//! 2. [`Host::flush`], which emits the resulting messages and writes.
+//! 3. [`Host::work`], which answers reads and applies commands. It comes last because peers wait for the
+//!    messages. If it reports that work is left, another cycle must follow even without input.
+//!
+//! [`Event::Tick`] is due at [`Host::deadline`]. After an [`End`], only [`Host::stop`] may be called.
+//!
+//! # State ownership
+//!
+//! | state | owner |
+//! |---|---|
+//! | the state machine and its lifecycle | [`machine`] |
+//! | the ordered queue of runs, snapshots, restores and digests | [`steps`] |
+//! | open requests and their deadlines | [`waiting`] |
+//! | where runs are applied; the pause before a poison command | [`applying`], [`poison`] |
+//! | where queries run | [`reads`] |
+//! | snapshots, checkpoints and their transfer | [`snapshots`] |
+//! | the comparison of state digests | [`audit`] |
+//! | the part of the initial state that the log has not confirmed | [`foreign`] |
+//!
+//! The first three are shared through a [`Context`](context::Context). The others never call each other:
+//! [`Host`] connects them.
+
+#![deny(clippy::disallowed_methods)]
+
+/// Logs an event with the group and the node of a [`Context`](context::Context).
+macro_rules! log {
+    ($level:ident, $cx:expr, $($event:tt)*) => {
+        tracing::$level!(group = %$cx.group.id, node = %$cx.group.identity.node, $($event)*)
+    };
+}
+
+mod any_machine;
+mod applying;
+mod audit;
+mod context;
+mod cycle;
+mod digest;
+mod event;
+mod foreign;
+mod io;
+mod job;
+mod machine;
+mod offload;
+pub(crate) mod poison;
+mod query;
+mod read_queue;
+mod reads;
+mod run;
+pub(crate) mod scrub;
+mod snapshots;
+mod status;
+mod steps;
+pub(crate) mod store;
+pub(crate) mod unwind;
+mod waiting;
+
+pub(crate) use self::{
+    any_machine::AnyMachine,
+    context::{Budget, End, Settings},
+    cycle::{Host, Setup},
+    event::{Event, Loaded, Request},
+    io::{Answer, Caller, Io, Notice},
+    job::{Done, Job, JobKind},
+    query::{Failure, Inspection, Query},
+    run::Run,
+};
+pub use self::{
+    query::Read,
+    status::{DigestComparison, GroupStatus, InSync, Obstacle},
+};

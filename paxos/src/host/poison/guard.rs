@@ -1,0 +1,408 @@
+//! Stands between a group's chosen commands and its state machine.
+//!
+//! To notice that the process died in `apply`, the node has to write a record before the call. That would
+//! cost every run two writes, so the guard narrows the failure over several starts instead. A poison command
+//! is replayed after each of them:
+//!
+//! 1. For some slots after every restart, it records each run.
+//! 2. In a run that has failed, it applies one entry at a time and records each command.
+//! 3. After a second failure there, it pauses before the entry.
+//!
+//! A panic, an error or a stall is recorded when it happens, which saves the first step.
+
+use std::{
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+    vec::Vec,
+};
+
+use tokio::sync::watch;
+
+use super::{
+    gate::Gate,
+    report::{Poison, PoisonState},
+};
+use crate::{
+    host::{store, unwind::lock},
+    poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
+    snapshot::{Metadata, SnapshotError, SnapshotStore},
+    state_machine::{ApplyCommand, MachineError},
+    types::{GroupId, Incarnation, NodeId, ProposalId, Slot},
+    wire::skip::{Request, Vote},
+};
+
+/// Runs are recorded up to this many slots beyond the stored log, since a replica may have applied a command
+/// that it had not stored yet.
+const RECORDED_SLOTS: u64 = 4_096;
+
+/// A run that takes this long raises an alarm.
+const STALL: Duration = Duration::from_secs(10);
+
+/// The length of a pause after repeated errors, which unlike crashes often have a local, temporary cause.
+const PAUSE_AFTER_ERRORS: Duration = Duration::from_secs(30);
+
+/// What to do with the next run.
+pub(crate) enum Admission {
+    /// Apply it without these commands.
+    Apply { skipped: Vec<ApplyCommand> },
+    /// Submit the part up to this slot as a run of its own.
+    Split(Slot),
+    /// Wait for a decision, or at most this long.
+    Pause(Option<Duration>),
+}
+
+pub(crate) struct Guard {
+    pub(crate) gate: Gate,
+    group: GroupId,
+    node: NodeId,
+    /// Weak, because a group's handles may outlive the node, and the store locks its directory.
+    store: Option<Weak<dyn SnapshotStore>>,
+    recorded_upto: Slot,
+    /// Never locked during I/O.
+    state: Mutex<State>,
+    /// Orders the writes to the store. False once the guard is closed.
+    is_open: Mutex<bool>,
+    /// The slot, node, incarnation and sequence number of the executing command. Slot 0 means none.
+    executing: [AtomicU64; 4],
+    /// Whether the current run records each command.
+    records_commands: AtomicBool,
+    poison: watch::Sender<Option<Poison>>,
+}
+
+struct State {
+    progress: Progress,
+    /// `progress.applied` as of the last write.
+    stored_applied: Slot,
+    skips: Skips,
+    /// The highest slot whose commands are part of the machine's state.
+    reached: Slot,
+    /// The run that is being applied, and for how long the watchdog has seen it.
+    running: Option<(Attempt, Duration)>,
+    /// The machine pauses before this repeated failure.
+    pause_at: Option<Attempt>,
+}
+
+impl State {
+    /// Whether the command is, or may soon be, part of the machine's state.
+    fn objection(&self, skip: Skip) -> Option<Vote> {
+        if self.skips.decided.contains(&skip) {
+            None
+        } else if skip.slot <= self.reached {
+            Some(Vote::Applied)
+        } else {
+            self.running.filter(|(run, _)| skip.slot <= run.last).map(|_| Vote::Applying)
+        }
+    }
+}
+
+impl Guard {
+    /// Reads the group's records, which may block. `reached` is the machine's slot, and `stored` the last slot
+    /// in the log.
+    pub(crate) fn open(
+        store: Option<&Arc<dyn SnapshotStore>>,
+        (group, node): (GroupId, NodeId),
+        reached: Slot,
+        stored: Slot,
+    ) -> Result<Self, SnapshotError> {
+        let store = store.filter(|store| store.metadata().is_some());
+        let (mut progress, skips) =
+            store.map(|store| poison::load(&**store, group)).transpose()?.unwrap_or_default();
+        let stored_applied = progress.applied;
+        if let Some(attempt) = progress.count_failure() {
+            let (cause, failures) = (attempt.cause, progress.failures);
+            tracing::error!(%group, %node, failures, "before this start, {cause} while applying {attempt}");
+        }
+        progress.advance(reached);
+        let pause_at = progress.repeated_failure().filter(|_| !progress.has_paused);
+        let is_restart = store.is_some() && stored > Slot::ZERO;
+        Ok(Self {
+            gate: Gate::new(!skips.decided.is_empty()),
+            group,
+            node,
+            store: store.map(Arc::downgrade),
+            recorded_upto: if is_restart {
+                Slot(stored.0.saturating_add(RECORDED_SLOTS))
+            } else {
+                Slot::ZERO
+            },
+            state: Mutex::new(State { progress, stored_applied, skips, reached, running: None, pause_at }),
+            is_open: Mutex::new(true),
+            executing: Default::default(),
+            records_commands: AtomicBool::new(false),
+            poison: watch::Sender::new(None),
+        })
+    }
+
+    pub(crate) fn poison(&self) -> watch::Receiver<Option<Poison>> {
+        self.poison.subscribe()
+    }
+
+    /// Why the machine is paused, if it is.
+    pub(crate) fn pause_reason(&self) -> Option<String> {
+        let poison = self.poison.borrow();
+        poison.as_ref().filter(|poison| poison.state == PoisonState::Paused).map(|it| it.description.clone())
+    }
+
+    /// Decides on the run of `commands` from slot `first` to `last`. After [`Admission::Apply`], the caller
+    /// must call [`apply`](Self::apply).
+    pub(crate) fn admit(&self, first: Slot, last: Slot, commands: &[ApplyCommand]) -> Admission {
+        let mut state = lock(&self.state);
+        let suspect = state.progress.suspect.map(|suspect| suspect.first.max(first));
+        let special = state.skips.slots().chain(suspect).filter(|slot| (first..=last).contains(slot)).min();
+        let mut skipped = Vec::new();
+        if let Some(slot) = special {
+            if first < last {
+                return Admission::Split(slot.previous().max(first));
+            }
+            if let Some(pause) = self.pause(&mut state, slot, commands) {
+                return pause;
+            }
+            skipped.extend(commands.iter().filter(|command| state.skips.is_skipped(command)).cloned());
+            self.poison.send_if_modified(|poison| poison.take().is_some());
+        }
+        self.records_commands.store(special.is_some(), Relaxed);
+        // A machine may have turned the error of a tracked command into a reply.
+        self.executing[0].store(0, Relaxed);
+        state.running = Some((Attempt { first, last, command: None, cause: Cause::Crash }, Duration::ZERO));
+        Admission::Apply { skipped }
+    }
+
+    /// Reports a pause if the entry at `slot` must not be applied yet.
+    fn pause(&self, state: &mut State, slot: Slot, commands: &[ApplyCommand]) -> Option<Admission> {
+        let suspects = |place: &Attempt| -> Vec<ApplyCommand> {
+            let is_suspect = |it: &&ApplyCommand| place.covers(it.slot, it.id) && !state.skips.is_skipped(it);
+            commands.iter().filter(is_suspect).cloned().collect()
+        };
+        let (suspects, limit, description) = if let Some(skip) = state.skips.promised_at(slot) {
+            let place = Attempt { first: slot, last: slot, command: Some(skip.command), cause: Cause::Crash };
+            let why = "this node has agreed to skip it, and waits for the decision; if that does not arrive, \
+                       repeat the skip";
+            (suspects(&place), None, format!("paused before {place}: {why}"))
+        } else {
+            let place = state.pause_at?;
+            let suspects = Some(suspects(&place)).filter(|suspects| !suspects.is_empty())?;
+            let limit = (place.cause == Cause::Error).then_some(PAUSE_AFTER_ERRORS);
+            let retry = limit.map_or("restart the node to try it again".into(), |limit| {
+                format!("wait {} s for the next attempt", limit.as_secs())
+            });
+            let (cause, failures) = (place.cause, state.progress.failures);
+            state.progress.has_paused = true;
+            (
+                suspects,
+                limit,
+                format!("paused before {place}: {cause} there {failures} times; skip it, or {retry}"),
+            )
+        };
+        self.poison.send_replace(Some(Poison { state: PoisonState::Paused, slot, suspects, description }));
+        Some(Admission::Pause(limit))
+    }
+
+    /// Lets the machine try a repeated failure again.
+    pub(crate) fn end_pause(&self) {
+        lock(&self.state).pause_at = None;
+    }
+
+    /// Runs `apply` for the admitted run of `commands`. An error names where the machine failed.
+    pub(crate) fn apply(
+        self: &Arc<Self>,
+        commands: &[ApplyCommand],
+        apply: impl FnOnce() -> Result<(), (Cause, MachineError)>,
+    ) -> Result<(), MachineError> {
+        let is_recorded = |first: &ApplyCommand| first.slot <= self.recorded_upto;
+        if commands.first().is_some_and(is_recorded) || self.records_commands.load(Relaxed) {
+            self.record(Cause::Crash);
+        }
+        if let Err((cause, error)) = scope::with_tracker(self.clone(), apply) {
+            return Err(self.fail(commands, cause, error));
+        }
+        let mut state = lock(&self.state);
+        let Some((run, took)) = state.running.take() else { return Ok(()) };
+        state.reached = state.reached.max(run.last);
+        let is_outdated = state.progress.advance(run.last);
+        drop(state);
+        if took >= STALL {
+            tracing::warn!(group = %self.group, node = %self.node, "the stalled apply of {run} has returned");
+            self.poison.send_replace(None);
+        }
+        if is_outdated {
+            self.save_progress();
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn fail(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
+        // A machine may end a stall with an error, at a timeout of its own.
+        let has_stalled = lock(&self.state).running.is_some_and(|(_, took)| took >= STALL);
+        let Some(place) = self.record(if has_stalled { Cause::Stall } else { cause }) else { return error };
+        let mut state = lock(&self.state);
+        (state.running, state.reached) = (None, state.reached.max(place.first.previous()));
+        let error = MachineError(format!("{} (while applying {place})", error.0));
+        let suspects = commands.iter().filter(|it| place.covers(it.slot, it.id)).cloned().collect();
+        let (slot, description) = (place.first, error.to_string());
+        self.poison.send_replace(Some(Poison { state: PoisonState::Failed, slot, suspects, description }));
+        error
+    }
+
+    /// Stores where the machine is, in case it never gets further. `None` if no run is being applied.
+    fn record(&self, cause: Cause) -> Option<Attempt> {
+        let mut state = lock(&self.state);
+        let (run, _) = state.running?;
+        let [slot, node, incarnation, sequence] = self.executing.each_ref().map(|word| word.load(Relaxed));
+        let command = ProposalId { node: NodeId(node), incarnation: Incarnation(incarnation), sequence };
+        let attempt = match Slot(slot) {
+            Slot::ZERO => Attempt { cause, ..run },
+            slot => Attempt { first: slot, last: slot, command: Some(command), cause },
+        };
+        state.progress.attempt = Some(attempt);
+        drop(state);
+        self.save_progress();
+        Some(attempt)
+    }
+
+    /// Called by the watchdog after each `interval`. Returns whether a run has just been found stalled.
+    pub(crate) fn check_stall(&self, interval: Duration) -> bool {
+        let mut state = lock(&self.state);
+        let Some((_, took)) = &mut state.running else { return false };
+        *took += interval;
+        // Counting intervals rather than reading the clock ignores a suspension of the whole process.
+        if !(STALL..STALL + interval).contains(took) {
+            return false;
+        }
+        drop(state);
+        let Some(place) = self.record(Cause::Stall) else { return false };
+        let description = format!(
+            "the state machine has been applying {place} for more than {} s; if it never returns, restart \
+             the node until it pauses before the command, and skip it",
+            STALL.as_secs()
+        );
+        tracing::error!(group = %self.group, node = %self.node, "alarm: {description}");
+        let poison =
+            Poison { state: PoisonState::Stalled, slot: place.first, suspects: Vec::new(), description };
+        // The lock keeps the run from ending between the check and the report.
+        let state = lock(&self.state);
+        if state.running.is_some_and(|(_, took)| took >= STALL) {
+            self.poison.send_replace(Some(poison));
+        }
+        true
+    }
+
+    /// Notes that the machine is being restored from the snapshot at `upto`.
+    pub(crate) fn restoring(&self, upto: Slot) {
+        let mut state = lock(&self.state);
+        state.reached = upto;
+        state.progress.advance(upto);
+    }
+
+    /// Answers a request to skip a command. Blocks while it stores a promise.
+    pub(crate) fn vote(&self, Request { skip, is_binding, is_forced }: Request) -> Vote {
+        if self.store.is_none() {
+            return Vote::Unable("it has no snapshot store that keeps metadata".into());
+        }
+        let is_open = lock(&self.is_open);
+        let mut state = lock(&self.state);
+        if let Some(objection) = state.objection(skip) {
+            return objection;
+        }
+        let has_agreed = state.skips.decided.contains(&skip) || state.skips.promised.contains(&skip);
+        if skip.slot <= state.progress.applied && !is_forced && !has_agreed {
+            return Vote::AppliedEarlier;
+        }
+        if !is_binding {
+            return Vote::Confirmed;
+        }
+        state.skips.promise(skip);
+        let skips = state.skips.encode();
+        drop(state);
+        self.write(*is_open, Metadata::Skips, &skips)
+            .map_or_else(|why| Vote::Unable(why.to_string()), |()| Vote::Confirmed)
+    }
+
+    /// Stores the decisions that this replica lacks, and returns them. Blocks. Fails with the first decision
+    /// that it cannot follow, and the reason.
+    pub(crate) fn learn(&self, decided: &BTreeSet<Skip>) -> Result<Vec<Skip>, (Skip, Vote)> {
+        let is_open = lock(&self.is_open);
+        let mut state = lock(&self.state);
+        let new: Vec<Skip> = decided.difference(&state.skips.decided).copied().collect();
+        let Some(first) = new.first().copied() else { return Ok(new) };
+        if let Some(objection) = state.objection(first) {
+            return Err((first, objection));
+        }
+        // The machine must neither apply the commands, nor skip them before the decision is durable.
+        new.iter().for_each(|skip| state.skips.promise(*skip));
+        let mut skips = state.skips.clone();
+        drop(state);
+        new.iter().for_each(|skip| skips.decide(*skip));
+        let stored = self.write(*is_open, Metadata::Skips, &skips.encode());
+        stored.map_err(|why| (first, Vote::Unable(why.to_string())))?;
+        let mut state = lock(&self.state);
+        state.skips = skips;
+        for skip in &new {
+            state.progress.forgive(skip.slot);
+            state.pause_at.take_if(|place| place.first == skip.slot);
+        }
+        drop((state, is_open));
+        self.save_progress();
+        Ok(new)
+    }
+
+    pub(crate) fn decided(&self) -> BTreeSet<Skip> {
+        lock(&self.state).skips.decided.clone()
+    }
+
+    /// Whether the machine has advanced since the progress was stored.
+    pub(crate) fn is_progress_outdated(&self) -> bool {
+        let state = lock(&self.state);
+        self.store.is_some() && state.stored_applied != state.progress.applied
+    }
+
+    /// Blocks. Without this record the node only fails to notice a crash, so an error is not fatal.
+    pub(crate) fn save_progress(&self) {
+        let is_open = lock(&self.is_open);
+        let mut state = lock(&self.state);
+        state.stored_applied = state.progress.applied;
+        let progress = state.progress.encode();
+        drop(state);
+        if let Err(error) = self.write(*is_open, Metadata::Progress, &progress) {
+            tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the progress");
+        }
+    }
+
+    /// Stores the progress, and prevents all further writes. Blocks.
+    pub(crate) fn close(&self) {
+        if self.is_progress_outdated() {
+            self.save_progress();
+        }
+        *lock(&self.is_open) = false;
+    }
+
+    fn write(&self, is_open: bool, kind: Metadata, bytes: &[u8]) -> Result<(), SnapshotError> {
+        // Without a store, a replica can still follow decisions: its peers repeat them after a restart.
+        let Some(store) = &self.store else { return Ok(()) };
+        let store = is_open.then(|| store.upgrade()).flatten();
+        let metadata = store.as_deref().and_then(SnapshotStore::metadata);
+        let metadata = metadata.ok_or_else(|| SnapshotError::Stopped("its store is closed".into()))?;
+        store::call(|| metadata.write_metadata(self.group, kind, bytes))
+    }
+}
+
+impl scope::Tracker for Guard {
+    fn executing(&self, command: Option<&ApplyCommand>) {
+        let [slot, node, incarnation, sequence] = &self.executing;
+        if let Some(ApplyCommand { id, .. }) = command {
+            node.store(id.node.0, Relaxed);
+            incarnation.store(id.incarnation.0, Relaxed);
+            sequence.store(id.sequence, Relaxed);
+        }
+        slot.store(command.map_or(0, |command| command.slot.0), Relaxed);
+        if self.records_commands.load(Relaxed) {
+            self.record(Cause::Crash);
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Answers reads once their slot is applied. A query runs in one of three places:
+//!
+//! - *Parallel*: in a job, against a [`ParallelReader`](crate::ParallelReader): the machine's own, or one
+//!   over a frozen copy of its state if the query is declared slow.
+//! - *Serial*: in a job that has the machine to itself, if queries are [offloaded](super::offload) or declared
+//!   slow, or the machine is lent out. Batches of queries alternate with runs of commands, so neither starves
+//!   the other.
+//! - *Inline*: in the cycle, in all other cases.
+//!
+//! A read stays in [`Waiting`](super::waiting::Waiting) until it is answered.
+
+use std::{collections::BTreeSet, iter, mem, sync::Arc, vec, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{
+    context::{Budget, Context, MAX_READ_TIME},
+    io::{Answer, Caller, Io},
+    job::{Done, Job, JobKind, SerialReads},
+    machine::FrozenReader,
+    offload::Offload,
+    query::{Dispatched, Executed, Failure, Query, Read},
+    read_queue::{ParallelRead, ReadQueue, SharedReader},
+    waiting::{OpenRead, Waiter},
+};
+use crate::{
+    core::{Input, Rejection, Token},
+    types::Time,
+};
+
+/// The maximum number of reads in one serial batch.
+const MAX_BATCH_READS: usize = 64;
+
+/// The reads that run in jobs or wait for one.
+pub(super) struct Reads {
+    offload: Offload,
+    parallel: Arc<ReadQueue>,
+    /// The number of unfinished jobs that take reads from `parallel`.
+    parallel_jobs: usize,
+    /// Tokens are assigned in increasing order, so this is a FIFO queue.
+    serial: BTreeSet<Token>,
+    /// The reads that jobs have or may take, including those in `parallel`.
+    dispatched: BTreeSet<Token>,
+    /// The running reads whose deadline has passed.
+    overdue: BTreeSet<Token>,
+    /// An empty buffer, reused so that a single inline query allocates nothing.
+    spare_answers: Vec<Bytes>,
+}
+
+impl Reads {
+    pub(super) fn new(offload: Offload) -> Self {
+        Self {
+            offload,
+            parallel: Arc::default(),
+            parallel_jobs: 0,
+            serial: BTreeSet::new(),
+            dispatched: BTreeSet::new(),
+            overdue: BTreeSet::new(),
+            spare_answers: Vec::new(),
+        }
+    }
+
+    /// Whether a job may be reading the machine's state without holding the machine.
+    pub(super) const fn uses_state(&self) -> bool {
+        self.parallel_jobs > 0
+    }
+
+    /// Opens a read, and asks the replica for the slot that must be applied first.
+    pub(super) fn open<I: Io>(
+        cx: &mut Context<'_, I>,
+        caller: I::Caller,
+        read: Read,
+        query: Query,
+        deadline: Time,
+    ) {
+        let open = OpenRead { query, deadline, slot: None, lease: None };
+        let token = cx.waiting.add(Waiter { caller, read: Some(open) }, Some(deadline));
+        match read {
+            Read::Linearizable => cx.step(Input::Read { token }),
+            Read::Lease => cx.step(Input::ReadByLease { token }),
+            Read::Stale { at_least } => cx.waiting.note_read_slot(token, at_least, None),
+        }
+    }
+
+    /// Answers or dispatches the reads whose slot is applied.
+    pub(super) fn answer<I: Io>(&mut self, cx: &mut Context<'_, I>, budget: &mut Budget) {
+        if cx.machine.restoring().is_some() {
+            return;
+        }
+        // The state does not change during this call, so one frozen copy serves all slow reads.
+        let frozen = FrozenReader::new();
+        while let Some((token, caller, query)) = cx.waiting.next_read(cx.machine.applied()) {
+            // A query can be arbitrarily expensive, and a long cycle would delay heartbeats.
+            if !budget.may_read() {
+                cx.is_busy = true;
+                break;
+            }
+            let mut answers = mem::take(&mut self.spare_answers);
+            if matches!(query, Query::Barrier) || caller.is_abandoned() {
+                budget.clock = complete(cx, token, Ok(&mut answers));
+            } else if let Err(failure) = cx.machine.check_trusted() {
+                budget.clock = complete(cx, token, Err(failure));
+            } else if !query.is_inspection()
+                && let Some(reader) = cx.machine.reader_for(query.all())
+            {
+                cx.waiting.dequeue_read(token);
+                self.queue_parallel(cx, token, reader);
+            } else if cx.machine.declares_slow_query(query.all()) {
+                let reader = cx.machine.frozen_reader_for(query.all(), &frozen);
+                cx.waiting.dequeue_read(token);
+                match reader {
+                    Some(reader) => self.queue_parallel(cx, token, reader),
+                    None => _ = self.serial.insert(token),
+                }
+            } else if !self.offload.is_on(budget.clock)
+                && let Some(machine) = cx.machine.get()
+            {
+                let result = query.run(machine, &mut answers);
+                let now = complete(cx, token, result.map(|()| &mut answers));
+                self.offload.note(now.since(budget.clock), now);
+                budget.clock = now;
+            } else {
+                cx.waiting.dequeue_read(token);
+                self.serial.insert(token);
+            }
+            answers.clear();
+            self.spare_answers = answers;
+        }
+        if !self.serial.is_empty() {
+            self.freeze_for_slow_reads(cx, &frozen);
+        }
+        self.start_parallel(cx);
+        self.start_serial(cx);
+    }
+
+    /// Moves slow reads from the serial queue to a frozen copy of the state, if the machine can make one.
+    /// These arrived while the machine was lent out, so it could not declare them slow then.
+    fn freeze_for_slow_reads<I: Io>(&mut self, cx: &mut Context<'_, I>, frozen: &FrozenReader) {
+        if cx.machine.get().is_none() {
+            return;
+        }
+        // The next serial batch can take only this many reads, so the others are examined later.
+        let mut kept = 0;
+        let mut moved = Vec::new();
+        for &token in &self.serial {
+            if let Some(query) = cx.waiting.query(token)
+                && cx.machine.declares_slow_query(query.all())
+                && let Some(reader) = cx.machine.frozen_reader_for(query.all(), frozen)
+            {
+                moved.push((token, reader));
+            } else {
+                kept += 1;
+                if kept == MAX_BATCH_READS {
+                    break;
+                }
+            }
+        }
+        for (token, reader) in moved {
+            self.serial.remove(&token);
+            self.queue_parallel(cx, token, reader);
+        }
+    }
+
+    fn queue_parallel<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token, reader: SharedReader) {
+        if let Some(read) = self.dispatch(cx, token) {
+            self.parallel.push(ParallelRead { read, reader });
+        }
+    }
+
+    fn start_parallel<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        while !self.dispatched.is_empty()
+            && !cx.machine.steps.is_restore_next()
+            && let Some(first) = self.parallel.take()
+        {
+            if self.forget_if_abandoned(cx, first.read.token) {
+                self.parallel.skip();
+                continue;
+            }
+            self.parallel_jobs += 1;
+            let queue = self.parallel.clone();
+            cx.io.spawn(Job::new(JobKind::ParallelReads, move |runner| {
+                let clock = runner.clock;
+                let finished = |executed| runner.report(Done::ParallelRead { executed, is_last: false });
+                let executed = queue.run(first, clock, finished);
+                runner.report(Done::ParallelRead { executed, is_last: true });
+            }));
+        }
+    }
+
+    fn start_serial<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if self.serial.is_empty() {
+            return;
+        }
+        let Some(machine) = cx.machine.lend_for_reads() else { return };
+        let tokens: Vec<_> = iter::from_fn(|| self.serial.pop_first()).take(MAX_BATCH_READS).collect();
+        let reads: Vec<_> = tokens.into_iter().filter_map(|token| self.dispatch(cx, token)).collect();
+        let is_declared_slow = reads.iter().any(|read| machine.declares_slow_query(read.query.all()));
+        if is_declared_slow {
+            cx.waiting.pause_timeouts(cx.now);
+        }
+        cx.io.spawn(Job::new(JobKind::SerialReads, move |runner| {
+            let began = runner.now();
+            let (mut executed, mut postponed) = (vec![], vec![]);
+            for read in reads {
+                if executed.is_empty() || runner.now().since(began) <= MAX_READ_TIME {
+                    executed.push(read.on_machine(&*machine));
+                } else {
+                    postponed.push(read.token);
+                }
+            }
+            let took = (!is_declared_slow).then(|| runner.now().since(began));
+            runner.report(Done::SerialReads(SerialReads { machine, executed, postponed, took }));
+        }));
+    }
+
+    /// Ends a read if its caller has gone, and returns whether it did.
+    fn forget_if_abandoned<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token) -> bool {
+        let is_abandoned = cx.waiting.caller(token).is_none_or(Caller::is_abandoned);
+        if is_abandoned {
+            self.dispatched.remove(&token);
+            cx.answer(token, Answer::Abandoned);
+        }
+        is_abandoned
+    }
+
+    /// Copies a read for a job. `None` if its caller has gone.
+    fn dispatch<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token) -> Option<Dispatched> {
+        if self.forget_if_abandoned(cx, token) {
+            return None;
+        }
+        let query = cx.waiting.query(token)?;
+        self.dispatched.insert(token);
+        Some(Dispatched { token, query: query.clone() })
+    }
+
+    /// Answers a parallel read. Its job has ended too if `is_last`.
+    pub(super) fn parallel_done<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        executed: Executed,
+        is_last: bool,
+    ) {
+        self.parallel_jobs -= usize::from(is_last);
+        self.executed(cx, executed);
+    }
+
+    /// Reclaims the machine from a serial batch, answers its reads, and requeues those that it had no time
+    /// for.
+    pub(super) fn serial_done<I: Io>(&mut self, cx: &mut Context<'_, I>, batch: SerialReads) {
+        cx.waiting.resume_timeouts(cx.now);
+        cx.machine.reclaim_from_reads(batch.machine);
+        if let Some(took) = batch.took {
+            self.offload.note(took, cx.now);
+        }
+        for executed in batch.executed {
+            self.executed(cx, executed);
+        }
+        for token in batch.postponed {
+            self.dispatched.remove(&token);
+            self.serial.insert(token);
+            if self.overdue.remove(&token) {
+                self.expire(cx, token);
+            }
+        }
+    }
+
+    fn executed<I: Io>(&mut self, cx: &mut Context<'_, I>, Executed { token, answers }: Executed) {
+        self.dispatched.remove(&token);
+        self.overdue.remove(&token);
+        match answers {
+            Ok(mut answers) => complete(cx, token, Ok(&mut answers)),
+            Err(failure) => complete(cx, token, Err(failure)),
+        };
+    }
+
+    /// Dispatches the queued reads again, because a restored machine may have a different reader, or none.
+    pub(super) fn requeue<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        for token in self.parallel.drain() {
+            self.dispatched.remove(&token);
+            cx.waiting.enqueue_read(token);
+        }
+    }
+
+    /// Expires a read whose slot is known and whose deadline has passed. A query that has started is left to
+    /// finish.
+    pub(super) fn expire<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token) {
+        if self.dispatched.contains(&token) && !self.parallel.remove(token) {
+            self.overdue.insert(token);
+        } else {
+            self.dispatched.remove(&token);
+            self.serial.remove(&token);
+            cx.reject(token, Rejection::Expired);
+        }
+    }
+}
+
+/// Sends a read its result, and returns the current time. If the read relied on a lease that has ended since,
+/// it is repeated through a quorum instead.
+fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Vec<Bytes>, Failure>) -> Time {
+    let now = cx.io.clock();
+    let Some(Waiter { caller, read: Some(OpenRead { query, deadline, lease, .. }) }) =
+        cx.waiting.remove(token)
+    else {
+        return now;
+    };
+    let holds = |ballot| cx.replica.lease().is_some_and(|(held, until)| held == ballot && now < until);
+    if lease.is_none_or(holds) || caller.is_abandoned() {
+        let (applied, by_lease) = (cx.machine.applied(), lease.is_some());
+        cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
+    } else {
+        Reads::open(cx, caller, Read::Linearizable, query, deadline);
+    }
+    now
+}

@@ -1,0 +1,147 @@
+//! A run of chosen entries. Violations of the contract of [`StateMachine::apply`] are detected here.
+
+use std::{boxed::Box, format, mem, sync::Arc, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{any_machine::AnyMachine, poison::Guard, unwind::caught};
+use crate::{
+    core::{ChosenEntry, Token},
+    poison::{Cause, scope},
+    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    types::{Slot, Time},
+};
+
+/// The number of commands at which a run is full. Entries are never split. A large backlog becomes several
+/// runs, so that other work can happen between them.
+const RUN_COMMANDS: usize = 256;
+
+/// The memory overhead of a pending command, excluding its payload.
+pub(super) const COMMAND_BYTES: usize = size_of::<ApplyCommand>() + size_of::<Option<Token>>();
+
+/// Chosen entries that are applied together.
+#[derive(Default)]
+pub(crate) struct Run {
+    /// After the run the machine has applied all slots up to this one.
+    pub(crate) upto: Slot,
+    pub(crate) commands: Vec<ApplyCommand>,
+    /// For each command, its proposal's token if it was proposed on this node.
+    pub(super) tokens: Vec<Option<Token>>,
+    /// One for each command, once it is applied.
+    pub(crate) replies: Vec<Bytes>,
+    /// The machine predicted that the run may be slow, so its duration says nothing about other runs.
+    pub(super) is_declared_slow: bool,
+    /// The commands that were removed because the group has skipped them.
+    skipped: Vec<ApplyCommand>,
+    bytes: usize,
+}
+
+/// An applied run and the returned machine, or the machine's error.
+pub(crate) struct Applied {
+    pub(super) machine: Result<Box<dyn AnyMachine>, MachineError>,
+    pub(super) run: Run,
+    pub(super) began: Time,
+}
+
+impl Run {
+    pub(super) const fn is_full(&self) -> bool {
+        self.commands.len() >= RUN_COMMANDS
+    }
+
+    /// The memory that the commands take.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Appends an entry, and returns by how many bytes the run has grown.
+    pub(super) fn push(&mut self, entry: ChosenEntry) -> usize {
+        let before = self.bytes;
+        self.upto = entry.slot;
+        for chosen in entry.commands {
+            self.bytes += COMMAND_BYTES + chosen.command.payload.len();
+            self.tokens.push(chosen.token);
+            self.commands.push(ApplyCommand {
+                slot: entry.slot,
+                ballot: entry.ballot,
+                id: chosen.command.id,
+                payload: chosen.command.payload,
+            });
+        }
+        self.bytes - before
+    }
+
+    /// Empties a finished run, but keeps its allocations.
+    pub(super) fn clear(&mut self) {
+        self.commands.clear();
+        self.tokens.clear();
+        self.replies.clear();
+        self.bytes = 0;
+    }
+
+    /// Removes and returns the part of the run after slot `upto`.
+    pub(super) fn split_after(&mut self, upto: Slot) -> Self {
+        let at = self.commands.partition_point(|command| command.slot <= upto);
+        let (commands, tokens) = (self.commands.split_off(at), self.tokens.split_off(at));
+        let bytes = commands.iter().map(|command| COMMAND_BYTES + command.payload.len()).sum();
+        self.bytes -= bytes;
+        Self { upto: mem::replace(&mut self.upto, upto), commands, tokens, bytes, ..Self::default() }
+    }
+
+    /// Removes the `skipped` commands, and returns the tokens of those that were proposed on this node.
+    pub(super) fn skip(&mut self, skipped: Vec<ApplyCommand>) -> Vec<Token> {
+        let mut tokens = Vec::new();
+        while let Some(at) = self.commands.iter().position(|command| skipped.contains(command)) {
+            self.commands.remove(at);
+            tokens.extend(self.tokens.remove(at));
+        }
+        self.skipped = skipped;
+        tokens
+    }
+
+    /// Applies the run, which `guard` has admitted. A machine that fails is dropped, because it must not be
+    /// called again.
+    pub(super) fn apply(
+        mut self,
+        mut machine: Box<dyn AnyMachine>,
+        guard: &Arc<Guard>,
+        began: Time,
+    ) -> Applied {
+        let chosen = Chosen { upto: self.upto, commands: &self.commands };
+        let mut apply = || apply_checked(&mut *machine, chosen, &mut self.replies);
+        let applied = guard.apply(chosen.commands, || {
+            if self.skipped.is_empty() {
+                apply()
+            } else {
+                scope::with_skipped(mem::take(&mut self.skipped), apply)
+            }
+        });
+        let machine = match applied {
+            Ok(()) => Ok(machine),
+            Err(error) => {
+                let _ = caught("dropping the state machine panicked", || drop(machine));
+                Err(error)
+            }
+        };
+        Applied { machine, run: self, began }
+    }
+}
+
+fn apply_checked(
+    machine: &mut dyn StateMachine,
+    chosen: Chosen<'_>,
+    replies: &mut Vec<Bytes>,
+) -> Result<(), (Cause, MachineError)> {
+    replies.reserve(chosen.commands.len());
+    let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
+    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why)))?;
+    let applied = applied.map_err(|error| (Cause::Error, error))?;
+    let (replies, commands, upto) = (replies.len(), chosen.commands.len(), chosen.upto);
+    let breach = if replies != commands {
+        format!("apply pushed {replies} replies for {commands} commands; it must push exactly one for each")
+    } else if applied != upto {
+        format!("applied() is {applied} after a run up to slot {upto}; it must be that slot")
+    } else {
+        return Ok(());
+    };
+    Err((Cause::Error, MachineError(breach)))
+}

@@ -1,0 +1,355 @@
+//! Takes, transfers and installs a group's snapshots and checkpoints.
+//!
+//! Every call of the snapshot store is a job. During a restore, applying and reading wait, but the replica
+//! keeps voting and answering heartbeats.
+
+use std::{
+    boxed::Box,
+    collections::VecDeque,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use super::{
+    any_machine::AnyMachine,
+    context::{Context, End},
+    io::{Answer, Io},
+    job::{ChunkRequest, Done, Job, JobKind, Saved},
+    store::{self, Cancel, CancelOnDrop},
+};
+use crate::{
+    core::{Input, Token},
+    snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
+    state_machine::SnapshotSource,
+    types::Slot,
+};
+
+/// Sets how many bytes must be logged after a snapshot of this size before the next one is taken. Requiring
+/// half the snapshot's size limits snapshot writes to twice the volume of user writes.
+fn set_gap<I: Io>(cx: &mut Context<'_, I>, bytes: u64) {
+    let is_small = bytes <= cx.group.settings.small_snapshot_bytes;
+    cx.step(Input::SnapshotGap(if is_small { 0 } else { bytes / 2 }));
+}
+
+/// A group's snapshot activity.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    uses_checkpoints: bool,
+    /// The number of bytes that the last checkpoint was expected to write to the machine's database.
+    database_bytes: u64,
+    /// Why snapshots are disabled.
+    off: Option<String>,
+    /// Why the last snapshot could not be read back.
+    unreadable: Option<String>,
+    /// The slot of the newest durable snapshot.
+    newest: Slot,
+    /// Requests for a snapshot at or after the given slot.
+    wanted: Vec<(Slot, Token)>,
+    /// Received chunks with their snapshot's slot and their offset. They are stored one at a time.
+    to_store: VecDeque<(Slot, u64, Chunk)>,
+    is_storing: bool,
+    /// Ends running saves and restores with the host.
+    cancel: CancelOnDrop,
+}
+
+impl Snapshots {
+    pub(super) fn new(newest: Slot, uses_checkpoints: bool) -> Self {
+        Self { uses_checkpoints, newest, ..Self::default() }
+    }
+
+    /// Why no snapshot is available for trimming the log.
+    pub(super) fn blocker(&self) -> Option<String> {
+        self.off.clone().or_else(|| self.unreadable.clone())
+    }
+
+    /// Handles a request for a snapshot that includes everything applied so far.
+    pub(super) fn want<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token) {
+        if let Some(error) = self.obstacle(cx) {
+            return cx.answer(token, Answer::Saved(Err(error)));
+        }
+        self.wanted.push((cx.machine.applied(), token));
+        self.answer_wanted(cx);
+    }
+
+    /// Why a snapshot cannot be requested now.
+    fn obstacle<I: Io>(&self, cx: &Context<'_, I>) -> Option<SnapshotError> {
+        if !cx.group.settings.replica.snapshots {
+            let why = "the node has no snapshot store; give it one with Node::builder(..).snapshots(..)";
+            return Some(SnapshotError::Off(why.into()));
+        }
+        if let Some(why) = self.off.clone() {
+            return Some(SnapshotError::Off(why));
+        }
+        if let Some(why) = cx.pause_reason() {
+            return Some(SnapshotError::Stopped(why));
+        }
+        // The machine may persist its own state, at a slot that log replay has not reached yet.
+        let upto = cx.machine.applied();
+        let is_ahead = cx.machine.get().is_some() && cx.replica.status(cx.now).applied < upto;
+        is_ahead.then_some(SnapshotError::Unready { upto })
+    }
+
+    /// Answers the requests that the newest snapshot satisfies, and asks for another snapshot if any remain.
+    fn answer_wanted<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        let newest = self.newest;
+        for (_, token) in self.wanted.extract_if(.., |(at_least, _)| *at_least <= newest) {
+            cx.answer(token, Answer::Saved(Ok(newest)));
+        }
+        if !self.wanted.is_empty() {
+            cx.step(Input::TakeSnapshot);
+        }
+    }
+
+    pub(super) fn refuse_wanted<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &SnapshotError) {
+        for (_, token) in self.wanted.drain(..) {
+            cx.answer(token, Answer::Saved(Err(error.clone())));
+        }
+    }
+
+    /// Freezes the machine, which should be at the header's slot, and saves that state in a job.
+    pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, header: SnapshotHeader) {
+        let upto = header.upto;
+        let source = match self.freeze(cx, upto) {
+            Ok(source) => source,
+            Err(error @ SnapshotError::Source(_)) => return self.save_failed(cx, upto, &error),
+            Err(error) => return self.give_up(cx, upto, &error),
+        };
+        let (cancel, began) = (Cancel::clone(&self.cancel), cx.io.clock());
+        let is_checkpoint = cx.replica.wants_checkpoint();
+        let kind = if is_checkpoint { JobKind::SaveCheckpoint(upto) } else { JobKind::SaveSnapshot(upto) };
+        cx.io.spawn(Job::new(kind, move |runner| {
+            let save = if is_checkpoint { store::save_checkpoint } else { store::save };
+            let bytes = runner.store().and_then(|store| save(store, &header, source, cancel));
+            runner.report(Done::Saved(Saved { upto, is_checkpoint, began, bytes }));
+        }));
+    }
+
+    fn freeze<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+    ) -> Result<Box<dyn SnapshotSource>, SnapshotError> {
+        if let Some(why) = &self.off {
+            return Err(SnapshotError::Off(why.clone()));
+        }
+        let is_at_slot = cx.machine.is_at(upto);
+        let Some(machine) = cx.machine.get_mut().filter(|_| is_at_slot) else {
+            // The machine, or part of it, started ahead of the log.
+            return Err(SnapshotError::Unready { upto });
+        };
+        if self.uses_checkpoints {
+            // A database may be busy only briefly, so a failure does not disable snapshots.
+            self.database_bytes = machine.checkpoint_bytes();
+            let own = cx.group.provenance();
+            let is_checkpoint = cx.replica.wants_checkpoint();
+            let source = if is_checkpoint { machine.try_checkpoint(own) } else { machine.try_snapshot() };
+            return source.map_err(SnapshotError::Source);
+        }
+        machine.try_snapshot().map_err(|why| {
+            log!(
+                warn,
+                cx,
+                why,
+                "the state machine cannot take snapshots; they are now disabled for the group, and its log \
+                 will grow"
+            );
+            cx.group.metrics.snapshot_failures.increment();
+            self.off = Some(why.clone());
+            SnapshotError::Off(why)
+        })
+    }
+
+    pub(super) fn saved<I: Io>(&mut self, cx: &mut Context<'_, I>, saved: Saved) {
+        let Saved { upto, is_checkpoint, began, bytes } = saved;
+        let bytes = match bytes {
+            Ok(bytes) => bytes,
+            Err(error) => return self.save_failed(cx, upto, &error),
+        };
+        let took = cx.now.since(began);
+        let millis = took.as_millis() as u64;
+        if is_checkpoint {
+            log!(info, cx, %upto, bytes, millis, "checkpoint saved");
+            set_gap(cx, bytes.saturating_add(self.database_bytes));
+            cx.replica.checkpoint_taken(cx.now, upto);
+        } else {
+            cx.group.metrics.snapshot_save_duration.record(took);
+            log!(info, cx, %upto, bytes, millis, "snapshot saved");
+            if !self.uses_checkpoints {
+                set_gap(cx, bytes);
+            }
+            cx.step(Input::SnapshotTaken { upto });
+        }
+        self.newest = self.newest.max(upto);
+        self.unreadable = None;
+        self.answer_wanted(cx);
+    }
+
+    fn save_failed<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot, error: &SnapshotError) {
+        self.note_failure(cx, upto, error, "a snapshot could not be saved");
+        if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
+            // Trimming the log would lose the state. Keep trying, since a later state may be saved correctly.
+            cx.group.metrics.alarms.increment();
+            log!(
+                error, cx, %upto, %error,
+                "alarm: the state machine's snapshot is unusable, so the log cannot be trimmed"
+            );
+            self.unreadable = Some(error.to_string());
+        }
+        self.give_up(cx, upto, error);
+    }
+
+    fn give_up<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot, error: &SnapshotError) {
+        cx.step(Input::SnapshotFailed { upto });
+        self.refuse_wanted(cx, error);
+    }
+
+    fn note_failure<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+        error: &SnapshotError,
+        what: &str,
+    ) {
+        cx.group.metrics.snapshot_failures.increment();
+        log!(warn, cx, %upto, %error, "{what}");
+        if matches!(error, SnapshotError::Poisoned(_)) && self.off.is_none() {
+            // A poisoned store rejects all further snapshots.
+            let why = format!("{error}; restart the node");
+            self.off = Some(why.clone());
+            cx.step(Input::SnapshotsOff);
+            self.refuse_wanted(cx, &SnapshotError::Off(why));
+        }
+    }
+
+    /// Deletes the full snapshots that are no longer needed for transfers to peers. If that fails, the next
+    /// deletion or the next start removes them.
+    pub(super) fn remove_obsolete<I: Io>(cx: &mut Context<'_, I>) {
+        let Some(upto) = cx.replica.take_obsolete_snapshots() else { return };
+        let (group, node) = (cx.group.id, cx.group.identity.node);
+        cx.io.spawn(Job::new(JobKind::RemoveSnapshots, move |runner| {
+            let removed = runner.with_store(|store| {
+                store.checkpoints().map_or(Ok(()), |checkpoints| checkpoints.remove_snapshots(group, upto))
+            });
+            if let Err(error) = removed {
+                tracing::warn!(%group, %node, %upto, %error, "an obsolete snapshot could not be deleted");
+            }
+        }));
+    }
+
+    pub(super) fn load_chunk<I: Io>(cx: &mut Context<'_, I>, request: ChunkRequest) {
+        let group = cx.group.id;
+        cx.io.spawn(Job::new(JobKind::LoadChunk, move |runner| {
+            let ChunkRequest { upto, offset, max_bytes, .. } = request;
+            let chunk = runner.with_store(|store| store.read_chunk(group, upto, offset, max_bytes));
+            runner.report(Done::ChunkLoaded { request, chunk });
+        }));
+    }
+
+    pub(super) fn chunk_loaded<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        request: ChunkRequest,
+        chunk: Result<Chunk, SnapshotError>,
+    ) {
+        let ChunkRequest { to, upto, offset, .. } = request;
+        let Chunk { total, data } = chunk.unwrap_or_else(|error| {
+            // A missing snapshot may have been replaced by a newer one, which the peer then requests.
+            if !matches!(error, SnapshotError::Missing { .. }) {
+                self.note_failure(cx, upto, &error, "a snapshot cannot be read for a peer");
+            }
+            Chunk::default()
+        });
+        cx.group.metrics.snapshot_sent_bytes.add(data.len() as u64);
+        cx.step(Input::ChunkLoaded { to, upto, total, offset, data });
+    }
+
+    pub(super) fn store_chunk<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+        offset: u64,
+        chunk: Chunk,
+    ) {
+        cx.group.metrics.snapshot_received_bytes.add(chunk.data.len() as u64);
+        self.to_store.push_back((upto, offset, chunk));
+        self.store_next_chunk(cx);
+    }
+
+    fn store_next_chunk<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if !self.is_storing
+            && let Some((upto, offset, chunk)) = self.to_store.pop_front()
+        {
+            self.is_storing = true;
+            let group = cx.group.id;
+            cx.io.spawn(Job::new(JobKind::StoreChunk, move |runner| {
+                let stored = runner.with_store(|store| store.store_chunk(group, upto, offset, chunk));
+                runner.report(Done::ChunkStored { upto, stored });
+            }));
+        }
+    }
+
+    pub(super) fn chunk_stored<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+        stored: Result<Received, SnapshotError>,
+    ) {
+        self.is_storing = false;
+        if !matches!(stored, Ok(Received::UpTo(_))) {
+            // The snapshot's remaining chunks are no longer needed.
+            self.to_store.retain(|(of, ..)| *of != upto);
+        }
+        let input = match stored {
+            Ok(Received::UpTo(next_offset)) => Input::ChunkStored { upto, next_offset },
+            Ok(Received::Whole(header)) => {
+                log!(info, cx, %upto, "received a peer's snapshot");
+                self.newest = self.newest.max(upto);
+                Input::SnapshotReceived(*header)
+            }
+            Err(error) => {
+                self.note_failure(cx, upto, &error, "a peer's snapshot could not be stored");
+                Input::SnapshotFailed { upto }
+            }
+        };
+        cx.step(input);
+        self.answer_wanted(cx);
+        self.store_next_chunk(cx);
+    }
+
+    /// Restores the machine in a job, unless it is already past `upto`. No job may be reading its state.
+    pub(super) fn restore<I: Io>(&self, cx: &mut Context<'_, I>, upto: Slot) {
+        let Some(machine) = cx.machine.lend_for_restore(upto, cx.io.clock()) else { return };
+        log!(info, cx, %upto, "restoring the state machine from a snapshot");
+        cx.group.guard.restoring(upto);
+        let (own, cancel) = (cx.group.provenance(), Cancel::clone(&self.cancel));
+        cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
+            let store = runner.store().map_err(|error| error.to_string());
+            let machine = store.and_then(|store| store::restore(store, own, upto, machine, cancel));
+            runner.report(Done::Restored { upto, machine });
+        }));
+    }
+
+    pub(super) fn restored<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+        machine: Result<Box<dyn AnyMachine>, String>,
+    ) -> Result<(), End> {
+        let machine = machine.map_err(|why| {
+            End::Halted(format!(
+                "the state machine could not be restored from the snapshot at slot {upto}: {why}"
+            ))
+        })?;
+        if let Some((_, began)) = cx.machine.restoring() {
+            let took = cx.now.since(began);
+            cx.group.metrics.snapshot_install_duration.record(took);
+            log!(info, cx, %upto, millis = took.as_millis() as u64, "the state machine is restored");
+        }
+        cx.io.restored(upto, &*machine);
+        cx.machine.reclaim(machine, upto);
+        cx.group.metrics.applied_index.set(upto.0);
+        self.answer_wanted(cx);
+        Ok(())
+    }
+}

@@ -1,0 +1,276 @@
+//! A group's pending requests and their deadlines.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, BinaryHeap, HashMap},
+    hash::{BuildHasherDefault, Hasher},
+    time::Duration,
+    vec::Vec,
+};
+
+use super::query::Query;
+use crate::{
+    core::Token,
+    types::{Ballot, Slot, Time},
+};
+
+/// The longest pause of the timeouts, so that requests to a hung machine still fail.
+const MAX_PAUSE: Duration = Duration::from_mins(1);
+
+pub(super) struct Waiter<C> {
+    pub(super) caller: C,
+    /// `None` unless the request is a read.
+    pub(super) read: Option<OpenRead>,
+}
+
+impl<C> Waiter<C> {
+    pub(super) const fn of(caller: C) -> Self {
+        Self { caller, read: None }
+    }
+}
+
+pub(super) struct OpenRead {
+    pub(super) query: Query,
+    pub(super) deadline: Time,
+    /// The slot that must be applied first, once it is known.
+    pub(super) slot: Option<Slot>,
+    /// The ballot whose lease must still hold after the query has run.
+    pub(super) lease: Option<Ballot>,
+}
+
+/// All waiters, by token. Tokens ascend, as the replica requires.
+pub(super) struct Waiting<C> {
+    last: u64,
+    waiters: HashMap<Token, Waiter<C>, BuildHasherDefault<TokenHasher>>,
+    /// The reads whose slot is known, ordered by slot.
+    reads: BTreeSet<(Slot, Token)>,
+    /// Each deadline minus `paused_for` at the time it was added, so that a pause postpones all at once.
+    deadlines: BinaryHeap<Reverse<(Time, Token)>>,
+    /// The total length of all finished pauses.
+    paused_for: Duration,
+    paused_since: Option<Time>,
+}
+
+/// Tokens are generated locally, so a multiplicative hash is sufficient.
+#[derive(Default)]
+struct TokenHasher(u64);
+
+impl Hasher for TokenHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
+    }
+}
+
+impl<C> Default for Waiting<C> {
+    fn default() -> Self {
+        Self {
+            last: 0,
+            waiters: HashMap::default(),
+            reads: BTreeSet::new(),
+            deadlines: BinaryHeap::new(),
+            paused_for: Duration::ZERO,
+            paused_since: None,
+        }
+    }
+}
+
+impl<C> Waiting<C> {
+    /// A token without a waiter, for the host's own requests.
+    pub(super) const fn next_token(&mut self) -> Token {
+        self.last += 1;
+        Token(self.last)
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, waiter: Waiter<C>, deadline: Option<Time>) -> Token {
+        let token = self.next_token();
+        self.waiters.insert(token, waiter);
+        if let Some(deadline) = deadline {
+            let deadline = Time::at(deadline.since_origin().saturating_sub(self.paused_for));
+            self.deadlines.push(Reverse((deadline, token)));
+            self.prune_deadlines();
+        }
+        token
+    }
+
+    pub(super) fn caller(&self, token: Token) -> Option<&C> {
+        self.waiters.get(&token).map(|waiter| &waiter.caller)
+    }
+
+    /// `None` unless the token belongs to an open read.
+    pub(super) fn query(&self, token: Token) -> Option<&Query> {
+        self.open_read(token).map(|read| &read.query)
+    }
+
+    fn open_read(&self, token: Token) -> Option<&OpenRead> {
+        self.waiters.get(&token)?.read.as_ref()
+    }
+
+    /// Queues the read to run once `slot` is applied. `lease` is the ballot of the lease that it relies on.
+    pub(super) fn note_read_slot(&mut self, token: Token, slot: Slot, lease: Option<Ballot>) {
+        if let Some(Waiter { read: Some(read), .. }) = self.waiters.get_mut(&token) {
+            (read.slot, read.lease) = (Some(slot), lease);
+            self.reads.insert((slot, token));
+        }
+    }
+
+    /// The first queued read that may be answered when this slot is applied.
+    pub(super) fn next_read(&self, applied: Slot) -> Option<(Token, &C, &Query)> {
+        let (_, token) = self.reads.first().filter(|(slot, _)| *slot <= applied)?;
+        let Waiter { caller, read } = self.waiters.get(token)?;
+        Some((*token, caller, &read.as_ref()?.query))
+    }
+
+    /// Hides a read from [`next_read`](Self::next_read). It stays open.
+    pub(super) fn dequeue_read(&mut self, token: Token) {
+        if let Some(slot) = self.read_slot(token) {
+            self.reads.remove(&(slot, token));
+        }
+    }
+
+    /// Undoes [`dequeue_read`](Self::dequeue_read).
+    pub(super) fn enqueue_read(&mut self, token: Token) {
+        if let Some(slot) = self.read_slot(token) {
+            self.reads.insert((slot, token));
+        }
+    }
+
+    /// The slot that a read waits for, once it is known.
+    pub(super) fn read_slot(&self, token: Token) -> Option<Slot> {
+        self.open_read(token)?.slot
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, token: Token) -> Option<Waiter<C>> {
+        let waiter = self.waiters.remove(&token)?;
+        if let Some(OpenRead { slot: Some(slot), .. }) = waiter.read {
+            self.reads.remove(&(slot, token));
+        }
+        Some(waiter)
+    }
+
+    /// All tokens, in arrival order.
+    pub(super) fn tokens(&self) -> Vec<Token> {
+        let mut tokens: Vec<_> = self.waiters.keys().copied().collect();
+        tokens.sort_unstable();
+        tokens
+    }
+
+    /// The reads that still wait for their read index.
+    pub(super) fn reads_without_slot(&self) -> Vec<Token> {
+        let has_no_slot = |token: &Token| self.open_read(*token).is_some_and(|read| read.slot.is_none());
+        self.tokens().into_iter().filter(has_no_slot).collect()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        let delay = self.paused_for + self.paused_since.map_or(Duration::ZERO, |_| MAX_PAUSE);
+        self.deadlines.peek().map(|Reverse((deadline, _))| deadline.plus(delay))
+    }
+
+    /// Stops all timeouts until [`resume_timeouts`](Self::resume_timeouts), or for `MAX_PAUSE`.
+    pub(super) const fn pause_timeouts(&mut self, now: Time) {
+        self.paused_since = Some(now);
+    }
+
+    pub(super) fn resume_timeouts(&mut self, now: Time) {
+        if let Some(since) = self.paused_since.take() {
+            self.paused_for += now.since(since).min(MAX_PAUSE);
+        }
+    }
+
+    /// Returns a waiter whose deadline has passed. Each is returned only once.
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<Token> {
+        while self.next_deadline().is_some_and(|deadline| deadline <= now) {
+            let Reverse((_, token)) = self.deadlines.pop()?;
+            if self.waiters.contains_key(&token) {
+                return Some(token);
+            }
+        }
+        None
+    }
+
+    /// Removes the deadlines of answered requests, in amortized constant time. Requests mostly complete in
+    /// deadline order.
+    fn prune_deadlines(&mut self) {
+        let is_answered = |Reverse((_, token)): &Reverse<(Time, Token)>| !self.waiters.contains_key(token);
+        while self.deadlines.peek().is_some_and(is_answered) {
+            self.deadlines.pop();
+        }
+        if self.deadlines.len() > 2 * self.waiters.len() + 1_024 {
+            self.deadlines.retain(|Reverse((_, token))| self.waiters.contains_key(token));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn proposal() -> Waiter<()> {
+        Waiter::of(())
+    }
+
+    const fn at(millis: u64) -> Time {
+        Time::at(Duration::from_millis(millis))
+    }
+
+    #[test]
+    fn tokens_ascend_and_are_never_reused() {
+        let mut waiting = Waiting::default();
+        let first = waiting.add(proposal(), None);
+        assert!(waiting.remove(first).is_some());
+        assert!(waiting.remove(first).is_none());
+        let second = waiting.add(proposal(), None);
+        assert!(second > first);
+        assert!(waiting.caller(first).is_none());
+        assert_eq!(waiting.tokens(), [second]);
+    }
+
+    #[test]
+    fn only_pending_requests_expire() {
+        let mut waiting = Waiting::default();
+        let late = waiting.add(proposal(), Some(at(20)));
+        let early = waiting.add(proposal(), Some(at(10)));
+        let answered = waiting.add(proposal(), Some(at(5)));
+        waiting.remove(answered);
+        assert_eq!(waiting.pop_expired(at(10)), Some(early));
+        assert_eq!(waiting.pop_expired(at(10)), None);
+        assert_eq!(waiting.next_deadline(), Some(at(20)));
+        assert_eq!(waiting.pop_expired(at(20)), Some(late));
+    }
+
+    #[test]
+    fn a_pause_postpones_the_pending_deadlines_by_a_bounded_time() {
+        let mut waiting = Waiting::default();
+        let before = waiting.add(proposal(), Some(at(20)));
+        waiting.pause_timeouts(at(10));
+        assert_eq!(waiting.next_deadline(), Some(at(60_020)));
+        waiting.resume_timeouts(at(110));
+        let after = waiting.add(proposal(), Some(at(130)));
+        assert_eq!(waiting.pop_expired(at(119)), None);
+        assert_eq!(waiting.pop_expired(at(120)), Some(before));
+        assert_eq!(waiting.next_deadline(), Some(at(130)));
+        waiting.pause_timeouts(at(125));
+        assert_eq!(waiting.pop_expired(at(60_130)), Some(after));
+    }
+
+    #[test]
+    fn deadlines_of_answered_proposals_do_not_pile_up() {
+        let mut waiting = Waiting::default();
+        for _ in 0..100_000 {
+            let token = waiting.add(proposal(), Some(at(1_000_000)));
+            waiting.remove(token);
+        }
+        assert!(waiting.deadlines.len() <= 1_026, "{}", waiting.deadlines.len());
+    }
+}

@@ -1,0 +1,214 @@
+//! Delivers a host's answers, and measures the requests for the metrics and for admission control.
+
+use std::time::Duration;
+
+use crate::{
+    core::Rejection,
+    error::{ChangeError, ProposeError, ReadError, TransferError},
+    host::{Answer, Failure, Read},
+    node::{
+        admission::{Admission, Limiter, Weight},
+        config::Config,
+        request::{Caller, Reader, Reply},
+        shared::Shared,
+        slow::SlowLog,
+    },
+    snapshot::SnapshotError,
+    types::Time,
+};
+
+/// Logs an event with the group and the node of a [`Shared`].
+macro_rules! log {
+    ($level:ident, $shared:expr, $($event:tt)*) => {
+        tracing::$level!(group = %$shared.id, node = %$shared.node, $($event)*)
+    };
+}
+
+pub(super) struct Callers {
+    commands: Completions,
+    /// Only reads that a quorum has confirmed.
+    reads: Completions,
+    slow_proposals: SlowLog,
+    slow_applies: SlowLog,
+    slow_reads: SlowLog,
+    max_command_bytes: usize,
+}
+
+/// A limiter, and the requests that have completed since it was last updated.
+struct Completions {
+    limiter: Limiter,
+    count: usize,
+    fastest: Duration,
+    last: Time,
+}
+
+impl Completions {
+    fn new(target: Duration, max: usize, now: Time) -> Self {
+        Self { limiter: Limiter::new(target, max, now), count: 0, fastest: Duration::MAX, last: now }
+    }
+
+    fn add(&mut self, count: usize, took: Duration, now: Time) {
+        (self.count, self.fastest, self.last) = (self.count + count, self.fastest.min(took), now);
+    }
+
+    /// Updates the limiter. Returns the new limit, if it has set one.
+    fn adjust(&mut self, admission: &Admission) -> Option<usize> {
+        if self.count == 0 {
+            return None;
+        }
+        let limit = self.limiter.completed(admission, self.last, self.count, self.fastest);
+        (self.count, self.fastest) = (0, Duration::MAX);
+        limit
+    }
+}
+
+impl Callers {
+    pub(super) fn new(config: &Config, now: Time) -> Self {
+        Self {
+            commands: Completions::new(config.target_delay, config.replica.max_pending_commands, now),
+            reads: Completions::new(config.target_delay, config.replica.max_pending_reads, now),
+            slow_proposals: SlowLog::new(config.slow_proposal),
+            slow_applies: SlowLog::new(config.slow_apply),
+            slow_reads: SlowLog::new(config.slow_read),
+            max_command_bytes: config.replica.max_command_bytes,
+        }
+    }
+
+    /// Adapts the admission limits to the requests that have completed in this iteration.
+    pub(super) fn adjust_limits(&mut self, shared: &Shared) {
+        if let Some(limit) = self.commands.adjust(&shared.admissions.commands) {
+            shared.metrics.proposals_limit.set(limit as u64);
+        }
+        self.reads.adjust(&shared.admissions.reads);
+    }
+
+    pub(super) fn note_run(&mut self, shared: &Shared, commands: usize, took: Duration, now: Time) {
+        if let Some(suppressed) = self.slow_applies.note(took, now) {
+            log!(warn, shared, commands, millis = took.as_millis() as u64, suppressed, "slow apply");
+        }
+    }
+
+    #[inline]
+    pub(super) fn answer(&mut self, shared: &Shared, caller: Caller, answer: Answer<'_>) {
+        match caller {
+            Caller::Proposal { reply, since, bytes } => {
+                shared.admissions.commands.ended(Weight { count: 1, bytes });
+                let Answer::Applied { command, reply: result, now } = answer else {
+                    return self.fail_proposal(shared, reply, bytes, answer);
+                };
+                let took = now.since(since);
+                shared.metrics.commit_duration.record(took);
+                self.commands.add(1, took, now);
+                if let Some(suppressed) = self.slow_proposals.note(took, now) {
+                    let millis = took.as_millis() as u64;
+                    log!(warn, shared, proposal = ?command.id, millis, suppressed, "slow proposal");
+                }
+                reply.send(Ok(result));
+            }
+            Caller::Read(reader) => self.answer_read(shared, reader, answer),
+            Caller::Change(reply) => reply.answer(match answer {
+                Answer::Changed(result) => result.map_err(ChangeError::Refused),
+                Answer::Stopped(why) => Err(ChangeError::Stopped(why)),
+                _ => Err(ChangeError::Unknown),
+            }),
+            Caller::Transfer(reply) => reply.answer(match answer {
+                Answer::Transferred(result) => result.map_err(TransferError::Rejected),
+                _ => Err(TransferError::Stopped(shared.stop_reason())),
+            }),
+            Caller::Save(reply) => reply.answer(match answer {
+                Answer::Saved(result) => result,
+                _ => Err(SnapshotError::Stopped(shared.stop_reason())),
+            }),
+        }
+    }
+
+    #[cold]
+    fn fail_proposal(&self, shared: &Shared, reply: Reply, bytes: usize, answer: Answer<'_>) {
+        let error = match answer {
+            Answer::Rejected(Rejection::NotLeader { leader }) => ProposeError::NotLeader { leader },
+            Answer::Rejected(Rejection::Overloaded) => {
+                ProposeError::Overloaded { retry_after: shared.admissions.commands.retry_after() }
+            }
+            Answer::Rejected(Rejection::TooLarge) => {
+                ProposeError::TooLarge { bytes, max: self.max_command_bytes }
+            }
+            Answer::Rejected(Rejection::Expired) => ProposeError::Expired,
+            Answer::Rejected(Rejection::Leaving) => ProposeError::Leaving,
+            Answer::Stopped(why) => ProposeError::Stopped(why),
+            Answer::Skipped => ProposeError::Skipped,
+            _ => {
+                shared.metrics.proposals_failed.increment();
+                ProposeError::Unknown
+            }
+        };
+        if let Some(counter) = shared.metrics.rejected.of_proposal(&error) {
+            counter.increment();
+        }
+        reply.send(Err(error));
+    }
+
+    fn answer_read(&mut self, shared: &Shared, reader: Reader, answer: Answer<'_>) {
+        shared.admissions.reads.ended(reader.weight);
+        let Answer::Read { query, result, applied, by_lease, now } = answer else {
+            return fail_read(shared, reader, answer);
+        };
+        let Reader { reply, since, read, weight } = reader;
+        let took = now.since(since);
+        if !by_lease && !matches!(read, Read::Stale { .. }) {
+            self.reads.add(weight.count, took, now);
+        }
+        match result {
+            Ok(answers) => reply.answer(query, answers, applied),
+            Err(failure) => reply.refuse(query_failed(shared, failure)),
+        }
+        match read {
+            Read::Lease if by_lease => shared.metrics.lease_reads.increment(),
+            Read::Lease => shared.metrics.lease_fallbacks.increment(),
+            Read::Linearizable => {
+                shared.metrics.read_index_duration.record(took);
+                if let Some(suppressed) = self.slow_reads.note(took, now) {
+                    log!(warn, shared, millis = took.as_millis() as u64, suppressed, "slow read");
+                }
+            }
+            Read::Stale { .. } => {}
+        }
+    }
+}
+
+/// Fails a read that was not executed.
+#[cold]
+fn fail_read(shared: &Shared, reader: Reader, answer: Answer<'_>) {
+    let rejected = &shared.metrics.rejected;
+    let error = match answer {
+        Answer::Abandoned => return,
+        Answer::Left => ReadError::Left,
+        Answer::Rejected(Rejection::NotLeader { leader }) => ReadError::NotLeader { leader },
+        Answer::Rejected(Rejection::Overloaded) => {
+            ReadError::Overloaded { retry_after: shared.admissions.reads.retry_after() }
+        }
+        Answer::Rejected(_) => ReadError::Expired,
+        Answer::Stopped(why) => ReadError::Stopped(why),
+        _ => ReadError::Stopped(shared.stop_reason()),
+    };
+    match error {
+        ReadError::Left => rejected.leaving.increment(),
+        ReadError::Stopped(_) => rejected.stopped.add(reader.weight.count as u64),
+        _ => rejected.of_read(&error).increment(),
+    }
+    reader.reply.refuse(error);
+}
+
+fn query_failed(shared: &Shared, failure: Failure) -> ReadError {
+    shared.metrics.rejected.failed.increment();
+    match failure {
+        // Clients can cause these errors at will, so they must not fill the log.
+        Failure::Error(error) => {
+            log!(debug, shared, why = %error, "a query failed");
+            ReadError::Failed(error.0)
+        }
+        Failure::Panic(why) => {
+            log!(error, shared, %why, "a query failed");
+            ReadError::Failed(why)
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Passes a group's inputs to its host.
+
+use std::{convert::Infallible, sync::Arc};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::effects::{Executor, Iteration};
+use crate::{
+    core::PersistId,
+    host::{self, Budget, End, Host, Request, unwind::lock},
+    node::{
+        admission::Weight,
+        environment::Environment,
+        event::Event,
+        request::{Caller, ReadRequest, Reader, Reply, UserRequest},
+        shared::Shared,
+    },
+    types::Time,
+};
+
+pub(in crate::node) struct Driver {
+    host: Host<Caller>,
+    executor: Executor,
+    /// The last write that the host knows to be durable.
+    durable: PersistId,
+    /// Whether the group is in the current iteration or has work left for the next one.
+    pub(in crate::node) is_busy: bool,
+    /// Dropped once the group and its jobs have ended.
+    ended: oneshot::Sender<Infallible>,
+}
+
+impl Driver {
+    pub(in crate::node) fn new(
+        environment: Arc<Environment>,
+        shared: Arc<Shared>,
+        host: Host<Caller>,
+        ended: oneshot::Sender<Infallible>,
+    ) -> Self {
+        let executor = Executor::new(environment, shared);
+        Self { host, executor, durable: PersistId(0), is_busy: false, ended }
+    }
+
+    /// The group's next timer deadline.
+    pub(in crate::node) fn due(&self) -> Option<Time> {
+        self.host.deadline()
+    }
+
+    pub(in crate::node) fn take_event(&mut self, iteration: &mut Iteration, event: Event) -> Result<(), End> {
+        self.note_durable(iteration)?;
+        let (now, io) = (iteration.now, &mut self.executor.during(iteration));
+        match event {
+            Event::Received(message, reserved) => {
+                io.shared().inbox.release(reserved as usize);
+                self.host.handle(now, io, message)?;
+            }
+            Event::Host(event) => self.host.handle(now, io, event)?,
+            Event::Request(request) => self.host.request(now, io, request.0, request.1),
+            Event::Status(reply) => reply.answer(self.host.status(now)),
+            Event::Wake => {}
+            Event::Stop(why) => return Err(End::Stopped(why.into())),
+        }
+        Ok(())
+    }
+
+    pub(in crate::node) fn take_request(&mut self, iteration: &mut Iteration, request: UserRequest) {
+        let (now, since) = (iteration.now, request.since());
+        self.executor.shared.metrics.queue_delay.record(now.since(since));
+        let io = &mut self.executor.during(iteration);
+        let mut propose = |command: Bytes, reply, deadline| {
+            let caller = Caller::Proposal { reply, since, bytes: command.len() };
+            self.host.request(now, io, caller, Request::Propose { command, deadline });
+        };
+        match request {
+            UserRequest::Propose { command, reply, deadline, .. } => propose(command, reply, deadline),
+            UserRequest::ProposeAll { commands, batch, deadline, .. } => {
+                for (position, command) in commands.into_iter().enumerate() {
+                    propose(command, Reply::Batch { batch: batch.clone(), position }, deadline);
+                }
+            }
+            UserRequest::Read(ReadRequest { read, query, reply, deadline, .. }) => {
+                let caller = Caller::Read(Reader { reply, since, read, weight: Weight::of(query.all()) });
+                self.host.request(now, io, caller, Request::Read { read, query, deadline });
+            }
+        }
+    }
+
+    /// Reports the writes that have become durable. The storage thread wakes the group only for a write that
+    /// it awaits.
+    fn note_durable(&mut self, iteration: &mut Iteration) -> Result<(), End> {
+        let durable = self.executor.shared.durable.upto();
+        if durable <= self.durable {
+            return Ok(());
+        }
+        self.durable = durable;
+        self.host.handle(iteration.now, &mut self.executor.during(iteration), host::Event::Persisted(durable))
+    }
+
+    /// Collects the messages and writes that result from this iteration's inputs.
+    pub(in crate::node) fn act(&mut self, iteration: &mut Iteration) -> Result<(), End> {
+        loop {
+            self.note_durable(iteration)?;
+            self.host.flush(iteration.now, &mut self.executor.during(iteration))?;
+            if !self.executor.shared.durable.wake_for(self.host.awaits()) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Answers reads and applies commands.
+    pub(in crate::node) fn end_iteration(
+        &mut self,
+        iteration: &mut Iteration,
+        budget: &mut Budget,
+    ) -> Result<(), End> {
+        let now = iteration.now;
+        self.is_busy = self.host.work(now, &mut self.executor.during(iteration), budget)?;
+        self.executor.callers.adjust_limits(&self.executor.shared);
+        if self.host.needs_refresh(now) {
+            self.refresh(now);
+        }
+        Ok(())
+    }
+
+    /// Updates the gauges and the cached status.
+    pub(in crate::node) fn refresh(&mut self, now: Time) {
+        *lock(&self.executor.shared.last_status) = self.host.refresh(now);
+    }
+
+    /// Stops admitting requests and answers all open ones. The returned future waits for running jobs, such as
+    /// a snapshot or restore, to notice the cancellation.
+    pub(in crate::node) fn end(
+        self,
+        iteration: &mut Iteration,
+        end: &End,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let Self { mut host, mut executor, ended, .. } = self;
+        let shared = executor.shared.clone();
+        let _ = shared.stopped.set(end.reason().into());
+        shared.inbox.close();
+        shared.leader.send_replace(None);
+        if let Some(status) = host.stop(shared.clock.now(), &mut executor.during(iteration), end) {
+            *lock(&shared.last_status) = status;
+        }
+        shared.has_ended.send_replace(true);
+        drop(host);
+        let mut jobs = executor.into_jobs();
+        async move {
+            while jobs.join_next().await.is_some() {}
+            drop(ended);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The resources that all groups of a node share.
+
+use std::{
+    string::String,
+    sync::{Arc, Mutex},
+    vec::Vec,
+};
+
+use tokio::task::spawn_blocking;
+
+use super::{
+    clock::Clock, config::Config, error::NodeError, exchange::Exchange, halt::Halt, liveness::Liveness,
+    shared::Routes, storage, throttle::Throttle,
+};
+use crate::{
+    address_book::AddressBook,
+    core,
+    host::unwind::lock,
+    snapshot::SnapshotStore,
+    transport::{Peer, Transport},
+    types::{Identity, NodeId},
+};
+
+pub(super) struct Environment {
+    pub(super) config: Config,
+    /// A shared copy of `config.replica`.
+    pub(super) replica_config: Arc<core::Config>,
+    pub(super) identity: Identity,
+    pub(super) clock: Clock,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) storage: storage::Handle,
+    /// Without a store no snapshots are taken, and nothing is trimmed.
+    pub(super) snapshots: Option<Arc<dyn SnapshotStore>>,
+    pub(super) throttle: Throttle,
+    pub(super) address_book: Mutex<AddressBook>,
+    pub(super) liveness: Arc<Liveness>,
+    pub(super) routes: Arc<Routes>,
+    pub(super) exchange: Exchange,
+    pub(super) halt: Halt,
+}
+
+impl Environment {
+    /// Runs a job that may block on the snapshot store, if there is one. `None` if the runtime ends first.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let may_block = self.snapshots.is_some() && self.config.storage_thread;
+        if may_block { spawn_blocking(job).await.ok() } else { Some(job()) }
+    }
+
+    /// The error for a request that the store did not answer.
+    pub(super) fn stopped(&self) -> NodeError {
+        NodeError::Stopped(self.halt.reason().unwrap_or_else(|| "the store is closed".into()))
+    }
+
+    /// Updates the address book. If `update` returns `true`, passes the new peers to the transport and the
+    /// liveness monitor.
+    pub(super) fn update_peers(&self, update: impl FnOnce(&mut AddressBook) -> bool) {
+        // Hold the lock throughout, so that an older set of peers never replaces a newer one.
+        let mut book = lock(&self.address_book);
+        if !update(&mut book) {
+            return;
+        }
+        let peer = |(node, address): (&NodeId, &String)| Peer { node: *node, address: address.clone() };
+        let reached: Vec<Peer> = book.reached().iter().map(peer).collect();
+        self.transport.set_peers(&reached);
+        let mut others = book.members().clone();
+        others.remove(&self.identity.node);
+        self.liveness.watch(others);
+    }
+}

@@ -1,0 +1,290 @@
+//! A running node: its groups, its peers and its shutdown.
+
+use std::{
+    boxed::Box,
+    collections::BTreeMap,
+    convert::Infallible,
+    fmt, format,
+    string::String,
+    sync::{Arc, Mutex, Weak},
+    vec::Vec,
+};
+
+use bytes::Bytes;
+use tokio::{
+    sync::{broadcast, oneshot},
+    task::JoinHandle,
+};
+
+use super::{
+    changing::UnfinishedGroups,
+    environment::Environment,
+    error::NodeError,
+    group::Group,
+    liveness::{PeerEvent, PeerHealth},
+    router::Router,
+    worker::{Registration, Workers},
+};
+use crate::{
+    host::{
+        poison::{Guard, Poison, PoisonState},
+        unwind::lock,
+    },
+    metrics::NodeMetrics,
+    peers::Announcement,
+    storage::{Finding, RecoveredGroup},
+    types::{GroupId, Identity, Incarnation, NodeId},
+    wire::Outgoing,
+};
+
+/// A running node.
+///
+/// [`shutdown`](Self::shutdown) stops it gracefully. Dropping it stops it abruptly, like a crash, and the
+/// store may stay open for a moment afterwards.
+pub struct Node {
+    pub(super) environment: Arc<Environment>,
+    pub(super) router: Arc<Router>,
+    pub(super) incarnation: Incarnation,
+    pub(super) findings: Vec<Finding>,
+    pub(super) metrics: Arc<NodeMetrics>,
+    /// Background tasks such as heartbeats, discovery and the scrub.
+    pub(super) background: Vec<JoinHandle<()>>,
+    /// The recovered state of groups that have not been added yet.
+    pub(super) recovered: Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>,
+    pub(super) groups: Mutex<BTreeMap<GroupId, Served>>,
+    pub(super) workers: Workers,
+    /// Groups that are being added or removed.
+    pub(super) changes: UnfinishedGroups,
+    /// For each group, how many times it has been removed while running, since the node started.
+    pub(super) removals: Mutex<BTreeMap<GroupId, u64>>,
+    pub(super) is_down: bool,
+}
+
+/// A group that was added.
+pub(super) struct Served {
+    pub(super) handle: Group,
+    /// Owned by the worker, so that dropping the runtime drops the driver and answers all waiting callers.
+    pub(super) registration: Weak<Registration>,
+    /// Closes when the group and its background jobs have ended.
+    pub(super) ended: oneshot::Receiver<Infallible>,
+}
+
+impl Node {
+    /// The handle of a group that was added.
+    pub fn group(&self, group: GroupId) -> Option<Group> {
+        lock(&self.groups).get(&group).map(|served| served.handle.clone())
+    }
+
+    /// The handles of all added groups, ordered by id.
+    pub fn groups(&self) -> Vec<Group> {
+        lock(&self.groups).values().map(|served| served.handle.clone()).collect()
+    }
+
+    /// The cluster, node and storage ids, as recorded in the store.
+    pub fn identity(&self) -> Identity {
+        self.environment.identity
+    }
+
+    /// The node's incarnation, which increases with every start.
+    pub const fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// The anomalies that the store found during recovery.
+    pub fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    /// The health of each peer. The node sends every peer one beat (a node-level heartbeat) per
+    /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval), regardless of the number of groups.
+    pub fn peers(&self) -> Vec<PeerHealth> {
+        self.environment.liveness.health()
+    }
+
+    /// Advertises service metadata to all peers, such as the release version or a disk space warning.
+    ///
+    /// Peers see it in [`PeerHealth::announced`] within a
+    /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval). It is sent with every beat until it
+    /// is replaced or the node stops, and is neither persisted nor acknowledged.
+    ///
+    /// For rolling upgrades, have each node announce the newest format that it supports, and use a format
+    /// only once all members have announced it. Treat a silent node, or one that announces nothing, as not
+    /// supporting it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `metadata` exceeds [`MAX_METADATA_BYTES`](crate::peers::Announcement::MAX_METADATA_BYTES).
+    /// The previous announcement then stays in effect.
+    pub fn announce(&self, metadata: impl Into<Bytes>) -> Result<(), NodeError> {
+        let metadata = metadata.into();
+        if metadata.len() > Announcement::MAX_METADATA_BYTES {
+            return Err(NodeError::Configuration(format!(
+                "a node cannot announce {} bytes with every beat; keep it below {}",
+                metadata.len(),
+                Announcement::MAX_METADATA_BYTES + 1
+            )));
+        }
+        *lock(&self.environment.liveness.metadata) = metadata;
+        Ok(())
+    }
+
+    /// Sends a best-effort message to the services on all peers, bypassing groups and their logs. Use it for
+    /// short-lived data. Peers receive it through [`on_broadcast`](Self::on_broadcast).
+    ///
+    /// Never waits. Messages arrive at most once, in the order in which this node sent them. Peers that are
+    /// disconnected or not keeping up are skipped, and their number is returned.
+    pub fn broadcast(&self, message: impl Into<Bytes>) -> usize {
+        let peers = self.environment.liveness.peers();
+        if peers.is_empty() {
+            return 0;
+        }
+        let Ok(message) = Outgoing::encode_peer_message(self.environment.identity, message.into()) else {
+            return peers.len();
+        };
+        peers.into_iter().filter(|peer| self.environment.transport.send(*peer, &message).is_err()).count()
+    }
+
+    /// Like [`broadcast`](Self::broadcast), but to one peer. Returns whether the message was queued.
+    pub fn send_to(&self, peer: NodeId, message: impl Into<Bytes>) -> bool {
+        let message = Outgoing::encode_peer_message(self.environment.identity, message.into());
+        message.is_ok_and(|message| self.environment.transport.send(peer, &message).is_ok())
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `broadcast`")]
+    pub fn send_letter(&self, message: impl Into<Bytes>) -> usize {
+        self.broadcast(message)
+    }
+
+    /// Sets the handler for peers' [broadcasts](Self::broadcast). It is called from the transport's tasks, in
+    /// order for each peer, and must not block. Only the first call to this method has an effect.
+    pub fn on_broadcast(&self, handler: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
+        let _ = self.router.peer_message_handler.set(Box::new(handler));
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.1", note = "renamed to `on_broadcast`")]
+    pub fn take_letters(&self, take: impl Fn(NodeId, Bytes) + Send + Sync + 'static) {
+        self.on_broadcast(take);
+    }
+
+    /// Subscribes to future changes in peers' connections and liveness. A receiver that lags by more than 256
+    /// events misses the oldest and gets [`RecvError::Lagged`](broadcast::error::RecvError::Lagged).
+    pub fn peer_events(&self) -> broadcast::Receiver<PeerEvent> {
+        self.environment.liveness.events.subscribe()
+    }
+
+    /// The node-wide metrics.
+    pub const fn metrics(&self) -> &Arc<NodeMetrics> {
+        &self.metrics
+    }
+
+    /// Waits until the node halts, usually because its disk failed, and returns the reason. From then on all
+    /// groups fail requests with that reason.
+    ///
+    /// This does not return when only one group halts, for example because its state machine failed.
+    /// [`Group::wait_halted`] covers both cases.
+    pub async fn halted(&self) -> String {
+        let mut reason = self.environment.halt.reason.subscribe();
+        let halted = reason.wait_for(Option::is_some).await;
+        halted.ok().and_then(|reason| reason.clone()).unwrap_or_else(|| "the node is gone".into())
+    }
+
+    /// Shuts the node down gracefully.
+    ///
+    /// It transfers leadership to other nodes (for at most [`Config::max_hand_over`](super::Config::max_hand_over)), stops accepting
+    /// proposals, answers pending requests, and closes the transport and then the store. When it returns, the
+    /// store can be opened again.
+    ///
+    /// It does not wait for a state machine that has [stalled](PoisonState::Stalled), and returns an error
+    /// instead. End the process with [`std::process::exit`] then: dropping a tokio runtime would wait for the
+    /// machine's thread.
+    pub async fn shutdown(mut self) -> Result<(), NodeError> {
+        self.transfer_leaderships().await;
+        self.stop_tasks();
+        let groups = std::mem::take(&mut *lock(&self.groups));
+        for Served { handle, ended, .. } in groups.into_values() {
+            let guard = handle.0.guard.clone();
+            tokio::select! {
+                biased;
+                _ = ended => {}
+                why = stalled(&guard) => return Err(NodeError::Stopped(why)),
+            }
+            self.environment.blocking(move || guard.close()).await;
+        }
+        self.workers.close().await;
+        // If this future is dropped before this point, `Drop` closes the transport.
+        self.is_down = true;
+        self.environment.transport.close().await;
+        let closed = self.environment.storage.close().await;
+        tracing::info!(node = %self.environment.identity.node, "node stopped");
+        self.environment.halt.check()?;
+        Ok(closed?)
+    }
+
+    /// Aborts the background tasks and asks the groups to stop.
+    fn stop_tasks(&self) {
+        self.background.iter().for_each(JoinHandle::abort);
+        self.router.close();
+    }
+
+    /// Avoids the election timeout that a graceful shutdown would otherwise cost.
+    async fn transfer_leaderships(&self) {
+        let limit = self.environment.config.max_hand_over;
+        if limit.is_zero() {
+            return;
+        }
+        // `retire` starts the transfer when called, so the transfers run concurrently.
+        let led = self.groups().into_iter().filter(Group::is_leader);
+        let asked: Vec<_> = led.map(|group| (group.id(), group.retire())).collect();
+        let all = async {
+            for (group, retired) in asked {
+                if let Err(error) = retired.await {
+                    tracing::info!(
+                        node = %self.environment.identity.node, %group, %error,
+                        "could not transfer leadership before shutdown"
+                    );
+                }
+            }
+        };
+        if tokio::time::timeout(limit, all).await.is_err() {
+            tracing::info!(
+                node = %self.environment.identity.node, ?limit,
+                "leadership transfers timed out during shutdown"
+            );
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if self.is_down {
+            return;
+        }
+        self.stop_tasks();
+        let transport = self.environment.transport.clone();
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { transport.close().await });
+        }
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("identity", &self.environment.identity)
+            .field("incarnation", &self.incarnation)
+            .field("groups", &self.groups())
+            .field("halted", &self.environment.halt.reason())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Waits until the machine's `apply` has stalled, and returns the description.
+async fn stalled(guard: &Guard) -> String {
+    let is_stalled =
+        |poison: &Option<Poison>| poison.as_ref().is_some_and(|it| it.state == PoisonState::Stalled);
+    // Cannot fail, since `guard` holds the sender.
+    let poison = guard.poison().wait_for(is_stalled).await.ok().and_then(|poison| poison.clone());
+    poison.map(|poison| poison.description).unwrap_or_default()
+}
