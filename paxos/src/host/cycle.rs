@@ -220,7 +220,7 @@ impl<C> Host<C> {
             parts.execute(cx, output)?;
         }
         parts.unconfirmed.check_peers(cx)?;
-        Snapshots::remove_obsolete(cx);
+        parts.snapshots.release_unneeded(cx);
         Ok(())
     }
 
@@ -315,7 +315,9 @@ impl Parts {
             Done::Saved(saved) => self.snapshots.saved(cx, saved),
             Done::Restored { upto, machine } => self.snapshots.restored(cx, upto, machine)?,
             Done::ChunkLoaded { request, chunk } => self.snapshots.chunk_loaded(cx, request, chunk),
-            Done::ChunkStored { upto, stored } => self.snapshots.chunk_stored(cx, upto, stored),
+            Done::ChunkStored { upto, stored, opened } => {
+                self.snapshots.chunk_stored(cx, upto, stored, opened);
+            }
         }
         Ok(())
     }

@@ -127,6 +127,8 @@ pub(crate) enum Done {
     ChunkStored {
         upto: Slot,
         stored: Result<Received, SnapshotError>,
+        /// The snapshot's state, if this was its last chunk and it could be opened.
+        opened: Option<store::Opened>,
     },
 }
 

@@ -5,7 +5,7 @@
 
 use std::{
     boxed::Box,
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     format,
     string::{String, ToString},
     vec::Vec,
@@ -49,6 +49,9 @@ pub(super) struct Snapshots {
     /// Received chunks with their snapshot's slot and their offset. They are stored one at a time.
     to_store: VecDeque<(Slot, u64, Chunk)>,
     is_storing: bool,
+    /// Received snapshots that await their restore. They are kept open, because the store deletes old snapshots
+    /// when newer ones arrive.
+    opened: BTreeMap<Slot, store::Opened>,
     /// Ends running saves and restores with the host.
     cancel: CancelOnDrop,
 }
@@ -222,9 +225,12 @@ impl Snapshots {
         }
     }
 
-    /// Deletes the full snapshots that are no longer needed for transfers to peers. If that fails, the next
-    /// deletion or the next start removes them.
-    pub(super) fn remove_obsolete<I: Io>(cx: &mut Context<'_, I>) {
+    /// Closes the received snapshots that the replica has not installed. Deletes the full snapshots that are no
+    /// longer needed for transfers to peers; if that fails, the next deletion or the next start removes them.
+    pub(super) fn release_unneeded<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if !self.opened.is_empty() {
+            self.opened.retain(|upto, _| cx.machine.steps.restores(*upto));
+        }
         let Some(upto) = cx.replica.take_obsolete_snapshots() else { return };
         let (group, node) = (cx.group.id, cx.group.identity.node);
         cx.io.spawn(Job::new(JobKind::RemoveSnapshots, move |runner| {
@@ -284,7 +290,11 @@ impl Snapshots {
             let group = cx.group.id;
             cx.io.spawn(Job::new(JobKind::StoreChunk, move |runner| {
                 let stored = runner.with_store(|store| store.store_chunk(group, upto, offset, chunk));
-                runner.report(Done::ChunkStored { upto, stored });
+                let is_whole = matches!(stored, Ok(Received::Whole(_)));
+                // After an error the restore tries again, and reports it.
+                let opened =
+                    is_whole.then(|| runner.with_store(|store| store.open(group, upto)).ok()).flatten();
+                runner.report(Done::ChunkStored { upto, stored, opened });
             }));
         }
     }
@@ -294,8 +304,10 @@ impl Snapshots {
         cx: &mut Context<'_, I>,
         upto: Slot,
         stored: Result<Received, SnapshotError>,
+        opened: Option<store::Opened>,
     ) {
         self.is_storing = false;
+        self.opened.extend(opened.map(|opened| (upto, opened)));
         if !matches!(stored, Ok(Received::UpTo(_))) {
             // The snapshot's remaining chunks are no longer needed.
             self.to_store.retain(|(of, ..)| *of != upto);
@@ -318,14 +330,15 @@ impl Snapshots {
     }
 
     /// Restores the machine in a job, unless it is already past `upto`. No job may be reading its state.
-    pub(super) fn restore<I: Io>(&self, cx: &mut Context<'_, I>, upto: Slot) {
+    pub(super) fn restore<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot) {
+        let opened = self.opened.remove(&upto);
         let Some(machine) = cx.machine.lend_for_restore(upto, cx.io.clock()) else { return };
         log!(info, cx, %upto, "restoring the state machine from a snapshot");
         cx.group.guard.restoring(upto);
         let (own, cancel) = (cx.group.provenance(), Cancel::clone(&self.cancel));
         cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
             let store = runner.store().map_err(|error| error.to_string());
-            let machine = store.and_then(|store| store::restore(store, own, upto, machine, cancel));
+            let machine = store.and_then(|store| store::restore(store, own, upto, opened, machine, cancel));
             runner.report(Done::Restored { upto, machine });
         }));
     }

@@ -39,6 +39,11 @@ impl Steps {
         matches!(self.queue.front(), Some(Step::Restore(_)))
     }
 
+    /// Whether the restore of the snapshot at `slot` is pending.
+    pub(super) fn restores(&self, slot: Slot) -> bool {
+        self.queue.iter().any(|step| matches!(step, Step::Restore(upto) if *upto == slot))
+    }
+
     pub(super) const fn last_entry(&self) -> Slot {
         self.last_entry
     }

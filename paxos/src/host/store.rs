@@ -20,6 +20,9 @@ use crate::{
     types::Slot,
 };
 
+/// A reader of a snapshot's state. It stays valid when the store deletes the snapshot.
+pub(crate) type Opened = Box<dyn io::Read + Send>;
+
 /// A cancellation token for jobs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cancel(Arc<AtomicBool>);
@@ -137,11 +140,13 @@ pub(super) fn restore(
     store: &dyn SnapshotStore,
     own: Provenance,
     upto: Slot,
+    opened: Option<Opened>,
     mut machine: Box<dyn AnyMachine>,
     cancel: Cancel,
 ) -> Result<Box<dyn AnyMachine>, String> {
     caught("restore panicked", || {
-        let inner = store.open(own.group, upto).map_err(|error| error.to_string())?;
+        let inner =
+            opened.map_or_else(|| store.open(own.group, upto), Ok).map_err(|error| error.to_string())?;
         let mut from = Cancellable { inner, cancel };
         recovery::restore(&mut *machine, own, upto, &mut from).map_err(|error| error.to_string())
     })??;

@@ -83,6 +83,33 @@ async fn a_node_keeps_voting_and_serving_other_groups_during_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_awaits_its_restore_outlives_its_deletion_from_the_store() {
+    let config = Config { storage_thread: true, ..eager() };
+    let mut cluster = Cluster::start_with_snapshots(config).await;
+    let (leader, follower) = leave_behind(&mut cluster).await;
+    let (node, restoring, gate) = restoring(&cluster, follower).await;
+    let group = cluster.group(leader);
+    // The store keeps two snapshots, so the third of these deletes the first.
+    for _ in 0..3 {
+        cluster.network.cut_off(follower);
+        let missed = group.status().await.applied.next();
+        for other in cluster.nodes.keys().map(|node| cluster.group(*node)) {
+            while other.status().await.replica.trimmed <= missed {
+                write(&group, 0..20).await;
+            }
+        }
+        cluster.network.reconnect(follower);
+        while restoring.status().await.replica.snapshot < missed {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    gate.open();
+    catches_up(&restoring, &group).await;
+    assert_eq!(local_list(&restoring).await, local_list(&group).await);
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_does_not_wait_for_a_restore() {
     let config = Config { storage_thread: true, ..eager() };
     let mut cluster = Cluster::start_with_snapshots(config).await;
