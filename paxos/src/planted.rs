@@ -47,6 +47,11 @@ mod switch {
         "rolled_back_counts",
         "damaged_slot_reported_empty",
         "damaged_slot_counts",
+        "freeze_overtakes_apply",
+        "restore_ignores_readers",
+        "distrusted_state_is_read",
+        "digest_at_wrong_slot",
+        "lease_not_checked_after_query",
         "removal_without_drain",
         "promotion_without_state",
     ];

@@ -24,6 +24,7 @@ use super::{
     store::CancelOnDrop,
 };
 use crate::{
+    planted,
     types::{Identity, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Report, Round},
 };
@@ -124,7 +125,9 @@ impl Audit {
     }
 
     fn on_start<I: Io>(&mut self, cx: &mut Context<'_, I>, round: Round) {
-        if self.rounds.on_start(cx.now, round, cx.machine.last_queued()) {
+        if self.rounds.on_start(cx.now, round, cx.machine.last_queued())
+            || planted::is("digest_at_wrong_slot")
+        {
             cx.machine.steps.push(Step::Digest(round));
         }
     }
@@ -160,7 +163,9 @@ impl Audit {
 
     /// Starts a computation, unless one is running or the machine has missed the round's slot.
     fn begin<I: Io>(&mut self, cx: &Context<'_, I>, round: Round) -> bool {
-        let begins = self.computation.is_none() && cx.machine.is_at(round.slot);
+        let is_at_slot =
+            cx.machine.is_at(round.slot) || planted::is("digest_at_wrong_slot") && cx.machine.get().is_some();
+        let begins = is_at_slot && self.computation.is_none();
         if begins {
             self.computation = Some(CancelOnDrop::default());
         }

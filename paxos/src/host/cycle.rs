@@ -32,6 +32,7 @@ use super::{
 use crate::{
     core::{Alarm, Input, Message, Output, PersistId, Replica, Start},
     metrics::GroupMetrics,
+    planted,
     poison::Skip,
     recovery::Opened,
     snapshot::{Chunk, SnapshotError},
@@ -90,7 +91,11 @@ impl<C> Host<C> {
         let unconfirmed = Unconfirmed::new(&mut *machine, chosen, now);
         let machine = if let Some(slot) = opened.distrusted {
             replica.distrust_state(slot);
-            Machine::distrusted(machine)
+            if planted::is("distrusted_state_is_read") {
+                Machine::new(machine)
+            } else {
+                Machine::distrusted(machine)
+            }
         } else {
             Machine::new(machine)
         };
@@ -337,6 +342,9 @@ impl Parts {
                 cx.machine.push(entry);
                 self.audit.on_entry(cx, slot);
             }
+            Output::TakeSnapshot(header) if planted::is("freeze_overtakes_apply") => {
+                self.snapshots.save(cx, header);
+            }
             Output::TakeSnapshot(header) => cx.machine.steps.push(Step::Freeze(header)),
             Output::InstallSnapshot { upto } => cx.machine.steps.push(Step::Restore(upto)),
             Output::LoadChunk { to, upto, offset, max_bytes } => {
@@ -415,8 +423,8 @@ impl Parts {
     }
 
     /// Whether a job may be reading the machine's state without holding the machine.
-    const fn uses_state(&self) -> bool {
-        self.reads.uses_state() || self.audit.uses_state()
+    fn uses_state(&self) -> bool {
+        (self.reads.uses_state() || self.audit.uses_state()) && !planted::is("restore_ignores_readers")
     }
 }
 

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     core::{Input, Rejection, Token},
+    planted,
     types::Time,
 };
 
@@ -304,7 +305,7 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
         return now;
     };
     let holds = |ballot| cx.replica.lease().is_some_and(|(held, until)| held == ballot && now < until);
-    if lease.is_none_or(holds) || caller.is_abandoned() {
+    if lease.is_none_or(holds) || caller.is_abandoned() || planted::is("lease_not_checked_after_query") {
         let (applied, by_lease) = (cx.machine.applied(), lease.is_some());
         cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
     } else {

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     core::{Input, Token},
+    planted,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::SnapshotSource,
     types::Slot,
@@ -136,7 +137,7 @@ impl Snapshots {
         if let Some(why) = &self.off {
             return Err(SnapshotError::Off(why.clone()));
         }
-        let is_at_slot = cx.machine.is_at(upto);
+        let is_at_slot = cx.machine.is_at(upto) || planted::is("freeze_overtakes_apply");
         let Some(machine) = cx.machine.get_mut().filter(|_| is_at_slot) else {
             // The machine, or part of it, started ahead of the log.
             return Err(SnapshotError::Unready { upto });
