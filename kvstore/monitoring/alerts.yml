@@ -64,14 +64,14 @@ groups:
         expr: paxos_group_quarantined{job=~"kvstore.*"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "Group {{ $labels.group }} is quarantined on {{ $labels.instance }} because it differs from the other replicas"
-          action: "Check the machine's disk and memory. Then follow 'Rebuild a node' in the recovery manual, and check its conditions first: the other voters are in sync and form a majority, every member has a disk ID, and no membership change is in progress or was forced."
+          summary: "Group {{ $labels.group }} is quarantined on {{ $labels.instance }} because it differs from the other replicas or its disk was rolled back"
+          action: "Do not delete the node's data: it may be the only copy of acknowledged writes. `kvstore status` gives the reason. Follow 'Quarantine' in the recovery manual to export the data and rebuild the node, and check the conditions for rebuilding first: the other voters are in sync and form a majority, every member has a disk ID, and no membership change is in progress or was forced."
       - alert: KvstoreReplicasDiffer
         expr: paxos_digest_mismatches{job=~"kvstore.*"} > 0
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
-          action: "Search the log for 'state digest'. Rebuild the quarantined node. If no node is quarantined, no majority agrees: stop writes and compare the nodes' data before wiping any of them."
+          action: "Search the log for 'state digest'. Follow 'Quarantine' in the recovery manual, and delete no node's data. If no node is quarantined, no majority agrees: stop writes and compare the nodes' data."
       - alert: KvstoreAlarm
         expr: >
           increase(paxos_alarms_total{job=~"kvstore.*"}[15m]) > 0

@@ -261,7 +261,7 @@ pub struct HardState {
 }
 
 /// Why a replica has stopped participating in its group. It can rejoin only after its node restarts with an
-/// empty store.
+/// empty store. The old store must be kept, because it may hold writes that the other replicas have lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Quarantine {
     /// At `slot`, this replica's log or state differs from that of a quorum of the voters.
@@ -276,26 +276,28 @@ pub enum Quarantine {
     },
 }
 
+impl Quarantine {
+    /// Ends every explanation of a quarantine.
+    pub(crate) const ADVICE: &str = "do not delete its files: stop the node, move the node's data directory \
+        away with any files of the state machine, and keep them until you have compared them with the \
+        group's data. Started without them, the node is readmitted once it has caught up";
+}
+
 impl fmt::Display for Quarantine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Diverged { slot } => write!(
                 f,
-                "this replica is quarantined: its running hash or state digest at slot {slot} differs from \
-                 the majority's, so its log or state is corrupt (also discard the state machine's own \
-                 files, if any)"
+                "this replica is quarantined: its log or state at slot {slot} differs from the majority's. \
+                 Either this node is faulty, or the majority has lost writes of which it holds the only copy"
             )?,
             Self::RolledBack { slot } => write!(
                 f,
-                "this replica is quarantined: its store held the log up to slot {slot} but was rolled \
-                 back to an older state"
+                "this replica is quarantined: its store held the log up to slot {slot} but was rolled back \
+                 to an older state, for example from a VM image"
             )?,
         }
-        write!(
-            f,
-            "; move the node's data directory away and restart the node, which is readmitted once it has \
-             caught up"
-        )
+        write!(f, "; {}", Self::ADVICE)
     }
 }
 

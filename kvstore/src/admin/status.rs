@@ -94,14 +94,17 @@ pub(crate) async fn report_without_data_size(
 fn group_alarms(replica: &Replica, status: &GroupStatus) -> impl Iterator<Item = String> {
     let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
     let alarms = [
-        status.halted.as_ref().map(|why| format!("has halted: {why}")),
+        status.halted.as_ref().map(|why| match status.replica.quarantine {
+            Some(_) => format!("has halted: {why}. To export its data: kvstore backup save FILE --data-dir DIR"),
+            None => format!("has halted: {why}"),
+        }),
         replica.poison().map(|poison| match poison.state {
             PoisonState::Stalled => format!("is stalled: {}", poison.description),
             _ => format!("cannot apply slot {}: {SKIP_ADVICE}", poison.slot),
         }),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
         (replica.metrics().digest_mismatches.get() > 0)
-            .then(|| "has different data here than on another node; rebuild the quarantined node".into()),
+            .then(|| "has different data here than on another node; see 'Quarantine' in the recovery manual".into()),
         lacks_snapshot.then(|| "has lost its snapshots, and is fetching one from another node".into()),
         (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired from other nodes")),
         undecided.map(|slot| {

@@ -1,16 +1,20 @@
 //! A node whose log was altered externally quarantines itself, reports it, and recovers when restarted with
-//! an empty disk.
+//! an empty disk. So does one whose data directory was restored from an old copy.
 
-use std::path::Path;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use kvstore_testkit::{Cluster, eventually, http};
+use kvstore_testkit::{Cluster, eventually, http, run};
 use paxos::{Accepted, ClusterId, EntryKind, GroupId, NodeId, WriteBatch, WriteOp, storage::Owner};
 use paxos_backends::Backend;
 use serde_json::Value;
 
 /// Reads the cluster ID of a data directory.
 fn cluster_of(directory: &Path) -> ClusterId {
-    let identity = std::fs::read_to_string(directory.join("identity")).expect("a store has an identity");
+    let identity = fs::read_to_string(directory.join("identity")).expect("a store has an identity");
     let cluster = identity.lines().find_map(|line| line.strip_prefix("cluster "));
     let cluster = cluster.and_then(|id| u64::from_str_radix(id, 16).ok());
     ClusterId(cluster.expect("the identity names the cluster"))
@@ -105,10 +109,105 @@ fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
     });
 
     cluster.terminate(3);
-    std::fs::remove_dir_all(cluster.data_dir(3)).expect("the data directory is removed");
+    fs::remove_dir_all(cluster.data_dir(3)).expect("the data directory is removed");
     cluster.start_node(3);
     until(&cluster, 3, "n3 is ready again", |status| status["ready"] == true);
     until_both_have_applied_the_same(&cluster);
+}
+
+/// Three nodes: the leader, a follower of which an image was taken, and the other follower.
+struct Imaged {
+    cluster: Cluster,
+    nodes: [usize; 3],
+    image: PathBuf,
+}
+
+impl Imaged {
+    fn new() -> Self {
+        let mut cluster = Cluster::start(3, &["--storage", "wal"]);
+        (1..=3).for_each(|node| _ = until(&cluster, node, "the node is ready", |it| it["ready"] == true));
+        let leader = cluster.leader();
+        let (restored, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let image = cluster.directory.path().join("image");
+        cluster.kill(restored);
+        let copied = Command::new("cp").arg("-a").arg(cluster.data_dir(restored)).arg(&image).status();
+        assert!(copied.is_ok_and(|status| status.success()));
+        cluster.start_node(restored);
+        until(&cluster, restored, "the node is back", |status| status["ready"] == true);
+        Self { cluster, nodes: [leader, restored, other], image }
+    }
+
+    /// Has writes acknowledged by the leader and the imaged node only. Then restores the image, and leaves all
+    /// nodes stopped.
+    fn write_and_restore(&mut self) {
+        let Self { cluster, nodes: [leader, restored, other], image } = self;
+        cluster.kill(*other);
+        write(cluster, *leader, 1);
+        // A few more saves ensure that the leader's evidence and commit index cover those writes.
+        let saved = || fs::read(evidence_file(&cluster.data_dir(*leader))).unwrap_or_default();
+        for _ in 0..5 {
+            let before = saved();
+            eventually("the evidence is saved", || {
+                let _ = redis::cmd("INCR").arg("later").exec(&mut cluster.connect(*leader));
+                if saved() == before { Err(()) } else { Ok(()) }
+            });
+        }
+        cluster.kill(*leader);
+        cluster.kill(*restored);
+        fs::remove_dir_all(cluster.data_dir(*restored)).expect("the data directory is removed");
+        fs::rename(image, cluster.data_dir(*restored)).expect("the image is restored");
+    }
+}
+
+fn evidence_file(directory: &Path) -> PathBuf {
+    let groups = fs::read_dir(directory.join("snapshots")).expect("the node has a snapshot store");
+    let mut files = groups.filter_map(|group| Some(group.ok()?.path().join("evidence")));
+    files.find(|file| file.exists()).expect("the node has saved its evidence")
+}
+
+fn until_alarm(cluster: &Cluster, node: usize, text: &str) -> String {
+    until(cluster, node, text, |status| status["alarms"].to_string().contains(text))["alarms"].to_string()
+}
+
+fn last_key(cluster: &Cluster, node: usize) -> Option<String> {
+    eventually("reading", || redis::cmd("GET").arg("key-39").query(&mut cluster.connect(node)))
+}
+
+#[test]
+fn the_restarted_leader_stops_a_node_that_was_restored_from_an_image() {
+    let mut imaged = Imaged::new();
+    imaged.write_and_restore();
+    let Imaged { mut cluster, nodes: [leader, restored, other], .. } = imaged;
+    cluster.start_node(leader);
+    cluster.start_node(restored);
+    until_alarm(&cluster, restored, "was rolled back to an older state");
+    cluster.start_node(other);
+    assert_eq!(last_key(&cluster, other).as_deref(), Some("round 1"));
+}
+
+#[test]
+fn after_a_fork_the_restored_node_is_blamed_and_the_lost_writes_can_be_exported() {
+    let mut imaged = Imaged::new();
+    let [leader, restored, other] = imaged.nodes;
+    imaged.write_and_restore();
+    let mut cluster = imaged.cluster;
+    // The follower has no evidence, as after a power failure.
+    fs::remove_file(evidence_file(&cluster.data_dir(other))).unwrap();
+    cluster.start_node(restored);
+    cluster.start_node(other);
+    write(&cluster, other, 2);
+
+    for _ in 0..2 {
+        cluster.start_node(leader);
+        let alarm = until_alarm(&cluster, leader, &format!("the disk of node {restored} was rolled back"));
+        assert!(alarm.contains("only copy") && alarm.contains("backup save"), "{alarm}");
+        cluster.kill(leader);
+    }
+    assert_eq!(last_key(&cluster, other).as_deref(), Some("round 2"));
+    let [file, directory] = [cluster.directory.path().join("export"), cluster.data_dir(leader)]
+        .map(|it| it.display().to_string());
+    assert!(run(&["backup", "save", &file, "--data-dir", &directory]).status.success());
+    assert_eq!(last_key(&Cluster::start(1, &["--restore", &file]), 1).as_deref(), Some("round 1"));
 }
 
 /// A metric of a node, summed over its groups.

@@ -12,7 +12,7 @@ use super::{
     alarm::Alarm,
     log::{Deferred, Followed},
     message::Message,
-    report::{HeartbeatState, IncarnationState, LogHash, Reported},
+    report::{HeartbeatState, LogHash, Reported},
     transition::Transition,
 };
 use crate::planted;
@@ -39,6 +39,7 @@ impl Base {
         // snapshot, whereas this node could lead immediately.
         let granted = is_free && ballot > self.min_ballot() && self.log.trimmed() <= chosen;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
+        self.send_evidence(from);
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
     }
 
@@ -220,11 +221,7 @@ impl Base {
             ready: self.could_lead(),
             leased,
             checkpoint: if self.lacks_snapshot() { LogHash::NO_STATE } else { checkpoint },
-            life: IncarnationState {
-                incarnation: self.incarnation,
-                began: self.log.began(),
-                holds: self.log.holds(),
-            },
+            life: self.incarnation_state(),
         };
         self.send(from, Message::HeartbeatReply { ballot, pulse });
     }

@@ -42,22 +42,23 @@ pub enum Alarm {
         /// The slot of the command.
         slot: Slot,
     },
-    /// This replica and a peer have applied different entries up to `slot`, because of corrupt storage or
-    /// faulty hardware. Raised by both the leader and the peer that differs from it. The replica that
-    /// disagrees with a quorum quarantines itself. If no quorum agrees, no replica is quarantined and an
-    /// operator must decide which is correct.
+    /// This replica and a peer have applied different entries up to `slot`, because of corrupt storage, faulty
+    /// hardware or a voter's rolled-back disk. Raised by both. The replica that disagrees with a quorum
+    /// quarantines itself. If no quorum agrees, an operator must decide which is correct.
     HashesDiffer {
         /// The slot at which the hashes were compared.
         slot: Slot,
         /// The peer whose hash differs.
         peer: NodeId,
     },
-    /// A peer's disk was rolled back and has lost state that the peer had acknowledged. The peer's vote no
-    /// longer counts, and it quarantines itself when the leader notifies it.
+    /// A voter's disk was rolled back and has lost state that the voter had acknowledged. Its vote no longer
+    /// counts, and it quarantines itself. The exception is a rollback that has already
+    /// [forked the log](crate::docs::protocol#rolled-back-disks): every replica that sees the fork raises this
+    /// alarm, including the voter itself, which continues.
     RolledBack {
-        /// The peer whose disk was rolled back.
+        /// The voter whose disk was rolled back.
         peer: NodeId,
-        /// The highest slot that the peer had reported as durable.
+        /// The highest slot that the voter had reported as durable.
         slot: Slot,
     },
     /// A peer belongs to a different history of the group: a majority of the voters lost their disks and

@@ -18,7 +18,7 @@
 //! enough: until then the replica would vote, serve entries and possibly lead. Also, an on-disk state machine
 //! can be wrong even though the log, from which the hash is computed, is intact.
 //!
-//! A disk rollback also leads to quarantine: see [`leader::rollback`](super::leader).
+//! A disk rollback also leads to quarantine: see [`evidence`](super::evidence).
 
 use alloc::collections::VecDeque;
 

@@ -53,6 +53,7 @@ impl PreVote {
         }
         let ballot = base.next_ballot()?;
         let others = base.log.members().voters().filter(|voter| *voter != base.identity.node).collect();
+        base.broadcast_evidence();
         base.send_all(others, Message::Canvass { ballot, chosen: base.log.chosen() });
         Some(Self { ballot, granted: BTreeMap::from([base.own()]) })
     }

@@ -4,7 +4,7 @@
 //! A model checker steps with a constant time. Timers then never expire on their own, and stored timestamps
 //! do not depend on the path that led to a state.
 
-use super::{Output, Replica, role::Role};
+use super::{Output, Replica, evidence::Witness, role::Role};
 
 /// A timer of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -35,8 +35,9 @@ impl Replica {
         }
     }
 
-    /// Resets state that does not affect safety: the PRNG, randomized timeouts and the write counter. The
-    /// driver must then renumber its writes so that the oldest one not yet reported durable has id 1.
+    /// Resets state that does not affect safety: the PRNG, randomized timeouts, the evidence of disk
+    /// rollbacks and the write counter. The driver must then renumber its writes so that the oldest one not
+    /// yet reported durable has id 1.
     ///
     /// Call this only after [`Self::poll`] has returned `None`, from a driver that keeps the time constant.
     pub fn normalize(&mut self) {
@@ -47,5 +48,6 @@ impl Replica {
             .following
             .forget_times(self.base.now, self.base.now.plus(self.base.config.election_timeout));
         self.base.log.renumber_writes();
+        self.base.witness = Witness::new(self.base.log.members());
     }
 }

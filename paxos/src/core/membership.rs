@@ -92,6 +92,7 @@ impl Base {
     /// Reacts to a new membership taking effect.
     pub(super) fn on_new_membership(&mut self) {
         self.hints.informed.clear();
+        self.witness.on_membership(self.log.members());
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         let leads_no_more = |leader: NodeId| !membership.voters().any(|voter| voter == leader);
         let has_to_go = self.leader_elsewhere().is_some_and(|leader| leads_no_more(leader.node));

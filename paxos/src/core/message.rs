@@ -1,6 +1,6 @@
 //! The messages exchanged by the replicas of a group.
 
-use alloc::vec::Vec;
+use alloc::{vec, vec::Vec};
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -161,6 +161,10 @@ pub enum Message {
         data: Bytes,
     },
     /// Forwards a follower's commands to the leader, in order.
+    ///
+    /// At [`Ballot::ZERO`], which no leader has, it instead carries the sender's evidence of
+    /// [rolled-back disks](crate::docs::protocol#rolled-back-disks) to any member, as its only command.
+    /// Releases before 0.2.2 ignore that.
     Forward {
         /// The leader's ballot. The commands are ignored at any other ballot.
         ballot: Ballot,
@@ -319,6 +323,18 @@ pub enum Message {
 }
 
 impl Message {
+    /// Wraps encoded [evidence](super::evidence).
+    pub(super) fn evidence(encoded: Bytes) -> Self {
+        Self::Forward { ballot: Ballot::ZERO, incarnation: Incarnation(0), first: 0, commands: vec![encoded] }
+    }
+
+    pub(crate) fn as_evidence(&self) -> Option<&Bytes> {
+        match self {
+            Self::Forward { ballot: Ballot::ZERO, commands, .. } => commands.first(),
+            _ => None,
+        }
+    }
+
     /// The leader's commit index, if this is a replication or heartbeat message from a leader.
     pub(super) const fn leader_commit_index(&self) -> Option<Slot> {
         match self {
@@ -384,6 +400,7 @@ impl Message {
             Self::Trimmed { .. } => "trimmed",
             Self::FetchSnapshot { .. } => "fetch_snapshot",
             Self::SnapshotChunk { .. } => "snapshot_chunk",
+            Self::Forward { ballot: Ballot::ZERO, .. } => "evidence",
             Self::Forward { .. } => "forward",
             Self::Forwarded { .. } => "forwarded",
             Self::ReadIndex { .. } => "read_index",

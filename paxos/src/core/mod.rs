@@ -47,6 +47,7 @@
 //! |---|---|
 //! | promised ballot, accepted entries, commit index, chosen memberships | `log` |
 //! | liveness of the other nodes, failed leadership transfers | `nodes` |
+//! | evidence of rollbacks and forks, and the peers that it excludes | `evidence` |
 //! | pending requests of local clients | `requests` |
 //! | current leader and election timer | `follower` |
 //! | applied index and duplicate detection | `apply` |
@@ -81,6 +82,7 @@ mod catch_up;
 mod checkpoints;
 mod config;
 mod election;
+mod evidence;
 #[cfg(feature = "testing")]
 mod exploration;
 mod follower;
@@ -107,6 +109,8 @@ mod waking;
 
 use alloc::{collections::VecDeque, sync::Arc};
 
+#[cfg(feature = "runtime")]
+pub(crate) use self::evidence::Evidence;
 #[cfg(feature = "testing")]
 pub use self::exploration::Timer;
 pub use self::{
@@ -123,6 +127,7 @@ pub use self::{
 use self::{
     apply::Applying,
     catch_up::CatchUp,
+    evidence::Witness,
     follower::Following,
     leader::{ChangeRequest, Leader},
     loading::Loading,
@@ -182,6 +187,7 @@ struct Base {
     log: Log,
     following: Following,
     nodes: Nodes,
+    witness: Witness,
     hints: MembershipHints,
     applying: Applying,
     catch_up: CatchUp,
@@ -227,13 +233,7 @@ impl Replica {
         let base = &mut self.base;
         match input {
             Input::Tick => {}
-            Input::Message { from, storage, message } => {
-                let is_barred = base.is_barred((from, storage), &message);
-                if from != base.identity.node && !(is_barred && base.reject_barred(from, &message)) {
-                    let next = self.on_message((from, storage), message);
-                    self.transition(next);
-                }
-            }
+            Input::Message { from, storage, message } => self.receive((from, storage), message),
             Input::Persisted(id) => {
                 base.needs_flush |= base.awaits_first_write();
                 base.log.persisted(id);
@@ -416,6 +416,7 @@ impl Base {
         Self {
             following: Following::new(config.lease, seed, now),
             nodes: Nodes::default(),
+            witness: Witness::new(log.members()),
             hints: MembershipHints::default(),
             applying: Applying::new(group, snapshot),
             catch_up: CatchUp::default(),

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::types::{Accepted, Ballot, Incarnation, NodeId, Slot, StorageId};
 
@@ -81,7 +81,7 @@ impl LogHash {
 }
 
 /// A summary of a replica's durable state. Neither field ever decreases on a correct disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DurableState {
     /// The highest slot that holds an entry, or did before it was trimmed.
     pub slot: Slot,
@@ -102,7 +102,7 @@ impl DurableState {
 }
 
 /// An incarnation of a replica, with its durable state at startup and now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IncarnationState {
     /// The incarnation number.
     pub incarnation: Incarnation,
@@ -113,6 +113,13 @@ pub struct IncarnationState {
 }
 
 impl IncarnationState {
+    /// The state in `earlier`, a report made before this one, if the disk has lost some of it since.
+    pub(super) fn lost_since(self, earlier: Self) -> Option<DurableState> {
+        let is_same_run = (self.incarnation, self.began) == (earlier.incarnation, earlier.began);
+        let kept = if is_same_run { self.holds } else { self.began };
+        kept.lacks(earlier.holds).then_some(earlier.holds)
+    }
+
     /// A copy in which `holds` is the field-wise maximum of `holds` and `held`.
     pub(super) fn with(self, held: DurableState) -> Self {
         Self { holds: self.holds.join(held), ..self }

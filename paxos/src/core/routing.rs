@@ -10,7 +10,26 @@ use crate::planted;
 use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
 
 impl Replica {
-    pub(super) fn on_message(&mut self, sender: AcceptorId, message: Message) -> Transition {
+    /// Handles a message, unless its sender is barred or excluded.
+    pub(super) fn receive(&mut self, sender: AcceptorId, message: Message) {
+        let (from, base) = (sender.0, &mut self.base);
+        if from == base.identity.node {
+            return;
+        }
+        let is_barred = base.is_barred(sender, &message);
+        if let Some(evidence) = message.as_evidence() {
+            if !is_barred {
+                self.on_evidence(sender, evidence);
+            }
+        } else if base.witness.excludes(sender) {
+            base.answer_excluded(sender, &message);
+        } else if !(is_barred && base.reject_barred(from, &message)) {
+            let next = self.on_message(sender, message);
+            self.transition(next);
+        }
+    }
+
+    fn on_message(&mut self, sender: AcceptorId, message: Message) -> Transition {
         let (from, base) = (sender.0, &mut self.base);
         if message.sender_ballot().is_some_and(|ballot| ballot.node != from) {
             return Transition::Stay;
@@ -111,6 +130,10 @@ impl Replica {
                 leader.on_accepted(base, sender, upto, chosen);
             }
             Message::HeartbeatReply { ballot, pulse } if ballot == own => {
+                if leader.witness_reply(base, sender, &pulse) {
+                    base.answer_excluded(sender, &message);
+                    return self.exclude(sender);
+                }
                 let next = leader.on_heartbeat_reply(base, sender, pulse);
                 self.transition(next);
             }

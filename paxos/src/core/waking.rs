@@ -23,7 +23,9 @@ impl Replica {
     /// Wakes the replica if `input` creates work.
     pub(super) fn wake_for(&mut self, input: &Input) {
         let brings_work = match input {
-            Input::Message { message, .. } => self.role.leader().is_some() && !message.is_reply(),
+            Input::Message { message, .. } => {
+                self.role.leader().is_some() && !message.is_reply() && message.as_evidence().is_none()
+            }
             Input::HoldApply(_) | Input::Damaged { .. } => true,
             _ => input.is_request(),
         };
@@ -32,7 +34,7 @@ impl Replica {
         }
     }
 
-    fn wake(&mut self) {
+    pub(super) fn wake(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.wake(&self.base);
         } else if self.is_quiesced() {
@@ -44,6 +46,7 @@ impl Replica {
     /// Handles a new connection. A peer that is reachable but silent may not know of this node, so a leader
     /// wakes to send it the membership.
     pub(super) fn on_connected(&mut self, peer: NodeId) {
+        self.base.send_evidence(peer);
         if planted::is("unheard_peer_is_excused") {
             return;
         }

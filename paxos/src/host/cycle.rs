@@ -17,7 +17,7 @@ use super::{
     event::{Event, Loaded, Request},
     foreign::Unconfirmed,
     io::{Answer, Io, Notice},
-    job::{ChunkRequest, Done},
+    job::{ChunkRequest, Done, Job, JobKind},
     machine::Machine,
     offload::Offload,
     poison::Guard,
@@ -68,6 +68,7 @@ struct Parts {
     snapshots: Snapshots,
     audit: Audit,
     unconfirmed: Unconfirmed,
+    is_saving_evidence: bool,
 }
 
 impl<C> Host<C> {
@@ -80,6 +81,9 @@ impl<C> Host<C> {
         let config = settings.replica.clone();
         let mut replica =
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
+        if let Some(evidence) = guard.take_evidence() {
+            replica.restore_evidence(evidence);
+        }
         if machine.persistent().is_some() {
             replica.apply_after_first_write();
             if has_checkpoints {
@@ -107,6 +111,7 @@ impl<C> Host<C> {
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
             audit: Audit::new(identity.node, now),
             unconfirmed,
+            is_saving_evidence: false,
         };
         let group =
             GroupView { id, identity, settings, metrics, guard, leader: None, membership: status.membership };
@@ -219,6 +224,8 @@ impl<C> Host<C> {
         parts.applying.poll(cx);
         parts.unconfirmed.poll(cx);
         parts.audit.poll(cx);
+        // Before polling, which may end the group with a quarantine that the evidence explains.
+        parts.save_evidence(cx);
         while let Some(output) = cx.replica.poll() {
             cx.io.polled(&output);
             parts.unconfirmed.check(cx, &output)?;
@@ -323,8 +330,23 @@ impl Parts {
             Done::ChunkStored { upto, stored, opened } => {
                 self.snapshots.chunk_stored(cx, upto, stored, opened);
             }
+            Done::EvidenceSaved => self.is_saving_evidence = false,
         }
         Ok(())
+    }
+
+    fn save_evidence<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if !self.is_saving_evidence
+            && cx.group.guard.has_store()
+            && let Some(evidence) = cx.replica.evidence_to_save()
+        {
+            self.is_saving_evidence = true;
+            let guard = cx.group.guard.clone();
+            cx.io.spawn(Job::new(JobKind::SaveEvidence, move |runner| {
+                guard.save_evidence(&evidence);
+                runner.report(Done::EvidenceSaved);
+            }));
+        }
     }
 
     fn execute<I: Io>(&mut self, cx: &mut Context<'_, I>, output: Output) -> Result<(), End> {
@@ -486,11 +508,11 @@ fn raise<I: Io>(cx: &Context<'_, I>, alarm: Alarm) -> Result<(), End> {
         Alarm::FoundedTwice { peer } => format!(
             "node {peer} belongs to a group that was bootstrapped again after most voters lost their disks. \
              This node's data predates that and is left unchanged. To keep it, stop the other nodes; to \
-             discard it, move this node's data directory away and start it again"
+             join them instead, move this node's data directory away and start it again"
         ),
         Alarm::Quarantined(why) => {
             cx.group.metrics.quarantined.set(1);
-            why.to_string()
+            cx.replica.explain(why)
         }
         _ => return Ok(()),
     }))

@@ -33,6 +33,8 @@ pub(crate) enum JobKind {
     RemoveSnapshots,
     /// Stores the poison guard's record of how far the machine has got.
     SaveProgress,
+    /// Stores the replica's evidence of rolled-back disks.
+    SaveEvidence,
 }
 
 impl JobKind {
@@ -130,6 +132,7 @@ pub(crate) enum Done {
         /// The snapshot's state, if this was its last chunk and it could be opened.
         opened: Option<store::Opened>,
     },
+    EvidenceSaved,
 }
 
 /// A finished batch of serial reads.

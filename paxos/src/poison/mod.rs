@@ -25,7 +25,7 @@ use crate::{
 const FORMAT: u8 = 1;
 
 /// Encodes a record as `format u8, CBOR, crc32c u32`.
-fn encode(record: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode(record: &impl Serialize) -> Vec<u8> {
     let mut bytes = alloc::vec![FORMAT];
     ciborium::into_writer(record, &mut bytes).expect("plain fields can be encoded into memory");
     let checksum = crc32c::crc32c(&bytes);
@@ -34,7 +34,7 @@ fn encode(record: &impl Serialize) -> Vec<u8> {
 }
 
 /// Ignores trailing bytes, which an earlier, longer record may have left.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let mut rest = bytes.strip_prefix(&[FORMAT])?;
     let record = ciborium::from_reader(&mut rest).ok()?;
     let (checked, checksum) = (bytes.get(..bytes.len() - rest.len())?, rest.first_chunk()?);

@@ -85,7 +85,8 @@ pub trait SnapshotStore: Send + Sync + 'static {
     }
 
     /// A store that implements [`MetadataStore`] returns `Some(self)`. With any other store, the node does not
-    /// notice that it died while applying a command, and cannot confirm that a
+    /// notice that it died while applying a command, forgets its evidence of
+    /// [rolled-back disks](crate::docs::protocol#rolled-back-disks) when it restarts, and cannot confirm that a
     /// [poison command](crate::docs::service#poison-commands) may be skipped.
     fn metadata(&self) -> Option<&dyn MetadataStore> {
         None
@@ -112,6 +113,9 @@ pub enum Metadata {
     Progress,
     /// The commands that the group has agreed to skip.
     Skips,
+    /// What the replica knows of its peers' disks and of recent leaders, to detect
+    /// [rolled-back disks](crate::docs::protocol#rolled-back-disks).
+    Evidence,
 }
 
 impl Metadata {

@@ -174,6 +174,7 @@ impl Base {
         }
         if let Some(peer) = peer {
             self.catch_up.missing.ask(peer, self.retry_at());
+            self.send_evidence(peer);
             let message = Message::Learn { from: self.log.chosen().next(), upto: self.log.known() };
             self.send(peer, message);
         }

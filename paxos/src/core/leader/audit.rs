@@ -1,16 +1,9 @@
-//! The leader's checks on its peers: that they have applied the same entries ([`audit`](crate::core::audit)),
-//! and that they still hold what they reported as durable ([`rollback`](super::rollback)).
+//! The leader's check that its peers have applied the same entries: see [`audit`](crate::core::audit).
 
-use super::{Leader, progress::Progress};
-use crate::core::{
-    Base,
-    alarm::Alarm,
-    message::Message,
-    report::{HeartbeatState, LogHash},
-    transition::Transition,
-};
+use super::Leader;
+use crate::core::{Base, alarm::Alarm, message::Message, report::LogHash, transition::Transition};
 use crate::planted;
-use crate::types::{Ballot, Member, NodeId, Quarantine};
+use crate::types::{Member, NodeId, Quarantine};
 
 impl Leader {
     /// The running hash to send in a heartbeat: the newest retained hash at a slot that every live peer has
@@ -66,30 +59,5 @@ impl Leader {
             self.peers.iter().filter(|peer| peer.compared.differs(own)).map(|peer| peer.node).collect();
         base.send_all(wrong, Message::Diverged { ballot: self.ballot, right });
         Transition::Stay
-    }
-}
-
-impl Progress {
-    /// Checks a heartbeat reply for a disk rollback; `sent` is the latest heartbeat round sent. If the disk
-    /// was rolled back, notifies the peer and returns true, and the caller must ignore the reply.
-    pub(super) fn has_rolled_back(
-        &mut self,
-        base: &mut Base,
-        ballot: Ballot,
-        pulse: &HeartbeatState,
-        sent: u64,
-    ) -> bool {
-        if !self.may_vote(base.log.members()) {
-            return false;
-        }
-        let (peer, was_known) = (self.node, self.reported.lost.is_some());
-        let Some(lost) = self.reported.take(pulse.life, pulse.round, sent) else {
-            return false;
-        };
-        if !was_known {
-            base.alarm(Alarm::RolledBack { peer, slot: lost.slot });
-        }
-        base.send(peer, Message::RolledBack { ballot, incarnation: self.reported.state.incarnation, lost });
-        !planted::is("rolled_back_counts")
     }
 }

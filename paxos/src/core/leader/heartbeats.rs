@@ -109,7 +109,7 @@ impl Leader {
             // A peer that has not replied yet gets one election timeout to do so.
             self.peers.get(voter.node).is_some_and(|peer| {
                 let is_admitted = peer.storage.is_none_or(|storage| voter.admits(storage));
-                is_admitted && peer.counts() && !peer.contact.is_overdue(base)
+                is_admitted && !peer.contact.is_overdue(base)
             })
         })
     }

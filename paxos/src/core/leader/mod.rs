@@ -163,10 +163,9 @@ impl Leader {
         members.is_quorum(|voter| self.voter_satisfies(base, voter, &holds, true))
     }
 
-    /// The progress of a voter whose vote counts: it runs on the disk that the membership admits for it, and
-    /// that disk was not rolled back.
+    /// The progress of a voter whose vote counts: it runs on the disk that the membership admits for it.
     fn counting_voter(&self, voter: &Member) -> Option<&Progress> {
-        self.peers.get(voter.node).filter(|peer| peer.is_admitted_as(voter) && peer.counts())
+        self.peers.get(voter.node).filter(|peer| peer.is_admitted_as(voter))
     }
 
     fn is_alive(&self, base: &Base, peer: NodeId) -> bool {
@@ -216,7 +215,7 @@ impl Leader {
 
     /// Handles a peer's acknowledgement of all slots up to `upto`.
     pub(super) fn on_accepted(&mut self, base: &mut Base, sender: AcceptorId, upto: Slot, chosen: Slot) {
-        let Some(peer) = self.peers.sender(sender).filter(|peer| peer.counts()) else { return };
+        let Some(peer) = self.peers.sender(sender) else { return };
         peer.acknowledged(upto, chosen, base.now);
         self.count_votes(base);
         base.log.note_commit_index(sender.0, chosen);
@@ -239,11 +238,6 @@ impl Leader {
             }
             let (storage, missed) = (Some(storage), base.log.chosen());
             *peer = Progress { storage, missed, ..Progress::new(from, self.start, 0, base.now) };
-        }
-        if peer.has_rolled_back(base, self.ballot, &pulse, self.heartbeats.round) {
-            // Its promise may have been lost in the rollback.
-            self.reconfiguration.promises.keep(|node| node != from);
-            return Transition::Stay;
         }
         // A heartbeat whose send time is no longer retained is too old to extend the lease.
         let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);

@@ -8,7 +8,6 @@ use crate::core::{
     Base,
     report::{AcceptorId, LogHash},
 };
-use crate::planted;
 use crate::types::{Member, Membership, NodeId, Slot, StorageId, Time};
 
 /// Maximum number of unanswered heartbeats tracked for detecting lost `Accept` messages.
@@ -230,11 +229,6 @@ impl Progress {
     /// Whether the peer has replied with a storage id that `member` admits.
     pub(super) fn is_admitted_as(&self, member: &Member) -> bool {
         self.storage.is_some_and(|storage| member.admits(storage))
-    }
-
-    /// Whether the peer's messages count, which they do unless its disk was rolled back.
-    pub(super) fn counts(&self) -> bool {
-        self.reported.lost.is_none() || planted::is("rolled_back_counts")
     }
 
     /// Whether the peer has accepted `slot` at the leader's ballot.

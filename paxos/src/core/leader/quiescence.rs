@@ -69,10 +69,15 @@ impl Leader {
         } else if self.quiescence.heartbeats < enough {
             self.quiescence.heartbeats += 1;
         } else {
-            self.quiescence.asked_in.get_or_insert(self.heartbeats.round + 1);
+            if self.quiescence.asked_in.is_none() {
+                self.quiescence.asked_in = Some(self.heartbeats.round + 1);
+                // No later heartbeat will carry it, and a peer that had to catch up may have missed it.
+                base.broadcast_evidence();
+            }
             self.send_quiesce(base);
             return self.quiesce_if_confirmed(base);
         }
+        self.share_evidence(base);
         self.heartbeat(base);
     }
 

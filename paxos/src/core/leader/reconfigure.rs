@@ -266,10 +266,7 @@ impl Leader {
         mut reported: Reported,
     ) {
         let collects = matches!(self.reconfiguration.stage, Stage::Chosen { .. } | Stage::Undecided { .. });
-        // A peer whose disk was rolled back may omit entries that it had accepted.
-        let counts = |peer: &Progress| peer.counts() || peer.storage != Some(from.1);
-        let counts = self.peers.get(from.0).is_none_or(counts);
-        if collects && counts {
+        if collects {
             let known = base.log.chosen();
             reported.entries.retain(|(slot, _)| *slot > known);
             self.reconfiguration.promises.take(from, chosen, known, reported);

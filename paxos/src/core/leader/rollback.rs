@@ -1,182 +1,137 @@
-//! Detects a peer whose storage was rolled back, for example by restoring a disk copy or a VM snapshot. Such
-//! a peer has forgotten promises and votes that it acknowledged, so it must not count towards a quorum.
+//! The leader's part in detecting a [rolled-back voter](crate::core::evidence): it collects the evidence from
+//! heartbeat replies.
 //!
-//! Backends detect some rollbacks themselves, but not the replacement of a whole directory. Every heartbeat
-//! reply therefore reports the sender's incarnation, what its disk held when that incarnation started, and
-//! what it holds durably now. The invariant is that every incarnation starts with everything that earlier
-//! incarnations on the same disk reported. The leader checks this for the duration of its leadership. It
-//! stops counting a peer that violates it, and notifies the peer, which verifies the claim and quarantines
-//! itself.
-//!
-//! Incarnation numbers alone cannot order the reports. They derive from the disk and the clock, so they can
+//! Incarnation numbers alone cannot order those reports. They derive from the disk and the clock, so they can
 //! decrease when both are rolled back, and a VM restored with its memory keeps its incarnation. The leader
-//! also uses causality: a reply to a heartbeat is newer than every report received before that heartbeat was
-//! sent. The check therefore tolerates reordered, duplicated and delayed replies.
-//!
-//! Only voters are checked. Other members may discard their state, as
-//! [`Node::remove_group`](crate::Node::remove_group) does.
-//!
-//! A rollback is not detected:
-//!
-//! - if the current leader never received a report of the lost state;
-//! - on the leader itself, which never rejoins its own leadership as a peer;
-//! - if a VM restored with its memory has regained as much state as it lost by its next heartbeat reply;
-//! - before the peer's next heartbeat reply, so the peer can act on the older state until then.
+//! also uses causality: a reply to a heartbeat is newer than every report known before that heartbeat was
+//! sent. This tolerates reordered, duplicated and delayed replies.
 
-use crate::core::report::{DurableState, IncarnationState};
+use super::{Leader, progress::Progress};
+use crate::core::{
+    Base,
+    report::{AcceptorId, DurableState, HeartbeatState, IncarnationState},
+    transition::Transition,
+};
+use crate::types::NodeId;
 
-/// The durable state that one peer has reported to this leader.
+/// The reports of one peer that are known to precede a heartbeat.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct ReportedState {
     /// Replies up to this heartbeat round are ignored, because the peer was not a voter then.
     since: u64,
-    /// The peer's newest incarnation, with `holds` set to the field-wise maximum over the reports of all
-    /// incarnations.
-    pub(super) state: IncarnationState,
-    /// A heartbeat round, and the value of `state` when that round was the latest one sent. A reply to any
-    /// later round is therefore newer than that value.
+    /// A heartbeat round, and what the peer had reported when that round was the latest one sent.
     before: (u64, IncarnationState),
     /// The next value of `before`. It takes effect when the peer answers a round later than the one stored
     /// here.
     next: (u64, IncarnationState),
-    /// The state that the disk has lost. Once this is set, the peer no longer counts.
-    pub(super) lost: Option<DurableState>,
 }
 
 impl ReportedState {
     /// Starts a record that ignores replies to heartbeats up to `round`.
     pub(super) fn since(round: u64) -> Self {
         let unknown = (round, IncarnationState::default());
-        Self { since: round, before: unknown, next: unknown, ..Self::default() }
+        Self { since: round, before: unknown, next: unknown }
     }
 
-    /// Records the peer's reply to heartbeat `round`; `sent` is the latest round sent. Returns the lost state
-    /// if a rollback has been detected.
-    pub(super) fn take(&mut self, reported: IncarnationState, round: u64, sent: u64) -> Option<DurableState> {
-        if round <= self.since {
-            return self.lost;
-        }
-        let settles = round > self.next.0;
-        if settles {
+    /// Returns the state that a reply to heartbeat `round` shows to be lost.
+    fn lost_in(&mut self, reported: IncarnationState, round: u64) -> Option<DurableState> {
+        if round > self.next.0 {
             self.before = self.next;
         }
         let (asked, before) = self.before;
-        let is_later = round > asked;
-        let is_other = (reported.incarnation, reported.began) != (before.incarnation, before.began);
-        let newest = &mut self.state;
-        if reported.incarnation > newest.incarnation {
-            if reported.began.lacks(newest.holds) {
-                self.lost = Some(newest.holds);
+        reported.lost_since(before).filter(|_| round > asked)
+    }
+
+    /// Records what is `known` after a reply to heartbeat `round`; `sent` is the latest round sent.
+    const fn note(&mut self, known: IncarnationState, round: u64, sent: u64) {
+        if round > self.next.0 {
+            self.next = (sent, known);
+        }
+    }
+}
+
+impl Leader {
+    /// Adds a voter's heartbeat reply to the evidence. Returns whether that reveals a rollback.
+    pub(crate) fn witness_reply(
+        &mut self,
+        base: &mut Base,
+        from: AcceptorId,
+        pulse: &HeartbeatState,
+    ) -> bool {
+        let votes = base.log.members().may_vote(from.0, from.1);
+        let peer = self.peers.sender(from).map(|peer| &mut peer.reported);
+        let Some(reported) = peer.filter(|reported| votes && pulse.round > reported.since) else {
+            return false;
+        };
+        let is_revealed = base.witness(from, pulse.life, reported.lost_in(pulse.life, pulse.round));
+        reported.note(base.witness.reported_by(from), pulse.round, self.heartbeats.round);
+        is_revealed
+    }
+
+    /// Sends the evidence ahead of a periodic heartbeat: to all peers if a change is due, and otherwise to those
+    /// that are absent, which may return from the other side of a fork.
+    pub(super) fn share_evidence(&self, base: &mut Base) {
+        let is_due = base.witness.take_change(base.now, base.config.election_timeout);
+        for peer in self.peers.iter() {
+            if is_due || !peer.contact.is_alive(base) {
+                base.send_evidence(peer.node);
             }
-            *newest = reported.with(newest.holds);
-        } else if is_later && is_other && reported.incarnation <= before.incarnation {
-            // The incarnation number was rolled back along with the disk.
-            if reported.began.lacks(before.holds) {
-                self.lost = Some(before.holds);
-            }
-            *newest = reported.with(newest.holds);
-        } else if reported.incarnation < newest.incarnation && newest.began.lacks(reported.holds) {
-            self.lost = Some(reported.holds);
         }
-        if is_later && reported.holds.lacks(before.holds) {
-            self.lost = Some(before.holds);
+    }
+
+    /// Forgets the votes and the promise of an excluded peer. `lost` is what it lost, if it was rolled back.
+    pub(crate) fn on_excluded(
+        &mut self,
+        base: &Base,
+        node: NodeId,
+        lost: Option<DurableState>,
+    ) -> Transition {
+        let promises = &mut self.reconfiguration.promises;
+        if promises.has(node) && lost.is_some_and(|lost| lost.promised < self.ballot) {
+            // It may have promised after the rollback, and then omitted entries that it had accepted.
+            return Transition::StepDown;
         }
-        *newest = newest.with(reported.holds);
-        if settles {
-            self.next = (sent, *newest);
+        promises.keep(|voter| voter != node);
+        if let Some(peer) = self.peers.get_mut(node) {
+            *peer = Progress::new(node, self.start, self.heartbeats.round, base.now);
         }
-        self.lost
+        Transition::Stay
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Ballot, Incarnation, NodeId, Slot};
+    use crate::types::{Ballot, Incarnation, Slot};
 
-    const fn holding(slot: u64, round: u64) -> DurableState {
-        DurableState { slot: Slot(slot), promised: Ballot { round, node: NodeId(1) } }
+    const fn holding(slot: u64) -> DurableState {
+        DurableState { slot: Slot(slot), promised: Ballot::ZERO }
     }
 
-    const fn state(number: u64, began: DurableState, holds: DurableState) -> IncarnationState {
-        IncarnationState { incarnation: Incarnation(number), began, holds }
+    const fn state(number: u64, began: u64, holds: u64) -> IncarnationState {
+        IncarnationState { incarnation: Incarnation(number), began: holding(began), holds: holding(holds) }
     }
 
-    /// The result after these replies, all to the same heartbeat.
-    fn lost_after(answers: &[IncarnationState]) -> Option<DurableState> {
+    /// The verdict on `second`, which answers heartbeat `round`. `first` arrived after heartbeat 1 was sent.
+    fn lost(first: IncarnationState, second: IncarnationState, round: u64) -> Option<DurableState> {
         let mut peer = ReportedState::since(0);
-        let reported = answers.iter().map(|state| peer.take(*state, 1, 9));
-        reported.last().flatten()
-    }
-
-    /// The result after these replies, each to a heartbeat sent after the previous reply arrived.
-    fn lost_in_sequence(answers: &[IncarnationState]) -> Option<DurableState> {
-        let mut peer = ReportedState::since(0);
-        let reported = (1..).zip(answers).map(|(round, state)| peer.take(*state, round, round));
-        reported.last().flatten()
-    }
-
-    #[test]
-    fn a_later_incarnation_must_start_with_all_state_reported_earlier() {
-        let first = state(1, holding(0, 0), holding(7, 3));
-        for began in [holding(7, 3), holding(8, 3), holding(7, 4)] {
-            assert_eq!(lost_after(&[first, state(2, began, began)]), None);
-            assert_eq!(lost_in_sequence(&[first, state(2, began, began)]), None);
-        }
-        for began in [holding(6, 3), holding(7, 2), holding(9, 2)] {
-            let second = state(2, began, holding(20, 20));
-            assert_eq!(lost_after(&[first, second]), Some(holding(7, 3)));
-            assert_eq!(lost_in_sequence(&[first, second]), Some(holding(7, 3)));
-            let the_other_way_round = lost_after(&[second, first]);
-            assert_eq!(the_other_way_round, Some(holding(7, 3)));
-        }
+        assert_eq!(peer.lost_in(first, 1), None);
+        peer.note(first, 1, 1);
+        peer.lost_in(second, round)
     }
 
     #[test]
     fn a_rollback_is_detected_even_if_the_incarnation_does_not_increase() {
-        let first = state(5, holding(1, 1), holding(7, 3));
         for number in [4, 5] {
-            for began in [holding(6, 3), holding(7, 2)] {
-                let second = state(number, began, holding(20, 20));
-                assert_eq!(lost_in_sequence(&[first, second]), Some(holding(7, 3)));
-                assert_eq!(lost_in_sequence(&[first, first, second, second]), Some(holding(7, 3)));
-            }
-            let began = holding(8, 3);
-            let second = state(number, began, began);
-            assert_eq!(lost_in_sequence(&[first, second, second, second]), None);
+            assert_eq!(lost(state(5, 1, 7), state(number, 6, 20), 2), Some(holding(7)));
+            assert_eq!(lost(state(5, 1, 7), state(number, 8, 8), 2), None);
         }
     }
 
     #[test]
     fn a_rollback_within_one_incarnation_is_detected() {
-        let reported = |slot| state(5, holding(1, 1), holding(slot, 3));
-        assert_eq!(lost_in_sequence(&[reported(6), reported(7), reported(8)]), None);
-        assert_eq!(lost_in_sequence(&[reported(6), reported(7), reported(6)]), Some(holding(7, 3)));
-        assert_eq!(lost_after(&[reported(6), reported(7), reported(6)]), None, "the last reply may be stale");
-    }
-
-    #[test]
-    fn late_and_duplicated_replies_are_not_mistaken_for_a_rollback() {
-        let early = state(1, holding(0, 0), holding(3, 3));
-        let late = state(1, holding(0, 0), holding(7, 3));
-        let next = state(2, holding(7, 3), holding(7, 3));
-        let grown = state(2, holding(7, 3), holding(20, 5));
-        for answers in [
-            [early, late, next, grown],
-            [grown, next, late, early],
-            [next, early, grown, late],
-            [late, early, early, next],
-        ] {
-            assert_eq!(lost_after(&answers), None, "{answers:?}");
-        }
-    }
-
-    #[test]
-    fn reports_from_before_the_peer_was_a_voter_are_ignored() {
-        let mut peer = ReportedState::since(3);
-        let forgotten = state(1, holding(0, 0), holding(7, 3));
-        let next = state(2, holding(0, 0), holding(1, 3));
-        assert_eq!(peer.take(forgotten, 3, 4), None);
-        assert_eq!(peer.take(next, 4, 4), None);
+        assert_eq!(lost(state(5, 1, 7), state(5, 1, 8), 2), None);
+        assert_eq!(lost(state(5, 1, 7), state(5, 1, 6), 2), Some(holding(7)));
+        assert_eq!(lost(state(5, 1, 7), state(5, 1, 6), 1), None, "that reply may be stale");
     }
 }

@@ -257,6 +257,13 @@ impl Log {
         }
     }
 
+    /// Forgets the commit index that `peer` has reported, because it may belong to another history.
+    pub(super) fn forget_commit_index_of(&mut self, peer: NodeId) {
+        if self.source() == Some(peer) {
+            self.known = (self.chosen, None);
+        }
+    }
+
     /// Records that `from` has just supplied entries, so that it is asked first for more.
     pub(super) const fn note_source(&mut self, from: NodeId) {
         self.known.1 = Some(from);

@@ -29,6 +29,7 @@ use super::{
     report::{Poison, PoisonState},
 };
 use crate::{
+    core::Evidence,
     host::{store, unwind::lock},
     poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
     snapshot::{Metadata, SnapshotError, SnapshotStore},
@@ -73,6 +74,8 @@ pub(crate) struct Guard {
     /// Whether the current run records each command.
     records_commands: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
+    /// The evidence that an earlier incarnation saved, until the replica takes it.
+    evidence: Mutex<Option<Evidence>>,
 }
 
 struct State {
@@ -121,8 +124,12 @@ impl Guard {
         progress.advance(reached);
         let pause_at = progress.repeated_failure().filter(|_| !progress.has_paused);
         let is_restart = store.is_some() && stored > Slot::ZERO;
+        let metadata = store.and_then(|store| store.metadata());
+        // Evidence is never synced, and a replica can do without it.
+        let evidence = metadata.and_then(|store| store.read_metadata(group, Metadata::Evidence).ok()?);
         Ok(Self {
             gate: Gate::new(!skips.decided.is_empty()),
+            evidence: Mutex::new(evidence.and_then(|bytes| poison::decode(&bytes))),
             group,
             node,
             store: store.map(Arc::downgrade),
@@ -371,6 +378,22 @@ impl Guard {
         drop(state);
         if let Err(error) = self.write(*is_open, Metadata::Progress, &progress) {
             tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the progress");
+        }
+    }
+
+    pub(crate) const fn has_store(&self) -> bool {
+        self.store.is_some()
+    }
+
+    pub(crate) fn take_evidence(&self) -> Option<Evidence> {
+        lock(&self.evidence).take()
+    }
+
+    /// Blocks. Without this record a rollback is less likely to be detected, so an error is not fatal.
+    pub(crate) fn save_evidence(&self, evidence: &Evidence) {
+        let is_open = lock(&self.is_open);
+        if let Err(error) = self.write(*is_open, Metadata::Evidence, &poison::encode(evidence)) {
+            tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the evidence");
         }
     }
 

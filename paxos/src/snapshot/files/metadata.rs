@@ -17,6 +17,7 @@ const fn name_of(kind: Metadata) -> &'static str {
     match kind {
         Metadata::Progress => "progress",
         Metadata::Skips => "skips",
+        Metadata::Evidence => "evidence",
     }
 }
 

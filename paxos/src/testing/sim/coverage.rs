@@ -166,6 +166,8 @@ events! {
     DatabaseLost = "a database was lost",
     DatabaseDistrusted = "a node started with a database from another log",
     SnapshotRemoved = "a full snapshot was deleted after its transfers",
+    RestoredVoterStopped = "a voter that was restored from an image met a node with evidence",
+    LossExcused = "a voter that was restored from an image formed a quorum of nodes without evidence",
 }
 
 /// How often each event occurred.

@@ -80,6 +80,10 @@ fn is_accepted(packet: &Packet) -> bool {
     matches!(packet.message, Message::Accepted { .. })
 }
 
+fn is_evidence(packet: &Packet) -> bool {
+    packet.message.name() == "evidence"
+}
+
 fn is_drain(packet: &Packet) -> bool {
     matches!(packet.message, Message::Drain { .. })
 }

@@ -2,6 +2,7 @@
 
 mod alteration;
 mod calm;
+mod restored_image;
 
 use std::{
     format,
@@ -62,7 +63,8 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
         calm::calm(sim)?;
     }
     alteration::tamper(sim)?;
-    calm::converge(sim)
+    calm::converge(sim)?;
+    restored_image::restore(sim)
 }
 
 fn storm(sim: &mut Simulation<'_>) -> Check {

@@ -12,7 +12,7 @@ use super::{
     GROUP, Rig,
 };
 use crate::{
-    core::{Input, Replica},
+    core::{Evidence, Input, Replica},
     types::{Slot, WriteOp},
 };
 
@@ -21,6 +21,7 @@ use crate::{
 pub struct DiskCopy {
     contents: Contents,
     files: Files,
+    evidence: Option<Evidence>,
     incarnation: u64,
 }
 
@@ -42,6 +43,7 @@ impl Rig {
         host.altered = false;
         host.disk.replace();
         host.snapshots.files = Files::default();
+        host.evidence = None;
     }
 
     /// Changes the last byte of the entry in `slot` on a stopped node, without breaking its checksum. From
@@ -61,6 +63,7 @@ impl Rig {
         DiskCopy {
             contents: host.disk.durable.clone(),
             files: host.snapshots.files.clone(),
+            evidence: host.evidence.clone(),
             incarnation: host.disk.incarnation,
         }
     }
@@ -85,6 +88,7 @@ impl Rig {
         host.altered = true;
         host.disk.roll_back(&to.contents);
         host.snapshots.files = to.files.clone();
+        host.evidence.clone_from(&to.evidence);
     }
 
     /// Like [`Self::roll_back_disk`], but the clock is also behind, so that incarnation numbers are reused.
@@ -113,6 +117,7 @@ impl Rig {
         host.joins = true;
         host.disk.replace();
         host.snapshots.files = Files::default();
+        host.evidence = None;
     }
 
     /// Corrupts the record of a slot on a node's disk.

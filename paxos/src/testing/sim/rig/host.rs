@@ -10,7 +10,7 @@ use super::super::{
 };
 use crate::{
     address_book::AddressBook,
-    core::{Input, Replica, Token},
+    core::{Evidence, Input, Replica, Token},
     snapshot::SnapshotHeader,
     types::{GroupId, Slot},
 };
@@ -35,6 +35,8 @@ pub(super) struct Host {
     pub(super) snapshots: SnapshotState,
     /// Disk completions, delivered after the current outputs have been executed.
     pub(super) answers: VecDeque<Input>,
+    /// What the replica has saved next to its snapshots.
+    pub(super) evidence: Option<Evidence>,
     /// The disk was altered or rolled back, so the oracles ignore this node.
     pub(super) altered: bool,
 }

@@ -193,7 +193,10 @@ impl Rig {
             damaged: host.durable().damaged.iter().copied().collect(),
             snapshot,
         };
-        let replica = Replica::new(config, start, now);
+        let mut replica = Replica::new(config, start, now);
+        if let Some(evidence) = host.evidence.clone() {
+            replica.restore_evidence(evidence);
+        }
         host.book = AddressBook::default();
         host.book.put_in_force(GROUP, replica.status(now).membership);
         host.replica = Some(replica);
@@ -277,6 +280,9 @@ impl Rig {
         let outputs: Vec<Output> = core::iter::from_fn(|| replica.poll()).collect();
         let idle = line != "tick" || replica.deadline().is_none_or(|deadline| deadline > now);
         let undone = replica.left_undone();
+        if let Some(evidence) = replica.evidence_to_save() {
+            self.host(node).evidence = Some(evidence);
+        }
         assert!(idle, "n{node} needs another tick immediately\n{}", self.transcript);
         assert!(undone.is_none(), "n{node} left work undone: {undone:?}\n{}", self.transcript);
         if line != "tick" || !outputs.is_empty() {

@@ -3,6 +3,7 @@
 //!
 //! The [`Rig`] checks the safety invariants on every write and message of all other nodes.
 
+mod restored_image;
 mod rolled_back_disk;
 
 use paxos::{
@@ -10,6 +11,8 @@ use paxos::{
     core::{Alarm, Config, LogHash, Message, Phase},
     testing::sim::{Ending, Packet, Rig},
 };
+
+use super::is_evidence;
 
 fn led_by_1(nodes: u64) -> Rig {
     let mut rig = Rig::with_storage_pinning(nodes, Config { readmit: true, ..Config::default() });

@@ -31,9 +31,18 @@ fn is_detected_and_its_node_quarantines_itself() {
 }
 
 #[test]
+fn is_reported_to_a_release_that_ignores_evidence() {
+    let mut rig = forgets_a_command();
+    rig.restart(3);
+    rig.pass_for_where(&[1, 2, 3], 300, |packet| !is_evidence(packet));
+    assert_eq!(quarantined(&rig, 3), [3]);
+}
+
+#[test]
 fn has_no_vote_even_if_its_node_is_not_notified() {
     let mut rig = forgets_a_command();
-    let is_rolled_back = |packet: &Packet| matches!(packet.message, Message::RolledBack { .. });
+    let is_rolled_back =
+        |packet: &Packet| matches!(packet.message, Message::RolledBack { .. }) || is_evidence(packet);
     rig.restart(3);
     rig.pass_for_where(&[1, 2, 3], 300, |packet| !is_rolled_back(packet));
     assert!(blamed(&rig) && quarantined(&rig, 3).is_empty());
@@ -64,7 +73,7 @@ fn makes_no_promise_that_counts_when_the_voters_change() {
     let withheld = |packet: &Packet| match packet.message {
         Message::RolledBack { .. } => true,
         Message::Promise { .. } => packet.from == 4,
-        _ => false,
+        _ => is_evidence(packet),
     };
     rig.pass_for_where(&[1, 2, 3, 4], 300, |packet| !withheld(packet));
     assert!(blamed(&rig));

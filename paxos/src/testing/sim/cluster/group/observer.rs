@@ -80,7 +80,7 @@ impl Observer {
                 coverage.record_if(!reported.damaged.is_empty(), Event::DamagePromised);
                 coverage.record_if(reported.last != Slot::MAX, Event::PromiseInChunks);
             }
-            Message::Forward { incarnation, first, .. } => {
+            Message::Forward { incarnation, first, .. } if message.as_evidence().is_none() => {
                 let is_new = self.forwarded.insert((node, *incarnation, *first));
                 coverage.record(if is_new { Event::Forwarded } else { Event::ForwardedAgain });
             }
