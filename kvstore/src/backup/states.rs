@@ -19,7 +19,7 @@ use super::{
     export::string_parts,
     format::{FileError, GroupHeader, Header, Reader, Record, Writer},
 };
-use crate::rdb::part;
+use crate::{rdb::part, settings::Setting};
 
 /// The slot of a restored group's first snapshot.
 const FIRST_SLOT: Slot = Slot(1);
@@ -130,7 +130,8 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
 
 /// Writes a complete backup of `groups`, in order.
 pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
-    let settings = groups.first().map(|(_, first)| first.settings().to_map()).unwrap_or_default();
+    let mut settings = groups.first().map(|(_, first)| first.settings().to_map()).unwrap_or_default();
+    settings.retain(|name, _| !Setting::is_reset_marker(name));
     let mut file = Writer::with_settings(to, header, settings)?;
     // The other groups have only copies of the first group's libraries.
     for (_, first) in groups.iter().take(1) {

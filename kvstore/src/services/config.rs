@@ -1,7 +1,8 @@
 //! Stores the changes of `CONFIG SET` in the first group, and applies them to this node.
 //!
 //! A stored value overrides the node's flag, which overrides the default. Before cluster version 4 nothing
-//! can be stored, so a change applies only to the node that receives it, until that node restarts.
+//! can be stored, so a change applies only to the node that receives it, until that node restarts. Removing
+//! a stored value would not reach such a change, so `CONFIG RESET` also stores a marker.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +23,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) const RELOAD_SETTINGS_REQUEST: &[u8] = b"reload-settings";
-/// Takes the names of settings, for [`Config::forget`].
-pub(crate) const RESET_SETTINGS_REQUEST: &[u8] = b"reset-settings";
 
 type Values = BTreeMap<&'static str, String>;
 
@@ -83,23 +82,14 @@ impl Config {
 
     /// Removes the overrides of `settings`, so that each node uses its flag or the default again.
     pub(crate) async fn reset(&self, settings: &[&'static Setting]) -> Result<(), RequestError> {
-        let names: Vec<_> = settings.iter().map(|it| it.name.as_bytes()).collect();
-        self.store(&op::RESET_SETTINGS, names.clone()).await?;
-        self.forget(settings.iter().copied());
-        let request = [&[RESET_SETTINGS_REQUEST], &names[..]].concat();
-        self.cluster.calls.call_all(&request).await.map(drop).map_err(|_| {
-            RequestError::Unknown("another node did not answer, and may keep a value of its own; retry")
-        })
-    }
-
-    /// Removes the values that were set before cluster version 4, which only this node has.
-    pub(crate) fn forget(&self, settings: impl Iterator<Item = &'static Setting>) {
-        let mut state = self.lock();
-        for setting in settings {
-            if state.stored.get(setting.name).is_none() {
-                self.apply(&mut state, setting, None);
-            }
+        let markers: Vec<_> = settings.iter().map(|setting| setting.reset_marker()).collect();
+        let operands = markers.iter().flat_map(|marker| [marker.as_bytes(), b"yes"]);
+        if self.store(&op::SET_SETTINGS, operands.collect()).await? {
+            self.store(&op::RESET_SETTINGS, settings.iter().map(|it| it.name.as_bytes()).collect()).await?;
+        } else {
+            settings.iter().for_each(|setting| self.apply(&mut self.lock(), setting, None));
         }
+        Ok(())
     }
 
     /// Executes `operation` in the first group. Returns false if the cluster version does not allow that.
@@ -162,7 +152,8 @@ impl Config {
         // Concurrent reloads can finish in any order.
         if let Some(stored) = changed.filter(|stored| stored.revision() > state.stored.revision()) {
             for setting in Setting::all() {
-                if stored.get(setting.name) != state.stored.get(setting.name) {
+                let names = [setting.name, &setting.reset_marker()];
+                if names.iter().any(|name| stored.get(name) != state.stored.get(name)) {
                     self.apply(&mut state, setting, stored.get(setting.name));
                 }
             }

@@ -184,7 +184,19 @@ const SETTINGS: &[Setting] = &[
     no_effect("replica-lazy-flush", YES_NO, "no").alias("slave-lazy-flush"),
 ];
 
+/// Starts the name of a [reset marker](Setting::reset_marker).
+const RESET_MARKER: &str = "reset:";
+
 impl Setting {
+    /// The name under which the cluster stores that this setting has been reset at least once.
+    pub(crate) fn reset_marker(&self) -> String {
+        [RESET_MARKER, self.name].concat()
+    }
+
+    pub(crate) fn is_reset_marker(name: &str) -> bool {
+        name.starts_with(RESET_MARKER)
+    }
+
     const fn alias(mut self, alias: &'static str) -> Self {
         self.alias = Some(alias);
         self

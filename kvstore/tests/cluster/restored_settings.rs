@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, eventually, http, run, signal};
 use redis::cmd;
 
 const SMALL: [&str; 4] = ["--max-memory", "100kb", "--max-memory-policy", "allkeys-lru"];
@@ -30,8 +30,10 @@ fn fill_and_save(cluster: &Cluster) -> String {
 fn a_backup_carries_the_settings() {
     let old = Cluster::start(1, &SMALL);
     eventually("a setting", || cmd("CONFIG").arg(&["SET", "maxmemory", "1000000"]).exec(&mut old.connect(1)));
+    cmd("CONFIG").arg(&["RESET", "timeout"]).exec(&mut old.connect(1)).unwrap();
     let file = fill_and_save(&old);
-    assert!(String::from_utf8_lossy(&run(&["backup", "show", &file]).stdout).contains("maxmemory 1000000"));
+    let shown = String::from_utf8(run(&["backup", "show", &file]).stdout).unwrap();
+    assert!(shown.contains("maxmemory 1000000") && !shown.contains("timeout"), "{shown}");
     let new = Cluster::start(1, &[&SMALL[..], &["--restore", &file]].concat());
     eventually("the setting", || (setting(&new, 1, "maxmemory") == "1000000").then_some(()).ok_or(()));
     assert_eq!((setting(&new, 1, "maxmemory-policy").as_str(), keys(&new)), ("allkeys-lru", KEYS));
@@ -70,13 +72,25 @@ fn a_member_with_too_low_a_limit_is_neither_promoted_nor_ready_after_a_restore()
 }
 
 #[test]
-fn a_reset_reaches_a_value_that_was_set_on_another_node_during_an_upgrade() {
-    let mut cluster = Cluster::start(2, &["--hold-level"]);
-    cluster.restart_with(1, &[]);
-    eventually("a setting", || cmd("CONFIG").arg(&["SET", "timeout", "77"]).exec(&mut cluster.connect(1)));
-    cluster.restart_with(2, &[]);
+fn a_reset_reaches_a_value_that_was_set_during_an_upgrade_on_a_node_that_is_now_cut_off() {
+    let mut cluster = Cluster::start(3, &["--hold-level"]);
+    (1..=2).for_each(|node| cluster.restart_with(node, &[]));
+    let set = ["SET", "timeout", "77", "maxclients", "88"];
+    eventually("a setting", || cmd("CONFIG").arg(&set).exec(&mut cluster.connect(1)));
+    cluster.restart_with(3, &[]);
     eventually("the version rises", || cmd("CONFIG").arg("REWRITE").exec(&mut cluster.connect(2)));
     assert_eq!([1, 2].map(|node| setting(&cluster, node, "timeout")), ["77", "0"]);
-    cmd("CONFIG").arg(&["RESET", "timeout"]).exec(&mut cluster.connect(2)).unwrap();
-    assert_eq!(setting(&cluster, 1, "timeout"), "0");
+
+    signal(cluster.pid(1), "-STOP");
+    eventually("node 1 counts as down", || {
+        let member = cluster.status(2).unwrap()["groups"][0]["members"][0].clone();
+        if member["alive"] == false { Ok(()) } else { Err(member) }
+    });
+    eventually("a reset", || cmd("CONFIG").arg(&["RESET", "timeout"]).exec(&mut cluster.connect(2)));
+    signal(cluster.pid(1), "-CONT");
+    eventually("the reset arrives", || {
+        let timeout = cmd("CONFIG").arg(&["GET", "timeout"]).query::<[String; 2]>(&mut cluster.connect(1));
+        if timeout.as_ref().is_ok_and(|[_, value]| value == "0") { Ok(()) } else { Err(timeout) }
+    });
+    assert_eq!(setting(&cluster, 1, "maxclients"), "88", "only that setting is reset");
 }

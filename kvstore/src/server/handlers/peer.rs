@@ -10,11 +10,10 @@ use crate::{
     server::context::{Env, HandlerResult},
     services::{
         auth::{RELOAD_USERS_REQUEST, USER_REQUEST},
-        config::{RELOAD_SETTINGS_REQUEST, RESET_SETTINGS_REQUEST},
+        config::RELOAD_SETTINGS_REQUEST,
         pubsub::SUBSCRIPTIONS_REQUEST,
         tracking::{INVALIDATE_REQUEST, REDIRECT_REQUEST},
     },
-    settings::Setting,
 };
 
 pub(in crate::server) async fn answer(env: Env<'_>, request: Incoming) -> BytesMut {
@@ -43,7 +42,6 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
         FUNCTIONS_REQUEST => offer_functions(&env.cluster.replicas, args.get(1), reply).await,
         RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
-        RESET_SETTINGS_REQUEST => services.config.forget(args.from(1).filter_map(Setting::find)),
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
         USER_REQUEST => write::bulk(reply, services.auth.describe_user(args.get(1)).await?.as_bytes()),
         info::RESET_STATS_REQUEST => info::reset_stats(env),
