@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::future::join_all;
 use paxos::{
     GroupId, Member, NodeId, Role,
     core::{Standing, Status},
@@ -14,7 +15,7 @@ use super::{
     warnings::identity_warnings,
 };
 use crate::{
-    cluster::{Cluster, Replica},
+    cluster::{Callee, Cluster, Replica},
     net::ListenerKind,
     services::{Services, metrics::Metrics},
     values::ValueStore,
@@ -22,6 +23,9 @@ use crate::{
 
 /// A replica with more unapplied slots than this is not ready.
 const MAX_READY_LAG_SLOTS: u64 = 1024;
+
+/// The reply is a simple string that lists the groups in which the node is not in sync.
+pub(crate) const OUT_OF_SYNC_REQUEST: &[u8] = b"out-of-sync";
 
 /// The groups that have halted on this node, and why. Empty during a shutdown, when halting is expected.
 pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupId, String)> {
@@ -152,7 +156,7 @@ fn group_report(
     let status = &group.replica;
     let ballot = status.leader.unwrap_or(status.promised);
     let (sync, hash) = (group.in_sync(MAX_READY_LAG_SLOTS), status.checkpoint);
-    let out_of_sync = sync.obstacle.as_ref().map(describe).or_else(|| pending_admission(cluster, status));
+    let out_of_sync = out_of_sync(cluster, group);
     let standing = match status.standing {
         Standing::Voter => "voter",
         Standing::Learner => "learner",
@@ -189,6 +193,44 @@ fn group_report(
         membership_version: status.membership.version,
         members,
     }
+}
+
+/// Why this replica could not stand in for a voter that fails.
+fn out_of_sync(cluster: &Cluster, group: &GroupStatus) -> Option<String> {
+    let obstacle = group.in_sync(MAX_READY_LAG_SLOTS).obstacle;
+    obstacle.as_ref().map(describe).or_else(|| pending_admission(cluster, &group.replica))
+}
+
+/// Answers [`OUT_OF_SYNC_REQUEST`].
+pub(crate) async fn groups_out_of_sync(cluster: &Cluster) -> String {
+    let statuses = cluster.statuses().await;
+    let behind = statuses.iter().filter(|group| out_of_sync(cluster, group).is_some());
+    behind.map(|group| group.replica.group.to_string()).collect::<Vec<_>>().join(" ")
+}
+
+/// The number of voters that are up and in sync, and of all voters, in the group with the fewest to spare. A
+/// live voter that cannot be asked, because it runs an earlier release, counts as in sync.
+pub(crate) async fn usable_voters(cluster: &Cluster) -> (usize, usize) {
+    let ask = |callee: Callee| async move {
+        let reply = cluster.calls.call(callee.node, &[OUT_OF_SYNC_REQUEST]).await.ok();
+        (callee.node, reply.map(|reply| String::from_utf8_lossy(&reply).into_owned()))
+    };
+    let mut replies = join_all(cluster.calls.callees().into_iter().map(ask)).await;
+    replies.push((cluster.settings.node, Some(format!("+{}", groups_out_of_sync(cluster).await))));
+    let down = cluster.peers.down();
+    let is_usable = |voter: NodeId, group: &str| match replies.iter().find(|(node, _)| *node == voter) {
+        Some((_, Some(reply))) => {
+            reply.strip_prefix('+').is_none_or(|behind| behind.split_whitespace().all(|it| it != group))
+        }
+        Some((_, None)) => false,
+        None => !down.contains(&voter),
+    };
+    let count = |replica: &Replica| {
+        let (voters, group) = (replica.voters(), replica.id().to_string());
+        (voters.iter().filter(|voter| is_usable(**voter, &group)).count(), voters.len())
+    };
+    let spare = |(usable, all): &(usize, usize)| usable.cast_signed() - (all / 2).cast_signed();
+    cluster.replicas.iter().map(count).min_by_key(spare).unwrap_or_default()
 }
 
 /// Why stopping another node is not safe yet, although this replica keeps up.

@@ -181,8 +181,16 @@ fn the_restarted_leader_stops_a_node_that_was_restored_from_an_image() {
     cluster.start_node(leader);
     cluster.start_node(restored);
     until_alarm(&cluster, restored, "was rolled back to an older state");
+    let check_quorum = |cluster: &Cluster| {
+        redis::cmd("SENTINEL").arg(&["CKQUORUM", "mymaster"]).query::<String>(&mut cluster.connect(leader))
+    };
+    assert!(check_quorum(&cluster).is_err());
     cluster.start_node(other);
     assert_eq!(last_key(&cluster, other).as_deref(), Some("round 1"));
+    eventually("the quarantined node is alive, but does not count", || match check_quorum(&cluster) {
+        Ok(reply) if reply.starts_with("OK 2 usable") => Ok(()),
+        other => Err(other),
+    });
 }
 
 #[test]

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::{client_admin, info};
 use crate::{
+    admin::status::{OUT_OF_SYNC_REQUEST, groups_out_of_sync},
     cluster::{COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions},
     coordinator::{HISTORY_REQUEST, export_accesses, invalid},
     resp::{excerpt, is, write},
@@ -40,6 +41,7 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
         HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
         COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
+        OUT_OF_SYNC_REQUEST => write::simple(reply, &groups_out_of_sync(env.cluster).await),
         FUNCTIONS_REQUEST => offer_functions(&env.cluster.replicas, args.get(1), reply).await,
         RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,

@@ -5,6 +5,7 @@ use kvstore_engine::Flags;
 
 use super::reply::{list, texts};
 use crate::{
+    admin::status::usable_voters,
     cluster::Cluster,
     coordinator::{RequestError, invalid},
     resp::{is, write},
@@ -28,7 +29,12 @@ pub(super) const ROWS: &[Row] = &[Row::new(
 .subcommands(SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand::new("ckquorum", 3, "<master-name>", "Return whether a majority of the voters is up"),
+    Subcommand::new(
+        "ckquorum",
+        3,
+        "<master-name>",
+        "Return whether a majority of the voters is up and in sync",
+    ),
     Subcommand::new("get-master-addr-by-name", 3, "<master-name>", "Return host and port of the leader"),
     Subcommand::new("master", 3, "<master-name>", "Return the state of the leader"),
     Subcommand::new("masters", 2, "", "Return the state of the leader under each master name"),
@@ -63,7 +69,7 @@ async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
         (_, None, _) => {
             return Err(invalid!("No such master with that name; there is {}", names.join(", or ")));
         }
-        ("ckquorum", ..) => check_quorum(cluster, reply)?,
+        ("ckquorum", ..) => check_quorum(cluster, reply).await?,
         ("sentinels", ..) => {
             write::array(reply, sentinels.len());
             let fields = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
@@ -80,7 +86,7 @@ async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
     Ok(())
 }
 
-fn check_quorum(cluster: &Cluster, reply: &mut BytesMut) -> HandlerResult {
+async fn check_quorum(cluster: &Cluster, reply: &mut BytesMut) -> HandlerResult {
     let (up, all) = cluster.voters_up();
     if up <= all / 2 {
         return Err(RequestError::NoQuorum(format!("{up} of {all} voters are up, a majority is needed")));
@@ -88,9 +94,15 @@ fn check_quorum(cluster: &Cluster, reply: &mut BytesMut) -> HandlerResult {
     if !cluster.availability.is_serving() {
         return Err(RequestError::NoQuorum(cluster.why_no_master().into()));
     }
+    let (usable, all) = usable_voters(cluster).await;
+    if usable <= all / 2 {
+        return Err(RequestError::NoQuorum(format!(
+            "{usable} of {all} voters are up and in sync, a majority is needed; see 'kvstore status'"
+        )));
+    }
     write::simple(
         reply,
-        &format!("OK {up} usable Sentinels. Quorum and failover authorization can be reached"),
+        &format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"),
     );
     Ok(())
 }
