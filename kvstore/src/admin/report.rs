@@ -201,7 +201,7 @@ impl Report {
         let login = user.map(|(name, password)| Login { user: name.into(), secret: Secret(password.into()) });
         match Self::fetch_as(address, login.as_ref(), timeout).await {
             Ok(report) => Ok(report),
-            // A node that started without a majority cannot check logins, so it reports without one.
+            // Before 0.2.2, a node that started without a majority reports only without a login.
             Err(error) => Self::fetch_as(&without_default_login(&redact(address)), None, timeout / 5)
                 .await
                 .or(Err(error)),

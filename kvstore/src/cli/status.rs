@@ -40,7 +40,7 @@ async fn ask(endpoint: &str, timeout: Duration) -> Result<Report, CallError> {
 pub(super) async fn ask_all(endpoints: &[String], timeout: Duration) -> Vec<Answer> {
     let answers = endpoints.iter().map(|endpoint| async move {
         let report = match ask(endpoint, timeout).await {
-            // A node that started without a majority cannot check logins, so it reports without one.
+            // Before 0.2.2, a node that started without a majority reports only without a login.
             Err(error) => ask(&without_default_login(&redact(endpoint)), timeout / 5).await.or(Err(error)),
             report => report,
         };

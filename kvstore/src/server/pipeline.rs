@@ -165,11 +165,18 @@ impl Pipeline {
         let Some(spec) = self.look_up(args, io) else { return true };
         let (call, services) = (Call { spec, position }, env.services);
 
-        if !services.auth.users.are_known() && !spec.flags.has(Flags::STALE) {
-            let timeout = env.cluster.settings.request_timeout.saturating_sub(self.started.elapsed());
-            services.auth.users.wait_until_known(timeout).await;
+        let mut allowed = Ok(());
+        if !services.auth.users.are_known() {
+            // A provisional login has not waited for the users, so the commands that follow it do.
+            let waits = io.session.access.provisional.is_some() && !spec.traits.has(Traits::DIAGNOSTIC);
+            if spec.flags.has(Flags::STALE) && !waits {
+                allowed = Box::pin(services.auth.check_provisionally(io.session, spec)).await;
+            } else {
+                let timeout = env.cluster.settings.request_timeout.saturating_sub(self.started.elapsed());
+                services.auth.users.wait_until_known(timeout).await;
+            }
         }
-        if let Err(error) = checks::check(env, io.session, spec, args) {
+        if let Err(error) = allowed.and_then(|()| checks::check(env, io.session, spec, args)) {
             io.session.abort_if(error.retry_reason().is_some() && spec.sets_context(args));
             let error = self.local.transaction.reject(spec, error);
             self.reject(spec, error, env);

@@ -76,7 +76,11 @@ fn a_node_without_data_serves_its_status_only_with_the_clusters_password() {
     (1..=2).for_each(|node| cluster.kill(node));
     fs::remove_dir_all(cluster.data_dir(2)).unwrap();
     cluster.start_node(2);
-    eventually("the node has started", || cluster.status(2));
+    let refusal = |cluster: &Cluster, command| cmd(command).exec(&mut cluster.connect(2)).unwrap_err();
+    eventually("the node has started", || {
+        let error = refusal(&cluster, "KV.STATUS");
+        if error.to_string().contains("has no users yet") { Ok(()) } else { Err(error) }
+    });
     assert_eq!(["/status", "/metrics", "/cluster"].map(|path| status(&cluster, 2, path)), [503; 3]);
 
     // Without a majority, node 2 can get the users only by asking node 1.
@@ -88,6 +92,42 @@ fn a_node_without_data_serves_its_status_only_with_the_clusters_password() {
         if reply.status == 200 { Ok(()) } else { Err(reply) }
     });
     assert_eq!(status(&cluster, 2, "/status"), 401);
+    for command in ["KV.STATUS", "INFO"] {
+        assert_eq!(refusal(&cluster, command).code(), Some("NOAUTH"));
+        let mut client = cluster.connect(2);
+        cmd("AUTH").arg("word").exec(&mut client).unwrap();
+        cmd(command).exec(&mut client).unwrap();
+    }
+}
+
+#[test]
+fn a_login_before_the_users_are_loaded_is_checked_again_afterwards() {
+    let mut cluster = Cluster::start(3, &[]);
+    let mut admin = cluster.connect(1);
+    let set_user = |admin: &mut redis::Connection, name, password| {
+        let rules = ["SETUSER", name, "on", "resetpass", password, "~*", "+@all"];
+        eventually("a user", || cmd("ACL").arg(&rules).exec(admin));
+    };
+    set_user(&mut admin, "kept", ">word");
+    set_user(&mut admin, "changed", ">word");
+    cmd("KV.SNAPSHOT").arg("SAVE").exec(&mut admin).unwrap();
+    cluster.kill(1);
+    set_user(&mut cluster.connect(2), "changed", ">other");
+    (2..=3).for_each(|node| cluster.kill(node));
+
+    cluster.start_node(1);
+    let log_in = |name| {
+        eventually("a login", || {
+            let mut client = cluster.connect(1);
+            cmd("AUTH").arg(&[name, "word"]).exec(&mut client).map(|()| client)
+        })
+    };
+    let [mut kept, mut changed] = ["kept", "changed"].map(log_in);
+    cluster.start_node(2);
+    wait_until_ready(&cluster, 1);
+    let whoami = |client: &mut redis::Connection| cmd("ACL").arg("WHOAMI").query::<String>(client);
+    assert_eq!(eventually("the users are loaded", || whoami(&mut kept)), "kept");
+    assert_eq!(whoami(&mut changed).unwrap_err().code(), Some("NOAUTH"));
 }
 
 #[test]

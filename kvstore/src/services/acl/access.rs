@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use kvstore_engine::ClusterVersion;
 
 use super::user::{DEFAULT_USER, User};
+use crate::net::Login;
 
 /// A connection's user, and what is derived from its rules.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +17,8 @@ pub(crate) struct Access {
     pub(crate) has_all_channels: bool,
     /// The version of the node's users that `user` was taken from.
     pub(crate) version: u64,
+    /// Credentials that were accepted before the node had loaded its users, and must be checked again then.
+    pub(crate) provisional: Option<Login>,
     grant: OnceLock<String>,
     legacy_grant: OnceLock<String>,
 }

@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_engine::{ClusterVersion, Reply, op};
 use paxos::{
-    ReadError,
+    ReadError, Slot,
     core::Standing,
     node::{PoisonState, Read},
 };
@@ -17,10 +17,11 @@ use super::users::{Snapshot, Users};
 use crate::{
     cluster::{Cluster, LOCAL, Replica},
     coordinator::{Caller, Coordinator, RequestError, invalid},
-    net::is_loopback,
+    net::{Login, Secret, is_loopback},
     resp::excerpt,
     services::{
         acl::{DEFAULT_USER, User, join_selectors},
+        catalog::CommandSpec,
         clients::{Clients, Session, SubscriptionKind},
         pubsub::PubSub,
     },
@@ -34,6 +35,7 @@ pub(crate) const USER_REQUEST: &[u8] = b"user";
 type Lookup = Option<Arc<User>>;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROVISIONAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Slows down password guessing over HTTP.
 const HTTP_FAILURE_DELAY: Duration = Duration::from_millis(200);
 
@@ -163,6 +165,15 @@ impl Auth {
         name: &[u8],
         password: &[u8],
     ) -> Result<(), RequestError> {
+        if !self.users.are_known()
+            && let (Ok(name), Ok(password)) = (str::from_utf8(name), str::from_utf8(password))
+            && let Some(Some(user)) = self.provisional_user(name).await
+            && user.accepts(password.as_bytes())
+        {
+            // An operator must be able to ask a node without a majority what is wrong.
+            session.access.provisional = Some(Login { user: name.into(), secret: Secret(password.into()) });
+            return Ok(());
+        }
         self.users.wait_until_known(self.cluster.settings.request_timeout).await;
         if !self.users.are_known() {
             session.abort_if(true);
@@ -180,15 +191,49 @@ impl Auth {
         Ok(())
     }
 
+    /// Checks that a client may see this node's state, while the node has not loaded its users.
+    pub(crate) async fn check_provisionally(
+        &self,
+        session: &Session,
+        spec: &CommandSpec,
+    ) -> Result<(), RequestError> {
+        if !matches!(spec.name, "info" | "kv.status") {
+            return Ok(());
+        }
+        let login = session.access.provisional.as_ref();
+        let (name, password) = login.map_or((DEFAULT_USER, ""), |login| (&login.user, &login.secret.0));
+        match self.provisional_user(name).await {
+            Some(Some(user)) if user.accepts(password.as_bytes()) && user.may_run(spec) => Ok(()),
+            Some(_) => Err(RequestError::NoAuth("Authentication required.")),
+            // Such a node has no data to report on, and clients need `INFO` to see that it is loading.
+            None if spec.name == "info" => Ok(()),
+            None => Err(RequestError::Loading(
+                "this node has no users yet and reaches no node that has; start the other nodes, or see \
+                 /readyz?verbose"
+                    .into(),
+            )),
+        }
+    }
+
+    /// Like [`Self::find_user`], but does not wait for a replica that is busy restoring a snapshot.
+    async fn provisional_user(&self, name: &str) -> Option<Lookup> {
+        tokio::time::timeout(PROVISIONAL_TIMEOUT, Box::pin(self.find_user(name))).await.ok().flatten()
+    }
+
+    /// Looks up a user on this node, or else on another; `None` if none of them can tell.
+    async fn find_user(&self, name: &str) -> Option<Lookup> {
+        match self.local_user(name).await {
+            None => self.remote_user(name).await,
+            user => user,
+        }
+    }
+
     /// Whether these credentials give access to the HTTP routes that need it: the user must be allowed
     /// `INFO`. A request without credentials counts as the default user's.
     /// `None` if the users cannot be determined.
     pub(crate) async fn allows_http(&self, credentials: Option<(&str, &str)>) -> Option<bool> {
         let (name, password) = credentials.unwrap_or((DEFAULT_USER, ""));
-        let user = match self.local_user(name).await {
-            Some(user) => user,
-            None => self.remote_user(name).await?,
-        };
+        let user = self.find_user(name).await?;
         let Some(user) = user.filter(|user| user.accepts(password.as_bytes())) else {
             if credentials.is_some() {
                 self.users.failed_logins.increment();
@@ -213,7 +258,9 @@ impl Auth {
             && matches!(status.replica.standing, Standing::Voter | Standing::Learner)
             && !status.replica.lacks_snapshot
             && status.applied >= status.replica.known;
-        (has_state || stored.revision > 0 || self.users.has_initial_password())
+        // A removed node never catches up, so its last state is the best that it will have.
+        let has_left = status.replica.standing == Standing::Removed && status.applied > Slot::ZERO;
+        (has_state || has_left || stored.revision > 0 || self.users.has_initial_password())
             .then(|| self.users.with_default(stored).users.remove(name))
     }
 

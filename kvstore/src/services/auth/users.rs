@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::log::Log;
 use crate::{
     coordinator::{RequestError, invalid},
-    net::Secret,
+    net::{Login, Secret},
     resp::Args,
     services::{
         acl::{Access, DEFAULT_USER, User},
@@ -211,9 +211,16 @@ impl Users {
         self.find(access.name()).filter(is_same)
     }
 
-    /// Brings a connection's permissions up to date; returns false if its user was deleted.
+    /// Brings a connection's permissions up to date; returns false if its user was deleted, or its provisional
+    /// login was outdated.
     fn update_access(&self, session: &mut Session) -> bool {
         let version = self.version();
+        if let Some(Login { user: name, secret }) = &session.access.provisional {
+            let Some(user) = self.find(name).filter(|user| user.accepts(secret.0.as_bytes())) else {
+                return false;
+            };
+            session.access = Access::of(Some((name.clone(), user)), version);
+        }
         let Some(user) = self.user_of(&session.access) else { return false };
         let is_authenticated = session.access.user.is_some() || user.is_open();
         session.access = Access::of(is_authenticated.then(|| (session.access.name().into(), user)), version);
