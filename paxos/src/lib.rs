@@ -174,6 +174,11 @@ pub use self::{
     transport::{Transport, TransportError},
 };
 
+/// For [`forward_state_machine!`], whose callers need not depend on `bytes`.
+#[cfg(feature = "std")]
+#[doc(hidden)]
+pub use bytes::Bytes as __Bytes;
+
 /// Runs the examples in the README as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

@@ -46,6 +46,22 @@ pub(crate) fn executing(command: Option<&ApplyCommand>) {
     });
 }
 
+impl ApplyCommand {
+    /// Runs `execute`, which applies this command. If it panics, returns an error, crashes the process or
+    /// never returns, the node can then name the [poison command](crate::docs::service#poison-commands).
+    /// Otherwise the node knows only the slot, which may hold many commands.
+    ///
+    /// Call it on the thread of [`StateMachine::apply`](crate::StateMachine::apply). It costs a few nanoseconds. Typed services do this
+    /// automatically.
+    #[inline]
+    pub fn track<T, E>(&self, execute: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        executing(Some(self));
+        let result = execute()?;
+        executing(None);
+        Ok(result)
+    }
+}
+
 /// Runs `apply` for a run from which `skipped` were removed. Such a run is always a single entry, so that
 /// their effect on sessions does not depend on run boundaries.
 pub(crate) fn with_skipped<T>(skipped: Vec<ApplyCommand>, apply: impl FnOnce() -> T) -> T {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    Routed, Router,
+    machine::{Routed, Router},
     snapshot::{Frozen, cannot_read},
 };
 use crate::{

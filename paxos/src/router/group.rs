@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{MachineId, RouterError, Routes};
+use super::routes::{MachineId, RouterError, Routes};
 use crate::node::{self, Group};
 
 /// A handle to one machine in a group that runs a [`Router`](super::Router).

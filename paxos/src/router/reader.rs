@@ -4,7 +4,7 @@ use std::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{MachineId, routed_reply, split};
+use super::routes::{MachineId, routed_reply, split};
 use crate::state_machine::{ParallelReader, QueryError, ReadView};
 
 /// The readers of those machines that have one.

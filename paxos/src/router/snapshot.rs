@@ -12,11 +12,8 @@ use std::{
     vec::Vec,
 };
 
-use super::{MachineId, Routed, Router};
-use crate::{
-    state_machine::{MachineError, SnapshotSource},
-    types::Slot,
-};
+use super::routes::MachineId;
+use crate::state_machine::{MachineError, SnapshotSource};
 
 const MAGIC: [u8; 4] = *b"PRTR";
 const VERSION: u8 = 1;
@@ -73,7 +70,7 @@ impl Write for Chunks<'_> {
 }
 
 /// One machine's part of a snapshot.
-struct Part<'a> {
+pub(super) struct Part<'a> {
     from: &'a mut dyn Read,
     /// The unread bytes of the current chunk.
     left: u32,
@@ -81,7 +78,7 @@ struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    fn new(from: &'a mut dyn Read) -> Self {
+    pub(super) fn new(from: &'a mut dyn Read) -> Self {
         Self { from, left: 0, ended: false }
     }
 }
@@ -112,7 +109,7 @@ pub(super) fn cannot_read(error: io::Error) -> MachineError {
     MachineError(format!("cannot read the router's snapshot: {error}"))
 }
 
-fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
+pub(super) fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
     let mut header = [0; 5];
     from.read_exact(&mut header).map_err(cannot_read)?;
     let [m0, m1, m2, m3, version] = header;
@@ -134,54 +131,5 @@ fn read_ids(from: &mut dyn Read) -> Result<Vec<MachineId>, MachineError> {
         Ok(ids)
     } else {
         Err(MachineError::new("the router's snapshot does not list its machines in order"))
-    }
-}
-
-impl Router {
-    /// Calls `read` with each machine and its part of the snapshot. A newly added machine that has no part is
-    /// reset to its empty state, unless `may_stay` returns true for it.
-    pub(super) fn read_parts(
-        &mut self,
-        upto: Slot,
-        from: &mut dyn Read,
-        may_stay: impl Fn(&Routed) -> bool,
-        read: impl Fn(&mut Routed, &mut dyn Read) -> Result<(), MachineError>,
-    ) -> Result<(), MachineError> {
-        let ids = read_ids(from)?;
-        self.fits(&ids, &may_stay)?;
-        for (id, routed) in self.machines.iter_mut().filter(|(_, routed)| !may_stay(routed)) {
-            if let (Some(empty), false) = (&routed.empty, ids.contains(id)) {
-                let emptied = routed.machine.restore(upto, &mut &empty[..]);
-                emptied.map_err(|error| error.of(*id))?;
-            }
-        }
-        for id in ids {
-            let mut part = Part::new(from);
-            if let Some(routed) = self.machines.get_mut(&id) {
-                read(routed, &mut part).map_err(|error| error.of(id))?;
-            }
-            // A machine need not have read its part to the end.
-            io::copy(&mut part, &mut io::sink()).map_err(cannot_read)?;
-        }
-        Ok(())
-    }
-
-    fn fits(&self, ids: &[MachineId], may_stay: impl Fn(&Routed) -> bool) -> Result<(), MachineError> {
-        for id in ids {
-            if !self.machines.contains_key(id) && !self.retired.contains(id) {
-                return Err(MachineError(format!(
-                    "the snapshot holds machine {id}, which this version does not have; run the version \
-                     that wrote it, or declare the id retired"
-                )));
-            }
-        }
-        let mut lacking = self.machines.iter().filter(|(id, _)| !ids.contains(id));
-        match lacking.find(|(_, routed)| routed.empty.is_none() && !may_stay(routed)) {
-            Some((id, _)) => Err(MachineError(format!(
-                "the snapshot lacks machine {id}; if it predates that machine, register the machine with \
-                 Router::added_machine"
-            ))),
-            None => Ok(()),
-        }
     }
 }

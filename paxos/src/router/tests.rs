@@ -1,13 +1,21 @@
 use std::{
-    io::{self, Write},
-    string::ToString,
+    boxed::Box,
+    format,
+    io::{self, Read, Write},
+    string::{String, ToString},
     vec,
+    vec::Vec,
 };
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{snapshot::CHUNK_BYTES, *};
 use crate::{
-    testing::state_machine::check,
-    types::{Ballot, ProposalId},
+    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    testing::state_machine::{check, check_wrapper},
+    types::{Ballot, ProposalId, Slot},
+    varint,
 };
 
 /// Concatenates its commands. With `on_disk`, it reports its state as durable.
@@ -89,7 +97,7 @@ fn command(machine: MachineId, payload: &str) -> Bytes {
 
 /// Applies the commands as one run, each in its own slot.
 fn run(router: &mut Router, commands: &[(MachineId, &str)]) -> Result<Vec<Bytes>, MachineError> {
-    let first = router.applied.next();
+    let first = router.applied().next();
     let commands: Vec<ApplyCommand> = (first.0..)
         .zip(commands)
         .map(|(slot, (machine, payload))| ApplyCommand {
@@ -256,4 +264,11 @@ fn there_is_no_snapshot_while_a_machine_on_disk_is_ahead_of_the_others() {
 #[should_panic(expected = "two machines have the id 1")]
 fn an_id_belongs_to_one_machine() {
     let _ = router().machine(A, Text::default());
+}
+
+#[test]
+fn a_router_keeps_every_capability_of_its_machines() {
+    let id = MachineId(7);
+    let request = Router::new().machine(id, Text::default()).routes().command(id, b"request").unwrap();
+    assert_eq!(check_wrapper(|machine| Router::new().machine(id, machine), &request, &request), Ok(()));
 }

@@ -10,7 +10,7 @@ use std::vec::Vec;
 use bytes::Bytes;
 
 use super::{
-    Limits,
+    limits::Limits,
     pages::{Pages, SessionIndex},
 };
 

@@ -19,9 +19,8 @@ use std::{
 };
 
 use super::{
-    Limits, Sessions,
-    pages::Pages,
-    pages::SessionIndex,
+    limits::Limits,
+    pages::{Pages, SessionIndex},
     replies::{CachedReply, Replies, SessionReplies},
     table::{ClockOffset, MAX_CLOCK_MS, Session, Table},
     wire::{Answer, SessionId},
@@ -29,7 +28,6 @@ use super::{
 use crate::{
     planted,
     state_machine::{MachineError, SnapshotSource},
-    types::Slot,
     varint,
 };
 
@@ -50,20 +48,22 @@ struct Frozen {
 }
 
 /// Freezes the sessions; `machine` is written after them.
-pub(super) fn freeze<M>(sessions: &Sessions<M>, machine: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
-    let table = if planted::is("session_table_not_in_snapshot") {
-        &Table::new(sessions.limits)
-    } else {
-        &sessions.table
-    };
+pub(super) fn freeze(
+    limits: Limits,
+    hash: u64,
+    table: &Table,
+    replies: &Replies,
+    machine: Box<dyn SnapshotSource>,
+) -> Box<dyn SnapshotSource> {
+    let table = if planted::is("session_table_not_in_snapshot") { &Table::new(limits) } else { table };
     Box::new(Frozen {
-        limits: sessions.limits,
+        limits,
         clock_ms: table.clock_ms,
         opening: table.opening,
         last_id: table.last_id,
-        hash: sessions.hash,
+        hash,
         sessions: table.sessions.clone(),
-        replies: sessions.replies.sessions.clone(),
+        replies: replies.sessions.clone(),
         machine,
     })
 }
@@ -152,25 +152,15 @@ fn read_encoded(from: &mut dyn Read) -> Result<Vec<u8>, MachineError> {
 }
 
 pub(super) struct Tables {
-    hash: u64,
-    table: Table,
-    replies: Replies,
+    pub(super) hash: u64,
+    pub(super) table: Table,
+    pub(super) replies: Replies,
 }
 
 impl Tables {
     /// Reads the sessions, and leaves `from` where the machine's own snapshot begins.
     pub(super) fn read_from(from: &mut dyn Read, limits: Limits) -> Result<Self, MachineError> {
         Self::read(&read_encoded(from)?, limits)
-    }
-
-    /// Replaces the state of `sessions` with these tables, which were frozen at `upto`.
-    pub(super) fn install<M>(self, sessions: &mut Sessions<M>, upto: Slot) {
-        sessions.applied = upto;
-        sessions.hash = self.hash;
-        sessions.table = self.table;
-        sessions.replies = self.replies;
-        sessions.steps.clear();
-        sessions.commands.clear();
     }
 
     fn read(mut bytes: &[u8], limits: Limits) -> Result<Self, MachineError> {

@@ -10,7 +10,7 @@ use alloc::{
 use std::collections::HashMap;
 
 use super::{
-    Limits,
+    limits::Limits,
     pages::{Pages, SessionIndex},
     wire::{Answer, Call, SessionId},
 };

@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use super::*;
 use crate::{
-    testing::state_machine::check,
-    types::{Ballot, Incarnation, NodeId, ProposalId},
+    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
+    testing::state_machine::{check, check_wrapper},
+    types::{Ballot, Incarnation, NodeId, ProposalId, Slot},
 };
 
 /// Counts commands, replies with the count and the payload, and records the runs that it receives.
@@ -359,4 +360,10 @@ fn an_incompatible_snapshot_is_rejected_with_the_reason() {
             }
         }
     }
+}
+
+#[test]
+fn sessions_keep_every_capability_of_the_inner_machine() {
+    let command = Command::Bare(Bytes::from_static(b"command")).encode();
+    assert_eq!(check_wrapper(Sessions::new, &command, b"query"), Ok(()));
 }

@@ -1,6 +1,7 @@
 //! The conformance suite for [`StateMachine`]: checks the contract that replication relies on.
 //!
-//! Use [`check`] for a machine in memory, and [`check_on_disk`] or [`check_database`] for one on disk.
+//! Use [`check`] for a machine in memory, and [`check_on_disk`] or [`check_database`] for one on disk. For a
+//! machine that wraps another one, use [`check_wrapper`] as well.
 //!
 //! ```
 //! # use bytes::Bytes;
@@ -18,6 +19,7 @@
 //! ```
 
 mod on_disk;
+mod wrapper;
 
 use std::{
     boxed::Box,
@@ -29,7 +31,10 @@ use std::{
 
 use bytes::Bytes;
 
-pub use self::on_disk::{check_database, check_on_disk};
+pub use self::{
+    on_disk::{check_database, check_on_disk},
+    wrapper::check_wrapper,
+};
 use crate::{
     state_machine::{ApplyCommand, Chosen, SnapshotSource, StateMachine},
     types::{Ballot, Incarnation, NodeId, ProposalId, Slot},

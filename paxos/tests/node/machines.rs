@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use paxos::{
-    Chosen, Group, GroupId, MachineError, MemorySnapshots, Node, Read, Slot, SnapshotError, SnapshotSource,
-    StateMachine,
+    Chosen, Group, GroupId, MachineError, MemorySnapshots, Node, Read, Slot, SnapshotError, StateMachine,
     node::Config,
     typed::{Typed, TypedError, TypedGroup, TypedStateMachine, encode_command},
 };
@@ -29,9 +28,7 @@ struct Waits {
 }
 
 impl StateMachine for Waits {
-    fn applied(&self) -> Slot {
-        self.list.applied()
-    }
+    paxos::forward_state_machine!(self.list, except may_block, apply);
 
     fn may_block(&self) -> bool {
         true
@@ -43,18 +40,6 @@ impl StateMachine for Waits {
             Handle::current().block_on(self.may.recv());
         }
         self.list.apply(chosen, replies)
-    }
-
-    fn query(&self, query: Bytes) -> Bytes {
-        self.list.query(query)
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        self.list.snapshot()
-    }
-
-    fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
-        self.list.restore(upto, from)
     }
 }
 

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use paxos::{
-    Chosen, ClusterId, Group, GroupId, MachineError, Node, NodeError, NodeId, ProposeError, Read, ReadError,
-    Slot, SnapshotSource, StateMachine, StorageId, core::Message, node::Config, wire,
+    ClusterId, Group, GroupId, Node, NodeError, NodeId, ProposeError, Read, ReadError, Slot, StateMachine,
+    StorageId, core::Message, node::Config, wire,
 };
 use tokio::runtime::Builder;
 
@@ -177,25 +177,7 @@ async fn metrics_count_proposals_and_reads() {
 struct Watched(List, #[expect(dead_code, reason = "counted")] Arc<()>);
 
 impl StateMachine for Watched {
-    fn applied(&self) -> Slot {
-        self.0.applied()
-    }
-
-    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        self.0.apply(chosen, replies)
-    }
-
-    fn query(&self, query: Bytes) -> Bytes {
-        self.0.query(query)
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        self.0.snapshot()
-    }
-
-    fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
-        self.0.restore(upto, from)
-    }
+    paxos::forward_state_machine!(self.0);
 }
 
 #[test]

@@ -8,14 +8,16 @@
 //! - It has no depth limit when serializing, so a deep value overflows the stack instead of failing.
 
 mod digest;
+mod fault;
 mod item;
 mod reader;
 mod writer;
 
-use std::{fmt, io, string::String, vec::Vec};
+use std::{io, vec::Vec};
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use self::fault::Fault;
 pub(super) use self::item::copy;
 use self::{digest::Digest, reader::Reader, writer::Writer};
 
@@ -24,49 +26,6 @@ pub(crate) const MAX_LEVELS: usize = 4_096;
 
 /// The nesting limit on any other thread. It equals ciborium's.
 pub(crate) const SHALLOW: usize = 256;
-
-/// Why a value cannot be encoded or decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Fault(String);
-
-impl serde::ser::Error for Fault {
-    fn custom<T: fmt::Display>(why: T) -> Self {
-        Self(std::format!("{why}"))
-    }
-}
-
-impl serde::de::Error for Fault {
-    fn custom<T: fmt::Display>(why: T) -> Self {
-        Self(std::format!("{why}"))
-    }
-}
-
-impl From<io::Error> for Fault {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self("unexpected end of input".into()),
-            _ => Self(std::format!("{error}")),
-        }
-    }
-}
-
-impl From<Fault> for io::Error {
-    fn from(fault: Fault) -> Self {
-        Self::new(io::ErrorKind::InvalidData, fault)
-    }
-}
-
-impl Fault {
-    pub(super) fn new(why: impl Into<String>) -> Self {
-        Self(why.into())
-    }
-
-    /// The text can end up in a stored reply, so it must not change.
-    fn too_deep(levels: usize) -> Self {
-        Self(std::format!("it is nested deeper than {levels} levels"))
-    }
-}
 
 /// Encodes a value that is nested at most `levels` deep.
 pub(super) fn write(value: &impl Serialize, to: impl io::Write, levels: usize) -> Result<(), Fault> {

@@ -13,7 +13,7 @@ use ciborium_ll::{
 use serde::de::{self, IntoDeserializer, Visitor, value::SeqDeserializer};
 
 use super::{
-    Fault,
+    fault::Fault,
     item::{FALSE, NULL, TRUE, UNDEFINED, read_header},
     writer::{TAG, TAGGED, UNTAGGED},
 };

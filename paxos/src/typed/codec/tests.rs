@@ -2,6 +2,7 @@ use std::{
     borrow::Cow,
     boxed::Box,
     collections::{BTreeMap, HashMap, HashSet},
+    string::String,
     string::ToString,
     vec,
 };

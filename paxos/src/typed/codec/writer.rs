@@ -9,7 +9,7 @@ use ciborium_ll::{
 use serde::ser::{self, Serialize};
 
 use super::{
-    Fault,
+    fault::Fault,
     item::{FALSE, NULL, Output, Sink, TRUE, UNDEFINED, read_header},
 };
 

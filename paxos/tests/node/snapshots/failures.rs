@@ -176,18 +176,12 @@ async fn a_snapshot_of_a_machine_that_is_ahead_of_the_log_fails_instead_of_waiti
 async fn a_machine_without_snapshot_support_keeps_running() {
     struct Unfrozen(List);
     impl StateMachine for Unfrozen {
-        fn applied(&self) -> Slot {
-            self.0.applied()
-        }
-        fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-            self.0.apply(chosen, replies)
-        }
-        fn query(&self, query: Bytes) -> Bytes {
-            self.0.query(query)
-        }
+        paxos::forward_state_machine!(self.0, except snapshot, restore);
+
         fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
             Err(MachineError::new("this service has none"))
         }
+
         fn restore(&mut self, _: Slot, _: &mut dyn std::io::Read) -> Result<(), MachineError> {
             Err(MachineError::new("this service has none"))
         }

@@ -3,9 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use paxos::{
-    Chosen, Group, GroupId, MachineError, Node, Read, Slot, SnapshotSource, StateMachine, node::Config,
-};
+use paxos::{Group, GroupId, MachineError, Node, Read, Slot, StateMachine, node::Config};
 
 use super::{catches_up, eager, leave_behind, local_list, write};
 use crate::{
@@ -18,21 +16,7 @@ use crate::{
 struct Slow(List, Arc<Gate>);
 
 impl StateMachine for Slow {
-    fn applied(&self) -> Slot {
-        self.0.applied()
-    }
-
-    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        self.0.apply(chosen, replies)
-    }
-
-    fn query(&self, query: Bytes) -> Bytes {
-        self.0.query(query)
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        self.0.snapshot()
-    }
+    paxos::forward_state_machine!(self.0, except restore);
 
     fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
         self.1.pass();

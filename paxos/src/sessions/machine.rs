@@ -1,0 +1,357 @@
+//! The state machine that deduplicates commands for an inner one.
+
+use std::{boxed::Box, format, io, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{
+    answers::Answers,
+    limits::Limits,
+    replies::Replies,
+    snapshot::{self, Tables},
+    table::{Step, Table},
+    wire::{self, Answer, Command},
+};
+use crate::{
+    forward_state_machine,
+    persistent::{Persistent, Provenance},
+    poison::scope,
+    state_machine::{ApplyCommand, Chosen, DigestSource, MachineError, SnapshotSource, StateMachine},
+    types::Slot,
+};
+
+/// Wraps a [`StateMachine`] to execute commands exactly once. See the [module documentation](super).
+#[derive(Clone, Debug)]
+pub struct Sessions<M> {
+    machine: M,
+    pub(super) limits: Limits,
+    applied: Slot,
+    table: Table,
+    replies: Replies,
+    /// A running hash of all session decisions, for [`digest`](StateMachine::digest).
+    hash: u64,
+    /// Scratch space for the current run; empty between runs.
+    steps: Vec<Step>,
+    commands: Vec<ApplyCommand>,
+    inner_replies: Vec<Bytes>,
+    answers: Answers,
+}
+
+impl<M: StateMachine> Sessions<M> {
+    /// Wraps `machine`, with the default limits.
+    pub fn new(machine: M) -> Self {
+        Self::with_limits(machine, Limits::default())
+    }
+
+    /// Wraps `machine`, with the given limits.
+    pub fn with_limits(mut machine: M, limits: Limits) -> Self {
+        let limits = Limits {
+            max_sessions: limits.max_sessions.max(1),
+            max_window: limits.max_window.max(1),
+            ..limits
+        };
+        Self {
+            // The table starts empty, whatever slot the database is at.
+            applied: if machine.persistent().is_some() { Slot::ZERO } else { machine.applied() },
+            machine,
+            limits,
+            table: Table::new(limits),
+            replies: Replies::new(limits),
+            hash: limits.fingerprint(),
+            steps: Vec::new(),
+            commands: Vec::new(),
+            inner_replies: Vec::new(),
+            answers: Answers::default(),
+        }
+    }
+
+    /// The inner machine.
+    pub const fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Discards the sessions and returns the machine inside, for example to run a conformance suite on it.
+    pub fn into_machine(self) -> M {
+        self.machine
+    }
+
+    /// The number of open sessions. Expiry is lazy, so this may include expired ones.
+    pub fn sessions(&self) -> usize {
+        self.table.len()
+    }
+
+    /// The size of the reply cache, in bytes.
+    pub const fn reply_bytes(&self) -> usize {
+        self.replies.bytes()
+    }
+
+    /// Decides how to handle a command, and queues its payload if the inner machine must execute it.
+    fn decide(&mut self, command: &ApplyCommand) {
+        let payload = match Command::decode(&command.payload) {
+            Some(Command::Call(call, payload)) => {
+                self.table.call(&call, &mut self.steps);
+                self.mix(call.session.0.rotate_left(32) ^ call.sequence);
+                matches!(self.steps.last(), Some(Step::Execute { .. })).then_some(payload)
+            }
+            Some(Command::Bare(payload)) => {
+                self.steps.push(Step::Bare);
+                Some(payload)
+            }
+            Some(Command::Open { ttl_ms, stamp_ms }) => {
+                self.table.open(ttl_ms, stamp_ms, &mut self.steps);
+                None
+            }
+            Some(Command::Close { session, stamp_ms }) => {
+                self.table.close(session, stamp_ms, &mut self.steps);
+                None
+            }
+            None => {
+                self.steps.push(Step::Answer(Answer::Malformed));
+                None
+            }
+        };
+        self.mix(self.table.clock_ms << 8 ^ self.table.len() as u64 ^ u64::from(payload.is_some()) << 63);
+        if let Some(payload) = payload {
+            self.commands.push(ApplyCommand { payload, ..*command });
+        }
+    }
+
+    /// Uses up the sequence number of a skipped command, so that a retry is not executed either.
+    #[cold]
+    fn skip(&mut self, command: &ApplyCommand) {
+        let Some(Command::Call(call, _)) = Command::decode(&command.payload) else { return };
+        self.table.call(&call, &mut self.steps);
+        self.mix(!(call.session.0.rotate_left(32) ^ call.sequence));
+        // The last step would produce the answer, which nobody expects.
+        if let Some(Step::Execute { index, sequence, acked }) = self.steps.pop() {
+            self.steps.push(Step::Skip { index, sequence, acked });
+        }
+    }
+
+    /// Freezes the sessions; `machine` is written after them.
+    fn freeze(&self, machine: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
+        snapshot::freeze(self.limits, self.hash, &self.table, &self.replies, machine)
+    }
+
+    /// Replaces the sessions with those that were frozen at `upto`.
+    fn install(&mut self, tables: Tables, upto: Slot) {
+        Tables { hash: self.hash, table: self.table, replies: self.replies } = tables;
+        self.applied = upto;
+        self.steps.clear();
+        self.commands.clear();
+    }
+
+    fn database(&mut self) -> Result<&mut dyn Persistent, MachineError> {
+        let database = self.machine.persistent();
+        database.ok_or_else(|| MachineError::new("the machine wrapped in Sessions is not persistent"))
+    }
+
+    /// `None` while the table is behind the database.
+    fn table_digest(&self) -> Option<u64> {
+        (self.machine.applied() == self.applied).then_some(self.hash)
+    }
+
+    const fn mix(&mut self, what: u64) {
+        self.hash = (self.hash.rotate_left(23) ^ what).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    /// Brings the table up to `upto` with commands whose effects the database may already hold.
+    fn replay(
+        &mut self,
+        upto: Slot,
+        commands: &[ApplyCommand],
+        replies: &mut Vec<Bytes>,
+    ) -> Result<(), MachineError> {
+        for command in commands {
+            self.decide(command);
+        }
+        // The parts of a `Router` may be at different slots: some still need the commands.
+        let applied = self.machine.applied();
+        if applied < upto {
+            self.commands.retain(|command| command.slot > applied);
+            self.run_machine(upto)?;
+            self.inner_replies.clear();
+        }
+        for step in &mut self.steps {
+            match *step {
+                Step::Execute { index, sequence, acked } => *step = Step::Repeat { index, sequence, acked },
+                Step::Bare => *step = Step::Answer(Answer::ReplyDropped),
+                _ => {}
+            }
+        }
+        self.finish_run(upto, replies);
+        Ok(())
+    }
+
+    fn finish_run(&mut self, upto: Slot, replies: &mut Vec<Bytes>) {
+        self.answer(replies);
+        self.steps.clear();
+        self.commands.clear();
+        self.applied = upto;
+    }
+
+    fn run_machine(&mut self, upto: Slot) -> Result<(), MachineError> {
+        if self.machine.durable() > Slot::ZERO && self.machine.persistent().is_none() {
+            return Err(MachineError::new(
+                "the machine wrapped in Sessions keeps its state on disk, but sessions live in memory: \
+                 after a crash, retries would be executed twice. Implement paxos::Persistent for it",
+            ));
+        }
+        let commands = &self.commands;
+        self.machine.apply(Chosen { upto, commands }, &mut self.inner_replies)?;
+        if self.inner_replies.len() != commands.len() || self.machine.applied() != upto {
+            return Err(MachineError(format!(
+                "the machine wrapped in Sessions gave {} replies to {} commands and has applied {} instead \
+                 of {upto}",
+                self.inner_replies.len(),
+                commands.len(),
+                self.machine.applied()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Answers the run's commands in order, and updates the reply cache.
+    fn answer(&mut self, replies: &mut Vec<Bytes>) {
+        // `run_machine` has checked that there is one inner reply for each step that consumes one.
+        let mut inner = self.inner_replies.drain(..);
+        let mut next = || inner.next().unwrap_or_default();
+        for step in &self.steps {
+            replies.push(match *step {
+                Step::Execute { index, sequence, acked } => {
+                    let reply = self.answers.wrap(&next());
+                    self.replies.keep(index, sequence, acked, reply.clone());
+                    reply
+                }
+                Step::Repeat { index, sequence, acked } => {
+                    let cached = self.replies.get(index, sequence, acked);
+                    cached.unwrap_or_else(|| Answer::ReplyDropped.encode())
+                }
+                Step::Bare => self.answers.wrap(&next()),
+                Step::Answer(ref answer) => answer.encode(),
+                Step::Skip { index, sequence, acked } => {
+                    self.replies.keep(index, sequence, acked, Bytes::from_static(Answer::SKIPPED));
+                    continue;
+                }
+                Step::Forget(index) => {
+                    self.replies.forget(index);
+                    continue;
+                }
+            });
+        }
+    }
+}
+
+impl<M: StateMachine> StateMachine for Sessions<M> {
+    // `durable` keeps its default, because the session table is in memory.
+    forward_state_machine!(
+        self.machine,
+        except applied, apply, snapshot, restore, persistent, durable, reaches, may_be_slow, digest, freeze_digest
+    );
+
+    fn applied(&self) -> Slot {
+        self.applied
+    }
+
+    fn reaches(&self) -> Slot {
+        self.machine.reaches().max(self.applied)
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.machine.persistent()?;
+        Some(self)
+    }
+
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        wire::payload(command).is_some_and(|payload| self.machine.may_be_slow(payload))
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        scope::skipped().iter().for_each(|command| self.skip(command));
+        let mut commands = chosen.commands;
+        let held = self.machine.reaches().min(chosen.upto);
+        if held > self.applied && self.machine.persistent().is_some() {
+            let (replayed, rest) =
+                commands.split_at(commands.partition_point(|command| command.slot <= held));
+            self.replay(held, replayed, replies)?;
+            if held == chosen.upto {
+                return Ok(());
+            }
+            commands = rest;
+        }
+        for command in commands {
+            self.decide(command);
+        }
+        self.run_machine(chosen.upto)?;
+        self.finish_run(chosen.upto, replies);
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(self.freeze(self.machine.snapshot()?))
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        let tables = Tables::read_from(from, self.limits)?;
+        self.machine.restore(upto, from)?;
+        self.install(tables, upto);
+        Ok(())
+    }
+
+    /// Covers the sessions and the inner machine. `None` if the inner machine has no digest.
+    fn digest(&self) -> Option<u64> {
+        let sessions = self.table_digest()?;
+        Some(combine_digests(self.machine.digest()?, sessions))
+    }
+
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        let sessions = self.table_digest()?;
+        Some(Box::new(FrozenDigest { machine: self.machine.freeze_digest()?, sessions }))
+    }
+}
+
+/// The session table stays in memory: a checkpoint is a snapshot with the inner machine's checkpoint in place
+/// of its state.
+impl<M: StateMachine> Persistent for Sessions<M> {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.machine.persistent()?.provenance()
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.database()?.set_provenance(provenance)
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        let inner = self.database()?.checkpoint()?;
+        Ok(self.freeze(inner))
+    }
+
+    fn checkpoint_bytes(&mut self) -> u64 {
+        self.machine.persistent().map_or(0, Persistent::checkpoint_bytes)
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        let tables = Tables::read_from(from, self.limits)?;
+        self.database()?.reopen(upto, from)?;
+        // The table must never be ahead of the database, or it would treat unexecuted commands as executed.
+        if self.machine.applied() >= upto {
+            self.install(tables, upto);
+        }
+        Ok(())
+    }
+}
+
+const fn combine_digests(machine: u64, sessions: u64) -> u64 {
+    machine.rotate_left(17) ^ sessions
+}
+
+struct FrozenDigest {
+    machine: Box<dyn DigestSource>,
+    sessions: u64,
+}
+
+impl DigestSource for FrozenDigest {
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(combine_digests(self.machine.compute(cancelled)?, self.sessions))
+    }
+}

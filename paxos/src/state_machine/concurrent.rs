@@ -1,0 +1,57 @@
+//! What a state machine returns for work that runs concurrently with `apply`.
+
+use alloc::boxed::Box;
+
+use bytes::Bytes;
+
+use super::error::{MachineError, QueryError};
+
+/// A frozen state that is written out while the machine continues to apply commands.
+pub trait SnapshotSource: Send {
+    /// Writes the whole state. Called once, on a thread where it may block.
+    fn write_to(self: Box<Self>, to: &mut dyn std::io::Write) -> std::io::Result<()>;
+}
+
+/// Answers queries on blocking threads, in parallel with each other and with
+/// [`apply`](crate::StateMachine::apply): a pool of read-only connections, for example. See
+/// [`StateMachine::reader`](crate::StateMachine::reader) and [`StateMachine::freeze_reader`](crate::StateMachine::freeze_reader).
+pub trait ParallelReader: Send + Sync {
+    /// Opens a consistent view of the state, such as a read transaction. It must include every `apply` that
+    /// has returned, and no partly applied command. For a frozen reader, only the calls that returned before
+    /// the reader was created count. A view serves one `Group::query` or `Group::query_all`.
+    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError>;
+
+    /// How many views may be open at once. Further reads wait without occupying a thread.
+    fn max_views(&self) -> usize {
+        8
+    }
+
+    /// Whether one view can answer these queries; if not, they go to [`StateMachine::try_query`](crate::StateMachine::try_query). Called on
+    /// the group's thread, so it must not block.
+    fn accepts(&self, queries: &[Bytes]) -> bool {
+        let _ = queries;
+        true
+    }
+}
+
+/// A consistent view of the state, opened by [`ParallelReader::view`].
+pub trait ReadView {
+    /// Answers a query as [`StateMachine::try_query`](crate::StateMachine::try_query) would in the state that this view shows.
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError>;
+}
+
+/// A frozen state whose digest is computed while the machine continues to apply. See
+/// [`StateMachine::freeze_digest`](crate::StateMachine::freeze_digest).
+pub trait DigestSource: Send {
+    /// Computes the digest, on a thread where it may block. A long computation should poll `cancelled` and
+    /// return an error once it is true: shutdown and [`restore`](crate::StateMachine::restore) wait for this call.
+    /// An error only skips one comparison.
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError>;
+}
+
+/// A digest that is already known.
+impl DigestSource for u64 {
+    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(*self)
+    }
+}

@@ -1,0 +1,191 @@
+//! Forwarding of all `StateMachine` methods to an inner machine.
+
+use alloc::boxed::Box;
+
+use super::interface::StateMachine;
+
+/// Implements the methods of [`StateMachine`] by forwarding them to a field, including the methods that later
+/// releases add. List those that you implement yourself after `except`.
+///
+/// ```
+/// use bytes::Bytes;
+/// use paxos::{Chosen, MachineError, StateMachine, forward_state_machine};
+///
+/// struct Counted<M> {
+///     machine: M,
+///     commands: usize,
+/// }
+///
+/// impl<M: StateMachine> StateMachine for Counted<M> {
+///     forward_state_machine!(self.machine, except apply);
+///
+///     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+///         self.commands += chosen.commands.len();
+///         self.machine.apply(chosen, replies)
+///     }
+/// }
+/// # #[cfg(feature = "testing")] {
+///
+/// let wrap = |machine| Counted { machine, commands: 0 };
+/// paxos::testing::state_machine::check_wrapper(wrap, b"a command", b"a query").unwrap();
+/// # }
+/// ```
+///
+/// The node reaches some behavior through several methods, so override them together. A listed method that
+/// you do not implement keeps the trait's default.
+///
+/// | If the wrapper | list |
+/// |---|---|
+/// | changes commands | `apply`, `may_be_slow` |
+/// | changes queries or their answers | `query`, `try_query`, `query_may_be_slow`, `reader`, `freeze_reader` |
+/// | has replicated state of its own | `snapshot`, `restore`, `persistent`, `durable`, `digest`, `freeze_digest` |
+#[macro_export]
+macro_rules! forward_state_machine {
+    ($this:ident $(. $field:tt)+ $(, except $($method:ident),+)? $(,)?) => {
+        $crate::__forward_methods!($this, $this $(. $field)+, [$($($method)+)?]);
+    };
+}
+
+#[deny(clippy::missing_trait_methods, reason = "proves that the macro forwards every method")]
+impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
+    crate::__forward_methods!(self, **self, []);
+}
+
+/// The caller passes `self` as `$this`, because macro hygiene would hide ours from `$inner`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __forward_methods {
+    ($this:ident, $inner:expr, $except:tt) => {
+        $crate::__unless_listed! { applied $except
+            fn applied(&$this) -> $crate::Slot {
+                $crate::StateMachine::applied(&$inner)
+            }
+        }
+        $crate::__unless_listed! { apply $except
+            fn apply(
+                &mut $this,
+                chosen: $crate::Chosen<'_>,
+                replies: &mut ::std::vec::Vec<$crate::__Bytes>,
+            ) -> ::core::result::Result<(), $crate::MachineError> {
+                $crate::StateMachine::apply(&mut $inner, chosen, replies)
+            }
+        }
+        $crate::__unless_listed! { query $except
+            fn query(&$this, query: $crate::__Bytes) -> $crate::__Bytes {
+                $crate::StateMachine::query(&$inner, query)
+            }
+        }
+        $crate::__unless_listed! { snapshot $except
+            fn snapshot(
+                &$this,
+            ) -> ::core::result::Result<::std::boxed::Box<dyn $crate::SnapshotSource>, $crate::MachineError> {
+                $crate::StateMachine::snapshot(&$inner)
+            }
+        }
+        $crate::__unless_listed! { restore $except
+            fn restore(
+                &mut $this,
+                upto: $crate::Slot,
+                from: &mut dyn ::std::io::Read,
+            ) -> ::core::result::Result<(), $crate::MachineError> {
+                $crate::StateMachine::restore(&mut $inner, upto, from)
+            }
+        }
+        $crate::__unless_listed! { try_query $except
+            fn try_query(
+                &$this,
+                query: $crate::__Bytes,
+            ) -> ::core::result::Result<$crate::__Bytes, $crate::QueryError> {
+                $crate::StateMachine::try_query(&$inner, query)
+            }
+        }
+        $crate::__unless_listed! { health $except
+            fn health(&$this) -> ::core::result::Result<(), $crate::MachineError> {
+                $crate::StateMachine::health(&$inner)
+            }
+        }
+        $crate::__unless_listed! { persistent $except
+            fn persistent(&mut $this) -> ::core::option::Option<&mut dyn $crate::Persistent> {
+                $crate::StateMachine::persistent(&mut $inner)
+            }
+        }
+        $crate::__unless_listed! { durable $except
+            fn durable(&$this) -> $crate::Slot {
+                $crate::StateMachine::durable(&$inner)
+            }
+        }
+        $crate::__unless_listed! { reaches $except
+            fn reaches(&$this) -> $crate::Slot {
+                $crate::StateMachine::reaches(&$inner)
+            }
+        }
+        $crate::__unless_listed! { may_block $except
+            fn may_block(&$this) -> bool {
+                $crate::StateMachine::may_block(&$inner)
+            }
+        }
+        $crate::__unless_listed! { may_be_slow $except
+            fn may_be_slow(&$this, command: &[u8]) -> bool {
+                $crate::StateMachine::may_be_slow(&$inner, command)
+            }
+        }
+        $crate::__unless_listed! { query_may_be_slow $except
+            fn query_may_be_slow(&$this, query: &[u8]) -> bool {
+                $crate::StateMachine::query_may_be_slow(&$inner, query)
+            }
+        }
+        $crate::__unless_listed! { reader $except
+            fn reader(&$this) -> ::core::option::Option<::std::sync::Arc<dyn $crate::ParallelReader>> {
+                $crate::StateMachine::reader(&$inner)
+            }
+        }
+        $crate::__unless_listed! { freeze_reader $except
+            fn freeze_reader(&$this) -> ::core::option::Option<::std::sync::Arc<dyn $crate::ParallelReader>> {
+                $crate::StateMachine::freeze_reader(&$inner)
+            }
+        }
+        $crate::__unless_listed! { digest $except
+            fn digest(&$this) -> ::core::option::Option<u64> {
+                $crate::StateMachine::digest(&$inner)
+            }
+        }
+        $crate::__unless_listed! { freeze_digest $except
+            fn freeze_digest(&$this) -> ::core::option::Option<::std::boxed::Box<dyn $crate::DigestSource>> {
+                $crate::StateMachine::freeze_digest(&$inner)
+            }
+        }
+        $crate::__unless_listed! { digest_is_stable $except
+            fn digest_is_stable(&$this) -> bool {
+                $crate::StateMachine::digest_is_stable(&$inner)
+            }
+        }
+    };
+}
+
+/// Expands to the method unless its name is in the list. A macro can compare names only with literal rules.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __unless_listed {
+    (applied [applied $($rest:ident)*] $($method:tt)*) => {};
+    (apply [apply $($rest:ident)*] $($method:tt)*) => {};
+    (query [query $($rest:ident)*] $($method:tt)*) => {};
+    (snapshot [snapshot $($rest:ident)*] $($method:tt)*) => {};
+    (restore [restore $($rest:ident)*] $($method:tt)*) => {};
+    (try_query [try_query $($rest:ident)*] $($method:tt)*) => {};
+    (health [health $($rest:ident)*] $($method:tt)*) => {};
+    (persistent [persistent $($rest:ident)*] $($method:tt)*) => {};
+    (durable [durable $($rest:ident)*] $($method:tt)*) => {};
+    (reaches [reaches $($rest:ident)*] $($method:tt)*) => {};
+    (may_block [may_block $($rest:ident)*] $($method:tt)*) => {};
+    (may_be_slow [may_be_slow $($rest:ident)*] $($method:tt)*) => {};
+    (query_may_be_slow [query_may_be_slow $($rest:ident)*] $($method:tt)*) => {};
+    (reader [reader $($rest:ident)*] $($method:tt)*) => {};
+    (freeze_reader [freeze_reader $($rest:ident)*] $($method:tt)*) => {};
+    (digest [digest $($rest:ident)*] $($method:tt)*) => {};
+    (freeze_digest [freeze_digest $($rest:ident)*] $($method:tt)*) => {};
+    (digest_is_stable [digest_is_stable $($rest:ident)*] $($method:tt)*) => {};
+    ($name:ident [$other:ident $($rest:ident)*] $($method:tt)*) => {
+        $crate::__unless_listed! { $name [$($rest)*] $($method)* }
+    };
+    ($name:ident [] $($method:tt)*) => { $($method)* };
+}
