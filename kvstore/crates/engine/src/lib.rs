@@ -111,7 +111,8 @@ pub mod eviction {
         machine::memory::GroupMemory,
         spec::eviction::{EvictionPolicy, EvictionSettings},
         store::{
-            sample::{Candidate, Sweep, Victim},
+            candidate::{Candidate, Victim},
+            sample::Sweep,
             tracker::UsageTracker,
         },
     };

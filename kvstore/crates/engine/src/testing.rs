@@ -6,7 +6,7 @@ use paxos::{ApplyCommand, Ballot, Chosen, MachineError, ProposalId, StateMachine
 use crate::{
     ClusterVersion, CommandError, Machine, Operation, Shards, Store,
     codec::{self, Header},
-    dispatch::dispatcher::{Dispatcher, apply_entry},
+    dispatch::{Dispatcher, apply_entry},
     exec::{context::Context, events::EventBuffer, operation::Dispatch},
     op,
 };
@@ -17,7 +17,7 @@ pub(crate) fn new_store() -> Store {
 
 /// A store at cluster version 3, whose lower limits are quicker to reach.
 pub(crate) fn store_before_v4() -> Store {
-    Replica::at(ClusterVersion::METERED).machine.store().clone()
+    Replica::at(ClusterVersion::V3).machine.store().clone()
 }
 
 pub(crate) fn context(store: &mut Store) -> Context<'_> {

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::spec::{DATABASES, Malformed};
-use crate::store::{PREFETCH_BATCH, Share, Victim};
+use crate::store::{PREFETCH_BATCH, Victim};
 
 operations! {
     group = "";
@@ -26,7 +26,7 @@ fn evict(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     }
     let may_evict =
         |record: &Record| record.revision() <= revision && (!needs_ttl || record.expires_at().is_some());
-    let (before, mut evicted) = (Share::of(ctx.store()), 0);
+    let (before, mut evicted) = (ctx.store().share(), 0);
     for victims in victims.chunk_by(|one, next| one.database == next.database) {
         ctx.in_database(victims[0].database, |ctx| {
             evicted +=
@@ -34,7 +34,7 @@ fn evict(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
         });
     }
     if let Some(tracker) = ctx.store().tracker.get() {
-        tracker.count_evictions(evicted, before.footprint - Share::of(ctx.store()).footprint);
+        tracker.count_evictions(evicted, before.footprint - ctx.store().share().footprint);
     }
     reply_count(reply, evicted)
 }

@@ -15,10 +15,11 @@ operations! {
     group = "scripting";
 
     /// Manages function libraries.
-    FUNCTION = writes(564, function::<false>).named("function", -2, Keys::NONE).flags(Flags::NOSCRIPT).slow();
+    FUNCTION = writes(564, function::<false>).named("function", -2, Keys::NONE).flags(Flags::NOSCRIPT).slow()
+        .amplifying();
     /// Like FUNCTION, but adding an identical library again or deleting a missing one succeeds. Cluster
     /// clients send the same command to every master, and fail if any of them returns an error.
-    FUNCTION_IDEMPOTENT = writes(566, function::<true>).slow();
+    FUNCTION_IDEMPOTENT = writes(566, function::<true>).slow().amplifying();
     /// The read-only subcommands of FUNCTION.
     FUNCTION_READ = reads(565, inspect).slow();
     /// Installs a copy of the first group's libraries if its revision is higher: `revision source*`.
@@ -145,7 +146,7 @@ fn add(
 fn load(ctx: &Context<'_>, source: &[u8], log: &mut ScriptLog) -> Outcome<Arc<FunctionLibrary>> {
     ctx.try_charge(cost::SCRIPT_COMPILATION, 10)?;
     ctx.try_charge(cost::SCRIPT_SOURCE_BYTE, source.len())?;
-    let loaded = FunctionLibrary::load_as(source, ctx.limits().script_dialect, &mut |level, message| {
+    let loaded = FunctionLibrary::load_as(source, ctx.behavior().script_dialect, &mut |level, message| {
         log.write(level, message);
     });
     let steps = loaded.as_ref().map_or(FunctionLibrary::LOAD_LIMITS.steps, FunctionLibrary::load_steps);

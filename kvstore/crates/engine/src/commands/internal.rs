@@ -29,9 +29,9 @@ operations! {
     SIZES = reads(138, sizes);
     /// Removes expired keys and hash fields, earliest first, and replies with their number. The leader
     /// proposes it when the earliest expiry time has come.
-    TICK = writes(274, tick).timed();
+    TICK = writes(274, tick).timed().loads(Loads::Undeclared);
     /// Raises the cluster version: `version groups`. A node that does not know the version halts.
-    UPGRADE = writes(13, upgrade);
+    UPGRADE = writes(13, upgrade).loads(Loads::Undeclared);
     /// Returns the users as `revision (name rules)*`, or a null if they have the given revision.
     USERS = reads(281, users);
     /// Returns the cluster version.

@@ -2,7 +2,7 @@
 //! clients publish bypass the log.
 
 use super::prelude::*;
-use crate::spec::{ClusterVersion, Flags};
+use crate::spec::Flags;
 
 operations! {
     group = "pubsub";
@@ -22,5 +22,5 @@ fn publish<const IS_SHARDED: bool>(
 ) -> Outcome {
     let (channel, message) = (operands.required()?, operands.required()?);
     ctx.publish(IS_SHARDED, channel, message);
-    reply_integer(reply, ctx.version() >= ClusterVersion::V5)
+    reply_integer(reply, ctx.behavior().counts_script_publish)
 }

@@ -17,14 +17,14 @@ operations! {
     SDIFF = reads(402, sdiff).named("sdiff", -2, Keys::ALL).slow();
     /// Stores the difference of sets.
     SDIFFSTORE = writes(403, sdiffstore).named("sdiffstore", -3, Keys::ALL).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Returns the intersection of sets.
     SINTER = reads(404, sinter).named("sinter", -2, Keys::ALL).slow();
     /// Returns the size of the intersection of sets.
     SINTERCARD = reads(405, sintercard).named("sintercard", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the intersection of sets.
     SINTERSTORE = writes(406, sinterstore).named("sinterstore", -3, Keys::ALL).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Returns whether a set contains a member.
     SISMEMBER = reads(407, sismember).named("sismember", 3, Keys::ONE).fast().access(key::METADATA);
     /// Returns all members.
@@ -37,7 +37,7 @@ operations! {
     /// Removes and returns random members.
     SPOP = writes(411, spop).named("spop", -2, Keys::ONE).fast().access(key::READ_AND_DELETE);
     /// Returns random members.
-    SRANDMEMBER = reads(412, srandmember).named("srandmember", -2, Keys::ONE);
+    SRANDMEMBER = reads(412, srandmember).named("srandmember", -2, Keys::ONE).loads(Loads::Anywhere);
     /// Removes members.
     SREM = writes(413, srem).named("srem", -3, Keys::ONE).fast().access(key::DELETE);
     /// Iterates over the members.
@@ -46,7 +46,7 @@ operations! {
     SUNION = reads(415, sunion).named("sunion", -2, Keys::ALL).slow();
     /// Stores the union of sets.
     SUNIONSTORE = writes(416, sunionstore).named("sunionstore", -3, Keys::ALL).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
 }
 
 fn sadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

@@ -6,7 +6,7 @@
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, Handler, Operation, writes_nested};
 use crate::op::{EXEC, FLUSHALL, FLUSHDB};
-use crate::spec::{ClusterVersion, codec};
+use crate::spec::codec;
 use crate::store::{Import, Store};
 
 operations! {
@@ -28,7 +28,7 @@ const LEASE_MILLIS: u64 = 10 * 60 * 1_000;
 /// import. A flush ends the import instead, so that the cluster can be reused after an importer was killed.
 #[inline]
 pub(super) fn admit(store: &mut Store, operation: &Operation) -> Outcome {
-    let Some(import) = store.import().filter(|_| store.level >= ClusterVersion::V5) else { return Ok(()) };
+    let Some(import) = store.import().filter(|_| store.behavior().import_locks_keys) else { return Ok(()) };
     if [FLUSHALL.code, FLUSHDB.code].contains(&operation.code) {
         store.set_import(Import { lease_end: 0, ..import });
         return Ok(());
@@ -76,7 +76,7 @@ fn apply(
     reply: &mut BytesMut,
 ) -> Outcome {
     let Some(mut import) = running(ctx, unsigned(operands.required()?)?) else {
-        return Err(invalid(if ctx.version() >= ClusterVersion::V5 {
+        return Err(invalid(if ctx.behavior().import_locks_keys {
             "this import has ended: it was idle for 10 minutes, or a client flushed the cluster or ended it"
         } else {
             "this import has ended: it was idle for 10 minutes, or another one replaced it"

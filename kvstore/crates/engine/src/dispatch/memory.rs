@@ -6,11 +6,11 @@
 
 use kvstore_lua::Flags as ScriptFlags;
 
-use super::{dispatcher::Dispatcher, registry, transaction};
+use super::transaction;
 use crate::commands::prelude::*;
 use crate::exec::{Allowance, Dispatch, Handler, Operation};
 use crate::op;
-use crate::spec::{Flags, Opcode, codec};
+use crate::spec::{Flags, codec};
 use crate::store::{MemoryLimit, Store};
 
 operations! {
@@ -28,27 +28,6 @@ const MIN_OVERDRAFT_BYTES: u64 = 16 << 20;
 /// An entry counts as carrying twice its size plus this, which covers the overhead of a key.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 
-/// Commands whose result can be much larger than their operands. They are rolled back if it exceeds the
-/// overdraft.
-const AMPLIFYING: [Opcode; 16] = [
-    op::BITOP.code,
-    op::COPY.code,
-    op::FUNCTION.code,
-    op::FUNCTION_IDEMPOTENT.code,
-    op::GEORADIUS.code,
-    op::GEORADIUSBYMEMBER.code,
-    op::GEOSEARCHSTORE.code,
-    op::RESTORE.code,
-    op::SDIFFSTORE.code,
-    op::SINTERSTORE.code,
-    op::SORT.code,
-    op::SUNIONSTORE.code,
-    op::ZDIFFSTORE.code,
-    op::ZINTERSTORE.code,
-    op::ZRANGESTORE.code,
-    op::ZUNIONSTORE.code,
-];
-
 fn limit_memory(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let numbers: Option<Vec<u64>> = operands.map(integer_in).collect();
     ctx.store_mut().memory = match numbers.ok_or(CommandError::NotAnInteger)?[..] {
@@ -62,6 +41,7 @@ fn limit_memory(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut Bytes
 
 /// Executes a log entry of `entry_bytes` in a group that has this `limit`.
 pub(super) fn execute_within(
+    dispatch: &impl Dispatch,
     mut limit: MemoryLimit,
     ctx: &mut Context<'_>,
     operation: &Operation,
@@ -71,7 +51,7 @@ pub(super) fn execute_within(
 ) -> Outcome {
     let mut used = ctx.store().used_memory();
     if limit.is_exceeded_by(used) {
-        let is_denied = is_denied_when_full(ctx.store(), operation, operands.clone());
+        let is_denied = is_denied_when_full(dispatch, ctx.store(), operation, operands.clone());
         // Whether a script without a shebang adds data is known only once it runs.
         if is_denied || matches!(operation.handler, Handler::Nested(_)) {
             used = make_room(ctx, &mut limit, used);
@@ -94,10 +74,10 @@ pub(super) fn execute_within(
         max_bytes: max_bytes.max(used),
         ..Allowance::default()
     };
-    let outcome = if AMPLIFYING.contains(&operation.code) {
-        execute_or_roll_back(ctx, operation, operands, reply)
+    let outcome = if operation.is_amplifying {
+        execute_or_roll_back(dispatch, ctx, operation, operands, reply)
     } else {
-        Dispatcher.execute(ctx, operation, operands, reply)
+        dispatch.execute(ctx, operation, operands, reply)
     };
     let after = ctx.store().used_memory();
     ctx.store_mut().memory.iter_mut().for_each(|limit| limit.settle(used, after, carried));
@@ -105,6 +85,7 @@ pub(super) fn execute_within(
 }
 
 fn execute_or_roll_back(
+    dispatch: &impl Dispatch,
     ctx: &mut Context<'_>,
     operation: &Operation,
     operands: Operands<'_>,
@@ -113,7 +94,7 @@ fn execute_or_roll_back(
     // The undo log covers only keys.
     let functions = ctx.store().functions.clone();
     ctx.atomically(|ctx| {
-        ctx.charging_growth(|ctx| Dispatcher.execute(ctx, operation, operands, reply))?;
+        ctx.charging_growth(|ctx| dispatch.execute(ctx, operation, operands, reply))?;
         if ctx.allowance.is_overdrawn {
             ctx.store_mut().functions = functions;
             return Err(overdrawn());
@@ -131,10 +112,15 @@ fn overdrawn() -> CommandError {
 }
 
 /// Whether Redis would refuse to start this command above the limit.
-fn is_denied_when_full(store: &Store, operation: &Operation, mut operands: Operands<'_>) -> bool {
+fn is_denied_when_full(
+    dispatch: &impl Dispatch,
+    store: &Store,
+    operation: &Operation,
+    mut operands: Operands<'_>,
+) -> bool {
     let is_denied = |nested| {
         codec::decode(nested).is_ok_and(|(code, operands)| {
-            registry::by_opcode(code).is_some_and(|nested| is_command_denied(store, nested, operands))
+            dispatch.by_opcode(code).is_some_and(|nested| is_command_denied(store, nested, operands))
         })
     };
     if operation.code == op::EXEC.code {

@@ -4,6 +4,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod dispatcher;
+mod entry;
 pub(crate) mod import;
 pub(crate) mod memory;
 pub(crate) mod probe;
@@ -12,7 +13,8 @@ pub(crate) mod script;
 pub(crate) mod transaction;
 
 pub(crate) use self::{
-    dispatcher::{Dispatcher, answer_query, apply_entry},
+    dispatcher::Dispatcher,
+    entry::{answer_query, apply_entry},
     probe::{Ready, probe},
     registry::named,
     script::{

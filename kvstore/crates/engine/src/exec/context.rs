@@ -10,9 +10,7 @@ use super::{
     events::{Classes, Event, EventBuffer},
     lookups::Lookups,
 };
-use crate::spec::{
-    ClusterVersion, CommandError, Header, Limits, MAX_STRING_BYTES, MAX_VALUE_BYTES, Outcome, codec::NO_TOUCH,
-};
+use crate::spec::{Behavior, ClusterVersion, CommandError, Header, Limits, Outcome, codec::NO_TOUCH};
 use crate::store::{
     Keyspace, Kind, Layout, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals,
     UsageTracker, mix, tier,
@@ -62,7 +60,7 @@ impl<'a> Context<'a> {
         header: Header,
     ) -> Self {
         let random = Cell::new(mix(store.revision()));
-        let meter = Meter::new(Limits::at(store.version()).cost_units);
+        let meter = Meter::new(store.behavior().limits.cost_units);
         Self {
             access: Access::Exclusive(store),
             is_read_only: false,
@@ -79,7 +77,7 @@ impl<'a> Context<'a> {
 
     pub(crate) fn for_query(store: &'a Store, header: Header, seed: u64) -> Self {
         let (access, random) = (Access::Shared(Cow::Borrowed(store)), Cell::new(mix(seed)));
-        let meter = Meter::new(Limits::at(store.version()).cost_units);
+        let meter = Meter::new(store.behavior().limits.cost_units);
         Self {
             access,
             is_read_only: true,
@@ -149,7 +147,7 @@ impl<'a> Context<'a> {
     pub(crate) fn charging_growth<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         /// The memory of a key in addition to its name and value, including its entry in the undo log.
         const KEY_BYTES: u64 = 128;
-        if self.is_read_only || self.version() < ClusterVersion::V4 {
+        if self.is_read_only || !self.behavior().charges_growth {
             return work(self);
         }
         let size = |Totals { keys, bytes, .. }| keys * KEY_BYTES + bytes;
@@ -228,9 +226,9 @@ impl<'a> Context<'a> {
         self.store().version()
     }
 
-    /// Whether the group has reached [`ClusterVersion::METERED`].
-    pub(crate) fn is_metered(&self) -> bool {
-        self.version() >= ClusterVersion::METERED
+    #[inline]
+    pub(crate) fn behavior(&self) -> &'static Behavior {
+        self.store().behavior()
     }
 
     /// The group's clock. Keys and fields count as expired once it reaches their expiry time.
@@ -266,7 +264,7 @@ impl<'a> Context<'a> {
     /// that a node has in addition to its limit.
     #[inline]
     pub(crate) fn limits(&self) -> Limits {
-        let limits = Limits::at(self.version());
+        let limits = &self.behavior().limits;
         let total = self.store().memory_limit().filter(|_| self.is_replicated).unwrap_or(u64::MAX);
         let headroom = usize::try_from(total / 4 + (64 << 20)).unwrap_or(usize::MAX);
         Limits {
@@ -375,19 +373,14 @@ impl<'a> Context<'a> {
 
     // Strings
 
-    /// Whether long strings are stored in chunks, so that a command pays only for the part that it touches.
-    pub(crate) fn has_chunked_strings(&self) -> bool {
-        self.version() >= ClusterVersion::V4
-    }
-
     pub(crate) fn max_string_bytes(&self) -> usize {
-        if self.has_chunked_strings() { MAX_STRING_BYTES } else { MAX_VALUE_BYTES }
+        self.behavior().limits.string_bytes
     }
 
     /// How many bytes of a stored string a script or transaction pays for when one of its commands names the
     /// key.
     pub(crate) fn touched_string_bytes(&self, record: &Record) -> usize {
-        if self.has_chunked_strings() { 0 } else { record.string_len() }
+        if self.behavior().has_chunked_strings { 0 } else { record.string_len() }
     }
 
     /// Charges for a write to `string` that ends at offset `end`. Padding the string takes no time, but is
@@ -399,7 +392,7 @@ impl<'a> Context<'a> {
     /// Charges for all bytes up to `offset`, but only at cluster versions that do not store strings in
     /// chunks.
     pub(crate) fn charge_string_offset(&self, offset: usize) {
-        if !self.has_chunked_strings() {
+        if !self.behavior().has_chunked_strings {
             self.charge(cost::STRING_BYTES, offset);
         }
     }
@@ -455,10 +448,11 @@ impl<'a> Context<'a> {
 
     /// Modifies a collection and keeps its TTL.
     fn update<T>(&mut self, key: &[u8], kind: Kind, work: impl FnOnce(&mut Tables) -> T) -> Outcome<T> {
-        // Until the cluster version enables metering, a command must cost the same as on older releases.
-        let copied = if self.is_metered() { Record::packed_bytes } else { Record::inline_bytes };
+        let behavior = self.behavior();
+        let copied =
+            if behavior.charges_packed_content { Record::packed_bytes } else { Record::inline_bytes };
         self.charge(cost::PACKED_BYTES, self.find(key, kind)?.map_or(0, copied));
-        let layout = if self.is_metered() { Layout::Shared } else { Layout::Legacy };
+        let layout = if behavior.shares_leaves { Layout::Shared } else { Layout::Repacked };
         // A pinned leaf is shared, so the write would copy it.
         self.release_pins();
         let keyspace = self.keyspace_mut();

@@ -10,8 +10,9 @@
 
 use std::cell::Cell;
 
-use crate::spec::{ClusterVersion, Overrun};
+use crate::spec::{Behavior, ClusterVersion, Overrun};
 
+const V3: ClusterVersion = ClusterVersion::V3;
 const V4: ClusterVersion = ClusterVersion::V4;
 
 /// A command of the log or of a transaction.
@@ -23,7 +24,7 @@ pub(crate) const REJECTED_REPLY: Price = each(16_000_000).since(V4);
 /// Iterating over all hash slots, even if they are empty.
 pub(crate) const SLOT_SWEEP: Price = each(4_000);
 /// Finding the position at which `SCAN` or `RANDOMKEY` starts.
-pub(crate) const KEY_SEEK: Price = each(40).before_v4(SLOT_SWEEP);
+pub(crate) const KEY_SEEK: Price = each(40).before(V4, SLOT_SWEEP);
 /// Advancing a scan to the next hash slot.
 pub(crate) const SLOT_VISITS: Price = one_per(4).since(V4);
 pub(crate) const KEY_VISIT: Price = each(4);
@@ -33,9 +34,8 @@ pub(crate) const GLOB_STEPS: Price = one_per(16);
 /// Creating or serializing a string that is much longer than the command.
 pub(crate) const STRING_BYTES: Price = one_per(64);
 /// Padding, scanning or rewriting a stored string.
-pub(crate) const STRING_PASS: Price =
-    Price { since: ClusterVersion::V4, ..one_per(256).reports(Overrun::Bytes) };
-pub(crate) const BITOP_BYTES: Price = one_per(32).before_v4(one_per(256));
+pub(crate) const STRING_PASS: Price = one_per(256).since(V4).reports(Overrun::Bytes);
+pub(crate) const BITOP_BYTES: Price = one_per(32).before(V4, one_per(256));
 pub(crate) const BITFIELD_OPERATION: Price = each(2);
 pub(crate) const LCS_COMPARISONS: Price = one_per(10);
 pub(crate) const HYPERLOGLOG_KEY: Price = each(400).reports(Overrun::Entries);
@@ -45,7 +45,7 @@ pub(crate) const HYPERLOGLOG_WRITE: Price = each(200).since(V4);
 /// Copying a packed collection in order to change it.
 pub(crate) const PACKED_BYTES: Price = one_per(256);
 /// Copying or hashing members.
-pub(crate) const MEMBER_BYTES: Price = one_per(64).since(ClusterVersion::METERED).reports(Overrun::Bytes);
+pub(crate) const MEMBER_BYTES: Price = one_per(64).since(V3).reports(Overrun::Bytes);
 /// Hashing or comparing the members of sets, and the weights of `SORT`.
 pub(crate) const COMPARED_BYTES: Price = one_per(32);
 pub(crate) const MEMBER_VISIT: Price = each(2);
@@ -58,42 +58,42 @@ pub(crate) const SORT_ELEMENT: Price = each(10);
 
 pub(crate) const LIST_VISITS: Price = one_per(4);
 pub(crate) const LIST_COMPARED_BYTES: Price = one_per(256);
-pub(crate) const LIST_WRITE: Price = each(8).before_v4(each(40));
+pub(crate) const LIST_WRITE: Price = each(8).before(V4, each(40));
 pub(crate) const LIST_BUILD_ELEMENT: Price = each(2);
 
 pub(crate) const SET_ADD: Price = each(16).since(V4);
 pub(crate) const SET_UNION_MEMBER: Price = each(4);
 pub(crate) const SET_BUILD_MEMBER: Price = each(8);
 
-pub(crate) const ZSET_WRITE: Price = each(50).before_v4(each(100));
+pub(crate) const ZSET_WRITE: Price = each(50).before(V4, each(100));
 pub(crate) const ZSET_UNION_MEMBER: Price = each(10);
 pub(crate) const ZSET_BUILD_MEMBER: Price = each(20);
 /// Computing the distance of a member from the center of a search.
 pub(crate) const GEO_CANDIDATE: Price = each(8);
 
-pub(crate) const STREAM_READ: Price = each(16).before_v4(each(4)).reports(Overrun::Entries);
+pub(crate) const STREAM_READ: Price = each(16).before(V4, each(4)).reports(Overrun::Entries);
 pub(crate) const STREAM_PENDING_READ: Price = each(8).reports(Overrun::Entries);
 /// Describing a group, a consumer or a pending entry.
 pub(crate) const STREAM_INFO_ITEM: Price = each(16).reports(Overrun::Entries);
-pub(crate) const STREAM_WRITE: Price = each(30).before_v4(each(80)).reports(Overrun::Entries);
+pub(crate) const STREAM_WRITE: Price = each(30).before(V4, each(80)).reports(Overrun::Entries);
 /// Delivering or acknowledging an entry, which changes the lists of both the group and the consumer.
-pub(crate) const STREAM_PENDING_WRITE: Price = each(40).before_v4(each(160)).reports(Overrun::Entries);
-pub(crate) const STREAM_CLAIM: Price = each(60).before_v4(each(240)).reports(Overrun::Entries);
+pub(crate) const STREAM_PENDING_WRITE: Price = each(40).before(V4, each(160)).reports(Overrun::Entries);
+pub(crate) const STREAM_CLAIM: Price = each(60).before(V4, each(240)).reports(Overrun::Entries);
 
 pub(crate) const SCRIPT_COMPILATION: Price = each(1_000).reports(Overrun::Script);
 pub(crate) const SCRIPT_SOURCE_BYTE: Price = each(1).reports(Overrun::Script);
 /// Indexing a function, which every change to the libraries repeats for all of them.
 pub(crate) const FUNCTION_INDEXING: Price = each(10).reports(Overrun::Script);
 /// Steps of the Lua interpreter.
-pub(crate) const SCRIPT_STEPS: Price = one_per(4).before_v4(each(1));
+pub(crate) const SCRIPT_STEPS: Price = one_per(4).before(V4, each(1));
 /// Calling a function of Lua's library, in addition to the steps that it counts.
 pub(crate) const SCRIPT_LIBRARY_CALL: Price = each(2).since(V4);
 /// A `redis.call`, in addition to what the command itself is charged.
-pub(crate) const SCRIPT_CALL: Price = each(16).before_v4(each(4));
+pub(crate) const SCRIPT_CALL: Price = each(16).before(V4, each(4));
 /// An argument of a `redis.call`. This covers the key lookups, which commands do not pay for themselves.
 pub(crate) const SCRIPT_CALL_ARGUMENT: Price = each(8).since(V4);
 /// The arguments, stored strings and reply of a `redis.call`.
-pub(crate) const SCRIPT_CALL_BYTES: Price = one_per(128).before_v4(one_per(32));
+pub(crate) const SCRIPT_CALL_BYTES: Price = one_per(128).before(V4, one_per(32));
 /// The arguments, stored strings and reply of a command in a transaction.
 pub(crate) const TRANSACTION_BYTES: Price = one_per(128).since(V4);
 
@@ -119,9 +119,10 @@ impl Rate {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Price {
     rate: Rate,
-    rate_before_v4: Rate,
-    /// At earlier cluster versions the work is free.
+    /// The first cluster version with `rate`.
     since: ClusterVersion,
+    /// The rate at earlier versions; `None` if the work is free.
+    earlier: Option<Rate>,
     overrun: Overrun,
 }
 
@@ -135,15 +136,15 @@ const fn one_per(items: usize) -> Price {
 
 impl Price {
     const fn new(rate: Rate) -> Self {
-        Self { rate, rate_before_v4: rate, since: ClusterVersion::FIRST, overrun: Overrun::Members }
+        Self { rate, since: ClusterVersion::FIRST, earlier: None, overrun: Overrun::Members }
     }
 
     const fn since(self, since: ClusterVersion) -> Self {
         Self { since, ..self }
     }
 
-    const fn before_v4(self, earlier: Self) -> Self {
-        Self { rate_before_v4: earlier.rate, ..self }
+    const fn before(self, since: ClusterVersion, earlier: Self) -> Self {
+        Self { since, earlier: Some(earlier.rate), ..self }
     }
 
     const fn reports(self, overrun: Overrun) -> Self {
@@ -152,21 +153,29 @@ impl Price {
 
     /// The price of doing the same work `passes` times.
     pub(crate) const fn times(self, passes: usize) -> Self {
-        Self { rate: self.rate.times(passes), rate_before_v4: self.rate_before_v4.times(passes), ..self }
+        let earlier = match self.earlier {
+            Some(rate) => Some(rate.times(passes)),
+            None => None,
+        };
+        Self { rate: self.rate.times(passes), earlier, ..self }
+    }
+
+    #[inline]
+    fn rate_at(self, version: ClusterVersion) -> Option<Rate> {
+        if version < self.since { self.earlier } else { Some(self.rate) }
     }
 
     /// The number of items that one unit pays for, given a price of the form `one_per(items)`.
     pub(crate) fn items_per_unit(self, version: ClusterVersion) -> u64 {
-        (if version >= V4 { self.rate.per } else { self.rate_before_v4.per }) as u64
+        self.rate_at(version).unwrap_or(self.rate).per as u64
     }
 
     /// The cost of `items` at a cluster version.
     #[inline]
     pub(crate) fn total(self, items: usize, version: ClusterVersion) -> u64 {
+        // Each branch divides by a constant, which is faster than selecting the divisor first.
         if version < self.since {
-            0
-        } else if version < V4 {
-            self.rate_before_v4.total(items)
+            self.earlier.map_or(0, |rate| rate.total(items))
         } else {
             self.rate.total(items)
         }
@@ -197,10 +206,10 @@ impl Meter {
         self.set_remaining(before.saturating_sub(cost));
         // The kinds of overrun differ for no good reason, but the differences are replicated behavior.
         let is_covered = match price.overrun {
-            Overrun::Bytes => cost < before || version < price.since,
+            Overrun::Bytes => cost < before || price.rate_at(version).is_none(),
             _ => cost <= before,
         };
-        if !is_covered && price.overrun == Overrun::Entries && version < V4 {
+        if !is_covered && price.overrun == Overrun::Entries && Behavior::at(version).refunds_entry_overruns {
             self.set_remaining(before);
         }
         if is_covered { Ok(()) } else { Err(price.overrun) }

@@ -15,7 +15,7 @@ pub(crate) use self::{
     events::{Classes, Event, EventBuffer},
     lookups::LookupCounters,
     operation::{
-        Dispatch, Handler, KeyAccess, Operation, Timeout, operations, reads, reads_nested, writes,
+        Dispatch, Handler, KeyAccess, Loads, Operation, Timeout, operations, reads, reads_nested, writes,
         writes_nested,
     },
     script_log::ScriptLog,

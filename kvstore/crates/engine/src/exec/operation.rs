@@ -8,7 +8,7 @@ use crate::spec::{
     Call, ClusterVersion, Command, Flags, KeyFlags, KeySpecs, Keys, Malformed, Opcode, Operands, Outcome,
     codec,
 };
-use crate::store::Kind;
+use crate::store::{Edge, Kind};
 
 type ReadHandler = fn(&Context<'_>, Operands<'_>, &mut BytesMut) -> Outcome;
 type WriteHandler = fn(&mut Context<'_>, Operands<'_>, &mut BytesMut) -> Outcome;
@@ -99,6 +99,32 @@ impl KeyAccess {
     }
 }
 
+/// Which stored values a call reads, for predicting whether it waits for the disk. This is only a hint.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Loads {
+    /// Any part of the values of its keys. For a query, a trial run shows which.
+    Keys,
+    /// Parts that a trial run cannot narrow down: the whole value, or members chosen at random.
+    Anywhere,
+    /// One end of a list or a stream. Usually only the ends of a long queue are in memory.
+    Edge(Edge),
+    /// It replaces or deletes values without reading them.
+    Nothing,
+    /// Values of keys that it does not declare.
+    Undeclared,
+}
+
+impl Loads {
+    pub(crate) const FIRST: Self = Self::Edge(Edge::First);
+    pub(crate) const LAST: Self = Self::Edge(Edge::Last);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum LoadHint {
+    Fixed(Loads),
+    ByOperands(fn(Operands<'_>) -> Loads),
+}
+
 /// Something that the state machine can execute.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
@@ -118,6 +144,10 @@ pub struct Operation {
     is_script: bool,
     /// Whether the dispatcher counts a call as an access to its keys.
     pub(crate) touches_keys: bool,
+    /// Its result can be much larger than its operands, so it is rolled back if it exceeds the overdraft of the
+    /// memory limit.
+    pub(crate) is_amplifying: bool,
+    load_hint: LoadHint,
     /// With at least this many operands, it needs a timestamp.
     timed_from: usize,
     /// The equivalent for calls without a `STORE` option.
@@ -174,6 +204,14 @@ impl Operation {
         self.read_only_variant.filter(|_| self.command.keys.of(args).count() == 1).unwrap_or(self)
     }
 
+    /// The values that a call with these operands reads.
+    pub(crate) fn loads_of(&self, operands: Operands<'_>) -> Loads {
+        match self.load_hint {
+            LoadHint::Fixed(loads) => loads,
+            LoadHint::ByOperands(loads) => loads(operands),
+        }
+    }
+
     const fn new(code: Opcode, handler: Handler, flags: Flags) -> Self {
         Self {
             code,
@@ -192,6 +230,8 @@ impl Operation {
             is_slow: false,
             is_script: false,
             touches_keys: true,
+            is_amplifying: false,
+            load_hint: LoadHint::Fixed(Loads::Keys),
             timed_from: usize::MAX,
             read_only_variant: None,
         }
@@ -234,6 +274,18 @@ impl Operation {
 
     pub(crate) const fn deny_oom(self) -> Self {
         self.flags(Flags::DENYOOM)
+    }
+
+    pub(crate) const fn amplifying(self) -> Self {
+        Self { is_amplifying: true, ..self }
+    }
+
+    pub(crate) const fn loads(self, loads: Loads) -> Self {
+        Self { load_hint: LoadHint::Fixed(loads), ..self }
+    }
+
+    pub(crate) const fn loads_by_operands(self, loads: fn(Operands<'_>) -> Loads) -> Self {
+        Self { load_hint: LoadHint::ByOperands(loads), ..self }
     }
 
     pub(crate) const fn movable_keys(self) -> Self {

@@ -5,15 +5,14 @@
 use std::{sync::OnceLock, thread};
 
 use bytes::{Bytes, BytesMut};
-use kvstore_resp::is;
 use paxos::ApplyCommand;
 
 use crate::dispatch::{answer_query, apply_entry, registry};
-use crate::exec::{EventBuffer, LookupCounters, Operation};
+use crate::exec::{EventBuffer, Loads, LookupCounters, Operation};
 use crate::op;
-use crate::spec::{ClusterVersion, Header, Keys, Opcode, Operands, codec};
+use crate::spec::{Header, Keys, Operands, codec};
 use crate::store::{
-    Edge, Record, Store,
+    Record, Store,
     tier::{catch_disk_errors, load_at_most, would_wait},
 };
 
@@ -29,13 +28,6 @@ const MAX_PREFETCH_BYTES: usize = 16 << 20;
 const READS_PER_LOADER: usize = 8;
 
 const MAX_LOADERS: usize = 8;
-
-/// Commands that replace or delete values without reading them.
-const BLIND_WRITES: [Opcode; 6] =
-    [op::DEL.code, op::MSET.code, op::MSETNX.code, op::PSETEX.code, op::SETEX.code, op::SETNX.code];
-
-/// Queries that choose leaves at random, so that a trial run does not predict which ones they read.
-const RANDOM_READS: [Opcode; 3] = [op::HRANDFIELD.code, op::SRANDMEMBER.code, op::ZRANDMEMBER.code];
 
 struct Call<'a> {
     header: Header,
@@ -61,15 +53,12 @@ impl<'a> Call<'a> {
         test(self)
     }
 
+    fn loads(&self) -> Loads {
+        self.operation.loads_of(self.operands.clone())
+    }
+
     fn may_read_values(&self) -> bool {
-        let ignores_value = |option: &[u8]| {
-            option.first().is_some_and(u8::is_ascii_digit)
-                || ["NX", "XX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].iter().any(|word| is(option, word))
-        };
-        if self.operation.code == op::SET.code {
-            return !self.operands.clone().skip(2).all(ignores_value);
-        }
-        !self.operation.command.keys.is_none() && !BLIND_WRITES.contains(&self.operation.code)
+        !self.operation.command.keys.is_none() && !matches!(self.loads(), Loads::Nothing)
     }
 
     /// Tests the records of the declared keys that exist.
@@ -84,30 +73,13 @@ impl<'a> Call<'a> {
         keys.positions(args.len(), argument).map(argument).all(passes)
     }
 
-    /// The end of a list or a stream that the command uses, if it uses no other part. Usually only the ends
-    /// of a long queue are in memory.
-    fn edge(&self) -> Option<Edge> {
-        let is_any = |operations: &[Operation]| operations.iter().any(|it| it.code == self.operation.code);
-        // A pop without a second operand takes one element. If the second operand of `XADD` is an ID, the
-        // command has no trimming options.
-        let second = self.operands.clone().nth(1);
-        let is_id = second.and_then(<[u8]>::first).is_some_and(|byte| *byte == b'*' || byte.is_ascii_digit());
-        if is_any(&[op::LPUSH, op::BLPOP]) || is_any(&[op::LPOP]) && second.is_none() {
-            return Some(Edge::First);
-        }
-        let is_last = is_any(&[op::RPUSH, op::BRPOP])
-            || is_any(&[op::RPOP]) && second.is_none()
-            || is_any(&[op::XADD]) && is_id;
-        is_last.then_some(Edge::Last)
-    }
-
     fn may_miss(&self, store: &Store) -> bool {
         self.any(|call| {
-            // Before metering, a push of many elements repacks the whole list.
-            let edge = call.edge().filter(|_| store.level >= ClusterVersion::METERED);
-            let is_cached = |record: &Record| match edge {
-                Some(edge) => record.is_cached_at(edge),
-                None => record.is_cached(),
+            let loads = call.loads();
+            let is_cached = |record: &Record| match loads {
+                // Otherwise, a push of many elements repacks the whole list.
+                Loads::Edge(edge) if store.behavior().shares_leaves => record.is_cached_at(edge),
+                _ => record.is_cached(),
             };
             call.may_read_values() && !call.all_records(store, is_cached)
         })
@@ -123,19 +95,17 @@ pub fn may_read_values(entry: &[u8]) -> bool {
 /// Whether applying `entry` may read the disk. Unreliable for scripts, which may use undeclared keys.
 pub(super) fn entry_may_miss(store: &Store, entry: &[u8]) -> bool {
     let Some(call) = Call::decode(entry) else { return false };
-    // These declare no keys. `TICK` removes expired hash fields, and `UPGRADE` converts long strings.
-    [op::TICK.code, op::UPGRADE.code].contains(&call.operation.code) || call.may_miss(store)
+    matches!(call.loads(), Loads::Undeclared) || call.may_miss(store)
 }
 
 /// Whether answering `query` may read the disk. This may run the query, so do not call it for slow ones.
 pub(super) fn query_may_miss(store: &Store, query: &[u8]) -> bool {
     let Some(call) = Call::decode(query) else { return false };
-    let Operation { code, command, .. } = call.operation;
     // Transactions and other internal operations do not declare their keys.
-    if !command.name.is_empty() && call.all_records(store, Record::is_cached) {
+    if !call.operation.command.name.is_empty() && call.all_records(store, Record::is_cached) {
         return false;
     }
-    if *code == op::GET.code || RANDOM_READS.contains(code) {
+    if matches!(call.loads(), Loads::Anywhere) {
         return true;
     }
     // Only the command knows which leaves it needs, so try it.

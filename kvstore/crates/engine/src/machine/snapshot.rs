@@ -90,7 +90,7 @@ impl SnapshotSource for Frozen {
 /// Writes a snapshot or, with `stubs`, the index of a checkpoint.
 pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWriter>) -> io::Result<()> {
     let mut out = Writer(BufWriter::with_capacity(64 << 10, Checksummed::new(to)));
-    if store.version() == ClusterVersion::FIRST && stubs.is_none() {
+    if store.behavior().has_only_strings && stubs.is_none() {
         out.bytes(FIRST_FORMAT)?;
         out.number(store.revision())?;
         out.number(store.database(0).len())?;

@@ -161,7 +161,7 @@ impl Machine {
 
     fn report_usage(&self) {
         if let Some(tracker) = self.store.tracker.get() {
-            let share = Share::of(&self.store);
+            let share = self.store.share();
             tracker.update(self.reported.replace(share), share);
             self.memory.update(&self.store);
         }

@@ -1,6 +1,7 @@
 //! The vocabulary of the other layers: command metadata, the log codec, cluster versions, hash slots and
 //! errors.
 
+mod behavior;
 pub mod codec;
 pub(crate) mod command;
 pub(crate) mod error;
@@ -17,6 +18,7 @@ pub(crate) mod varint;
 pub(crate) mod version;
 
 pub(crate) use self::{
+    behavior::Behavior,
     codec::{Header, Malformed, Opcode, Operands},
     command::{Command, Names},
     error::{CommandError, Overrun, invalid},
@@ -24,7 +26,7 @@ pub(crate) use self::{
     flags::Flags,
     key_specs::{Call, KeyFlags, KeySpecs, Permission},
     keys::Keys,
-    limits::{DATABASES, Limits, MAX_EXPIRED_PER_TICK, MAX_STRING_BYTES, MAX_VALUE_BYTES},
+    limits::{DATABASES, Limits, MAX_EXPIRED_PER_TICK, MAX_VALUE_BYTES},
     patterns::{Denied, Patterns},
     reply::{Outcome, Reply, finish_reply, normalize_nulls},
     slots::{HASH_SLOTS, Shards, hash_slot, tagged_slot},

@@ -3,6 +3,8 @@
 //! Each release knows all versions up to its newest. A group stays at its version until every member knows
 //! the next one, so that two releases can work together during a rolling upgrade. A log entry then raises the
 //! version. A node of an older release halts at that entry, because it could not execute what follows.
+//!
+//! `Behavior` lists what each version changes.
 
 use std::fmt;
 
@@ -16,15 +18,9 @@ impl ClusterVersion {
     /// Adds expiry, transactions, scripts and collections.
     pub(crate) const V2: Self = Self(2);
     /// Commands also pay for the bytes of the members that they copy, hash or unpack.
-    pub(crate) const METERED: Self = Self(3);
-    /// As in Redis, a key survives the millisecond of its expiry time. Earlier versions expire it at the
-    /// start of that millisecond, which can be before its TTL has passed.
-    ///
-    /// ACL checks in scripts apply per key spec and per subcommand, and new users have an ID.
-    ///
-    /// Strings can grow to 512 MiB. Long ones have a digest that a write updates incrementally.
-    ///
-    /// The limits on work and memory admit whatever Redis finishes within a second.
+    pub(crate) const V3: Self = Self(3);
+    /// Follows Redis more closely: expiry times, ACL checks in scripts, strings of up to 512 MiB, and limits
+    /// that admit whatever Redis finishes within a second.
     pub const V4: Self = Self(4);
     /// The memory limit is replicated. It applies to each command as it runs, and bounds the memory of scripts.
     pub const V5: Self = Self(5);

@@ -4,7 +4,9 @@
 //! current layout. All replicas therefore report the same usage, and fill up at the same log position.
 //! From cluster version 5 on, replies depend on it, so a change to it needs a new cluster version.
 
-use super::{chunks::CHUNK_BYTES, kind::Kind, record::Record, string::MAX_FLAT_BYTES};
+use super::{
+    chunks::CHUNK_BYTES, kind::Kind, record::Record, size_class::allocation, string::MAX_FLAT_BYTES,
+};
 
 /// A record's entry in its hash slot, with its share of the tree's nodes and spare capacity.
 const SLOT_ENTRY_BYTES: usize = 32;
@@ -64,12 +66,6 @@ impl Record {
             bytes => (SLOT_ENTRY_BYTES + allocation(size_of::<usize>() + bytes)) as u64,
         }
     }
-}
-
-/// Rounds a size up as mimalloc and jemalloc do: to one of four size classes per power of two.
-pub(super) const fn allocation(bytes: usize) -> usize {
-    let step = if bytes <= 128 { 16 } else { 1 << ((bytes - 1).ilog2() - 2) };
-    (bytes + step - 1) & !(step - 1)
 }
 
 /// On average, size classes add an eighth to the leaves.

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kvstore_lua::{Dialect, FunctionLibrary};
+use kvstore_lua::FunctionLibrary;
 
 use super::digest::{key_hash, mix};
-use crate::spec::{CommandError, Outcome, invalid};
+use crate::spec::{Behavior, ClusterVersion, CommandError, Outcome, invalid};
 
 /// The maximum total size of the sources. They must fit in one command, for `FUNCTION RESTORE` and for
 /// copying them between groups.
@@ -80,10 +80,11 @@ impl Functions {
         revision: u64,
         sources: impl IntoIterator<Item = &'a [u8]>,
     ) -> Outcome<Self> {
+        // The sources have been accepted before, and the newest dialect accepts whatever an older one does.
+        let dialect = Behavior::at(ClusterVersion::NEWEST).script_dialect;
         let load = |source| match self.find_by_source(source) {
             Some(library) => Ok(Arc::clone(library)),
-            // The source has been accepted before, and the newest dialect accepts whatever an older one does.
-            None => FunctionLibrary::load_as(source, Dialect::Redis8, &mut |_, _| {})
+            None => FunctionLibrary::load_as(source, dialect, &mut |_, _| {})
                 .map(Arc::new)
                 .map_err(|error| CommandError::Verbatim(error.to_string())),
         };

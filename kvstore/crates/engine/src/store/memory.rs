@@ -1,10 +1,7 @@
 //! The replicated memory limit of a group.
 
-use super::{digest::mix, keyspace::Keyspace, record::Record, state::Store, tier::Pins};
-use crate::spec::{EvictionPolicy, HASH_SLOTS};
-
-/// The number of keys among which [`Store::victim`] chooses.
-const SAMPLE_KEYS: usize = 8;
+use super::digest::mix;
+use crate::spec::EvictionPolicy;
 
 /// Which keys a group may evict by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,45 +63,4 @@ impl MemoryLimit {
     pub(crate) fn digest(self) -> u64 {
         self.numbers().into_iter().fold(1, |digest, number| mix(digest ^ number))
     }
-}
-
-impl Store {
-    /// The bytes that count toward the limit: keys, values and function libraries.
-    pub(crate) fn used_memory(&self) -> u64 {
-        self.databases().map(|(_, keyspace)| keyspace.footprint()).sum::<u64>() + self.functions.footprint()
-    }
-
-    /// A key to evict, with its database: the least recently written of a few. Unlike
-    /// [`sample`](Self::sample), this uses only replicated data. `random` returns a number below its
-    /// argument.
-    pub(crate) fn victim(
-        &self,
-        evictable: Evictable,
-        random: impl Fn(usize) -> usize,
-    ) -> Option<(u8, &Record)> {
-        let count = |keyspace: &Keyspace| match evictable {
-            Evictable::None => 0,
-            Evictable::WithTtl => keyspace.expiring_keys() as usize,
-            Evictable::All => keyspace.len() as usize,
-        };
-        let mut position = random(self.databases().map(|(_, keyspace)| count(keyspace)).sum());
-        let (database, keyspace) = self.databases().find(|(_, keyspace)| {
-            position.checked_sub(count(keyspace)).map(|rest| position = rest).is_none()
-        })?;
-        let oldest = if evictable == Evictable::All {
-            let first = random(HASH_SLOTS.into()) as u16;
-            oldest((first..HASH_SLOTS).chain(0..first).flat_map(|slot| keyspace.walk(slot, 0)))
-        } else {
-            let (index, pins) = (keyspace.expiry_index(), Pins::default());
-            let first = random(index.len());
-            let keys = (first..index.len()).chain(0..first).filter_map(|at| index.key_at(at, &pins));
-            // The index also has the hashes in which only fields expire.
-            oldest(keys.filter_map(|key| keyspace.stored(key)).filter(|record| record.expires_at().is_some()))
-        };
-        Some((database, oldest?))
-    }
-}
-
-fn oldest<'a>(records: impl Iterator<Item = &'a Record>) -> Option<&'a Record> {
-    records.take(SAMPLE_KEYS).min_by_key(|record| record.revision())
 }

@@ -4,6 +4,7 @@
 //! string or the `Tables` of a collection. All of it is copy-on-write, so a snapshot is a cheap clone.
 
 mod access;
+pub(crate) mod candidate;
 mod chunks;
 pub(crate) mod cursor;
 pub(crate) mod digest;
@@ -20,6 +21,7 @@ mod record_tree;
 pub(crate) mod sample;
 mod scripts;
 pub(crate) mod settings;
+mod size_class;
 mod slot;
 pub(crate) mod state;
 mod string;
@@ -27,11 +29,11 @@ mod table;
 pub(crate) mod tables;
 pub(crate) mod tier;
 pub(crate) mod tracker;
-mod undo;
 pub(crate) mod users;
 
 pub(crate) use self::{
     access::Usage,
+    candidate::Victim,
     chunks::{CHUNK_BYTES, is_zero},
     cursor::Cursor,
     digest::{key_hash, mix},
@@ -42,7 +44,6 @@ pub(crate) use self::{
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
-    sample::Victim,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},
     table::{Choice, Edge, Layout, Row, Rows, Table},

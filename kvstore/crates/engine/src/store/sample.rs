@@ -1,51 +1,13 @@
 //! Samples of the keys that a policy may evict.
 
 use super::{
-    cursor::Cursor, keyspace::Keyspace, prefetch::PREFETCH_BATCH, record::Record, state::Store, tier::Pins,
+    candidate::Candidate, cursor::Cursor, keyspace::Keyspace, memory::Evictable, prefetch::PREFETCH_BATCH,
+    record::Record, state::Store, tier::Pins,
 };
 use crate::spec::{DATABASES, EvictionPolicy, HASH_SLOTS, hash_slot};
 
-/// Identifies a key without its name, so that sampling does not have to read the record's memory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Victim {
-    pub(crate) database: u8,
-    pub(crate) slot: u16,
-    pub(crate) hash: u64,
-}
-
-impl Victim {
-    pub(crate) const BYTES: usize = 11;
-
-    /// The form in which [`EVICT`](crate::op::EVICT) takes it.
-    pub fn encode(self) -> [u8; Self::BYTES] {
-        let mut bytes = [self.database; Self::BYTES];
-        bytes[1..3].copy_from_slice(&self.slot.to_le_bytes());
-        bytes[3..].copy_from_slice(&self.hash.to_le_bytes());
-        bytes
-    }
-
-    pub(crate) const fn decode([database, low, high, hash @ ..]: [u8; Self::BYTES]) -> Self {
-        Self { database, slot: u16::from_le_bytes([low, high]), hash: u64::from_le_bytes(hash) }
-    }
-}
-
-/// A key that may be evicted.
-#[derive(Clone, Copy, Debug)]
-pub struct Candidate {
-    /// The key.
-    pub victim: Victim,
-    /// The memory that evicting it frees, approximately.
-    pub bytes: u64,
-    /// The policy evicts the candidates with the highest values first.
-    pub coldness: u64,
-}
-
-impl Candidate {
-    fn of(database: u8, slot: u16, record: &Record) -> Self {
-        let victim = Victim { database, slot, hash: record.hash };
-        Self { victim, bytes: record.approximate_footprint(), coldness: 0 }
-    }
-}
+/// The number of keys among which [`Store::victim`] chooses.
+const SAMPLE_KEYS: usize = 8;
 
 /// The position in each database at which the next sample starts.
 ///
@@ -82,6 +44,40 @@ impl Store {
         }
         sample
     }
+
+    /// A key to evict, with its database: the least recently written of a few. Unlike
+    /// [`sample`](Self::sample), this uses only replicated data. `random` returns a number below its
+    /// argument.
+    pub(crate) fn victim(
+        &self,
+        evictable: Evictable,
+        random: impl Fn(usize) -> usize,
+    ) -> Option<(u8, &Record)> {
+        let count = |keyspace: &Keyspace| match evictable {
+            Evictable::None => 0,
+            Evictable::WithTtl => keyspace.expiring_keys() as usize,
+            Evictable::All => keyspace.len() as usize,
+        };
+        let mut position = random(self.databases().map(|(_, keyspace)| count(keyspace)).sum());
+        let (database, keyspace) = self.databases().find(|(_, keyspace)| {
+            position.checked_sub(count(keyspace)).map(|rest| position = rest).is_none()
+        })?;
+        let oldest = if evictable == Evictable::All {
+            let first = random(HASH_SLOTS.into()) as u16;
+            oldest((first..HASH_SLOTS).chain(0..first).flat_map(|slot| keyspace.walk(slot, 0)))
+        } else {
+            let (index, pins) = (keyspace.expiry_index(), Pins::default());
+            let first = random(index.len());
+            let keys = (first..index.len()).chain(0..first).filter_map(|at| index.key_at(at, &pins));
+            // The index also has the hashes in which only fields expire.
+            oldest(keys.filter_map(|key| keyspace.stored(key)).filter(|record| record.expires_at().is_some()))
+        };
+        Some((database, oldest?))
+    }
+}
+
+fn oldest<'a>(records: impl Iterator<Item = &'a Record>) -> Option<&'a Record> {
+    records.take(SAMPLE_KEYS).min_by_key(|record| record.revision())
 }
 
 fn sample_all(keyspace: &Keyspace, database: u8, count: usize, cursor: &mut Cursor, to: &mut Vec<Candidate>) {

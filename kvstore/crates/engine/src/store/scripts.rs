@@ -5,10 +5,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use kvstore_lua::{Dialect, Script, sha1};
+use kvstore_lua::{Script, sha1};
 
 use super::digest;
-use crate::spec::CommandError;
+use crate::spec::{Behavior, ClusterVersion, CommandError};
 
 /// The maximum total size of the sources.
 const MAX_BYTES: usize = 16 << 20;
@@ -50,9 +50,10 @@ impl Scripts {
         if let Some(script) = cached.script.get() {
             return Some(Ok(script.clone()));
         }
-        // The source may have been cached at any cluster version. One of these two dialects accepts it.
-        let script = Script::compile_as(&cached.source, Dialect::Legacy)
-            .or_else(|_| Script::compile_as(&cached.source, Dialect::Redis8))
+        // The source may have been cached at any cluster version. The oldest or the newest dialect accepts it.
+        let compile = |version| Script::compile_as(&cached.source, Behavior::at(version).script_dialect);
+        let script = compile(ClusterVersion::FIRST)
+            .or_else(|_| compile(ClusterVersion::NEWEST))
             .map_err(|error| CommandError::Verbatim(error.to_string()));
         Some(script.inspect(|script| drop(cached.script.set(script.clone()))))
     }

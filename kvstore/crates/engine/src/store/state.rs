@@ -10,17 +10,16 @@ use super::{
     digest::{key_hash, mix, record_digest},
     functions::Functions,
     import::Import,
-    keyspace::Keyspace,
+    keyspace::{Keyspace, Mark},
     memory::MemoryLimit,
     record::Record,
     scripts::Scripts,
     settings::Settings,
     tier::{Disk, ValueCache, catch_disk_errors},
-    tracker::UsageTracker,
-    undo::Mark,
+    tracker::{Share, UsageTracker},
     users::Users,
 };
-use crate::spec::{ClusterVersion, CommandError, Outcome, Shards};
+use crate::spec::{Behavior, ClusterVersion, CommandError, Outcome, Shards};
 
 /// The addresses that a node has announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -119,6 +118,11 @@ impl Store {
         self.level
     }
 
+    #[inline]
+    pub(crate) const fn behavior(&self) -> &'static Behavior {
+        Behavior::at(self.level)
+    }
+
     /// The memory limit for all groups of a node together, in bytes. `None` if there is none, as always before
     /// [`ClusterVersion::V5`].
     pub fn memory_limit(&self) -> Option<u64> {
@@ -133,7 +137,7 @@ impl Store {
 
     /// Raises the cluster version, unless it is already as high.
     pub(crate) fn upgrade(&mut self, version: ClusterVersion, shards: Option<Shards>) {
-        if self.level < ClusterVersion::V4 && version >= ClusterVersion::V4 {
+        if !self.behavior().has_chunked_strings && Behavior::at(version).has_chunked_strings {
             self.databases_mut().for_each(|(_, keyspace)| keyspace.enable_chunks());
         }
         self.level = self.level.max(version);
@@ -202,17 +206,12 @@ impl Store {
 
     /// The current millisecond according to the clock.
     pub(crate) fn now(&self) -> u64 {
-        self.running_clock().saturating_add(self.clock_lag())
+        self.running_clock().saturating_add(self.behavior().clock_lag_ms)
     }
 
     /// Like [`clock`](Self::clock), but it keeps running during an import.
     fn running_clock(&self) -> u64 {
         self.import.as_ref().map_or(self.clock(), |import| import.clock)
-    }
-
-    /// From [`ClusterVersion::V4`] on, the clock lags by 1 ms: it shows the last fully elapsed millisecond.
-    fn clock_lag(&self) -> u64 {
-        u64::from(self.level >= ClusterVersion::V4)
     }
 
     /// The number of log entries ever applied.
@@ -222,7 +221,7 @@ impl Store {
 
     /// Advances the revision and the clock for the next log entry.
     pub(crate) fn advance(&mut self, timestamp: Option<u64>) {
-        let time = timestamp.unwrap_or_default().saturating_sub(self.clock_lag());
+        let time = timestamp.unwrap_or_default().saturating_sub(self.behavior().clock_lag_ms);
         let mut clock = self.running_clock().max(time);
         match &mut self.import {
             Some(import) if clock < import.lease_end => import.clock = mem::take(&mut clock),
@@ -340,6 +339,21 @@ impl Store {
         }
     }
 
+    /// The bytes that count toward the limit: keys, values and function libraries.
+    pub(crate) fn used_memory(&self) -> u64 {
+        self.databases().map(|(_, keyspace)| keyspace.footprint()).sum::<u64>() + self.functions.footprint()
+    }
+
+    /// What this store adds to the totals of its tracker.
+    pub(crate) fn share(&self) -> Share {
+        let functions = Share { footprint: self.functions.footprint(), ..Share::default() };
+        self.databases().fold(functions, |sum, (_, keyspace)| Share {
+            footprint: sum.footprint + keyspace.footprint(),
+            keys: sum.keys + keyspace.len(),
+            expiring_keys: sum.expiring_keys + keyspace.expiring_keys(),
+        })
+    }
+
     /// The number and size of the unexpired keys. Visits all records if any key has a TTL.
     pub fn live_keys_and_bytes(&self) -> (u64, u64) {
         if let Totals { keys, bytes, expiring_keys: 0 } = self.totals() {
@@ -379,8 +393,7 @@ impl Store {
             ))
         });
         let first = mix(self.space.digest().wrapping_add(nodes) ^ mix(self.revision()));
-        // At cluster version 1, the digest must equal the one that the first release computes.
-        if self.level == ClusterVersion::FIRST {
+        if self.behavior().has_only_strings {
             return first;
         }
         let others = self.others.iter().filter(|(_, other)| !other.is_empty());

@@ -13,10 +13,9 @@ use tokio::sync::{Notify, futures::Notified};
 
 use super::{
     access::{Aging, BYTES_PER_KEY, KeyId, Report, SHARDS, Shard, TICKS_PER_SECOND, Usage},
+    candidate::Candidate,
     digest::key_hash,
     prefetch::PREFETCH_BATCH,
-    sample::Candidate,
-    state::Store,
 };
 use crate::spec::{EvictionPolicy, EvictionSettings};
 
@@ -233,19 +232,8 @@ impl UsageTracker {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) footprint: u64,
-    keys: u64,
-    expiring_keys: u64,
-}
-
-impl Share {
-    pub(crate) fn of(store: &Store) -> Self {
-        let functions = Self { footprint: store.functions.footprint(), ..Self::default() };
-        store.databases().fold(functions, |sum, (_, keyspace)| Self {
-            footprint: sum.footprint + keyspace.footprint(),
-            keys: sum.keys + keyspace.len(),
-            expiring_keys: sum.expiring_keys + keyspace.expiring_keys(),
-        })
-    }
+    pub(super) keys: u64,
+    pub(super) expiring_keys: u64,
 }
 
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {

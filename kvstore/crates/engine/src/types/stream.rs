@@ -14,7 +14,7 @@
 
 use std::{fmt, ops::Range, str};
 
-use crate::spec::{ClusterVersion, Outcome, invalid, put_varint, take_varint};
+use crate::spec::{Behavior, Outcome, invalid, put_varint, take_varint};
 use crate::store::{Row, Rows, Tables, TablesRef};
 
 const ENTRIES: usize = 0;
@@ -569,17 +569,16 @@ pub(crate) struct ReadProgress {
     metadata: Metadata,
     entries: u64,
     first: Id,
-    /// Whether to follow Redis 7.4, where trimmed entries do not count as lag, instead of Redis 7.0.
     skips_trimmed: bool,
 }
 
 impl ReadProgress {
-    pub(crate) fn of(stream: Stream<'_>, version: ClusterVersion) -> Self {
+    pub(crate) fn of(stream: Stream<'_>, behavior: &Behavior) -> Self {
         Self {
             metadata: stream.metadata(),
             entries: stream.entries().len() as u64,
             first: stream.first_id(),
-            skips_trimmed: version >= ClusterVersion::V4,
+            skips_trimmed: behavior.lag_skips_trimmed,
         }
     }
 

@@ -289,7 +289,7 @@ impl SortedSetMut<'_> {
             return;
         }
         // Earlier releases repack `SCORES` only if more than half of the members are removed.
-        let copies_per_removal = if self.0.layout == Layout::Legacy { 2 } else { COPIES_PER_REMOVAL };
+        let copies_per_removal = if self.0.layout == Layout::Repacked { 2 } else { COPIES_PER_REMOVAL };
         if len - ranks.len() <= MAX_SMALL_MEMBERS {
             self.0[SCORES] = Table::default();
         } else if ranks.len() <= len / copies_per_removal {

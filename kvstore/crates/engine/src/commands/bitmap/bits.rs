@@ -12,7 +12,7 @@ operations! {
     BITCOUNT = reads(302, bitcount).named("bitcount", -2, Keys::ONE);
     /// Stores the bitwise AND, OR, XOR or NOT of strings.
     BITOP = writes(303, bitop).named("bitop", -4, Keys::between(2, -1, 1)).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Returns the offset of the first set or clear bit.
     BITPOS = reads(304, bitpos).named("bitpos", -3, Keys::ONE);
     /// Returns the bit at an offset.
@@ -137,7 +137,7 @@ fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut
     let sources = operands.map(|key| ctx.string(key).map(Option::unwrap_or_default));
     let sources = sources.collect::<Outcome<Vec<_>>>()?;
     let read_bytes: usize = sources.iter().map(|source| source.len()).sum();
-    if ctx.has_chunked_strings() {
+    if ctx.behavior().has_chunked_strings {
         ctx.try_charge(cost::BITOP_BYTES, read_bytes)?;
         // The result is hashed and stored.
         ctx.charge(cost::STRING_BYTES, sources.iter().map(|source| source.len()).max().unwrap_or_default());

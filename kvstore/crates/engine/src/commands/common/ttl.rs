@@ -4,7 +4,7 @@ use kvstore_resp::is;
 
 use super::args::{integer, keyword};
 use crate::exec::{Classes, Context};
-use crate::spec::{ClusterVersion, CommandError, Operands, Outcome, invalid};
+use crate::spec::{CommandError, Operands, Outcome, invalid};
 
 /// The unit and origin of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl<'a> TtlOption<'a> {
     pub(crate) fn with(self, ctx: &Context<'_>, option: &[u8], operands: &mut Operands<'a>) -> Outcome<Self> {
         let unit = TimeUnit::parse(option);
         let is_kept = is(option, "KEEPTTL");
-        if ctx.version() == ClusterVersion::FIRST && (is_kept || unit.is_some()) {
+        if !ctx.behavior().has_ttl_options && (is_kept || unit.is_some()) {
             return Err(invalid("keys that expire are not supported by this version"));
         }
         if is_kept && !matches!(self, Self::Set(..)) {

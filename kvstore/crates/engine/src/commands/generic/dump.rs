@@ -4,7 +4,7 @@
 
 use bytes::BufMut;
 use kvstore_rdb::{
-    Dialect, RdbError, Snapshot, Value,
+    RdbError, Snapshot, Value,
     packed::crc64,
     part::Part,
     write::{string_value, value},
@@ -12,7 +12,7 @@ use kvstore_rdb::{
 
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, writes_nested};
-use crate::spec::{ClusterVersion, MAX_STRING_BYTES, MAX_VALUE_BYTES};
+use crate::spec::MAX_VALUE_BYTES;
 use crate::store::{Previous, Usage};
 use crate::types::parts;
 
@@ -23,7 +23,7 @@ operations! {
     DUMP = reads(316, dump).named("dump", 2, Keys::ONE).slow();
     /// Creates a key from the result of DUMP, here or in Redis.
     RESTORE = writes_nested(317, restore).named("restore", -4, Keys::ONE).deny_oom().timed()
-        .access(key::OVERWRITE).slow().no_touch();
+        .access(key::OVERWRITE).slow().no_touch().amplifying();
 }
 
 /// The RDB value type of a string.
@@ -37,10 +37,6 @@ const MODULE_TYPE: u8 = 7;
 
 /// The RDB value types of hashes with field TTLs that `RESTORE` accepts from cluster version 4 on.
 const HASH_TYPES_OF_VERSION_4: [u8; 2] = [22, 23];
-
-fn dialect(ctx: &Context<'_>) -> Dialect {
-    if ctx.is_metered() { Dialect::Redis } else { Dialect::Shortest }
-}
 
 fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let Some(record) = ctx.get(operands.required()?) else { return reply_null(reply) };
@@ -56,7 +52,7 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
             ctx.try_charge(cost::MEMBER_BYTES, bytes)?;
             ctx.try_charge(cost::ALLOCATED_BYTES, bytes).map(|()| part)
         });
-        value(parts.collect::<Result<_, _>>()?, dialect(ctx))
+        value(parts.collect::<Result<_, _>>()?, ctx.behavior().dump_dialect)
     };
     payload.put_u16_le(version);
     let checksum = crc64(0, &payload);
@@ -139,17 +135,16 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
     let (value, format) = checked.split_last_chunk().ok_or_else(corrupt)?;
     let bad = || invalid("Bad data format");
     let (kind, mut rest) = value.split_first().ok_or_else(bad)?;
+    let behavior = ctx.behavior();
     let max_unpacked = ctx.limits().unpacked_bytes;
-    let mut reader = Snapshot::within(&mut rest, dialect(ctx));
-    let is_v4 = ctx.version() >= ClusterVersion::V4;
-    if is_v4 {
+    let mut reader = Snapshot::within(&mut rest, behavior.dump_dialect);
+    if behavior.restores_newer_formats {
         reader.set_dump_version(u16::from_le_bytes(*format));
     } else if HASH_TYPES_OF_VERSION_4.contains(kind) {
         return Err(bad());
     }
-    let max_string_bytes =
-        if *kind == STRING_TYPE && ctx.has_chunked_strings() { MAX_STRING_BYTES } else { MAX_VALUE_BYTES };
-    if ctx.is_metered() {
+    let max_string_bytes = if *kind == STRING_TYPE { ctx.max_string_bytes() } else { MAX_VALUE_BYTES };
+    if behavior.limits_restore {
         reader.limit(max_string_bytes, max_unpacked);
     } else if *kind > LAST_TYPE_OF_VERSION_2 {
         return Err(bad());
@@ -162,13 +157,19 @@ fn decode_payload(ctx: &Context<'_>, payload: &[u8]) -> Outcome<Value> {
         RdbError::TooLarge => {
             invalid("the value is too large for one command; 'kvstore import' takes larger ones")
         }
-        RdbError::Newer { what, .. } if is_v4 => invalid(format!("Bad data format: {what} is not supported")),
+        RdbError::Newer { what, .. } if behavior.restores_newer_formats => {
+            invalid(format!("Bad data format: {what} is not supported"))
+        }
         _ => bad(),
     })?;
     match value {
         Value::String(string) if string.len() > max_string_bytes => Err(CommandError::ValueTooLong),
         Value::Other(what) => {
-            let what = if *kind == MODULE_TYPE && !is_v4 { "module's value" } else { what };
+            let what = if *kind == MODULE_TYPE && !behavior.restores_newer_formats {
+                "module's value"
+            } else {
+                what
+            };
             Err(invalid(format!("the payload holds a {what}, which cannot be restored")))
         }
         value if rest.is_empty() => Ok(value),
@@ -194,6 +195,7 @@ pub(crate) fn rebuild(dispatch: &dyn Dispatch, ctx: &mut Context<'_>, key: &[u8]
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ClusterVersion;
     use crate::testing::{Replica, context, new_store};
     use proptest::prelude::*;
 
@@ -211,8 +213,7 @@ mod tests {
         // Cluster version 4 has a higher limit.
         assert!(decode_payload(&payload(&stream)).is_ok());
         for value in [list, stream] {
-            let reply =
-                Replica::at(ClusterVersion::METERED).call(&[b"RESTORE", b"k", b"0", &payload(&value)]);
+            let reply = Replica::at(ClusterVersion::V3).call(&[b"RESTORE", b"k", b"0", &payload(&value)]);
             let error = String::from_utf8_lossy(&reply);
             assert!(error.contains("too large for one command"), "{error}");
         }
@@ -230,7 +231,7 @@ mod tests {
             versioned(&[&b"\x16\x01\x01f\x01v"[..], &time.to_le_bytes()].concat(), 80),
         ] {
             let restore: &[&[u8]] = &[b"RESTORE", b"k", b"0", &payload];
-            assert_eq!(Replica::at(ClusterVersion::METERED).call(restore), "-ERR Bad data format\r\n");
+            assert_eq!(Replica::at(ClusterVersion::V3).call(restore), "-ERR Bad data format\r\n");
             let mut replica = Replica::new();
             assert_eq!(replica.call(restore), "+OK\r\n");
             replica.check(&[("HGET k f", "$1 v"), ("HPEXPIRETIME k FIELDS 1 f", "*1 :4000000000000")]);

@@ -1,16 +1,15 @@
 //! Commands that inspect, delete, copy and rename keys of any type.
 
 use crate::commands::prelude::*;
-use crate::spec::ClusterVersion;
 
 operations! {
     group = "generic";
 
     /// Copies a value and its TTL to another key.
     COPY = writes(309, copy).named("copy", -3, Keys::TWO).deny_oom().slow()
-        .access_first_and_rest(key::READ, key::OVERWRITE);
+        .access_first_and_rest(key::READ, key::OVERWRITE).amplifying();
     /// Deletes keys.
-    DEL = writes(9, del).named("del", -2, Keys::ALL).access(key::REMOVE);
+    DEL = writes(9, del).named("del", -2, Keys::ALL).access(key::REMOVE).loads(Loads::Nothing);
     /// Counts the keys that exist.
     EXISTS = reads(131, exists).named("exists", -2, Keys::ALL).fast().access(key::METADATA).no_touch();
     /// Moves a key to another database.
@@ -85,7 +84,7 @@ fn copy(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
                 store_as_new(ctx, &record, to);
                 // A limit counts shared memory in full. Without one, sharing would let a node hold a state that it
                 // cannot load again.
-                if ctx.version() >= ClusterVersion::V5 && ctx.store().memory_limit().is_none() {
+                if ctx.behavior().copy_unshares && ctx.store().memory_limit().is_none() {
                     ctx.keyspace_mut().unshare(&record, to);
                 }
                 ctx.notify(Classes::GENERIC, "copy_to", to);

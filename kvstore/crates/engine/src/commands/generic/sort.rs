@@ -11,7 +11,7 @@ operations! {
 
     /// Sorts the elements of a list, set or sorted set, and optionally stores the result.
     SORT = writes(319, sort).named("sort", -2, Keys::ONE.and_stored(2)).or_reads(&SORT_RO).movable_keys()
-        .access_first_and_rest(key::READ, key::OVERWRITE).slow();
+        .access_first_and_rest(key::READ, key::OVERWRITE).slow().amplifying();
     /// Returns the sorted elements of a list, set or sorted set.
     SORT_RO = reads(320, sort_ro).named("sort_ro", -2, Keys::ONE).movable_keys().slow();
 }

@@ -84,7 +84,7 @@ fn patterns_that_may_reach_another_group_are_rejected() {
 
 #[test]
 fn a_sort_that_exceeds_the_budget_or_the_reply_size_is_rejected() {
-    let mut replica = Replica::at(ClusterVersion::METERED);
+    let mut replica = Replica::at(ClusterVersion::V3);
     let many = " x".repeat(50_000);
     (0..12).for_each(|_| _ = replica.ask(&format!("RPUSH many{many}")));
     assert!(replica.ask("SORT many ALPHA").starts_with("-ERR so many members"));

@@ -9,10 +9,11 @@ operations! {
 
     /// Returns or stores the members within a distance of a point.
     GEORADIUS = writes(492, georadius).named("georadius", -6, Keys::ONE.and_stored(6)).or_reads(&GEORADIUS_RO)
-        .movable_keys().access_first_and_rest(key::READ, key::OVERWRITE);
+        .movable_keys().access_first_and_rest(key::READ, key::OVERWRITE).amplifying();
     /// Returns or stores the members within a distance of a member.
     GEORADIUSBYMEMBER = writes(493, georadiusbymember).named("georadiusbymember", -5, Keys::ONE.and_stored(5))
-        .or_reads(&GEORADIUSBYMEMBER_RO).movable_keys().access_first_and_rest(key::READ, key::OVERWRITE);
+        .or_reads(&GEORADIUSBYMEMBER_RO).movable_keys().access_first_and_rest(key::READ, key::OVERWRITE)
+        .amplifying();
     /// Returns the members within a distance of a member.
     GEORADIUSBYMEMBER_RO = reads(494, georadiusbymember_ro).named("georadiusbymember_ro", -5, Keys::ONE);
     /// Returns the members within a distance of a point.
@@ -21,7 +22,7 @@ operations! {
     GEOSEARCH = reads(496, geosearch).named("geosearch", -7, Keys::ONE);
     /// Stores the members within a circle or a box.
     GEOSEARCHSTORE = writes(497, geosearchstore).named("geosearchstore", -8, Keys::TWO).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
 }
 
 /// How a command specifies the search area.

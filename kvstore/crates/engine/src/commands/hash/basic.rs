@@ -27,7 +27,7 @@ operations! {
     /// Sets fields. The predecessor of HSET.
     HMSET = writes(379, hmset).named("hmset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
     /// Returns random fields.
-    HRANDFIELD = reads(380, hrandfield).named("hrandfield", -2, Keys::ONE);
+    HRANDFIELD = reads(380, hrandfield).named("hrandfield", -2, Keys::ONE).loads(Loads::Anywhere);
     /// Iterates over fields and their values.
     HSCAN = reads(381, hscan).named("hscan", -3, Keys::ONE);
     /// Sets fields and returns how many are new.

@@ -154,7 +154,7 @@ fn reads_that_exceed_the_budget_or_the_reply_size_are_rejected() {
     assert!(replica.ask(&format!("HSET h a {}", "x".repeat(1 << 20))).starts_with(':'));
     assert!(replica.ask("HRANDFIELD h -1025 WITHVALUES").starts_with("-ERR the result would have"));
 
-    let mut replica = Replica::at(crate::ClusterVersion::METERED);
+    let mut replica = Replica::at(crate::ClusterVersion::V3);
     let value = vec![b'x'; 15 << 20];
     for field in [b"a", b"b", b"c", b"d", b"e"] {
         replica.call(&[b"HSET", b"h", field, &value]);

@@ -18,10 +18,10 @@ operations! {
         .blocks(Kind::List, Timeout::First).access(key::READ_AND_DELETE);
     /// Pops the first element of the first non-empty list. Blocks until there is one.
     BLPOP = writes(439, blpop).named("blpop", -3, Keys::ALL_BUT_LAST).blocks(Kind::List, Timeout::Last)
-        .access(key::READ_AND_DELETE);
+        .access(key::READ_AND_DELETE).loads(Loads::FIRST);
     /// Pops the last element of the first non-empty list. Blocks until there is one.
     BRPOP = writes(440, brpop).named("brpop", -3, Keys::ALL_BUT_LAST).blocks(Kind::List, Timeout::Last)
-        .access(key::READ_AND_DELETE);
+        .access(key::READ_AND_DELETE).loads(Loads::LAST);
     /// Moves the last element of a list to the front of another. Blocks until there is one.
     BRPOPLPUSH = writes(441, brpoplpush).named("brpoplpush", 4, Keys::TWO).deny_oom()
         .blocks(Kind::List, Timeout::Last).access_first_and_rest(key::READ_AND_DELETE, key::INSERT);
@@ -32,20 +32,29 @@ operations! {
     LMPOP = writes(424, lmpop).named("lmpop", -4, Keys::counted(1)).movable_keys()
         .access(key::READ_AND_DELETE);
     /// Removes and returns the first elements of a list.
-    LPOP = writes(425, lpop).named("lpop", -2, Keys::ONE).fast().access(key::READ_AND_DELETE);
+    LPOP = writes(425, lpop).named("lpop", -2, Keys::ONE).fast().access(key::READ_AND_DELETE)
+        .loads_by_operands(|operands| pop_loads(operands, Loads::FIRST));
     /// Prepends elements to a list and returns its length.
-    LPUSH = writes(427, lpush).named("lpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    LPUSH = writes(427, lpush).named("lpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT)
+        .loads(Loads::FIRST);
     /// Prepends elements to a list if it exists.
     LPUSHX = writes(428, lpushx).named("lpushx", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
     /// Removes and returns the last elements of a list.
-    RPOP = writes(433, rpop).named("rpop", -2, Keys::ONE).fast().access(key::READ_AND_DELETE);
+    RPOP = writes(433, rpop).named("rpop", -2, Keys::ONE).fast().access(key::READ_AND_DELETE)
+        .loads_by_operands(|operands| pop_loads(operands, Loads::LAST));
     /// Moves the last element of a list to the front of another and returns it.
     RPOPLPUSH = writes(434, rpoplpush).named("rpoplpush", 3, Keys::TWO).deny_oom()
         .access_first_and_rest(key::READ_AND_DELETE, key::INSERT);
     /// Appends elements to a list and returns its length.
-    RPUSH = writes(435, rpush).named("rpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    RPUSH = writes(435, rpush).named("rpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT)
+        .loads(Loads::LAST);
     /// Appends elements to a list if it exists.
     RPUSHX = writes(436, rpushx).named("rpushx", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
+}
+
+/// Without a count, a pop takes one element from its `edge`.
+fn pop_loads(mut operands: Operands<'_>, edge: Loads) -> Loads {
+    if operands.nth(1).is_none() { edge } else { Loads::Keys }
 }
 
 /// Pushes elements at one end and returns the new length.

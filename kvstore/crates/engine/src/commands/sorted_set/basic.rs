@@ -16,7 +16,7 @@ operations! {
     /// Returns the scores of members.
     ZMSCORE = reads(454, zmscore).named("zmscore", -3, Keys::ONE).fast();
     /// Returns random members.
-    ZRANDMEMBER = reads(457, zrandmember).named("zrandmember", -2, Keys::ONE);
+    ZRANDMEMBER = reads(457, zrandmember).named("zrandmember", -2, Keys::ONE).loads(Loads::Anywhere);
     /// Returns the rank of a member, by ascending score.
     ZRANK = reads(458, zrank).named("zrank", -3, Keys::ONE).fast();
     /// Removes members.

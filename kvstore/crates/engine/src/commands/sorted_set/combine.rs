@@ -13,19 +13,19 @@ operations! {
     ZDIFF = reads(480, zdiff).named("zdiff", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the difference of sorted sets.
     ZDIFFSTORE = writes(481, zdiffstore).named("zdiffstore", -4, Keys::one_and_counted()).deny_oom()
-        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Returns the intersection of sorted sets.
     ZINTER = reads(482, zinter).named("zinter", -3, Keys::counted(1)).movable_keys().slow();
     /// Returns the size of the intersection of sorted sets.
     ZINTERCARD = reads(483, zintercard).named("zintercard", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the intersection of sorted sets.
     ZINTERSTORE = writes(484, zinterstore).named("zinterstore", -4, Keys::one_and_counted()).deny_oom()
-        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Returns the union of sorted sets.
     ZUNION = reads(485, zunion).named("zunion", -3, Keys::counted(1)).movable_keys().slow();
     /// Stores the union of sorted sets.
     ZUNIONSTORE = writes(486, zunionstore).named("zunionstore", -4, Keys::one_and_counted()).deny_oom()
-        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .movable_keys().access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
 }
 
 /// An input of a set operation.

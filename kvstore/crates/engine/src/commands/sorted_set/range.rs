@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::commands::prelude::*;
-use crate::spec::ClusterVersion;
+use crate::spec::Behavior;
 use crate::types::{Scored, SortedSet, float};
 
 operations! {
@@ -21,7 +21,7 @@ operations! {
     ZRANGEBYSCORE = reads(469, zrangebyscore).named("zrangebyscore", -4, Keys::ONE);
     /// Stores the members in a range under another key.
     ZRANGESTORE = writes(470, zrangestore).named("zrangestore", -5, Keys::TWO).deny_oom()
-        .access_first_and_rest(key::OVERWRITE, key::READ).slow();
+        .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Removes the members in a lexicographical range.
     ZREMRANGEBYLEX = writes(471, zremrangebylex).named("zremrangebylex", 4, Keys::ONE).access(key::DELETE);
     /// Removes the members with ranks in a range.
@@ -78,7 +78,7 @@ impl<'a> Bounds<'a> {
     }
 
     /// The ranks of the members in the range.
-    fn ranks(self, zset: SortedSet<'_>, version: ClusterVersion) -> Range<usize> {
+    fn ranks(self, zset: SortedSet<'_>, behavior: &Behavior) -> Range<usize> {
         let (start, end) = match self {
             Self::Ranks(first, last) => {
                 let len = zset.len() as i64;
@@ -91,7 +91,7 @@ impl<'a> Bounds<'a> {
             Self::Names(first, last) => {
                 let before = |name: Name<'_>, or_equal| match name {
                     Name::Min => 0,
-                    Name::Is(name) if version < ClusterVersion::V4 => {
+                    Name::Is(name) if !behavior.lex_ranges_ignore_scores => {
                         zset.before_at_lowest_score(name, or_equal)
                     }
                     Name::Is(name) => zset.before(name, or_equal),
@@ -181,8 +181,8 @@ impl<'a> Query<'a> {
     }
 
     /// The ranks of the selected members.
-    fn ranks(&self, zset: SortedSet<'_>, version: ClusterVersion) -> Range<usize> {
-        let Range { start, end } = self.bounds.ranks(zset, version);
+    fn ranks(&self, zset: SortedSet<'_>, behavior: &Behavior) -> Range<usize> {
+        let Range { start, end } = self.bounds.ranks(zset, behavior);
         let count = (end - start).saturating_sub(self.skip).min(self.max_count);
         if count == 0 {
             return 0..0;
@@ -197,7 +197,7 @@ impl<'a> Query<'a> {
 
     fn reply_range(&self, ctx: &Context<'_>, key: &[u8], reply: &mut BytesMut) -> Outcome {
         let zset = ctx.zset(key)?;
-        let ranks = self.ranks(zset, ctx.version());
+        let ranks = self.ranks(zset, ctx.behavior());
         let count = ranks.len();
         charge_selection(ctx, count, zset.bytes(), || zset.scan(ranks.clone(), |(member, _)| member.len()))?;
         if self.with_scores {
@@ -260,7 +260,7 @@ fn zrangestore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
     let (destination, key) = (operands.required()?, operands.required()?);
     let query = Query::parse(operands, None, None, true)?;
     let zset = ctx.zset(key)?;
-    let ranks = query.ranks(zset, ctx.version());
+    let ranks = query.ranks(zset, ctx.behavior());
     let count = ranks.len();
     let tables = build_zset(ctx, count, zset.range(ranks))?;
     ctx.replace(destination, Kind::Zset, tables, "zrangestore");
@@ -270,7 +270,7 @@ fn zrangestore(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut By
 fn count(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, by: By) -> Outcome {
     let key = operands.required()?;
     let bounds = Bounds::parse(by, operands.required()?, operands.required()?)?;
-    reply_count(reply, bounds.ranks(ctx.zset(key)?, ctx.version()).len() as u64)
+    reply_count(reply, bounds.ranks(ctx.zset(key)?, ctx.behavior()).len() as u64)
 }
 
 fn zcount(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
@@ -291,7 +291,7 @@ fn remove(
     let key = operands.required()?;
     let bounds = Bounds::parse(by, operands.required()?, operands.required()?)?;
     let zset = ctx.zset(key)?;
-    let ranks = bounds.ranks(zset, ctx.version());
+    let ranks = bounds.ranks(zset, ctx.behavior());
     let count = ranks.len();
     if count > 0 {
         ctx.try_charge(cost::ZSET_WRITE, count.min(zset.len() - count))?;

@@ -53,5 +53,5 @@ fn a_range_of_names_is_found_if_the_scores_rise_with_the_names() {
         ("ZREMRANGEBYLEX k (ant [cat", ":2"),
         ("ZRANGE k 0 -1", "*2 $3 ant $3 dog"),
     ]);
-    Replica::at(ClusterVersion::METERED).check(&[add, ("ZREMRANGEBYLEX k (ant [cat", ":0")]);
+    Replica::at(ClusterVersion::V3).check(&[add, ("ZREMRANGEBYLEX k (ant [cat", ":0")]);
 }

@@ -6,14 +6,14 @@ use super::shared::{
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
-use crate::spec::ClusterVersion;
 use crate::types::{Id, Stream, StreamMut, encode_fields, unsigned};
 
 operations! {
     group = "stream";
 
     /// Appends an entry to a stream and returns its ID.
-    XADD = writes(500, xadd).named("xadd", -5, Keys::ONE).deny_oom().fast().timed().access(key::UPDATE);
+    XADD = writes(500, xadd).named("xadd", -5, Keys::ONE).deny_oom().fast().timed().access(key::UPDATE)
+        .loads_by_operands(xadd_loads);
     /// Deletes entries and returns how many existed.
     XDEL = writes(501, xdel).named("xdel", -3, Keys::ONE).fast().access(key::DELETE);
     /// Returns the last ID of each stream, for which `$` stands while an `XREAD` blocks.
@@ -31,6 +31,14 @@ operations! {
     XSETID = writes(506, xsetid).named("xsetid", -3, Keys::ONE).deny_oom().fast().access(key::UPDATE);
     /// Deletes the oldest entries and returns their number.
     XTRIM = writes(507, xtrim).named("xtrim", -4, Keys::ONE).access(key::DELETE);
+}
+
+/// If the ID follows the key, `XADD` has no trimming options and only appends.
+fn xadd_loads(mut operands: Operands<'_>) -> Loads {
+    match operands.nth(1) {
+        Some([b'*' | b'0'..=b'9', ..]) => Loads::LAST,
+        _ => Loads::Keys,
+    }
 }
 
 /// An entry must fit in a reply and in a backup block. Clients cannot send a larger one, but scripts could.
@@ -107,7 +115,7 @@ impl Options {
                 found.limit = Some(limit.map_err(|_| invalid("The LIMIT argument must be >= 0."))?);
             } else if let Some(references) = References::parse(option)
                 && found.references.is_none()
-                && ctx.version() >= ClusterVersion::V4
+                && ctx.behavior().has_stream_references
             {
                 found.references = Some(references);
             } else if adds && is(option, "NOMKSTREAM") {
@@ -239,7 +247,7 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         invalid("The ID specified in XADD is equal or smaller than the target stream top item")
     })?;
     let entry = encode_fields(operands);
-    if ctx.is_metered() && entry.len() > MAX_ENTRY_BYTES {
+    if ctx.behavior().limits_stream_entries && entry.len() > MAX_ENTRY_BYTES {
         return Err(invalid(format!("an entry of a stream has at most {MAX_ENTRY_BYTES} bytes")));
     }
     let selected = options.select(ctx, stream.unwrap_or_default(), Some(id))?;

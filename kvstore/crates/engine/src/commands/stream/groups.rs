@@ -8,7 +8,7 @@ use super::shared::{
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
-use crate::spec::{ClusterVersion, KeyFlags};
+use crate::spec::{Behavior, KeyFlags};
 use crate::types::{Consumer, Delivery, Group, Id, Pending, ReadProgress, Stream, StreamMut};
 
 operations! {
@@ -245,14 +245,14 @@ struct StreamRead<'a> {
 fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let request = ReadRequest::parse(ctx, operands, true)?;
     let (group, consumer) = request.group.unwrap_or_default();
-    let (now, version) = (ctx.time()?, ctx.version());
+    let (now, behavior) = (ctx.time()?, ctx.behavior());
     let max_delivered = ctx.limits().entries_delivered;
     let (mut reads, mut left) = (Vec::new(), max_delivered);
     let mut named = BTreeSet::new();
     for (key, id) in &request.streams {
         let (stream, found) = find_group(ctx, key, group, IN_XREADGROUP)?;
         ctx.try_charge(cost::MEMBER_BYTES, group.len() + consumer.len())?;
-        if ctx.is_metered() && !named.insert(key) {
+        if behavior.charges_repeated_streams && !named.insert(key) {
             // An earlier read of this key changes what this one returns, so charge for the whole stream.
             charge_entries(ctx, stream.entries().sizes(0..stream.entries().len()))?;
             ctx.try_charge(cost::STREAM_PENDING_WRITE, stream.entries().len().min(request.max))?;
@@ -279,7 +279,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
     let (mut served, mut lists) = (0, BytesMut::new());
     for read in reads {
         let (is_new, is_served) = ctx.update_stream(read.key, |writer| {
-            deliver_entries(writer, &request, read, now, version, &mut lists)
+            deliver_entries(writer, &request, read, now, behavior, &mut lists)
         })??;
         if is_new {
             ctx.notify(Classes::STREAM, "xgroup-createconsumer", read.key);
@@ -315,7 +315,7 @@ fn deliver_entries(
     request: &ReadRequest<'_>,
     read: StreamRead<'_>,
     now: u64,
-    version: ClusterVersion,
+    behavior: &Behavior,
     lists: &mut BytesMut,
 ) -> Outcome<(bool, bool)> {
     let (group_name, name) = request.group.unwrap_or_default();
@@ -346,7 +346,7 @@ fn deliver_entries(
         }
         write::bulk(lists, read.key);
         write::array(lists, count);
-        let progress = ReadProgress::of(stream, version);
+        let progress = ReadProgress::of(stream, behavior);
         let written = stream.entries().scan(first..first + count, |entry| {
             write_entry(lists, entry);
             entry.id()

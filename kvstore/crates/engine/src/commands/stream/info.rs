@@ -51,7 +51,7 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     match name {
         "stream" => return describe_stream(ctx, stream, parse_full_option(given, operands)?, reply),
         "groups" => {
-            let (progress, groups) = (ReadProgress::of(stream, ctx.version()), stream.groups());
+            let (progress, groups) = (ReadProgress::of(stream, ctx.behavior()), stream.groups());
             ctx.try_charge(cost::STREAM_INFO_ITEM, groups.len())?;
             write::array(reply, groups.len());
             for (name, group) in groups {
@@ -132,7 +132,7 @@ fn describe_stream(
         entries.scan(shown, |entry| write_entry(reply, entry)).for_each(drop);
         write::bulk(reply, b"groups");
         write::array(reply, stream.groups().len());
-        let progress = ReadProgress::of(stream, ctx.version());
+        let progress = ReadProgress::of(stream, ctx.behavior());
         return stream
             .groups()
             .try_for_each(|(name, group)| describe_group(ctx, stream, progress, name, &group, max, reply));

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use crate::{
     Machine, Shards, Store, codec,
     commands::generic::dump::rebuild,
-    dispatch::dispatcher::{Dispatcher, apply_entry},
+    dispatch::{Dispatcher, apply_entry},
     exec::events::EventBuffer,
     op::{UPGRADE, named},
     parts,

@@ -19,7 +19,7 @@ operations! {
     /// Decrements an integer.
     DECRBY = writes(8, decrby).named("decrby", 3, Keys::ONE).deny_oom().fast();
     /// Returns the value of a key.
-    GET = reads(128, get).named("get", 2, Keys::ONE).fast();
+    GET = reads(128, get).named("get", 2, Keys::ONE).fast().loads(Loads::Anywhere);
     /// Returns the value of a key and deletes the key.
     GETDEL = writes(256, getdel).named("getdel", 2, Keys::ONE).fast().access(key::READ_AND_DELETE);
     /// Returns the value of a key and changes its TTL.
@@ -37,24 +37,38 @@ operations! {
     /// Returns the values of keys.
     MGET = reads(129, mget).named("mget", -2, Keys::ALL).fast();
     /// Sets several keys atomically.
-    MSET = writes(3, mset).named("mset", -3, Keys::PAIRS).deny_oom().access(key::OVERWRITE);
+    MSET = writes(3, mset).named("mset", -3, Keys::PAIRS).deny_oom().access(key::OVERWRITE)
+        .loads(Loads::Nothing);
     /// Sets several keys atomically if none of them exists.
-    MSETNX = writes(318, msetnx).named("msetnx", -3, Keys::PAIRS).deny_oom().access(key::CREATE);
+    MSETNX = writes(318, msetnx).named("msetnx", -3, Keys::PAIRS).deny_oom().access(key::CREATE)
+        .loads(Loads::Nothing);
     /// Sets a key with a TTL in milliseconds.
-    PSETEX = writes(268, psetex).named("psetex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE);
+    PSETEX = writes(268, psetex).named("psetex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE)
+        .loads(Loads::Nothing);
     /// Sets the value of a key, optionally with a condition and a TTL.
     SET = writes(1, set).named("set", -3, Keys::ONE).deny_oom().timed_from(3)
-        .access_by_options(key::VARIABLE, set_key_flags);
+        .access_by_options(key::VARIABLE, set_key_flags).loads_by_operands(set_loads);
     /// Sets a key with a TTL in seconds.
-    SETEX = writes(267, setex).named("setex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE);
+    SETEX = writes(267, setex).named("setex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE)
+        .loads(Loads::Nothing);
     /// Sets a key if it does not exist.
-    SETNX = writes(2, setnx).named("setnx", 3, Keys::ONE).deny_oom().fast().access(key::CREATE);
+    SETNX = writes(2, setnx).named("setnx", 3, Keys::ONE).deny_oom().fast().access(key::CREATE)
+        .loads(Loads::Nothing);
     /// Overwrites part of a value, starting at an offset.
     SETRANGE = writes(258, setrange).named("setrange", 4, Keys::ONE).deny_oom().access(key::UPDATE);
     /// Returns the length of a value.
     STRLEN = reads(130, strlen).named("strlen", 2, Keys::ONE).fast().access(key::METADATA);
     /// Returns a substring of a value. The former name of GETRANGE.
     SUBSTR = GETRANGE.alias("substr");
+}
+
+/// `SET` reads the old value only for `GET` and for comparisons.
+fn set_loads(operands: Operands<'_>) -> Loads {
+    let ignores_value = |option: &[u8]| {
+        option.first().is_some_and(u8::is_ascii_digit)
+            || ["NX", "XX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].iter().any(|word| is(option, word))
+    };
+    if operands.skip(2).all(ignores_value) { Loads::Nothing } else { Loads::Keys }
 }
 
 fn get(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn set_has_no_comparisons_before_cluster_version_4() {
-        Replica::at(ClusterVersion::METERED).check(&[("SET k v IFNE v", "-ERR syntax error")]);
+        Replica::at(ClusterVersion::V3).check(&[("SET k v IFNE v", "-ERR syntax error")]);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::commands::prelude::*;
-use crate::spec::ClusterVersion;
 
 /// The number of hexadecimal digits in a digest.
 const DIGEST_DIGITS: usize = 16;
@@ -102,7 +101,7 @@ impl<'a> SetOptions<'a> {
             } else if is(option, "GET") {
                 found.returns_old = true;
             } else if let Some(comparison) = Comparison::parse(option)
-                && ctx.version() >= ClusterVersion::V4
+                && ctx.behavior().has_set_comparisons
             {
                 found
                     .require(Precondition::Value(comparison, operands.next().ok_or(CommandError::Syntax)?))?;

@@ -10,15 +10,15 @@ use super::{
 };
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, KeyAccess, Operation, ScriptLog};
-use crate::spec::{ClusterVersion, Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
+use crate::spec::{Command, Flags, MAX_VALUE_BYTES, codec, finish_reply, normalize_nulls};
 
 /// Redis commands that are forbidden in scripts. Other commands without an operation are reported as unknown.
 const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval evalsha exec hello \
     monitor multi psubscribe punsubscribe quit reset script select shutdown ssubscribe subscribe \
     sunsubscribe unsubscribe unwatch wait watch";
 
-/// Further forbidden commands from cluster version 5 on.
-const FORBIDDEN_SINCE_V5: &str =
+/// Further forbidden commands, with `Behavior::forbids_admin_in_scripts`.
+const FORBIDDEN_ADMIN: &str =
     "cluster failover latency psync replconf replicaof role save slaveof sync waitaof";
 
 /// The total size of the arguments of a script's calls. While a client monitors the node, they are kept until
@@ -135,12 +135,13 @@ impl<'a, 's> Caller<'a, 's> {
     }
 
     fn local(&self, name: &[u8]) -> Option<(Command, Local)> {
-        local::find(name).filter(|(_, handler)| handler.since() <= self.ctx.version())
+        local::find(name)
+            .filter(|(_, handler)| !matches!(handler, Local::Select) || self.ctx.behavior().scripts_select)
     }
 
     fn is_forbidden(&self, name: &[u8]) -> bool {
         let is_in = |names: &str| names.split(' ').any(|forbidden| is(name, forbidden));
-        is_in(FORBIDDEN) || self.ctx.version() >= ClusterVersion::V5 && is_in(FORBIDDEN_SINCE_V5)
+        is_in(FORBIDDEN) || self.ctx.behavior().forbids_admin_in_scripts && is_in(FORBIDDEN_ADMIN)
     }
 
     /// The order of the checks, here and in `check_data_access`, is that of Redis.

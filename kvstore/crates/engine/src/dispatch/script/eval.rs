@@ -60,7 +60,7 @@ fn eval_as(
     mut operands: Operands<'_>,
     reply: &mut BytesMut,
 ) -> Outcome {
-    let grant = Grant::parse(operands.required()?, ctx.version())?;
+    let grant = Grant::parse(operands.required()?, ctx.behavior())?;
     let code = integer_in::<Opcode>(operands.required()?);
     let operation = code.and_then(|code| dispatch.by_opcode(code)).filter(|it| it.since <= ctx.version());
     let operation =
@@ -87,7 +87,7 @@ fn run(
         cached(ctx, source).ok_or(CommandError::NoScript)??
     };
     let is_out_of_memory = [EVAL_OOM.code, EVALSHA_OOM.code].contains(&code);
-    let dialect = ctx.limits().script_dialect;
+    let dialect = ctx.behavior().script_dialect;
     run.execute(ctx, script.flags(), is_out_of_memory, reply, |invocation, host, reply| {
         with_interpreter(dialect, |it| (it.run(&script, invocation, host, reply), it.steps_left()))
     })
@@ -120,7 +120,7 @@ fn load(ctx: &mut Context<'_>, source: &[u8]) -> Outcome<Script> {
     if source.len() > max {
         return Err(invalid(format!("a script has at most {max} bytes")));
     }
-    let script = Script::compile_as(source, ctx.limits().script_dialect)
+    let script = Script::compile_as(source, ctx.behavior().script_dialect)
         .map_err(|error| CommandError::Verbatim(error.to_string()))?;
     if !ctx.is_read_only() {
         let revision = ctx.store().revision();

@@ -47,7 +47,7 @@ pub(super) fn run(
     if code == FCALL_OOM.code && !flags.no_writes && !flags.allow_oom {
         return Err(CommandError::OutOfMemory);
     }
-    let dialect = ctx.limits().script_dialect;
+    let dialect = ctx.behavior().script_dialect;
     run.execute(ctx, flags, false, reply, |invocation, host, reply| {
         library.call_as(dialect, index, invocation, host, reply)
     })

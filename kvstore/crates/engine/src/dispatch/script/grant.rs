@@ -17,9 +17,7 @@
 use kvstore_resp::is;
 
 use crate::exec::KeyAccess;
-use crate::spec::{
-    ClusterVersion, Command, CommandError, Denied, Flags, Outcome, Patterns, Permission, invalid,
-};
+use crate::spec::{Behavior, Command, CommandError, Denied, Flags, Outcome, Patterns, Permission, invalid};
 
 /// The commands with subcommands that scripts can call.
 const CONTAINERS: [&str; 3] = ["object", "xgroup", "xinfo"];
@@ -41,10 +39,10 @@ struct Selector<'a> {
 }
 
 impl<'a> Grant<'a> {
-    pub(super) fn parse(text: &'a [u8], version: ClusterVersion) -> Outcome<Self> {
+    pub(super) fn parse(text: &'a [u8], behavior: &Behavior) -> Outcome<Self> {
         let malformed = || invalid("malformed rights of a script");
         let mut words = std::str::from_utf8(text).map_err(|_| malformed())?.split(' ').peekable();
-        let user = words.next_if(|word| version >= ClusterVersion::V4 && word.starts_with("user="));
+        let user = words.next_if(|word| behavior.grants_name_users && word.starts_with("user="));
         let mut selectors: Vec<Selector<'_>> = Vec::new();
         for word in words {
             match word {
@@ -138,13 +136,14 @@ impl<'a> Selector<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ClusterVersion;
     use crate::op;
 
     /// Returns the error message, or an empty string if the call is allowed.
     fn check(grant: &str, line: &str) -> String {
         let arguments: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let operation = op::named(arguments[0]).unwrap();
-        let grant = Grant::parse(grant.as_bytes(), ClusterVersion::NEWEST).unwrap();
+        let grant = Grant::parse(grant.as_bytes(), Behavior::at(ClusterVersion::NEWEST)).unwrap();
         grant
             .check(&operation.command, operation.key_access, &arguments)
             .err()
@@ -189,10 +188,10 @@ mod tests {
 
     #[test]
     fn a_grant_with_a_user_is_malformed_before_cluster_version_4() {
-        assert!(Grant::parse(b"user=app + ~*", ClusterVersion::METERED).is_err());
+        assert!(Grant::parse(b"user=app + ~*", Behavior::at(ClusterVersion::V3)).is_err());
         assert!(
-            Grant::parse(b"get", ClusterVersion::NEWEST).is_err()
-                && Grant::parse(b"\xff", ClusterVersion::NEWEST).is_err()
+            Grant::parse(b"get", Behavior::at(ClusterVersion::NEWEST)).is_err()
+                && Grant::parse(b"\xff", Behavior::at(ClusterVersion::NEWEST)).is_err()
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Commands that scripts may call but that have no operation, because the server answers them for clients.
 
 use crate::commands::prelude::*;
-use crate::spec::{ClusterVersion, Command, Flags};
+use crate::spec::{Command, Flags};
 
 /// What such a command does.
 #[derive(Clone, Copy)]
@@ -9,15 +9,6 @@ pub(crate) enum Local {
     /// Writes the reply for these operands.
     Reply(fn(&Context<'_>, &[&[u8]], &mut BytesMut) -> Outcome),
     Select,
-}
-
-impl Local {
-    pub(super) const fn since(self) -> ClusterVersion {
-        match self {
-            Self::Reply(_) => ClusterVersion::FIRST,
-            Self::Select => ClusterVersion::V5,
-        }
-    }
 }
 
 /// The name, arity and handler of each command.

@@ -5,7 +5,6 @@ use kvstore_lua::{Exhausted, Flags, Host, Invocation, Limits, MemoryGate};
 use super::{caller::Caller, grant::Grant};
 use crate::commands::prelude::*;
 use crate::exec::Dispatch;
-use crate::spec::ClusterVersion;
 
 /// With a memory limit, a process runs one large script of each kind at a time, however many groups and
 /// clients it has. Log entries have their own gate, so that they do not wait for a queue of reads.
@@ -57,8 +56,7 @@ impl<'a> Run<'a> {
             let affordable = ctx.budget() * cost::SCRIPT_STEPS.items_per_unit(ctx.version());
             let limits = Limits { steps: limits.steps.min(affordable), ..limits };
             let invocation = Invocation { keys, arguments, seed: ctx.store().revision(), limits };
-            // At earlier versions the memory limit alone bounds the reply.
-            let is_reply_limited = ctx.version() >= ClusterVersion::V4;
+            let is_reply_limited = ctx.behavior().limits_script_replies;
             let mut caller =
                 Caller::new(self.dispatch, ctx, keys, self.grant, gate, is_out_of_memory && !flags.allow_oom);
             let (mut outcome, steps_left) = interpret(&invocation, &mut caller, reply);

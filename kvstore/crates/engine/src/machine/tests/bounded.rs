@@ -161,7 +161,7 @@ fn removing_much_of_a_sorted_set_reads_each_leaf_about_once() {
 #[test]
 fn bitop_reads_a_long_flat_string_once() {
     let blobs = MemoryBlobs::new();
-    let mut replica = tiered(&blobs, 0, ClusterVersion::METERED);
+    let mut replica = tiered(&blobs, 0, ClusterVersion::V3);
     for key in ["a", "b", "c"] {
         replica.ask(&format!("SET {key} {}", key.repeat(300 << 10)));
     }
@@ -283,7 +283,7 @@ fn a_reply_that_is_too_large_is_rejected_without_holding_its_values() {
         ("ZADD k ? #", &["ZRANGE k 0 -1", "ZPOPMIN k 99", "ZRANDMEMBER k 99"]),
         ("XADD k 1-* f #", &["XRANGE k - +", "XREAD STREAMS k 0"]),
     ] {
-        let mut replica = tiered(&MemoryBlobs::new(), 0, ClusterVersion::METERED);
+        let mut replica = tiered(&MemoryBlobs::new(), 0, ClusterVersion::V3);
         for at in 0..65 {
             let (number, value) = (at.to_string(), format!("{at}{value}"));
             let args = add.split(' ').map(|arg| match arg {

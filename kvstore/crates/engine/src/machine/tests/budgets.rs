@@ -40,7 +40,7 @@ fn a_short_command_that_processes_a_large_member_repeatedly_is_rejected() {
 
 #[test]
 fn a_script_pays_for_the_large_members_that_it_copies() {
-    let mut replica = Replica::at(ClusterVersion::METERED);
+    let mut replica = Replica::at(ClusterVersion::V3);
     for begin in ["HSET h g 1 f", "ZADD z 1"] {
         replica.ask(&format!("{begin} {}", megabytes(1)));
     }
@@ -66,7 +66,7 @@ fn a_sorted_set_that_exceeds_the_budget_is_rejected_before_it_is_built() {
 
 #[test]
 fn a_dump_pays_for_each_copy_of_a_consumer_s_name() {
-    let mut replica = Replica::at(ClusterVersion::METERED);
+    let mut replica = Replica::at(ClusterVersion::V3);
     (0..300).for_each(|_| _ = replica.ask("XADD s * f v"));
     replica.ask("XGROUP CREATE s g 0");
     replica.ask(&format!("XREADGROUP GROUP g {} STREAMS s >", megabytes(1)));

@@ -254,7 +254,7 @@ fn evict_spares_keys_that_were_written_after_the_sample_and_emits_events_for_the
 
 #[test]
 fn evict_rejects_malformed_victims_and_older_cluster_versions() {
-    assert!(evict(&mut Replica::at(ClusterVersion::METERED), 0, "0", &[]).starts_with('-'));
+    assert!(evict(&mut Replica::at(ClusterVersion::V3), 0, "0", &[]).starts_with('-'));
     let mut replica = Replica::new();
     for (victims, expected) in
         [(&[0; 5][..], b'-'), (&[0xff; 11], b'-'), (&[0, 0xff, 0xff, 0, 0, 0, 0, 0, 0, 0, 0], b':')]

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::workload::Workload;
 use crate::{
     LookupCounters, Machine, Store,
-    dispatch::dispatcher::{answer_query, apply_entry},
+    dispatch::{answer_query, apply_entry},
     exec::events::EventBuffer,
     store::digest::{key_hash, mix},
     testing::saved,

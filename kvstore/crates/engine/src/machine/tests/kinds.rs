@@ -168,7 +168,7 @@ proptest! {
 
 #[test]
 fn a_restore_that_exceeds_the_budget_keeps_the_old_value() {
-    let mut replica = Replica::at(ClusterVersion::METERED);
+    let mut replica = Replica::at(ClusterVersion::V3);
     for thousand in 0..41_u32 {
         let members = (0..1_000).flat_map(|number| ["1".to_owned(), format!("{thousand}:{number}")]);
         let words: Vec<String> = ["ZADD".to_owned(), "many".to_owned()].into_iter().chain(members).collect();

@@ -3,10 +3,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::dispatch::dispatcher::apply_entry;
+use crate::dispatch::apply_entry;
 use crate::exec::{EventBuffer, cost};
 use crate::op::{COPY, EVAL, EXEC};
-use crate::spec::{ClusterVersion, Limits};
+use crate::spec::{Behavior, ClusterVersion};
 use crate::testing::{Replica, context, encoded, execute};
 
 fn eval(replica: &mut Replica, script: &str) -> String {
@@ -16,7 +16,7 @@ fn eval(replica: &mut Replica, script: &str) -> String {
 
 /// A replica at cluster version 3, whose limits the test is about to exceed.
 fn before_upgrade() -> Replica {
-    Replica::at(ClusterVersion::METERED)
+    Replica::at(ClusterVersion::V3)
 }
 
 fn upgrade(replica: &mut Replica) {
@@ -156,7 +156,10 @@ fn the_budget_covers_a_second_of_redis_time() {
         let units = apply_entry(&mut store, &mut EventBuffer::default(), &entry, &mut reply).unwrap();
         assert_eq!(reply, "_\r\n", "{script}");
         let per_second = units * 1_000_000 / nanos;
-        assert!(per_second <= Limits::at(ClusterVersion::NEWEST).cost_units, "{script}: {per_second}");
+        assert!(
+            per_second <= Behavior::at(ClusterVersion::NEWEST).limits.cost_units,
+            "{script}: {per_second}"
+        );
     }
 }
 

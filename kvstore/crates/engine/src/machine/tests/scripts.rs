@@ -34,7 +34,7 @@ fn garbage(count: usize) -> String {
 #[test]
 fn memory_follows_the_live_data_at_every_version_and_old_limits_remain() {
     for (version, count, expected) in [
-        (ClusterVersion::METERED, 300, ":200000"),
+        (ClusterVersion::V3, 300, ":200000"),
         (ClusterVersion::V4, 10_700, ":200000"),
         (ClusterVersion::V4, 10_800, TOO_MUCH_MEMORY),
         (ClusterVersion::V5, 12_000, ":200000"),

@@ -20,9 +20,8 @@ pub(crate) enum Layout {
     /// A large table keeps them.
     #[default]
     Shared,
-    /// They are always repacked. Below cluster version 3, the cost of a later command depends on the
-    /// boundaries between leaves, so these must be the same as in earlier releases.
-    Legacy,
+    /// They are always repacked, exactly as in the releases that did not share them.
+    Repacked,
 }
 
 /// Packs rows into leaves.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use kvstore_blobs::BlobId;
 use triomphe::Arc;
 
-use crate::store::footprint::allocation;
+use crate::store::size_class::allocation;
 
 pub(crate) type Buffer = Arc<Vec<u8>>;
 

@@ -2,26 +2,26 @@
 
 use std::collections::HashSet;
 
-use super::{keyspace::Keyspace, record::Record};
+use crate::store::record::Record;
 
 /// How many of the scope's latest entries are searched to see whether a key is already saved. Once the log
 /// has this many entries, further keys are also recorded in a set.
 const RECENT_KEYS: usize = 16;
 
-/// Inactive outside of any scope. Scopes nest.
+/// Inactive outside of any scope. Scopes nest. `K` is the keyspace.
 #[derive(Clone, Debug, Default)]
-pub(super) struct UndoLog {
-    entries: Option<Vec<Undo>>,
+pub(super) struct UndoLog<K> {
+    entries: Option<Vec<Undo<K>>>,
     /// Keys that the innermost scope has saved. Filled only once `entries` is too long to search.
     saved_keys: HashSet<Box<[u8]>>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Undo {
+pub(super) enum Undo<K> {
     /// The previous record of a key, or `None` if the key did not exist.
     Record(Box<[u8]>, Option<Record>),
     /// The whole keyspace before it was cleared.
-    All(Box<Keyspace>),
+    All(Box<K>),
     /// Marks the start of a nested scope.
     Scope,
 }
@@ -31,11 +31,11 @@ pub(super) enum Undo {
 pub(crate) struct Mark(Option<usize>);
 
 impl Mark {
-    pub(super) const OUTERMOST: Self = Self(None);
-    pub(super) const BEGINNING: Self = Self(Some(0));
+    pub(crate) const OUTERMOST: Self = Self(None);
+    pub(crate) const BEGINNING: Self = Self(Some(0));
 }
 
-impl UndoLog {
+impl<K> UndoLog<K> {
     pub(super) const fn is_active(&self) -> bool {
         self.entries.is_some()
     }
@@ -63,7 +63,7 @@ impl UndoLog {
     }
 
     /// Adds an entry to an active log.
-    pub(super) fn push(&mut self, undo: Undo) {
+    pub(super) fn push(&mut self, undo: Undo<K>) {
         let entries = self.entries.get_or_insert_default();
         match &undo {
             Undo::Record(key, _) if entries.len() >= RECENT_KEYS => _ = self.saved_keys.insert(key.clone()),
@@ -74,7 +74,7 @@ impl UndoLog {
     }
 
     /// Ends the scope that began at `since`, and returns its entries, oldest first.
-    pub(super) fn end(&mut self, since: Mark) -> Vec<Undo> {
+    pub(super) fn end(&mut self, since: Mark) -> Vec<Undo<K>> {
         self.saved_keys = HashSet::new();
         let Some(len) = since.0 else { return self.entries.take().unwrap_or_default() };
         let entries = self.entries.get_or_insert_default();

@@ -1,0 +1,52 @@
+//! The removal of expired keys and hash fields.
+
+use super::Keyspace;
+use crate::store::{kind::Kind, prefetch::PREFETCH_BATCH, record::Record, tables::Tables};
+
+/// The result of [`Keyspace::remove_expired`].
+#[derive(Debug, Default)]
+pub(crate) struct Expired {
+    /// The number of keys and fields removed.
+    pub(crate) count: usize,
+    pub(crate) keys: Vec<Box<[u8]>>,
+    /// The hashes that lost fields.
+    pub(crate) hashes: Vec<Box<[u8]>>,
+}
+
+impl Keyspace {
+    /// The earliest expiry time of any key or hash field.
+    pub(crate) fn next_expiry(&self) -> Option<u64> {
+        self.expiry_index.first()
+    }
+
+    /// Removes up to `limit` expired keys and hash fields, earliest first. `remove_fields` removes at most
+    /// the given number of expired fields from a hash and returns how many it removed.
+    pub(crate) fn remove_expired(
+        &mut self,
+        limit: usize,
+        remove_fields: impl Fn(&mut Tables, usize) -> usize,
+    ) -> Expired {
+        let mut expired = Expired::default();
+        let mut due = self.expiry_index.take(self.clock, limit).into_iter();
+        for at in 0..due.len() {
+            if at % PREFETCH_BATCH == 0 {
+                self.prefetch(due.as_slice().iter().map(|key| &**key));
+            }
+            let (key, left) = (due.next().unwrap_or_default(), limit - expired.count);
+            if left > 0 && self.get(&key).is_none() {
+                self.unlink(&key);
+                expired.count += 1;
+                expired.keys.push(key);
+                continue;
+            }
+            if left > 0 {
+                expired.count += self.modify(&key, Kind::Hash, |tables| remove_fields(tables, left));
+                expired.hashes.push(key.clone());
+            }
+            // If the key has anything left to expire, the index needs it again for a later tick.
+            let next = self.stored(&key).and_then(Record::next_expiry);
+            self.expiry_index.update(&key, None, next);
+        }
+        expired
+    }
+}
