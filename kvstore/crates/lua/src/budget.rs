@@ -1,6 +1,10 @@
 //! Resource limits for scripts. Accounting is deterministic, so every replica stops at the same instruction.
 
-use super::{host::Host, memory::Meter, value::Value};
+use super::{
+    fault::{Exhausted, Fault},
+    host::Host,
+    memory::{MAX_BYTES, Meter},
+};
 
 /// Resource limits for one run of a script.
 ///
@@ -22,35 +26,8 @@ impl Default for Limits {
     }
 }
 
-/// A script exceeded its budget. Its writes must be rolled back, because it was aborted at an arbitrary
-/// point.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Exhausted {
-    /// The step limit was exceeded.
-    #[error("ERR the script took too many steps; nothing was changed")]
-    Steps,
-    /// The memory limit was exceeded.
-    #[error("ERR the script used too much memory; nothing was changed")]
-    Bytes,
-}
-
-/// The reason that execution unwinds.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Fault {
-    /// A Lua error, which `pcall` can catch.
-    Error(Value),
-    /// The budget ran out. Scripts cannot catch this.
-    Exhausted(Exhausted),
-    /// A coroutine yields this many values from the top of its stack.
-    Yield(usize),
-}
-
 /// Copying or comparing this many bytes costs one step.
 pub(super) const BYTES_PER_STEP: usize = 32;
-
-/// The cap on a run's memory. Strings have 32-bit offsets, so it stays well below 4 GiB to leave a margin for
-/// garbage and for the few bytes that are not charged.
-pub(super) const MAX_BYTES: u64 = 2 << 30;
 
 /// The remaining budget of a run.
 #[derive(Debug)]

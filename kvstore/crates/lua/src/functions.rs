@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::BytesMut;
 
 use crate::{
-    budget::{Budget, Exhausted, Fault, Limits},
+    budget::{Budget, Limits},
     chunk::Chunk,
     compiler,
+    fault::{Exhausted, Fault},
     header::{self, Flags, NoScript},
     host::Host,
     interpreter::{Interpreter, Invocation, error_message},

@@ -3,7 +3,8 @@
 use bytes::BytesMut;
 
 use crate::{
-    budget::{Budget, Exhausted, Fault, Limits},
+    budget::{Budget, Limits},
+    fault::{Exhausted, Fault},
     heap::Known,
     host::Host,
     library::{self, Environment, Globals},

@@ -42,7 +42,7 @@
 //! | `heap`, `strings`, `table`, `value` | script data, and the garbage collector |
 //! | `library`, `options` | the standard library and its per-run state |
 //! | `host`, `replies` | the interface to the store, and converting between Lua values and RESP |
-//! | `budget`, `memory` | step and memory limits, and the schedule of collections |
+//! | `budget`, `memory`, `fault` | step and memory limits, the schedule of collections, and why a run stops |
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
@@ -51,6 +51,7 @@
 mod budget;
 mod chunk;
 mod compiler;
+mod fault;
 mod functions;
 mod header;
 mod heap;
@@ -73,7 +74,8 @@ mod value;
 #[doc(hidden)]
 pub use self::number::parse_prefix as parse_number;
 pub use self::{
-    budget::{Exhausted, Limits},
+    budget::Limits,
+    fault::Exhausted,
     functions::{Function, FunctionLibrary},
     header::{Flags, NoScript},
     host::Host,

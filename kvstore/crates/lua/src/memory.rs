@@ -1,11 +1,15 @@
 //! The live memory of a run: when to collect garbage, and when the run has exceeded its limit.
 //!
-//! Only a collection can tell how much data is live, so the schedule of collections decides where a run fails.
+//! Only a collection can measure how much data is live, so the schedule of collections decides where a run fails.
 //! The schedule is therefore replicated behavior, and depends only on the bytes that the run has been charged.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::budget::{Exhausted, Fault, MAX_BYTES};
+use crate::fault::{Exhausted, Fault};
+
+/// The cap on a run's memory. Strings have 32-bit offsets, so it stays well below 4 GiB to leave a margin for
+/// garbage and for the few bytes that are not charged.
+pub(super) const MAX_BYTES: u64 = 2 << 30;
 
 /// A run allocates at least this much between two collections, so most runs need none.
 const MIN_INTERVAL_BYTES: u64 = 1 << 20;

@@ -5,7 +5,7 @@ use bytes::{BufMut, BytesMut};
 use kvstore_resp::{number::integer, write};
 
 use crate::{
-    budget::Fault,
+    fault::Fault,
     heap::Known,
     machine::{Machine, operators},
     number,

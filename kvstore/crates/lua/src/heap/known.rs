@@ -1,63 +1,45 @@
 //! Strings that every heap contains.
 
-/// Keys that the interpreter itself looks up in tables: metatable fields and reply fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
-    Index,
-    NewIndex,
-    Call,
-    Add,
-    Subtract,
-    Multiply,
-    Divide,
-    Modulo,
-    Power,
-    Negate,
-    Concat,
-    Equal,
-    Less,
-    LessOrEqual,
-    ToString,
-    Metatable,
-    Err,
-    Ok,
-    Double,
-    Map,
-    Set,
-    BigNumber,
-    Verbatim,
-    String,
-    Format,
-    JsonArray,
+macro_rules! known {
+    ($($variant:ident = $name:literal,)*) => {
+        /// Keys that the interpreter itself looks up in tables: metatable fields and reply fields.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Known {
+            $($variant,)*
+        }
+
+        impl Known {
+            /// Indexed by variant.
+            pub(super) const NAMES: [&str; [$($name),*].len()] = [$($name),*];
+        }
+    };
 }
 
-impl Known {
-    pub(super) const NAMES: [&str; 26] = [
-        "__index",
-        "__newindex",
-        "__call",
-        "__add",
-        "__sub",
-        "__mul",
-        "__div",
-        "__mod",
-        "__pow",
-        "__unm",
-        "__concat",
-        "__eq",
-        "__lt",
-        "__le",
-        "__tostring",
-        "__metatable",
-        "err",
-        "ok",
-        "double",
-        "map",
-        "set",
-        "big_number",
-        "verbatim_string",
-        "string",
-        "format",
-        "__is_cjson_array",
-    ];
+known! {
+    Index = "__index",
+    NewIndex = "__newindex",
+    Call = "__call",
+    Add = "__add",
+    Subtract = "__sub",
+    Multiply = "__mul",
+    Divide = "__div",
+    Modulo = "__mod",
+    Power = "__pow",
+    Negate = "__unm",
+    Concat = "__concat",
+    Equal = "__eq",
+    Less = "__lt",
+    LessOrEqual = "__le",
+    ToString = "__tostring",
+    Metatable = "__metatable",
+    Err = "err",
+    Ok = "ok",
+    Double = "double",
+    Map = "map",
+    Set = "set",
+    BigNumber = "big_number",
+    Verbatim = "verbatim_string",
+    String = "string",
+    Format = "format",
+    JsonArray = "__is_cjson_array",
 }

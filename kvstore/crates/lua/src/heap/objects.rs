@@ -7,8 +7,9 @@ use std::{
 
 use super::{arena::Arena, known::Known};
 use crate::{
-    budget::{Budget, Fault},
+    budget::Budget,
     chunk::{Capture, Chunk, Constant, Op, Prototype},
+    fault::Fault,
     strings::Strings,
     table::Table,
     thread::Thread,

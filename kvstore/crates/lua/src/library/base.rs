@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::check;
 use crate::{
-    budget::Fault,
     compiler,
+    fault::Fault,
     heap::Known,
     machine::{
         Arguments, Callable, Machine, Native, calls, check_writable, library_error, location,

@@ -2,7 +2,7 @@
 //! Argument positions are zero-based here and one-based in error messages.
 
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{Arguments, Machine, wrong_argument},
     number,
     value::{TableId, Text, Value},

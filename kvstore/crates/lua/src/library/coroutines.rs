@@ -1,7 +1,7 @@
 //! The `coroutine` library.
 
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{
         Arguments, Callable, Machine, Native, coroutine, library_error, operation_error, wrong_argument,
     },

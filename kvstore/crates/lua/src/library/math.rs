@@ -2,7 +2,7 @@
 
 use super::check;
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{Arguments, Machine, Native, library_error, wrong_argument},
     number,
     value::Value,

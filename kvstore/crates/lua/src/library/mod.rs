@@ -24,7 +24,8 @@ mod tables;
 pub use self::redis::REDIS_VERSION;
 pub(super) use self::register::{Registered, Registry};
 use super::{
-    budget::{Budget, Fault},
+    budget::Budget,
+    fault::Fault,
     machine::{Callable, Heap, Native},
     options::Dialect,
     value::{TableId, Value},

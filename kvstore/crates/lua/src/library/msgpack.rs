@@ -2,7 +2,7 @@
 
 use super::check;
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{Arguments, Machine, Native, called_name, library_error, operators},
     number,
     value::{TableId, Text, Value},

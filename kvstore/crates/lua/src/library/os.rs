@@ -1,7 +1,7 @@
 //! The `os` library, which has only `clock`, as in Redis.
 
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{Arguments, Machine, Native},
 };
 

@@ -1,7 +1,7 @@
 //! Lua pattern matching. Backtracking uses an explicit stack of choice points, so a pattern costs steps but
 //! no native stack space.
 
-use crate::budget::{Budget, Fault};
+use crate::{budget::Budget, fault::Fault};
 
 const MAX_CAPTURES: usize = 32;
 /// Maximum number of pending choice points.

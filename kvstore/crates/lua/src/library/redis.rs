@@ -2,7 +2,7 @@
 
 use super::check;
 use crate::{
-    budget::Fault,
+    fault::Fault,
     heap::Known,
     machine::{Arguments, Machine, Native},
     number,

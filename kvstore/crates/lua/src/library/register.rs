@@ -2,7 +2,7 @@
 
 use super::redis::refuse;
 use crate::{
-    budget::Fault,
+    fault::Fault,
     header::{Flags, INVALID_NAME, is_valid_name},
     machine::{Arguments, Callable, Heap, Machine},
     value::{TableId, Text, Value},

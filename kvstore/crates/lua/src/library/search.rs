@@ -5,7 +5,8 @@ use super::{
     pattern::{Capture, Failure, Matcher},
 };
 use crate::{
-    budget::{Budget, Fault},
+    budget::Budget,
+    fault::Fault,
     machine::{Arguments, Callable, Machine, calls, library_error, operators, wrong_argument},
     value::{Text, Value},
 };

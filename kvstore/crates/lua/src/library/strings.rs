@@ -5,7 +5,7 @@ use super::{
     format, search,
 };
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{Arguments, Machine, Native, library_error, wrong_argument},
     value::{Text, Value},
 };

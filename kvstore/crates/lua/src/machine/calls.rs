@@ -8,8 +8,8 @@ use super::{
     state::{Arguments, Callable, Machine, Running},
 };
 use crate::{
-    budget::Fault,
     chunk::{Count, Prototype},
+    fault::Fault,
     heap::{Code, Known},
     thread::{Frame, SLOT_BYTES, Status},
     value::{FunctionId, Value},

@@ -6,7 +6,7 @@ use super::{
     state::{Coroutine, Machine, Running},
 };
 use crate::{
-    budget::Fault,
+    fault::Fault,
     thread::{Status, Thread},
     value::{ThreadId, Value},
 };

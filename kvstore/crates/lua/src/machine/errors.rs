@@ -2,8 +2,8 @@
 
 use super::state::{Machine, Running};
 use crate::{
-    budget::Fault,
     chunk::{Chunk, Count, LocalName, Op},
+    fault::Fault,
     thread::Frame,
     value::{TableId, Value},
 };

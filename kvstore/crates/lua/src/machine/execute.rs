@@ -8,8 +8,8 @@ use super::{
     state::{Machine, Running},
 };
 use crate::{
-    budget::Fault,
     chunk::{Count, Op, Prototype, jump},
+    fault::Fault,
     heap::{Code, Known},
     number,
     thread::Frame,

@@ -9,8 +9,9 @@
 
 use super::state::{Callable, Machine};
 use crate::{
-    budget::{BYTES_PER_STEP, Fault},
+    budget::BYTES_PER_STEP,
     chunk::{Op, jump},
+    fault::Fault,
     heap::View,
     number,
     thread::Frame,

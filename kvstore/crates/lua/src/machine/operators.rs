@@ -6,7 +6,7 @@ use super::{
     state::Machine,
 };
 use crate::{
-    budget::Fault,
+    fault::Fault,
     heap::Known,
     number,
     value::{TableId, Text, Value},

@@ -5,8 +5,8 @@
 use bytes::BytesMut;
 
 use crate::{
-    budget::Fault,
     chunk::Count,
+    fault::Fault,
     heap::{self, Known},
     host::Host,
     number,

@@ -1,7 +1,7 @@
 //! The JSON decoder. It keeps an explicit stack, so nesting uses no native stack space.
 
 use crate::{
-    budget::Fault,
+    fault::Fault,
     heap::Known,
     library::check,
     machine::{Arguments, Machine, library_error, wrong_argument},

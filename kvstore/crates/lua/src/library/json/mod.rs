@@ -6,7 +6,7 @@ mod encode;
 use self::{decode::decode, encode::encode};
 use super::check;
 use crate::{
-    budget::Fault,
+    fault::Fault,
     machine::{Arguments, Machine, Native, operators, wrong_argument},
     options::{Invalid, Settings},
     value::Value,
