@@ -1,7 +1,6 @@
 //! Opening a database, and the handle through which the application migrates, reads and backs it up.
 
 use std::{
-    borrow::Borrow,
     fmt, io,
     marker::PhantomData,
     path::{Path, PathBuf},
@@ -14,14 +13,16 @@ use paxos::{Group, Slot, directory::Lock, sessions::Sessions};
 use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
-    Extensions, Fingerprint, MigrationError, Options, SqlMachine, SqlService,
+    Fingerprint, MigrationError, Options, SqlMachine, SqlService,
+    error::with_path,
     ffi::lock,
-    files, fingerprint,
+    files,
+    findings::Progress,
+    fingerprint,
     migration::{self, Migration},
     preflight,
     readers::Readers,
-    scans::{self, Progress},
-    snapshot, vacuum,
+    scans, service, snapshot, vacuum,
     writer::Unreplicated,
 };
 
@@ -121,18 +122,10 @@ fn open_with<S: SqlService>(
     unreplicated: Unreplicated,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
     let limits = options.sessions;
-    let readers = Arc::new(Readers::new(path, options, Extensions::of::<S>()));
+    let readers = Arc::new(Readers::new(path, options, service::extensions::<S>()));
     let machine =
         SqlMachine::open(Arc::clone(&readers), unreplicated, lock).map_err(|error| with_path(path, error))?;
     Ok((Sessions::with_limits(machine, limits), Database { readers, service: PhantomData }))
-}
-
-pub(super) fn with_path(path: &Path, error: impl Borrow<sqlx::Error>) -> io::Error {
-    let (kind, why) = match error.borrow() {
-        sqlx::Error::Io(error) => (error.kind(), error.to_string()),
-        error => (io::ErrorKind::Other, error.to_string()),
-    };
-    io::Error::new(kind, format!("{}: {why}", path.display()))
 }
 
 /// A handle to this node's copy of the database. Its methods need a tokio runtime.

@@ -4,34 +4,18 @@ use std::{cmp::Ordering, fmt, sync::Arc};
 
 use sqlx::{ConnectOptions, SqliteConnection, sqlite::SqliteConnectOptions};
 
-use super::{SqlService, ffi};
+use super::{
+    Value,
+    ffi::{self, Collation, ServiceFunction},
+};
 
-/// An argument or result of an SQL function.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub enum Value {
-    /// `NULL`.
-    Null,
-    /// An `INTEGER`.
-    Integer(i64),
-    /// A `REAL`.
-    Real(f64),
-    /// `TEXT`. In an argument, invalid UTF-8 is replaced with U+FFFD.
-    Text(String),
-    /// A `BLOB`.
-    Blob(Vec<u8>),
-}
-
-pub(super) type Function = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>;
-pub(super) type Collation = Arc<dyn Fn(&str, &str) -> Ordering + Send + Sync>;
-
-/// The functions and collations that [`SqlService::extend`] adds to every connection.
+/// The functions and collations that [`SqlService::extend`](super::SqlService::extend) adds to every connection.
 ///
 /// Their results must depend only on their arguments, and must never change: indexes store them. Deploy a new
 /// function or collation to all replicas before a command or migration uses it.
 #[derive(Default)]
 pub struct Extensions {
-    functions: Vec<(String, u8, Function)>,
+    functions: Vec<(String, u8, ServiceFunction)>,
     collations: Vec<(String, Collation)>,
 }
 
@@ -57,12 +41,6 @@ impl Extensions {
     ) -> &mut Self {
         self.collations.push((name.into(), Arc::new(compare)));
         self
-    }
-
-    pub(super) fn of<S: SqlService>() -> Self {
-        let mut extensions = Self::default();
-        S::extend(&mut extensions);
-        extensions
     }
 
     pub(super) async fn connect(&self, options: SqliteConnectOptions) -> sqlx::Result<SqliteConnection> {

@@ -1,13 +1,13 @@
 //! Distinguishes errors that follow from the data, which every replica gets, from faults of this replica.
 //!
-//! The former become replies. The latter, and every error whose cause is in doubt, halt the replica.
+//! The former become replies. The latter, and every error whose cause is uncertain, halt the replica.
 
 use std::io;
 
 use libsqlite3_sys as sys;
 use sqlx::{AssertSqlSafe, SqliteConnection};
 
-use super::{Error, digest, ffi::HookedConnection, service::result_code};
+use super::{Error, digest, error::result_code, ffi::HookedConnection};
 
 /// Where an error comes from, as far as its code shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub(super) async fn diagnose<R>(
         connection.execute("ROLLBACK")?;
     }
     let code = result_code(&error);
-    let (doubt, explanation) = if code == Some(sys::SQLITE_FULL) {
+    let (local_cause, explanation) = if code == Some(sys::SQLITE_FULL) {
         (reachable_limit(connection.sqlx()).await?, "an AUTOINCREMENT table has used its largest rowid")
     } else {
         (
@@ -66,8 +66,8 @@ pub(super) async fn diagnose<R>(
             "a full-text index does not match its content table; rebuild the index",
         )
     };
-    if let Some(doubt) = doubt {
-        return Err(io::Error::other(format!("{error}: {doubt}")).into());
+    if let Some(local_cause) = local_cause {
+        return Err(io::Error::other(format!("{error}: {local_cause}")).into());
     }
     let reported = error.as_database_error().map_or("", |error| error.message());
     Ok(Error::Sql { code, message: format!("{explanation} (SQLite reports: {reported})") })

@@ -16,9 +16,8 @@ use std::{
 use libsqlite3_sys as sys;
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
-pub(super) use self::extensions::{define_collation, define_function};
+pub(super) use self::extensions::{Collation, ServiceFunction, define_collation, define_function};
 use super::{
-    Extensions,
     digest::{self, Value},
     policy::{self, Action, Caller},
 };
@@ -80,10 +79,12 @@ impl Drop for Prepared {
 unsafe impl Send for HookedConnection {}
 
 impl HookedConnection {
-    pub(super) async fn open(options: SqliteConnectOptions, extensions: &Extensions) -> sqlx::Result<Self> {
+    pub(super) async fn open(
+        options: SqliteConnectOptions,
+        connect: impl AsyncFnOnce(SqliteConnectOptions) -> sqlx::Result<SqliteConnection>,
+    ) -> sqlx::Result<Self> {
         register_vfs()?;
-        let mut connection =
-            extensions.connect(options.serialized(true).vfs(VFS_NAME.to_string_lossy())).await?;
+        let mut connection = connect(options.serialized(true).vfs(VFS_NAME.to_string_lossy())).await?;
         let handle = connection.lock_handle().await?.as_raw_handle();
         let mut this = Self { prepared: Vec::new(), connection, handle, hooks: Arc::default() };
         this.define("paxos_attach_thread", attach_thread)?;

@@ -2,10 +2,14 @@
 
 use std::io;
 
+use futures_util::TryStreamExt;
 use libsqlite3_sys as sys;
 use sqlx::{AssertSqlSafe, SqliteConnection};
 
-use super::{digest::quoted, fault, service::result_code};
+use super::{digest::quoted, error::result_code, fault};
+
+/// Beyond this many complaints, only the first sign of damage is kept.
+const MAX_COMPLAINTS: usize = 1_000;
 
 #[derive(Clone, Copy)]
 pub(super) enum Depth {
@@ -56,9 +60,18 @@ async fn complaints(connection: &mut SqliteConnection, depth: Depth) -> sqlx::Re
         Depth::Indexes => "integrity_check",
     };
     let check = |scope: &str| {
-        sqlx::query_scalar(AssertSqlSafe(format!("PRAGMA main.{pragma}({scope})"))).persistent(false)
+        sqlx::query_scalar::<_, String>(AssertSqlSafe(format!("PRAGMA main.{pragma}({scope})")))
+            .persistent(false)
     };
-    if let Ok(complaints) = fault::data_error(check("1000").fetch_all(&mut *connection).await)? {
+    // SQLite stops at its limit of complaints, so with a low one, harmless complaints would hide damage.
+    let all =
+        check(&i32::MAX.to_string()).fetch(&mut *connection).try_fold(Vec::new(), async |mut kept, next| {
+            if kept.len() < MAX_COMPLAINTS || kept.len() == MAX_COMPLAINTS && !is_harmless(&next) {
+                kept.push(next);
+            }
+            Ok(kept)
+        });
+    if let Ok(complaints) = fault::data_error(all.await)? {
         return Ok(complaints);
     }
     // A table needs a function or collation that the service lacks. Check all other tables.

@@ -18,11 +18,14 @@ use paxos::{
 
 use super::{
     Outcome, SqlService,
+    error::with_path,
     ffi::lock,
-    files, fingerprint,
+    files,
+    findings::Progress,
+    fingerprint,
     migration::Migration,
     readers::{Readers, View},
-    scans::{Progress, Scan},
+    scans::Scan,
     snapshot::{self, Snapshot},
     watch::Watch,
     writer::{State, Unreplicated, Writer},
@@ -301,7 +304,7 @@ impl<S: SqlService> ReadView for Reading<S, View> {
 }
 
 fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
-    MachineError(super::database::with_path(&readers.path, error).to_string())
+    MachineError(with_path(&readers.path, error).to_string())
 }
 
 fn closed() -> MachineError {

@@ -8,10 +8,12 @@
 
 mod database;
 mod digest;
+mod error;
 mod extensions;
 mod fault;
 mod ffi;
 mod files;
+mod findings;
 mod fingerprint;
 mod integrity;
 mod machine;
@@ -26,6 +28,7 @@ mod service;
 mod snapshot;
 mod transaction;
 mod vacuum;
+mod value;
 mod wal;
 mod watch;
 mod writer;
@@ -34,11 +37,13 @@ pub use sqlx;
 
 pub use self::{
     database::{Database, check, import, import_from, open},
-    extensions::{Extensions, Value},
+    error::Error,
+    extensions::Extensions,
     fingerprint::Fingerprint,
     machine::SqlMachine,
     migration::MigrationError,
     options::Options,
-    service::{Error, Outcome, SqlService},
+    service::{Outcome, SqlService},
     transaction::Transaction,
+    value::Value,
 };

@@ -3,16 +3,16 @@
 use sqlx::{AssertSqlSafe, Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
-    Extensions, SqlService,
+    SqlService,
     digest::quoted,
     fault,
     integrity::{self, Depth},
-    policy,
+    policy, service,
 };
 
 /// Returns what will not work once the file is replicated. Fails if the file is damaged.
 pub(super) async fn examine<S: SqlService>(file: SqliteConnectOptions) -> sqlx::Result<Vec<String>> {
-    let mut connection = Extensions::of::<S>().connect(file.foreign_keys(S::FOREIGN_KEYS)).await?;
+    let mut connection = service::extensions::<S>().connect(file.foreign_keys(S::FOREIGN_KEYS)).await?;
     let warnings = warnings::<S>(&mut connection).await;
     connection.close().await.and(warnings)
 }

@@ -16,11 +16,14 @@ use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
     Extensions, Options,
+    error::with_path,
     ffi::{Interrupter, PROGRESS_INSTRUCTIONS, lock},
-    integrity,
-    scans::Findings,
-    watch,
+    findings::Findings,
+    integrity, watch,
 };
+
+/// Stands for "no timeout". A much longer duration would overflow an `Instant`.
+const MAX_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 
 #[derive(Debug)]
 pub(super) struct Readers {
@@ -28,7 +31,7 @@ pub(super) struct Readers {
     pub(super) options: Options,
     pub(super) extensions: Extensions,
     pub(super) findings: Findings,
-    /// Whether the machine has the file open. Locked by whoever writes to the file or replaces it.
+    /// Whether the machine has the file open. Every writer of the file holds this lock.
     pub(super) is_open: Mutex<bool>,
     pool: Mutex<Pool>,
     /// Set while the writer needs running queries to end, so that it can reset the WAL.
@@ -91,7 +94,7 @@ impl Readers {
     /// Raises an alarm if `error` reports damage in the file.
     pub(super) fn note_damage(&self, error: &sqlx::Error) {
         if integrity::is_damage(error) {
-            let why = super::database::with_path(&self.path, error);
+            let why = with_path(&self.path, error);
             tracing::error!(
                 %why,
                 "alarm: the SQLite file is damaged; verify another replica, then rebuild this node"
@@ -107,7 +110,7 @@ impl Readers {
             let mut pool = lock(&self.pool);
             pool.idle.pop().map_or_else(|| block_on(self.connect(pool.generation)), Ok)?
         };
-        *lock(&reader.deadline) = Instant::now() + self.options.query_timeout;
+        *lock(&reader.deadline) = Instant::now() + self.options.query_timeout.min(MAX_TIMEOUT);
         let begin = sqlx::query_scalar("BEGIN; SELECT coalesce(max(version), 0) FROM paxos_migrations");
         let schema = block_on(begin.fetch_one(&mut reader.connection))?;
         if schema != reader.schema {
@@ -170,10 +173,9 @@ impl View {
         stop: &AtomicBool,
         scan: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T>,
     ) -> sqlx::Result<T> {
-        const NEVER: Duration = Duration::from_hours(24 * 365);
         let mut view = self.for_copy();
         let reader = view.reader.as_mut().expect("the reader is present until the view is dropped");
-        *lock(&reader.deadline) = Instant::now() + NEVER;
+        *lock(&reader.deadline) = Instant::now() + MAX_TIMEOUT;
         reader.run(stop, async |connection| {
             sqlx::raw_sql("PRAGMA shrink_memory").execute(&mut *connection).await?;
             scan(connection).await

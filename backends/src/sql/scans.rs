@@ -3,7 +3,7 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
@@ -11,8 +11,8 @@ use std::{
 };
 
 use super::{
-    Fingerprint,
     ffi::lock,
+    findings::Progress,
     fingerprint,
     integrity::{self, Depth},
     readers::{Readers, View},
@@ -20,21 +20,6 @@ use super::{
 
 /// The first scrub starts within this time, so that a node that is restarted often is scrubbed too.
 const MAX_FIRST_DELAY: Duration = Duration::from_hours(1);
-
-/// The results of the latest scans.
-#[derive(Debug, Default)]
-pub(super) struct Findings {
-    pub(super) damage: Mutex<Option<String>>,
-    pub(super) fingerprint: Mutex<Progress>,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(super) enum Progress {
-    #[default]
-    NotRequested,
-    Running,
-    Done(Result<Fingerprint, String>),
-}
 
 /// A thread that is stopped and joined on drop.
 pub(super) struct Scan {

@@ -75,7 +75,8 @@ impl Writer {
             .foreign_keys(S::FOREIGN_KEYS)
             .pragma("cache_size", format!("-{}", options.cache_bytes >> 10))
             .pragma("journal_size_limit", (RESET_BYTES + CHECKPOINT_BYTES).to_string());
-        let mut connection = block_on(HookedConnection::open(settings, extensions))?;
+        let mut connection =
+            block_on(HookedConnection::open(settings, async |it| extensions.connect(it).await))?;
         let (state, page_bytes) = match block_on(load::<S>(&mut connection, unreplicated)) {
             Ok(loaded) => loaded,
             Err(error) => {

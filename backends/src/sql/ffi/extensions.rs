@@ -1,33 +1,35 @@
 //! Lets SQLite call the functions and collations of a service.
 
 use std::{
+    cmp::Ordering,
     ffi::{CString, c_int, c_void},
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     slice,
+    sync::Arc,
 };
 
 use libsqlite3_sys as sys;
 use sqlx::sqlite::LockedSqliteHandle;
 
 use super::{check, value};
-use crate::sql::{
-    digest,
-    extensions::{Collation, Function, Value},
-};
+use crate::sql::{Value, digest};
+
+pub(in crate::sql) type ServiceFunction = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>;
+pub(in crate::sql) type Collation = Arc<dyn Fn(&str, &str) -> Ordering + Send + Sync>;
 
 pub(in crate::sql) fn define_function(
     connection: &mut LockedSqliteHandle<'_>,
     name: &str,
     arguments: u8,
-    function: Function,
+    function: ServiceFunction,
 ) -> io::Result<()> {
     let (db, c_name) = (connection.as_raw_handle().as_ptr(), CString::new(name)?);
     let flags = sys::SQLITE_UTF8 | sys::SQLITE_DETERMINISTIC | sys::SQLITE_INNOCUOUS;
     let data = Box::into_raw(Box::new(function)).cast();
     // SAFETY: `db` is open and locked, and SQLite copies the name and owns `data`, even after an error.
     let code = unsafe {
-        let (name, release) = (c_name.as_ptr(), release::<Function>);
+        let (name, release) = (c_name.as_ptr(), release::<ServiceFunction>);
         sys::sqlite3_create_function_v2(
             db,
             name,
@@ -75,7 +77,7 @@ unsafe extern "C" fn call(
     // SAFETY: SQLite passes `count` values that are valid during the call, and the user data is the pointer
     // from `define_function`. SQLite copies the result.
     unsafe {
-        let function = &*sys::sqlite3_user_data(context).cast::<Function>();
+        let function = &*sys::sqlite3_user_data(context).cast::<ServiceFunction>();
         let arguments: Option<Vec<_>> =
             (0..count as usize).map(|at| value(*raw.add(at)).map(owned)).collect();
         let Some(arguments) = arguments else { return sys::sqlite3_result_error_nomem(context) };

@@ -11,14 +11,14 @@ use paxos::{
 };
 use paxos_backends::{
     Wal,
-    sql::{self, MigrationError, Options, Outcome, SqlMachine, SqlService, Transaction, sqlx},
+    sql::{self, MigrationError, Options, SqlMachine, SqlService, sqlx},
 };
 use paxos_transports::Network;
 use tempfile::TempDir;
 
 use super::{
     leveldb::Counters,
-    sql::{Shell, Step, outside, run},
+    sql::{Shell, Step, like_shell, outside, run},
 };
 
 const GROUP: GroupId = GroupId(1);
@@ -237,21 +237,9 @@ async fn a_sqlite_replica_whose_file_was_altered_is_quarantined_until_it_is_rebu
 struct Upgraded;
 
 impl SqlService for Upgraded {
-    type Command = Vec<Step>;
-    type Reply = String;
-    type Rejection = String;
-    type Query = String;
-    type Answer = String;
+    like_shell!();
 
     const MIGRATIONS: &[&str] = &["UPDATE t SET v = v * 2", "UPDATE t SET v = 0; DROP TABLE missing"];
-
-    async fn apply(transaction: &mut Transaction, steps: Vec<Step>) -> Outcome<Self> {
-        Shell::apply(transaction, steps).await
-    }
-
-    async fn query(connection: &mut sqlx::SqliteConnection, sql: String) -> sqlx::Result<String> {
-        Shell::query(connection, sql).await
-    }
 }
 
 #[tokio::test]
@@ -259,21 +247,9 @@ async fn a_timed_migration_gives_all_replicas_the_time_of_its_proposer() {
     struct Stamping;
 
     impl SqlService for Stamping {
-        type Command = Vec<Step>;
-        type Reply = String;
-        type Rejection = String;
-        type Query = ();
-        type Answer = ();
+        like_shell!();
 
         const MIGRATIONS: &[&str] = &["UPDATE t SET v = unixepoch()"];
-
-        async fn apply(transaction: &mut Transaction, steps: Vec<Step>) -> Outcome<Self> {
-            Shell::apply(transaction, steps).await
-        }
-
-        async fn query(_: &mut sqlx::SqliteConnection, (): ()) -> sqlx::Result<()> {
-            Ok(())
-        }
     }
 
     let cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;

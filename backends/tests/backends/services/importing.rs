@@ -11,11 +11,11 @@ use paxos::{
     typed::{Dispatcher, decode_reply, encode_query},
 };
 use paxos_backends::sql::{
-    self, Extensions, Options, Outcome, SqlMachine, SqlService, Transaction, Value,
+    self, Extensions, Options, SqlMachine, SqlService, Value,
     sqlx::{self, ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions},
 };
 
-use super::sql::{Replica, Shell, Step, TABLE, command, insert, rows, run, sqlite};
+use super::sql::{Replica, Shell, Step, TABLE, command, insert, like_shell, rows, run, sqlite};
 use crate::support::block_on;
 
 const ORPHANS: &str = "
@@ -147,11 +147,7 @@ fn importing_from_a_source_includes_its_wal_and_overwrites_nothing() {
 struct Extended;
 
 impl SqlService for Extended {
-    type Command = Vec<Step>;
-    type Reply = String;
-    type Rejection = String;
-    type Query = String;
-    type Answer = String;
+    like_shell!();
 
     fn extend(extensions: &mut Extensions) {
         extensions
@@ -162,14 +158,6 @@ impl SqlService for Extended {
                 [Value::Text(text)] => Ok(Value::Text(text.replace(' ', "-"))),
                 _ => Err("slug needs text".into()),
             });
-    }
-
-    async fn apply(transaction: &mut Transaction, steps: Vec<Step>) -> Outcome<Self> {
-        Shell::apply(transaction, steps).await
-    }
-
-    async fn query(connection: &mut SqliteConnection, sql: String) -> sqlx::Result<String> {
-        Shell::query(connection, sql).await
     }
 }
 
@@ -192,7 +180,7 @@ fn functions_and_collations_work_in_commands_queries_indexes_and_copies() {
     let mut replies = Vec::new();
     machine.apply(Chosen { upto: Slot(1), commands: &commands }, &mut replies).unwrap();
     assert_eq!(
-        decode_reply::<Outcome<Extended>>(&replies[2]).unwrap().unwrap_err().to_string(),
+        decode_reply::<sql::Outcome<Extended>>(&replies[2]).unwrap().unwrap_err().to_string(),
         "slug needs text"
     );
 

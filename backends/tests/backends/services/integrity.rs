@@ -73,6 +73,26 @@ fn rows_that_violate_a_constraint_and_a_stale_full_text_index_are_not_damage() {
 }
 
 #[test]
+fn many_rows_that_violate_a_constraint_do_not_hide_damage() {
+    let replica = Replica::import(
+        "PRAGMA ignore_check_constraints = ON; CREATE TABLE t (k PRIMARY KEY, v CHECK (v > 0));
+         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1500) INSERT INTO t SELECT i, 0 FROM n;
+         INSERT INTO t VALUES ('needle', 1)",
+    );
+    block_on(replica.database.backup(replica.path("intact"))).unwrap();
+    let replica = replica.reopen(|path| {
+        sqlite(path, "PRAGMA wal_checkpoint(TRUNCATE)");
+        let mut bytes = fs::read(path).unwrap();
+        let at = bytes.windows(6).position(|window| window == b"needle").unwrap();
+        bytes[at] = b'N';
+        fs::write(path, bytes).unwrap();
+    });
+    // SQLite evaluates `CHECK` constraints only on a writable connection, such as that of the copy.
+    let error = block_on(replica.database.backup(replica.path("damaged"))).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+}
+
+#[test]
 fn a_damaged_file_is_not_imported() {
     let directory = tempfile::tempdir().unwrap();
     let [source, path] = ["source", "db"].map(|name| directory.path().join(name));

@@ -84,6 +84,27 @@ impl SqlService for Shell {
     }
 }
 
+/// The required items of a service that has the commands and queries of [`Shell`].
+macro_rules! like_shell {
+    () => {
+        type Command = Vec<super::sql::Step>;
+        type Reply = String;
+        type Rejection = String;
+        type Query = String;
+        type Answer = String;
+
+        async fn apply(transaction: &mut sql::Transaction, steps: Self::Command) -> sql::Outcome<Self> {
+            Shell::apply(transaction, steps).await
+        }
+
+        async fn query(connection: &mut sqlx::SqliteConnection, sql: String) -> sqlx::Result<String> {
+            Shell::query(connection, sql).await
+        }
+    };
+}
+
+pub(super) use like_shell;
+
 pub(super) fn command(steps: impl Into<Vec<Step>>) -> Bytes {
     encode_command(&steps.into()).unwrap()
 }
@@ -466,6 +487,13 @@ fn a_query_cannot_write_and_ends_at_its_timeout() {
     assert!(replica.try_ask("INSERT INTO t VALUES (1, 1)").unwrap_err().contains("read_only"));
     assert!(replica.try_ask(ENDLESS).unwrap_err().contains("interrupted"));
     assert_eq!(replica.ask("SELECT count(*) FROM t"), "0");
+}
+
+#[test]
+fn the_query_timeout_may_be_unlimited() {
+    let mut options = Options::default();
+    options.query_timeout = Duration::MAX;
+    assert_eq!(Replica::with_options(TABLE, options).ask("SELECT count(*) FROM t"), "0");
 }
 
 #[tokio::test]

@@ -1,0 +1,63 @@
+//! The error of a command, and helpers for the errors of sqlx.
+
+use std::{borrow::Borrow, fmt, io, path::Path};
+
+use serde::{Deserialize, Serialize};
+
+/// Why a command was rolled back. Every replica reaches the same verdict.
+///
+/// Faults local to one node, such as an I/O error or a full disk, are never reported this way: they halt the
+/// replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Error<R> {
+    /// The service rejected the command.
+    Rejected(R),
+    /// A statement failed, or was rejected as non-deterministic.
+    Sql {
+        /// SQLite's [extended result code](https://sqlite.org/rescode.html), if the error came from SQLite.
+        code: Option<i32>,
+        /// The error text.
+        message: String,
+    },
+}
+
+impl<R> Error<R> {
+    /// A deferred foreign key would make `COMMIT` fail.
+    pub(super) fn foreign_key() -> Self {
+        Self::Sql { code: None, message: "FOREIGN KEY constraint failed".into() }
+    }
+}
+
+impl<R> From<sqlx::Error> for Error<R> {
+    fn from(error: sqlx::Error) -> Self {
+        let message = match &error {
+            sqlx::Error::Database(error) => error.message().to_owned(),
+            sqlx::Error::InvalidArgument(message) => message.clone(),
+            error => error.to_string(),
+        };
+        Self::Sql { code: result_code(&error), message }
+    }
+}
+
+impl<R: fmt::Display> fmt::Display for Error<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rejected(why) => why.fmt(f),
+            Self::Sql { message, .. } => f.write_str(message),
+        }
+    }
+}
+
+impl<R: fmt::Debug + fmt::Display> std::error::Error for Error<R> {}
+
+pub(super) fn result_code(error: &sqlx::Error) -> Option<i32> {
+    error.as_database_error()?.code()?.parse().ok()
+}
+
+pub(super) fn with_path(path: &Path, error: impl Borrow<sqlx::Error>) -> io::Error {
+    let (kind, why) = match error.borrow() {
+        sqlx::Error::Io(error) => (error.kind(), error.to_string()),
+        error => (io::ErrorKind::Other, error.to_string()),
+    };
+    io::Error::new(kind, format!("{}: {why}", path.display()))
+}
