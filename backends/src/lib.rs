@@ -40,6 +40,7 @@ mod files;
 mod leveldb;
 #[cfg(feature = "memory")]
 mod memory;
+mod selection;
 #[cfg(feature = "sql")]
 pub mod sql;
 #[cfg(feature = "sqlite")]
@@ -47,7 +48,6 @@ mod sqlite;
 #[cfg(feature = "wal")]
 mod wal;
 
-pub use self::backend::{Backend, UnknownBackend, open};
 #[cfg(feature = "leveldb")]
 pub use self::leveldb::LevelDb;
 #[cfg(feature = "memory")]
@@ -56,3 +56,7 @@ pub use self::memory::{Memory, MemoryDisk};
 pub use self::sqlite::Sqlite;
 #[cfg(feature = "wal")]
 pub use self::wal::{Wal, WalOptions};
+pub use self::{
+    backend::{Backend, UnknownBackend},
+    selection::open,
+};

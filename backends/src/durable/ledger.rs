@@ -318,7 +318,7 @@ impl Ledger {
         let mut bytes = 0_usize;
         for (slot, state) in group_state.slots.range(slots.start..=slots.end.previous()) {
             let Some(entry) = state.entry else {
-                return Err(super::damaged(group, slot, "lost to earlier damage"));
+                return Err(damaged(group, slot, "lost to earlier damage"));
             };
             bytes = bytes.saturating_add(entry.bytes as usize + Entry::OVERHEAD);
             if bytes > max_bytes && !wanted.is_empty() {
@@ -357,4 +357,9 @@ fn remove(changes: &mut Changes, store: &mut StoreRecord, id: GroupId, group: Gr
     for (slot, _) in group.slots.iter() {
         changes.remove(Key::Slot(id, slot));
     }
+}
+
+/// The error for a record that was damaged while the store was open.
+pub(super) fn damaged(group: GroupId, slot: Slot, what: impl std::fmt::Display) -> StorageError {
+    StorageError::Corrupt(format!("group {group}, slot {slot}: {what}"))
 }

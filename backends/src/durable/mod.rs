@@ -36,7 +36,7 @@ pub(crate) use self::{
     slots::SlotMap,
     space::Extent,
 };
-use self::{directory::Directory, space::Reserve, verify::Loaded};
+use self::{directory::Directory, ledger::damaged, space::Reserve, verify::Loaded};
 
 /// The parameters with which an engine opens its files.
 #[derive(Clone, Copy, Debug)]
@@ -236,11 +236,6 @@ impl<E: Engine> Store<E> {
 
 fn misuse(used: &str) -> StorageError {
     StorageError::Misuse(format!("a store can only be {used} after recover and before close"))
-}
-
-/// The error for a record that was damaged while the store was open.
-fn damaged(group: GroupId, slot: Slot, what: impl fmt::Display) -> StorageError {
-    StorageError::Corrupt(format!("group {group}, slot {slot}: {what}"))
 }
 
 #[async_trait]

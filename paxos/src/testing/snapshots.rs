@@ -11,7 +11,7 @@
 //! });
 //! ```
 
-use std::{boxed::Box, format, io, string::String, sync::Arc, thread, vec, vec::Vec};
+use std::{boxed::Box, format, sync::Arc, thread, vec, vec::Vec};
 
 use bytes::Bytes;
 
@@ -19,30 +19,6 @@ use crate::{
     snapshot::{Chunk, Received, SnapshotError, SnapshotStore},
     types::{GroupId, Slot},
 };
-
-/// Why a check failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure(String);
-
-impl core::fmt::Display for Failure {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl From<SnapshotError> for Failure {
-    fn from(error: SnapshotError) -> Self {
-        Self(format!("unexpected error: {error}"))
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self(format!("unexpected error: {error}"))
-    }
-}
-
-type Outcome<T = ()> = Result<T, Failure>;
 
 macro_rules! ensure {
     ($condition:expr, $($message:tt)+) => {
@@ -53,6 +29,7 @@ macro_rules! ensure {
 }
 
 mod checkpoints;
+mod failure;
 mod fixture;
 mod metadata;
 
@@ -62,13 +39,14 @@ use self::checkpoints::{
     removing_snapshots_spares_newer_ones_and_the_checkpoint,
 };
 
+pub use self::failure::Failure;
+use self::failure::Outcome;
 use self::fixture::{
-    A, B, Failing, Fixture, gives, header, holds, holds_nothing, save, state, store_all, store_piece, whole,
+    A, B, Failing, Fixture, Open, gives, header, holds, holds_nothing, save, state, store_all, store_piece,
+    whole,
 };
 
 use self::metadata::metadata_is_kept_by_group_and_kind_until_the_group_is_removed;
-
-type Open = dyn FnMut() -> Result<Box<dyn SnapshotStore>, SnapshotError>;
 
 /// One named property of a snapshot store.
 #[derive(Clone, Copy)]

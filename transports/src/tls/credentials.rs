@@ -1,7 +1,7 @@
 //! A certificate, its private key, and the trusted CAs.
 
 use std::{
-    fmt, io,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, RwLock},
     time::SystemTime,
@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use super::{
     certificate::{Certificate, authority_expiry},
     defect::{Defect, quoted},
+    error::TlsError,
     session::Session,
     verifier::Verifier,
 };
@@ -32,24 +33,6 @@ pub struct CredentialFiles {
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// The CAs that are trusted to sign the other side's certificate.
     pub authorities: Option<PathBuf>,
-}
-
-/// Why credentials cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsError(pub(super) String);
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for TlsError {}
-
-impl From<TlsError> for io::Error {
-    fn from(error: TlsError) -> Self {
-        Self::new(io::ErrorKind::InvalidInput, error)
-    }
 }
 
 /// Who may connect.

@@ -11,9 +11,13 @@
 mod certificate;
 mod credentials;
 mod defect;
+mod error;
 mod mutual;
 mod session;
 mod verifier;
 
-pub use self::credentials::{Callers, CredentialFiles, Credentials, TlsError};
+pub use self::{
+    credentials::{Callers, CredentialFiles, Credentials},
+    error::TlsError,
+};
 pub(crate) use self::{mutual::MutualTls, session::Session};

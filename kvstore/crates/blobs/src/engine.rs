@@ -19,7 +19,7 @@ impl Engine {
     pub const ALL: &[Self] = &[Self::Fjall, Self::Redb];
 
     /// The most files that a store of any engine keeps open.
-    pub const MAX_OPEN_FILES: u64 = 512;
+    pub const MAX_OPEN_FILES: u64 = crate::store::MAX_OPEN_FILES;
 
     /// The name of the engine and of its feature.
     pub const fn name(self) -> &'static str {

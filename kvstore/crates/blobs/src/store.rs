@@ -4,6 +4,9 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
+/// The most files that a store keeps open.
+pub(crate) const MAX_OPEN_FILES: u64 = 512;
+
 /// The name of a blob. Ids sort by group, then by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlobId {

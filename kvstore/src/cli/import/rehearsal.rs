@@ -57,7 +57,7 @@ impl<'a> Rehearsal<'a> {
         }
         if self.memory().is_some_and(|memory| memory.used > 0) {
             let names: Vec<_> = names.iter().map(Vec::as_slice).collect();
-            // If the target does not tell, its keys are assumed to stay.
+            // If the target does not report their size, its keys are assumed to stay.
             self.demand.replaced +=
                 inspect::size(&mut self.target, database, &names).await.unwrap_or_default();
         }

@@ -3,7 +3,7 @@
 use std::{boxed::Box, format, vec::Vec};
 
 use super::{
-    Failure, Outcome,
+    failure::{Failure, Outcome},
     fixture::{A, B, Failing, Fixture, State, header, holds, holds_nothing, save, state},
 };
 use crate::{

@@ -4,7 +4,7 @@ use std::{boxed::Box, format, io, vec, vec::Vec};
 
 use bytes::Bytes;
 
-use super::{Failure, Open, Outcome};
+use super::failure::{Failure, Outcome};
 use crate::{
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::SnapshotSource,
@@ -47,6 +47,8 @@ impl Fixture<'_> {
         whole(&*peer, group, upto)
     }
 }
+
+pub(super) type Open = dyn FnMut() -> Result<Box<dyn SnapshotStore>, SnapshotError>;
 
 pub(super) const A: GroupId = GroupId(1);
 pub(super) const B: GroupId = GroupId(2);

@@ -4,7 +4,7 @@
 use std::format;
 
 use super::{
-    Failure, Outcome,
+    failure::{Failure, Outcome},
     fixture::{A, B, Fixture, holds_nothing},
 };
 use crate::snapshot::{Metadata, MetadataStore};

@@ -8,7 +8,7 @@ use std::{
     vec::Vec,
 };
 
-use super::{Harness, MAX_QUEUE_BYTES, Outcome, Scenario, TestNode, frame, introduce};
+use super::harness::{Harness, MAX_QUEUE_BYTES, Outcome, Scenario, TestNode, frame, introduce};
 use crate::{
     transport::{Lane, Outgoing, SendError},
     types::NodeId,

@@ -14,7 +14,7 @@ use std::{
 
 use fjall::Database;
 
-use super::to_io;
+use super::error::to_io;
 
 /// A copy of the last journal that was truncated.
 const REJECTED: &str = "rejected-journal";

@@ -1,6 +1,7 @@
 //! Blobs in fjall. With key-value separation, its LSM tree holds only ids and offsets, and the blobs are in
 //! append-only files that are rewritten once enough of them is garbage.
 
+mod error;
 mod journal;
 
 use std::{
@@ -20,7 +21,8 @@ use fjall::{
     config::{BloomConstructionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
 };
 
-use crate::{BlobId, BlobStore, Engine, files};
+use self::error::to_io;
+use crate::{BlobId, BlobStore, files, store::MAX_OPEN_FILES};
 
 /// Up to five memtables are in memory: the active one, two that wait for the disk, and two that are written
 /// but not yet released.
@@ -56,7 +58,7 @@ impl FjallBlobs {
         let open = || {
             Database::builder(directory)
                 .cache_size(CACHE_BYTES)
-                .max_cached_files(Some(Engine::MAX_OPEN_FILES as usize - OTHER_FILES))
+                .max_cached_files(Some(MAX_OPEN_FILES as usize - OTHER_FILES))
                 .max_journaling_size(64 << 20)
                 .journal_compression(CompressionType::None)
                 .manual_journal_persist(true)
@@ -164,26 +166,6 @@ fn to_id(key: &[u8]) -> io::Result<BlobId> {
         Some(BlobId::new(u32::from_be_bytes(*group), u64::from_be_bytes(number.try_into().ok()?)))
     };
     parse().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("malformed blob id {key:02x?}")))
-}
-
-fn to_io(error: fjall::Error) -> io::Error {
-    match error {
-        fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => match error.kind() {
-            // One of fjall's files is truncated or missing.
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => {
-                io::Error::new(io::ErrorKind::InvalidData, error)
-            }
-            _ => error,
-        },
-        fjall::Error::Locked => {
-            io::Error::new(io::ErrorKind::ResourceBusy, "another process has the store open")
-        }
-        fjall::Error::Poisoned => {
-            io::Error::other("an earlier write or compaction failed; is the disk full?")
-        }
-        fjall::Error::InvalidVersion(Some(_)) => files::unsupported_format(error),
-        error => io::Error::new(io::ErrorKind::InvalidData, error),
-    }
 }
 
 impl fmt::Debug for FjallBlobs {
