@@ -128,9 +128,8 @@ mod checkers {
     }
 
     impl StateMachine for Machine {
-        fn applied(&self) -> paxos::Slot {
-            self.ledger.applied()
-        }
+        // It has no digest, so only its replies show the defect.
+        paxos::forward_state_machine!(self.ledger, except apply, restore, digest, freeze_digest);
 
         fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
             self.ledger.apply(chosen, replies)?;
@@ -143,14 +142,6 @@ mod checkers {
                 }
             }
             Ok(())
-        }
-
-        fn query(&self, query: Bytes) -> Bytes {
-            self.ledger.query(query)
-        }
-
-        fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-            self.ledger.snapshot()
         }
 
         fn restore(&mut self, upto: paxos::Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
@@ -196,17 +187,7 @@ mod checkers {
     struct Forgetful(Sessions<Ledger>);
 
     impl StateMachine for Forgetful {
-        fn applied(&self) -> paxos::Slot {
-            self.0.applied()
-        }
-
-        fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-            self.0.apply(chosen, replies)
-        }
-
-        fn query(&self, query: Bytes) -> Bytes {
-            self.0.query(query)
-        }
+        paxos::forward_state_machine!(self.0, except snapshot, restore, digest, freeze_digest);
 
         fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
             self.0.machine().snapshot()

@@ -196,6 +196,8 @@ impl DiskLedger {
 }
 
 impl StateMachine for DiskLedger {
+    crate::forward_state_machine!(self.image.ledger, except applied, apply, restore, persistent, reaches);
+
     fn applied(&self) -> Slot {
         self.image.applied
     }
@@ -216,14 +218,6 @@ impl StateMachine for DiskLedger {
         Ok(())
     }
 
-    fn query(&self, query: Bytes) -> Bytes {
-        self.image.ledger.query(query)
-    }
-
-    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        self.image.ledger.snapshot()
-    }
-
     /// Empties the database first, the weakest behaviour that the contract allows.
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         let applied =
@@ -233,10 +227,6 @@ impl StateMachine for DiskLedger {
         ledger.restore(upto, from)?;
         self.commit(|image| (image.applied, image.ledger) = (upto, ledger));
         Ok(())
-    }
-
-    fn digest(&self) -> Option<u64> {
-        self.image.ledger.digest()
     }
 }
 
