@@ -132,6 +132,17 @@ impl<C> Host<C> {
         due.into_iter().flatten().min()
     }
 
+    #[cfg(feature = "testing")]
+    pub(crate) const fn replica(&self) -> &Replica {
+        &self.base.replica
+    }
+
+    /// The machine, if it may be called now.
+    #[cfg(feature = "testing")]
+    pub(crate) fn machine_mut(&mut self) -> Option<&mut dyn AnyMachine> {
+        self.base.machine.get_mut()
+    }
+
     /// See [`Replica::awaits`]. Valid after [`flush`](Self::flush).
     pub(crate) fn awaits(&self) -> Option<PersistId> {
         self.base.replica.awaits()

@@ -5,7 +5,7 @@ use std::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    cluster::{Cluster, Exposure, World, index_of},
+    cluster::{Cluster, Exposure, NO_TIMEOUT, World, index_of},
     faults::Fault,
     history::Request,
     machine::Script,
@@ -66,12 +66,7 @@ impl Clients {
     pub(super) fn step(&mut self, cluster: &mut Cluster<'_>) {
         match self.timers.pop() {
             Some(Timer::Act(client)) => self.act(cluster, client),
-            Some(Timer::Timeout(token)) => {
-                if !cluster.world.random.chance(100) {
-                    cluster.cancel(token);
-                }
-                self.ended(&mut cluster.world, token, None, None);
-            }
+            Some(Timer::Timeout(token)) => self.ended(&mut cluster.world, token, None, None),
             None => {}
         }
     }
@@ -101,14 +96,17 @@ impl Clients {
         }
         let (client, unique) = (&mut self.all[client], cluster.unique());
         let request = if cluster.world.random.chance(cluster.world.plan.reads_permille) {
-            Request::Read
+            if cluster.world.random.chance(150) { Request::StaleRead } else { Request::Read }
         } else if let Some(script) = client.scripts.get_mut(group) {
             Request::Write(script.command(&mut cluster.world.random, unique))
         } else {
             Request::Write(cluster.command())
         };
-        let written = (request != Request::Read).then_some(group);
-        if let Some(token) = cluster.request(node, group, request) {
+        let written = matches!(request, Request::Write(_)).then_some(group);
+        // Some clients move on without cancelling their operation.
+        let timeout =
+            if cluster.world.random.chance(100) { NO_TIMEOUT } else { cluster.world.plan.client_timeout };
+        if let Some(token) = cluster.request_within(timeout, node, group, request) {
             client.waits_for = Some((token, written));
             self.timers.push(cluster.world.now + cluster.world.plan.client_timeout, Timer::Timeout(token));
         }

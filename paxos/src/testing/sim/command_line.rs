@@ -19,6 +19,7 @@ use super::{
     coverage::Coverage,
     faults::{Fault, FaultSet},
     machine::Workload,
+    paths::is_required,
     phases::run,
     plan::Options,
     report::{Failure, Report},
@@ -41,6 +42,7 @@ Runs simulated clusters under faults and checks the protocol's invariants.
     --threads N      default: one per core
     --first          stop at the first failure
     --coverage       count rare events; exit with 1 if a protocol event occurred fewer than 10 times
+    --paths          count the kinds of input, output, message and job; exit with 1 if one never occurred
     --help           this text
 
 The last line is `N passed, M failed`; the exit code is 1 if a seed failed.";
@@ -91,6 +93,7 @@ struct Arguments {
     threads: usize,
     first: bool,
     coverage: bool,
+    paths: bool,
     shrink: bool,
     options: Options,
 }
@@ -102,6 +105,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         threads: thread::available_parallelism().map_or(1, usize::from),
         first: false,
         coverage: false,
+        paths: false,
         shrink: false,
         options: Options::default(),
     };
@@ -125,6 +129,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--trace" => args.options.trace = Some(|line| println!("{line}")),
             "--first" => args.first = true,
             "--coverage" => args.coverage = true,
+            "--paths" => args.paths = true,
             _ => return Err(format!("unknown argument {word}")),
         }
     }
@@ -226,7 +231,7 @@ fn simulate<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitC
         }
     });
     let totals = totals.into_inner().expect("no thread panics while it holds the totals");
-    summary(args, totals, begin)
+    summary(args, totals, begin, workload.database().is_some())
 }
 
 fn count(program: &str, args: &Arguments, totals: &mut Totals, report: Report) {
@@ -244,7 +249,7 @@ fn count(program: &str, args: &Arguments, totals: &mut Totals, report: Report) {
     }
 }
 
-fn summary(args: &Arguments, mut totals: Totals, begin: Instant) -> ExitCode {
+fn summary(args: &Arguments, mut totals: Totals, begin: Instant, is_on_disk: bool) -> ExitCode {
     let seconds = begin.elapsed().as_secs_f64().max(0.001);
     let runs = totals.passed + totals.failed.len() as u64;
     println!(
@@ -261,6 +266,13 @@ fn summary(args: &Arguments, mut totals: Totals, begin: Instant) -> ExitCode {
         for event in totals.coverage.below(10) {
             good = false;
             println!("reached fewer than 10 times: {}", event.name());
+        }
+    }
+    if args.paths {
+        for (path, count) in totals.coverage.paths.counts() {
+            let is_missing = count == 0 && is_required(&path, is_on_disk);
+            good &= !is_missing;
+            println!("{count:>12}  {path}{}", if is_missing { ": never reached" } else { "" });
         }
     }
     totals.failed.sort_by_key(|failure| failure.seed);

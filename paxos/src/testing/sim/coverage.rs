@@ -3,6 +3,8 @@
 use core::fmt::Write;
 use std::{string::String, vec::Vec};
 
+use super::paths::Paths;
+
 macro_rules! events {
     ($(#[$attribute:meta])* $enum:ident: $($name:ident = $text:literal,)*) => {
         $(#[$attribute])*
@@ -168,6 +170,10 @@ events! {
     SnapshotRemoved = "a full snapshot was deleted after its transfers",
     RestoredVoterStopped = "a voter that was restored from an image met a node with evidence",
     LossExcused = "a voter that was restored from an image formed a quorum of nodes without evidence",
+    JobHung = "a job of the host never finished",
+    QuarantinedByDigest = "a replica whose digest differed from a quorum's quarantined itself",
+    CommandSkipped = "a group skipped a poison command",
+    GroupRemoved = "a node removed its replica of a group",
 }
 
 /// How often each event occurred.
@@ -175,11 +181,12 @@ events! {
 pub struct Coverage {
     /// Indexed by `Event`, followed by `MachineEvent`.
     counts: Vec<u64>,
+    pub(super) paths: Paths,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: std::vec![0; Event::ALL.len() + MachineEvent::ALL.len()] }
+        Self { counts: std::vec![0; Event::ALL.len() + MachineEvent::ALL.len()], paths: Paths::default() }
     }
 }
 
@@ -213,6 +220,7 @@ impl Coverage {
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
         }
+        self.paths.add(&other.paths);
     }
 
     /// The protocol events that occurred fewer than `limit` times.

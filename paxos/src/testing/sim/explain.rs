@@ -11,13 +11,14 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    erased::{AnyWorkload, Machine},
+    erased::{AnyWorkload, Machine, call_machine, write_source},
     machine::PayloadKind,
+    oracle::Violation,
     random::Random,
 };
 use crate::{
     state_machine::{ApplyCommand, Chosen, StateMachine},
-    types::Slot,
+    types::{NodeId, Slot},
 };
 
 /// The search budget, in applied commands.
@@ -206,8 +207,29 @@ fn apply(machine: &mut Machine, command: &ApplyCommand, slot: Slot) -> Option<By
     replies.pop()
 }
 
+/// Replaces a machine with a copy restored from its snapshot. Describes a difference between the two, if one
+/// is found.
+pub(super) fn replace_with_restored_copy(
+    workload: &dyn AnyWorkload,
+    node: NodeId,
+    machine: &mut Machine,
+) -> Result<Option<String>, Violation> {
+    let (applied, mut copy) = (machine.applied(), workload.machine());
+    let bytes = write_source(node, call_machine(node, || machine.snapshot())?)?;
+    call_machine(node, || copy.restore(applied, &mut &bytes[..]))?;
+    let difference = if copy.applied() != applied {
+        Some(format!("it reports applied slot {}", copy.applied()))
+    } else if copy.digest() == machine.digest() {
+        differing_answer(workload, &**machine, &*copy)
+    } else {
+        Some("its digest is different".into())
+    };
+    *machine = copy;
+    Ok(difference)
+}
+
 /// Describes a query that two machines answer differently, if one is found.
-pub(super) fn differing_answer(
+fn differing_answer(
     workload: &dyn AnyWorkload,
     one: &dyn StateMachine,
     other: &dyn StateMachine,

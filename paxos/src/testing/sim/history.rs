@@ -10,14 +10,17 @@ use bytes::Bytes;
 use super::oracle::{Check, Violation, ensure};
 use crate::{
     core::{ChosenEntry, Command, Token, batch},
+    poison::Skip,
     state_machine::ApplyCommand,
-    types::{Entry, EntryKind, Incarnation, NodeId, ProposalId, Slot},
+    types::{Ballot, Entry, EntryKind, Incarnation, NodeId, ProposalId, Slot},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     Write(Bytes),
     Read,
+    /// A read that need not be linearizable.
+    StaleRead,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,16 +57,12 @@ struct Reference {
     commands: Vec<Command>,
     /// The number of commands up to and including this slot.
     position: u64,
-    first_seen: Option<FirstSeen>,
-}
-
-/// The results of a slot at the first replica that applied it.
-#[derive(Debug)]
-pub(super) struct FirstSeen {
-    pub(super) node: NodeId,
-    entry: ChosenEntry,
-    pub(super) replies: Vec<Bytes>,
-    pub(super) digest: Option<u64>,
+    /// The ballot that the first replica reported with the entry.
+    ballot: Option<Ballot>,
+    /// The first replica that applied the slot, and its replies.
+    replies: Option<(NodeId, Vec<Bytes>)>,
+    /// The first replica whose run ended at the slot, and its digest.
+    digest: Option<(NodeId, Option<u64>)>,
 }
 
 /// Checks I3, I8 and I10, and that each request takes effect at most once and completes exactly once.
@@ -78,6 +77,8 @@ pub(super) struct History {
     last_of_origin: BTreeMap<(NodeId, Incarnation), (u64, Token)>,
     answered: u64,
     duplicates: u64,
+    /// The command that the group has agreed to skip.
+    skip: Option<Skip>,
 }
 
 impl History {
@@ -93,21 +94,6 @@ impl History {
 
     pub(super) fn operation(&self, token: Token) -> Option<&Operation> {
         self.operations.get(&token)
-    }
-
-    pub(super) fn is_open(&self, token: Token) -> bool {
-        self.open.contains(&token)
-    }
-
-    /// Any pending operation.
-    pub(super) fn any_open(&self) -> Option<Token> {
-        self.open.first().copied()
-    }
-
-    /// The pending operations at a node.
-    pub(super) fn open_at(&self, node: NodeId) -> Vec<Token> {
-        let at = |token: &&Token| self.operation(**token).is_some_and(|operation| operation.node == node);
-        self.open.iter().filter(at).copied().collect()
     }
 
     /// The number of duplicate commands skipped so far.
@@ -157,7 +143,7 @@ impl History {
     pub(super) fn unknown(&mut self, node: NodeId, token: Token) -> Check {
         let operation = self.end(token, node, Outcome::Unknown)?;
         ensure!(
-            operation.request != Request::Read,
+            matches!(operation.request, Request::Write(_)),
             "exactly once",
             "the read {token:?} has an unknown outcome"
         );
@@ -195,7 +181,7 @@ impl History {
                 self.duplicates += 1;
             }
         }
-        self.slots.push(Reference { commands: fresh, position, first_seen: None });
+        self.slots.push(Reference { commands: fresh, position, ballot: None, replies: None, digest: None });
         Ok(())
     }
 
@@ -264,57 +250,74 @@ impl History {
         self.slot(slot).map_or(0, |reference| reference.position)
     }
 
-    /// I4: checks the commands that a replica applied at a slot. Returns the results of the first replica
-    /// that applied it, for comparison.
-    pub(super) fn applied(
-        &mut self,
-        node: NodeId,
-        chosen: &ChosenEntry,
-        replies: &[Bytes],
-        digest: Option<u64>,
-    ) -> Result<&FirstSeen, Violation> {
-        let slot = chosen.slot;
+    fn slot_mut(&mut self, node: NodeId, slot: Slot) -> Result<&mut Reference, Violation> {
         let index = slot.0.checked_sub(1).and_then(|index| usize::try_from(index).ok());
-        let Some(reference) = index.and_then(|index| self.slots.get_mut(index)) else {
-            return Err(Violation::new(
-                "I4",
-                std::format!("{node} applies slot {slot}, which is not chosen"),
-            ));
-        };
-        let same = chosen.commands.iter().map(|command| &command.command).eq(&reference.commands);
-        ensure!(same, "I4", "{node} applies commands at slot {slot} that differ from the chosen ones");
-        let mut seen = chosen.clone();
-        for command in &mut seen.commands {
-            command.token = None;
-        }
-        let first = reference.first_seen.get_or_insert_with(|| FirstSeen {
-            node,
-            entry: seen.clone(),
-            replies: replies.to_vec(),
-            digest,
-        });
-        ensure!(
-            first.entry == seen,
-            "I8",
-            "{node} applies {seen:?}, {} applied {:?}",
-            first.node,
-            first.entry
-        );
-        Ok(first)
+        let reference = index.and_then(|index| self.slots.get_mut(index));
+        reference.ok_or_else(|| {
+            Violation::new("I4", std::format!("{node} applies slot {slot}, which is not chosen"))
+        })
     }
 
-    /// All commands applied up to this slot, in order.
+    /// I4: checks an entry that a replica passes to its host.
+    pub(super) fn emitted(&mut self, node: NodeId, chosen: &ChosenEntry) -> Check {
+        let (slot, ballot) = (chosen.slot, chosen.ballot);
+        let reference = self.slot_mut(node, slot)?;
+        let same = chosen.commands.iter().map(|command| &command.command).eq(&reference.commands);
+        ensure!(same, "I4", "{node} applies commands at slot {slot} that differ from the chosen ones");
+        let first = *reference.ballot.get_or_insert(ballot);
+        ensure!(
+            first == ballot,
+            "I8",
+            "{node} applies slot {slot} with ballot {ballot}, another with {first}"
+        );
+        Ok(())
+    }
+
+    /// From now on, no machine may apply this command.
+    pub(super) const fn skip(&mut self, skip: Skip) {
+        self.skip = Some(skip);
+    }
+
+    pub(super) const fn has_skip(&self) -> bool {
+        self.skip.is_some()
+    }
+
+    /// What a machine must be given for a slot that a replica has emitted.
+    pub(super) fn to_apply(&self, slot: Slot) -> impl Iterator<Item = ApplyCommand> {
+        let ballot = self.slot(slot).and_then(|reference| reference.ballot).unwrap_or_default();
+        let kept = move |command: &&Command| self.skip != Some(Skip { slot, command: command.id });
+        let commands = self.commands(slot).iter().filter(kept);
+        commands.map(move |command| ApplyCommand {
+            slot,
+            ballot,
+            id: command.id,
+            payload: command.payload.clone(),
+        })
+    }
+
+    /// The first replica that applied a slot, and its replies.
+    pub(super) fn first_replies(
+        &mut self,
+        node: NodeId,
+        slot: Slot,
+        replies: &[Bytes],
+    ) -> Result<&(NodeId, Vec<Bytes>), Violation> {
+        Ok(self.slot_mut(node, slot)?.replies.get_or_insert_with(|| (node, replies.to_vec())))
+    }
+
+    /// The first replica whose run ended at a slot, and its digest.
+    pub(super) fn first_digest(
+        &mut self,
+        node: NodeId,
+        slot: Slot,
+        digest: Option<u64>,
+    ) -> Result<(NodeId, Option<u64>), Violation> {
+        Ok(*self.slot_mut(node, slot)?.digest.get_or_insert((node, digest)))
+    }
+
+    /// All commands up to this slot, in order.
     pub(super) fn log(&self, upto: Slot) -> Vec<ApplyCommand> {
-        let entries = self.slots.iter().take(upto.0 as usize).filter_map(|slot| slot.first_seen.as_ref());
-        let commands = entries.flat_map(|first| {
-            first.entry.commands.iter().map(|chosen| ApplyCommand {
-                slot: first.entry.slot,
-                ballot: first.entry.ballot,
-                id: chosen.command.id,
-                payload: chosen.command.payload.clone(),
-            })
-        });
-        commands.collect()
+        (1..=upto.0).flat_map(|slot| self.to_apply(Slot(slot))).collect()
     }
 
     /// I4: a snapshot's slot must be chosen. Returns whether the digest matches the replicas that applied
@@ -326,24 +329,23 @@ impl History {
                 std::format!("{node} restores a snapshot of slot {upto}, which is not chosen"),
             ));
         };
-        Ok(reference.first_seen.as_ref().is_none_or(|first| first.digest == digest))
+        Ok(reference.digest.is_none_or(|(_, first)| first == digest))
     }
 
-    /// Records the reply to a command. `offset` is the command's index within its slot.
+    /// Records the reply to a command.
     pub(super) fn write_answered(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
         token: Token,
-        slot: Slot,
-        offset: usize,
+        command: &ApplyCommand,
     ) -> Check {
-        let command = self.commands(slot)[offset].clone();
-        let before = slot.previous();
-        let position = self.position(before) + offset as u64 + 1;
+        let earlier =
+            self.commands(command.slot).iter().take_while(|earlier| earlier.id != command.id).count();
+        let position = self.position(command.slot.previous()) + earlier as u64 + 1;
         let operation = self.end(token, node, Outcome::Answered)?;
         ensure!(
-            operation.request == Request::Write(command.payload),
+            operation.request == Request::Write(command.payload.clone()),
             "exactly once",
             "{token:?} gets the reply of another command"
         );
@@ -356,6 +358,24 @@ impl History {
         );
         self.answered = self.answered.max(position);
         Ok(())
+    }
+
+    /// A proposer has learned that the group skipped its command.
+    pub(super) fn skipped(&mut self, node: NodeId, token: Token) -> Check {
+        let skipped =
+            self.skip.and_then(|skip| self.commands(skip.slot).iter().find(|it| it.id == skip.command));
+        let skipped = skipped.map(|command| Request::Write(command.payload.clone()));
+        let operation = self.end(token, node, Outcome::Rejected)?;
+        ensure!(
+            skipped.as_ref() == Some(&operation.request),
+            "poison",
+            "{token:?} is reported as skipped, but was not"
+        );
+        Ok(())
+    }
+
+    pub(super) fn stale_read_answered(&mut self, node: NodeId, token: Token) -> Check {
+        self.end(token, node, Outcome::Answered).map(drop)
     }
 
     /// Records the answer to a read, from a machine that has applied the log up to `applied`.

@@ -103,7 +103,8 @@ pub trait Auditor {
     /// A short name, reported as the violated oracle.
     fn name(&self) -> &'static str;
 
-    /// Called once for each applied command, in log order. An error fails the run.
+    /// Called once for each applied command, in log order. An error fails the run. The calls end early if a
+    /// crash loses the replies to commands that a database already holds.
     fn applied(&mut self, command: &Bytes, reply: &Bytes) -> Result<(), String>;
 }
 

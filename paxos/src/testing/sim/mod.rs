@@ -1,9 +1,9 @@
 //! A deterministic cluster simulator.
 //!
-//! It runs the protocol core on a network that drops, duplicates, delays and reorders messages, with disks
-//! that lose unsynced writes, clocks that drift, and nodes that crash or pause. It checks the protocol's
-//! invariants after every write, message and applied slot. A seed always gives the same run. Time is virtual,
-//! so one CPU second simulates minutes.
+//! It runs the [same code as a node](crate::docs::testing#the-simulator) on a network that drops, duplicates,
+//! delays and reorders frames, with disks that lose unsynced writes, clocks that drift, jobs that finish late
+//! or never, and nodes that crash or pause. It checks the protocol's invariants after every write, message and
+//! applied run. A seed always gives the same run. Time is virtual, so one CPU second simulates minutes.
 //!
 //! ```
 //! use paxos::testing::sim::{Checking, Options, run};
@@ -20,8 +20,10 @@
 //! and have the same [digest](crate::StateMachine::digest), including replicas restored from a snapshot. The
 //! example `simulate_your_machine` does this for a small bank.
 //!
-//! Your machine must accept empty commands, which [`Fault::Oddities`] proposes. It may fail or panic on an
-//! entry that [`Fault::Alteration`] has corrupted: the node then halts, and the run continues.
+//! Your machine is called as a node calls it: with runs that end at different slots on each replica, and
+//! through its [reader](crate::StateMachine::reader) if it has one. It must accept empty commands, which
+//! [`Fault::Oddities`] proposes. It may fail or panic on an entry that [`Fault::Alteration`] has corrupted: the
+//! group then halts on that node, and the run continues.
 //!
 //! # Testing a state machine on disk
 //!
@@ -86,7 +88,10 @@
 //! | I14 | Log hashes are equal at equal slots. |
 //! | exactly once | A proposal completes exactly once, and takes effect at most once and never after a rejection. |
 //! | order | The proposals of one node take effect in order. |
-//! | quarantine | A node with an altered or rolled-back disk, and no other, is quarantined or halts. The group continues. |
+//! | quarantine | A replica with an altered log or state or a rolled-back disk, and no other, is quarantined or halts. The group continues. |
+//! | host | A snapshot holds the state at its slot. A restore waits for all readers. A database from another log is never read. |
+//! | poison | Replicas pause before a command that keeps failing, and all skip it. One that has applied it is quarantined. |
+//! | removal | A removed replica answers its open requests and leaves no data. |
 //! | wire | Every frame that a node encodes passes its peer's checks and is decoded. |
 //! | L1 | After a period without faults, every node answers writes and reads. |
 //! | L2 | At the end, all replicas have applied the same log. |
@@ -106,6 +111,7 @@ mod nemesis;
 mod on_disk;
 mod operator;
 mod oracle;
+mod paths;
 mod phases;
 mod plan;
 pub(in crate::testing) mod random;

@@ -89,6 +89,13 @@ pub(super) struct Plan {
     pub(super) chunk_damage_permille: u64,
     /// The number of snapshots that a node keeps per group.
     pub(super) keep_snapshots: usize,
+    /// The mean time until a job applies commands or runs queries.
+    pub(super) job_mean: u64,
+    /// The share of jobs that never finish.
+    pub(super) hang_permille: u64,
+    pub(super) max_unapplied_bytes: usize,
+    pub(super) small_snapshot_bytes: u64,
+    pub(super) are_digests_stable: bool,
 }
 
 impl Plan {
@@ -166,6 +173,11 @@ impl Plan {
             snapshot_failure_permille,
             chunk_damage_permille,
             keep_snapshots: random.pick(&[1, 2]),
+            job_mean: random.pick(&[100, 100, 2 * MS, 30 * MS]),
+            hang_permille: random.pick(&[0, 0, 0, 5]),
+            max_unapplied_bytes: random.pick(&[0, 500, 64 << 20]),
+            small_snapshot_bytes: random.pick(&[0, 64 << 20]),
+            are_digests_stable: random.chance(700),
         };
         // Drawn last, so that the run is identical with and without this fault until it is injected at the
         // end.

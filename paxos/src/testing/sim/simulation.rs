@@ -6,7 +6,7 @@ use super::{
     erased::AnyWorkload,
     faults::MS,
     nemesis::Nemesis,
-    operator::Operator,
+    operator::{Operator, changes},
     oracle::{Check, ensure},
     plan::{Options, Plan},
     random::Random,
@@ -89,11 +89,11 @@ impl<'w> Simulation<'w> {
             Notice::Ended { token, reply, leader } => {
                 clients.ended(&mut cluster.world, token, reply.as_ref(), leader);
             }
-            Notice::Transferred { node, token, result } => {
-                operator.transfers.ended(cluster, node, token, result)?;
+            Notice::Transferred { node, group, token, result } => {
+                operator.transfers.ended(cluster, (node, group), token, result)?;
             }
-            Notice::ChangeEnded { node, token, result } => {
-                operator.changes.ended(cluster, node, token, result)?;
+            Notice::ChangeEnded { node, group, result } => {
+                changes::ended(cluster, (node, group), result)?;
             }
             Notice::MembershipChosen { group, before, after } => {
                 operator.membership_chosen(cluster, group, &before, &after);

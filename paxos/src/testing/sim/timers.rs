@@ -31,6 +31,14 @@ impl<E> Timers<E> {
         self.due
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
+        self.events.values()
+    }
+
+    pub(super) fn into_events(self) -> impl Iterator<Item = E> {
+        self.events.into_values()
+    }
+
     pub(super) fn pop(&mut self) -> Option<E> {
         let (_, event) = self.events.pop_first()?;
         self.due = self.events.first_key_value().map_or(NEVER, |((at, _), _)| *at);

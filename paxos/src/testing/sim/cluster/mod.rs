@@ -12,24 +12,28 @@ use bytes::Bytes;
 use self::{
     group::Group,
     network::{Network, Packet},
-    node::{Process, Sent, Then},
+    node::{Caller, Item, Process, Sent, Then},
 };
 pub(super) use self::{
     group::group_id,
-    node::Node,
+    node::{Instance, Node, Startup},
     world::{Exposure, Notice, World, index_of},
 };
 use super::{
-    coverage::{Event, MachineEvent},
-    faults::{Fault, MS},
+    coverage::Event,
+    faults::{Fault, MS, SECOND},
     history::{Operation, Outcome, Request},
-    oracle::{Check, Violation, ensure},
+    oracle::{Check, ensure},
     timers::NEVER,
 };
 use crate::{
-    core::{Input, Token},
-    types::{Member, Membership, NodeId},
+    core::Token,
+    host::{self, Read},
+    types::{Member, Membership, NodeId, Slot, Time},
 };
+
+/// A timeout that no run reaches.
+pub(super) const NO_TIMEOUT: u64 = 3_600 * SECOND;
 
 pub(super) struct Cluster<'w> {
     pub(super) world: World<'w>,
@@ -107,6 +111,16 @@ impl<'w> Cluster<'w> {
         Ok(())
     }
 
+    /// Stops a group on a node, and begins to delete its data.
+    pub(super) fn remove_group(&mut self, node: usize, group: usize) -> Check {
+        self.nodes[node].remove_group(&mut self.world, &mut self.groups, group)
+    }
+
+    /// Starts a removed group on a node again, without a membership.
+    pub(super) fn join_group(&mut self, node: usize, group: usize) -> Check {
+        self.nodes[node].join_group(&mut self.world, &mut self.groups, group)
+    }
+
     pub(super) fn resume(&mut self, node: usize) {
         if let Some(process) = &mut self.nodes[node].process {
             process.resume(&mut self.world);
@@ -118,26 +132,42 @@ impl<'w> Cluster<'w> {
         if from != to && self.world.has(Fault::Hangup) && self.world.random.chance(700) {
             let at = self.world.within(5 * MS);
             for group in 0..self.groups.len() {
-                self.input_at(at, to, group, Input::Disconnected(self.nodes[from].id()));
+                self.notify_at(at, to, group, host::Event::Disconnected(self.nodes[from].id()));
             }
         }
     }
 
-    /// Puts an input into a node's inbox, if the node is running.
-    pub(super) fn input(&mut self, node: usize, group: usize, input: Input) {
+    /// Passes an event to a group's host, if it is running.
+    pub(super) fn notify(&mut self, node: usize, group: usize, event: host::Event) {
+        self.push(node, group, Item::Event(event));
+    }
+
+    /// Like [`notify`](Self::notify), at a later time, unless the host ends before then.
+    pub(super) fn notify_at(&mut self, at: u64, node: usize, group: usize, event: host::Event) {
         if let Some(process) = &mut self.nodes[node].process {
-            process.input(&mut self.world, group, input);
+            process.push_at(at, group, event);
         }
     }
 
-    /// Like [`input`](Self::input), at a later time, unless the node crashes before then.
-    pub(super) fn input_at(&mut self, at: u64, node: usize, group: usize, input: Input) {
+    fn push(&mut self, node: usize, group: usize, item: Item) {
         if let Some(process) = &mut self.nodes[node].process {
-            process.input_at(at, group, input);
+            process.push(&mut self.world, group, item);
         }
     }
 
-    pub(super) const fn new_token(&mut self) -> Token {
+    /// Makes a request that is neither a read nor a write. It is lost if the host is not running.
+    pub(super) fn administer(&mut self, node: usize, group: usize, request: host::Request) -> Token {
+        let token = self.new_token();
+        self.push(node, group, Item::Request(Caller::new(token, None), request));
+        token
+    }
+
+    /// The reading of a node's clock after this many microseconds.
+    pub(super) fn deadline(&self, node: usize, timeout: u64) -> Time {
+        self.nodes[node].hardware.clock.read(self.world.now + timeout)
+    }
+
+    const fn new_token(&mut self) -> Token {
         self.last_token += 1;
         Token(self.last_token)
     }
@@ -166,32 +196,48 @@ impl<'w> Cluster<'w> {
         self.request(node, group, Request::Write(command))
     }
 
-    /// Starts an operation at a node. Returns `None` if the node is down.
+    /// Starts an operation that almost never times out. Returns `None` if the host is not running.
     pub(super) fn request(&mut self, node: usize, group: usize, request: Request) -> Option<Token> {
-        let (_, incarnation) = self.nodes[node].instance(group)?.started_in;
-        let token = self.new_token();
-        let input = match &request {
-            Request::Write(command) => Input::Propose { token, command: command.clone() },
-            Request::Read if self.world.plan.config.lease.is_some() && self.world.random.chance(600) => {
-                Input::ReadByLease { token }
-            }
-            Request::Read => Input::Read { token },
-        };
-        self.groups[group].history.begin(token, self.nodes[node].id(), incarnation, request);
-        self.input(node, group, input);
-        if self.world.has(Fault::Oddities) && self.world.random.chance(30) {
-            let at = self.world.after_about(20 * MS);
-            self.input_at(at, node, group, Input::Cancel { token });
-        }
-        Some(token)
+        self.request_within(NO_TIMEOUT, node, group, request)
     }
 
-    /// Cancels an operation, if it is pending.
-    pub(super) fn cancel(&mut self, token: Token) {
-        let group = self.groups.iter().position(|group| group.history.is_open(token));
-        if let Some((group, operation)) = group.zip(self.operation(token)) {
-            self.input(index_of(operation.node), group, Input::Cancel { token });
-        }
+    /// Starts an operation that is cancelled after `timeout`. Returns `None` if the host is not running.
+    pub(super) fn request_within(
+        &mut self,
+        timeout: u64,
+        node: usize,
+        group: usize,
+        request: Request,
+    ) -> Option<Token> {
+        let incarnation = self.nodes[node].instance(group)?.incarnation();
+        let (token, world) = (self.new_token(), &mut self.world);
+        let gives_up = world.has(Fault::Oddities) && world.random.chance(30);
+        let timeout = if gives_up { world.random.exponential(20 * MS) } else { timeout };
+        let leaves_after = (gives_up && world.random.chance(500)).then(|| world.random.below(3));
+        let deadline = self.deadline(node, timeout);
+        let world = &mut self.world;
+        let asked = match &request {
+            Request::Write(command) => host::Request::Propose {
+                command: command.clone(),
+                deadline: (timeout < NO_TIMEOUT).then_some(deadline),
+            },
+            Request::Read => {
+                let by_lease = world.plan.config.lease.is_some() && world.random.chance(600);
+                let read = if by_lease { Read::Lease } else { Read::Linearizable };
+                host::Request::Read { read, query: node::draw_query(world), deadline }
+            }
+            Request::StaleRead => {
+                let at_least = world.random.pick(&[Slot::ZERO, self.groups[group].oracle.chosen()]);
+                host::Request::Read {
+                    read: Read::Stale { at_least },
+                    query: node::draw_query(world),
+                    deadline,
+                }
+            }
+        };
+        self.groups[group].history.begin(token, self.nodes[node].id(), incarnation, request);
+        self.push(node, group, Item::Request(Caller::new(token, leaves_after), asked));
+        Some(token)
     }
 
     pub(super) fn operation(&self, token: Token) -> Option<&Operation> {
@@ -227,10 +273,8 @@ impl<'w> Cluster<'w> {
         for sent in self.nodes[node].process.as_mut().map(Process::take_sent).unwrap_or_default() {
             self.transmit(node, sent)?;
         }
-        match stepped {
-            Ok(Then::Nothing) => {}
-            Ok(Then::Connect) => self.connect(node),
-            Err(violation) => return self.halt_if_provoked(node, violation),
+        if stepped? == Then::Connect {
+            self.connect(node);
         }
         Ok(())
     }
@@ -260,7 +304,7 @@ impl<'w> Cluster<'w> {
         if is_refused {
             world.coverage.record(Event::Refused);
             world.coverage.record_if(!is_known, Event::UnknownPeer);
-            self.input_at(self.world.now + 1, from, group, Input::SendRefused(receiver));
+            self.notify_at(self.world.now + 1, from, group, host::Event::Refused(receiver));
         }
         Ok(())
     }
@@ -275,19 +319,5 @@ impl<'w> Cluster<'w> {
         if let Some(process) = &mut self.nodes[node].process {
             process.connect(&mut self.world, reachable);
         }
-    }
-
-    /// A state machine may fail or panic on a command that the simulator has altered, and on any state that
-    /// results from it. That is not the machine's fault: the node stops, as a halted node does in production,
-    /// and the run continues. Every other violation is passed on.
-    fn halt_if_provoked(&mut self, node: usize, violation: Violation) -> Check {
-        // Panics of the protocol core unwind past this point, so a `machine` or `panic` violation here always
-        // comes from the state machine.
-        if !self.world.is_altered(self.nodes[node].id()) || !matches!(violation.oracle, "machine" | "panic") {
-            return Err(violation);
-        }
-        self.world.trace(|| format!("-- n{} halts on its altered log: {}", node + 1, violation.detail));
-        self.world.coverage.record_machine(MachineEvent::HaltedOnAlteredEntry);
-        self.crash(node)
     }
 }

@@ -58,6 +58,14 @@ impl Network {
         self.link(from, to).cuts += 1;
     }
 
+    /// Cuts all links to and from a node.
+    pub(crate) fn isolate(&mut self, node: usize) {
+        for peer in 0..self.nodes {
+            self.cut(node, peer);
+            self.cut(peer, node);
+        }
+    }
+
     pub(crate) fn heal(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
         link.cuts = link.cuts.saturating_sub(1);

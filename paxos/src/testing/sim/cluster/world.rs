@@ -40,13 +40,14 @@ pub(crate) enum Notice {
     },
     Transferred {
         node: usize,
+        group: usize,
         token: Token,
         result: Result<NodeId, TransferRejection>,
     },
     /// A membership change has ended, with an unknown outcome if `result` is `None`.
     ChangeEnded {
         node: usize,
-        token: Token,
+        group: usize,
         result: Option<Result<Membership, ChangeRejection>>,
     },
     MembershipChosen {
@@ -80,6 +81,10 @@ pub(crate) enum Exposure {
         group: usize,
         sender: usize,
         receiver: usize,
+    },
+    /// A slow query runs under a lease.
+    LeaseRead {
+        node: usize,
     },
     Checkpoint {
         node: usize,

@@ -5,7 +5,7 @@ use std::{format, vec::Vec};
 use super::tolerance::{can_lose_disk, can_spare_record, can_spare_state, damage_stays_repairable};
 use crate::{
     testing::sim::{
-        cluster::{Cluster, group_id},
+        cluster::{Cluster, Startup, group_id},
         coverage::{Event, MachineEvent},
         faults::Fault,
         oracle::Violation,
@@ -66,7 +66,7 @@ pub(super) fn lose_snapshots(cluster: &mut Cluster<'_>, victim: usize) {
         cluster.world.trace(|| format!("-- n{} loses its snapshots of group {}", victim + 1, group + 1));
         cluster.world.coverage.record(Event::SnapshotsLost);
         let hardware = &mut cluster.nodes[victim].hardware;
-        hardware.files[group].lose_above(Slot::ZERO);
+        hardware.files[group].lock().lose_above(Slot::ZERO);
         cluster.groups[group].oracle.lost_snapshots(hardware.acceptor(), Slot::ZERO);
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn damage_databases(cluster: &mut Cluster<'_>, victim: usize) {
             continue;
         };
         database.current = replacement;
-        hardware.files[group].set_checkpoint_usable(false);
+        hardware.files[group].lock().set_checkpoint_usable(false);
         cluster.groups[group].oracle.lost_snapshots(hardware.acceptor(), Slot::ZERO);
         world.coverage.record_machine(event);
         world.trace(|| format!("-- n{}{}: {}", victim + 1, world.tag(group), event.name()));
@@ -113,9 +113,10 @@ pub(super) fn lose_disk(cluster: &mut Cluster<'_>, victim: usize) -> Result<bool
     if !world.plan.config.snapshots || world.random.chance(400) {
         hardware.create_databases(world.workload);
     }
-    hardware.joins = world.random.chance(400);
+    let joins = world.random.chance(400);
+    hardware.startup.fill(if joins { Startup::Join } else { Startup::Add });
     world.coverage.record(Event::DiskLost);
     world.coverage.record_if(has_damage, Event::DiskLostBesideDamage);
-    world.coverage.record_if(hardware.joins, Event::DiskLostAndJoined);
+    world.coverage.record_if(joins, Event::DiskLostAndJoined);
     Ok(true)
 }

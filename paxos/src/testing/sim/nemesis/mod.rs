@@ -10,7 +10,8 @@ use super::{
     cluster::{Cluster, Exposure, Node, World},
     coverage::Event,
     faults::{Fault, MS, SECOND},
-    operator::Operator,
+    history::Request,
+    operator::{Operator, changes, transfers},
     oracle::Check,
     timers::Timers,
 };
@@ -104,6 +105,9 @@ impl Nemesis {
         for node in 0..cluster.nodes.len() {
             let hardware = &mut cluster.nodes[node].hardware;
             (hardware.is_disk_slow, hardware.is_disk_full) = (false, false);
+            if cluster.nodes[node].needs_restart() {
+                cluster.crash(node)?;
+            }
             cluster.resume(node);
             cluster.start(node)?;
         }
@@ -112,6 +116,12 @@ impl Nemesis {
 
     /// Sometimes strikes at a delicate moment, outside the regular schedule.
     pub(super) fn exploit(&mut self, cluster: &mut Cluster<'_>, exposure: Exposure) {
+        if let Exposure::SnapshotTransfer { group, receiver, .. } = exposure
+            && cluster.world.has(Fault::SlowInstall)
+            && cluster.world.random.chance(500)
+        {
+            cluster.request_within(SECOND, receiver, group, Request::StaleRead);
+        }
         let world = &mut cluster.world;
         let mut crash_during = |world: &mut World<'_>, node: usize, duration: u64, permille| {
             if cluster.nodes[node].hardware.has_databases() && world.goes_wrong(permille) {
@@ -130,6 +140,7 @@ impl Nemesis {
                 let step = victim.map_or(Step::StrikeLeader(group), |node| Step::Strike(Fault::Crash, node));
                 self.steps.push(world.within(2 * MS), step);
             }
+            Exposure::LeaseRead { node } => self.steps.push(world.now, Step::Strike(Fault::Isolation, node)),
             Exposure::Checkpoint { node, duration } => crash_during(world, node, duration, 200),
             Exposure::Restore { node, duration } if !world.is_calm => {
                 crash_during(world, node, duration, 600);
@@ -146,7 +157,7 @@ impl Nemesis {
         self.steps.due()
     }
 
-    pub(super) fn step(&mut self, cluster: &mut Cluster<'_>, operator: &mut Operator) -> Check {
+    pub(super) fn step(&mut self, cluster: &mut Cluster<'_>, operator: &Operator) -> Check {
         let Some(step) = self.steps.pop() else { return Ok(()) };
         cluster.world.trace(|| format!("-- {step:?}"));
         match step {
@@ -176,14 +187,15 @@ impl Nemesis {
         Ok(())
     }
 
-    fn next_fault(&mut self, cluster: &mut Cluster<'_>, operator: &mut Operator) -> Check {
+    fn next_fault(&mut self, cluster: &mut Cluster<'_>, operator: &Operator) -> Check {
         self.steps.push(cluster.world.after_about(cluster.world.plan.fault_gap_mean), Step::Next);
         if cluster.world.random.chance(200) {
             let absent = cluster.any_node();
             self.strike(cluster, operator, Fault::Absence, absent)?;
         }
         let (group, any_node) = (cluster.any_group(), cluster.any_node());
-        let fault = cluster.world.random.pick(STRIKES);
+        let tests_lease = cluster.world.plan.config.lease.is_some() && cluster.world.random.chance(100);
+        let fault = if tests_lease { Fault::LateAnswers } else { cluster.world.random.pick(STRIKES) };
         let leader = match fault {
             // These faults target a leader, which is replaced while it still believes that it leads.
             Fault::Isolation | Fault::LateAnswers | Fault::Gap => {
@@ -197,7 +209,7 @@ impl Nemesis {
     fn strike(
         &mut self,
         cluster: &mut Cluster<'_>,
-        operator: &mut Operator,
+        operator: &Operator,
         fault: Fault,
         victim: usize,
     ) -> Check {
@@ -232,8 +244,8 @@ impl Nemesis {
             Fault::Damage => return self.damage(cluster, victim),
             Fault::LateAnswers => self.answer_late(cluster, victim),
             Fault::Gap => self.leave_gap(cluster, victim),
-            Fault::Transfer => operator.transfers.request_any(cluster, victim),
-            Fault::Reconfiguration if operator.reconfigures => operator.changes.request_any(cluster),
+            Fault::Transfer => transfers::request_any(cluster, victim),
+            Fault::Reconfiguration if operator.reconfigures => changes::request_any(cluster),
             Fault::LostDisk if !operator.reconfigures => return self.lose_disk(cluster, victim),
             Fault::Reconfiguration | Fault::LostDisk => {}
             Fault::Succession => {
@@ -383,7 +395,7 @@ impl Nemesis {
         if cluster.nodes[victim].is_running() && cluster.world.random.chance(500) {
             self.crash_for_a_while(cluster, victim)?;
         }
-        if cluster.world.has(Fault::LostDisk) && cluster.world.random.chance(700) {
+        if cluster.world.random.chance(400) {
             disks::lose_snapshots(cluster, victim);
         }
         disks::damage_log(cluster, victim);

@@ -27,7 +27,7 @@ pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usiz
                 let disk = node.durable(group);
                 let covered = slot <= disk.trimmed && node.hardware.files[group].covered() >= disk.trimmed;
                 let held = covered || disk.entries.contains_key(&slot);
-                !disk.damaged.contains(&slot) && (held || is_later)
+                !disk.damaged.contains(&slot) && (held || (is_later && slot > disk.trimmed))
             })
     };
     oracle.membership().is_quorum(is_intact)

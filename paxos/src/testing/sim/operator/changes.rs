@@ -1,105 +1,91 @@
 //! Membership changes.
 
-use std::{collections::BTreeMap, format, string::String, vec, vec::Vec};
+use std::{format, string::String, vec, vec::Vec};
 
 use crate::{
-    core::{Input, Token},
+    host::Request,
     testing::sim::{
         cluster::{Cluster, Node, index_of},
         coverage::Event,
-        oracle::{Check, Violation, ensure},
+        oracle::{Check, ensure},
     },
     types::{Change, ChangeRejection, Membership, NodeId, Role},
 };
 
-/// The pending membership changes, each with the node that received the request and its group.
-#[derive(Default)]
-pub(crate) struct Changes(BTreeMap<Token, (usize, usize)>);
+/// Requests one or two random changes in a random group, usually at its leader.
+pub(crate) fn request_any(cluster: &mut Cluster<'_>) {
+    let (group, node) = (cluster.any_group(), cluster.any_node());
+    let node = cluster.leader(group).filter(|_| cluster.world.random.chance(800)).unwrap_or(node);
+    for _ in 0..cluster.world.random.pick(&[1, 1, 1, 2]) {
+        request_at(cluster, node, group);
+    }
+}
 
-impl Changes {
-    /// Requests one or two random changes in a random group, usually at its leader.
-    pub(crate) fn request_any(&mut self, cluster: &mut Cluster<'_>) {
-        let (group, node) = (cluster.any_group(), cluster.any_node());
-        let node = cluster.leader(group).filter(|_| cluster.world.random.chance(800)).unwrap_or(node);
-        for _ in 0..cluster.world.random.pick(&[1, 1, 1, 2]) {
-            self.request_at(cluster, node, group);
+pub(super) fn request_at(cluster: &mut Cluster<'_>, node: usize, group: usize) {
+    let present = cluster.membership(group).clone();
+    let (changes, force) = draw_changes(cluster, &present);
+    // Force may leave only voters without the state, and the one peer that they learn from may be damaged.
+    let force = force && !cluster.has_damage(group);
+    let expected = present.version + u64::from(cluster.world.random.chance(50));
+    request(cluster, (node, group), expected, changes, force);
+}
+
+/// Asks the leader, without force, to promote the learner or to replace itself with it.
+pub(super) fn promote(cluster: &mut Cluster<'_>, group: usize, learner: NodeId) {
+    let Some(leader) = cluster.leader(group) else { return };
+    let change = if cluster.world.random.chance(500) {
+        Change::Promote { node: learner }
+    } else {
+        Change::Replace { node: cluster.nodes[leader].id(), by: learner, address: String::new() }
+    };
+    let version = cluster.membership(group).version;
+    request(cluster, (leader, group), version, vec![change], false);
+}
+
+pub(crate) fn request(
+    cluster: &mut Cluster<'_>,
+    (node, group): (usize, usize),
+    expected: u64,
+    changes: Vec<Change>,
+    force: bool,
+) {
+    if changes.is_empty() {
+        return;
+    }
+    if force {
+        cluster.groups[group].promotions.note_forced(expected);
+    }
+    let deadline = cluster.deadline(node, cluster.world.plan.client_timeout);
+    cluster.administer(node, group, Request::ChangeMembership { expected, changes, force, deadline });
+}
+
+/// Checks the result of a change, which is `None` if its outcome is unknown.
+pub(crate) fn ended(
+    cluster: &mut Cluster<'_>,
+    (node, group): (usize, usize),
+    result: Option<Result<Membership, ChangeRejection>>,
+) -> Check {
+    let id = cluster.nodes[node].id();
+    cluster.world.coverage.record(match result {
+        None => Event::ChangeUnknown,
+        Some(Ok(membership)) => {
+            ensure!(
+                cluster.groups[group].oracle.memberships().any(|(_, chosen)| *chosen == membership),
+                "membership",
+                "{id} answers with a membership that was never chosen: {membership:?}"
+            );
+            Event::ChangeAnswered
         }
-    }
-
-    pub(super) fn request_at(&mut self, cluster: &mut Cluster<'_>, node: usize, group: usize) {
-        let present = cluster.membership(group).clone();
-        let (changes, force) = draw_changes(cluster, &present);
-        let expected = present.version + u64::from(cluster.world.random.chance(50));
-        self.request(cluster, (node, group), expected, changes, force);
-    }
-
-    /// Asks the leader, without force, to promote the learner or to replace itself with it.
-    pub(super) fn promote(&mut self, cluster: &mut Cluster<'_>, group: usize, learner: NodeId) {
-        let Some(leader) = cluster.leader(group) else { return };
-        let change = if cluster.world.random.chance(500) {
-            Change::Promote { node: learner }
-        } else {
-            Change::Replace { node: cluster.nodes[leader].id(), by: learner, address: String::new() }
-        };
-        let version = cluster.membership(group).version;
-        self.request(cluster, (leader, group), version, vec![change], false);
-    }
-
-    fn request(
-        &mut self,
-        cluster: &mut Cluster<'_>,
-        (node, group): (usize, usize),
-        expected: u64,
-        changes: Vec<Change>,
-        force: bool,
-    ) {
-        let token = cluster.new_token();
-        if !cluster.nodes[node].is_running() || changes.is_empty() {
-            return;
+        Some(Err(ChangeRejection::VersionMismatch { .. })) => Event::ChangeOfOldVersion,
+        Some(Err(ChangeRejection::UnderWay)) => Event::ChangeWhileAnother,
+        Some(Err(ChangeRejection::NotReady)) => Event::ChangeAtNewLeader,
+        Some(Err(ChangeRejection::NoLeader)) => Event::ChangeWithoutLeader,
+        Some(Err(ChangeRejection::Unreachable { .. } | ChangeRejection::Behind { .. })) => {
+            Event::ChangeNotReady
         }
-        self.0.insert(token, (node, group));
-        if force {
-            cluster.groups[group].promotions.note_forced(expected);
-        }
-        cluster.input(node, group, Input::ChangeMembership { token, expected, changes, force });
-        let timeout = cluster.world.now + cluster.world.plan.client_timeout;
-        cluster.input_at(timeout, node, group, Input::Cancel { token });
-    }
-
-    /// Checks the result of a change, which is `None` if its outcome is unknown.
-    pub(crate) fn ended(
-        &mut self,
-        cluster: &mut Cluster<'_>,
-        node: usize,
-        token: Token,
-        result: Option<Result<Membership, ChangeRejection>>,
-    ) -> Check {
-        let id = cluster.nodes[node].id();
-        let Some((_, group)) = self.0.remove(&token).filter(|(asked, _)| *asked == node) else {
-            let detail = format!("{id} completes change {token:?}, which is not pending there");
-            return Err(Violation::new("exactly once", detail));
-        };
-        cluster.world.coverage.record(match result {
-            None => Event::ChangeUnknown,
-            Some(Ok(membership)) => {
-                ensure!(
-                    cluster.groups[group].oracle.memberships().any(|(_, chosen)| *chosen == membership),
-                    "membership",
-                    "{id} answers with a membership that was never chosen: {membership:?}"
-                );
-                Event::ChangeAnswered
-            }
-            Some(Err(ChangeRejection::VersionMismatch { .. })) => Event::ChangeOfOldVersion,
-            Some(Err(ChangeRejection::UnderWay)) => Event::ChangeWhileAnother,
-            Some(Err(ChangeRejection::NotReady)) => Event::ChangeAtNewLeader,
-            Some(Err(ChangeRejection::NoLeader)) => Event::ChangeWithoutLeader,
-            Some(Err(ChangeRejection::Unreachable { .. } | ChangeRejection::Behind { .. })) => {
-                Event::ChangeNotReady
-            }
-            Some(Err(_)) => Event::ChangeInvalid,
-        });
-        Ok(())
-    }
+        Some(Err(_)) => Event::ChangeInvalid,
+    });
+    Ok(())
 }
 
 /// Moves the nodes whose new addresses were chosen, and records what else has changed.
@@ -140,7 +126,7 @@ fn draw_changes(cluster: &mut Cluster<'_>, present: &Membership) -> (Vec<Change>
     if let Some(learner) = learner.filter(|_| random.chance(300)) {
         return (vec![Change::Promote { node: learner.node }], force);
     }
-    let change = match random.below(10) {
+    let change = match random.below(11) {
         0 | 1 => Change::AddLearner { node: other, address: address_of(cluster, other) },
         2 | 3 => match present.member(node).map(|member| member.role) {
             None => Change::AddLearner { node, address: address_of(cluster, node) },
@@ -152,11 +138,11 @@ fn draw_changes(cluster: &mut Cluster<'_>, present: &Membership) -> (Vec<Change>
         // Nodes move only if there is one group, since groups that disagree on an address would be an
         // operator error. They also need a third voter, from which the other two can learn each other's
         // addresses.
-        6 if cluster.groups.len() == 1 && present.voters().count() > 2 => {
+        6 | 7 if cluster.groups.len() == 1 && present.voters().count() > 2 => {
             Change::SetAddress { node, address: format!("{node}, place {}", cluster.unique()) }
         }
         6 => Change::SetAddress { node, address: address_of(cluster, node) },
-        7 => Change::SetPriority { node, priority: random.below(3) as u8 },
+        7 | 8 => Change::SetPriority { node, priority: random.below(3) as u8 },
         _ => return (draw_other_voters(cluster, present, &all), true),
     };
     (vec![change], force)

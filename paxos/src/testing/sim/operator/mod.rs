@@ -1,26 +1,36 @@
-//! The simulated operator, who changes memberships and transfers leadership, often at the worst moment.
+//! The simulated operator, who changes memberships, transfers leadership and does routine chores, often at
+//! the worst moment.
 
-mod changes;
-mod transfers;
+pub(super) mod changes;
+pub(super) mod transfers;
 
-use self::{changes::Changes, transfers::Transfers};
+use self::transfers::Transfers;
 use super::{
-    cluster::{Cluster, World},
-    faults::MS,
+    cluster::{Cluster, Node, World},
+    faults::{MS, SECOND},
     timers::Timers,
 };
-use crate::types::{Membership, NodeId, Role};
+use crate::{
+    host::{Event, Request},
+    types::{Membership, NodeId, Role},
+};
 
 enum Timer {
     /// Tries to give a new learner a vote without waiting for it.
-    Promote { group: usize, learner: NodeId },
+    Promote {
+        group: usize,
+        learner: NodeId,
+    },
     /// Requests a membership change at this node.
-    Change { node: usize, group: usize },
+    Change {
+        node: usize,
+        group: usize,
+    },
+    Chore,
 }
 
 #[derive(Default)]
 pub(super) struct Operator {
-    pub(super) changes: Changes,
     pub(super) transfers: Transfers,
     /// A storm either changes memberships (`true`) or destroys disks. Doing both could leave a group without
     /// a quorum.
@@ -34,13 +44,25 @@ impl Operator {
     }
 
     pub(super) fn step(&mut self, cluster: &mut Cluster<'_>) {
-        match self.timers.pop().filter(|_| self.reconfigures) {
-            Some(Timer::Promote { group, learner }) if !cluster.world.is_calm => {
-                self.changes.promote(cluster, group, learner);
+        let is_calm = cluster.world.is_calm;
+        match self.timers.pop() {
+            Some(Timer::Promote { group, learner }) if self.reconfigures && !is_calm => {
+                changes::promote(cluster, group, learner);
             }
-            Some(Timer::Change { node, group }) => self.changes.request_at(cluster, node, group),
+            Some(Timer::Change { node, group }) if self.reconfigures => {
+                changes::request_at(cluster, node, group);
+            }
+            Some(Timer::Chore) if !is_calm => {
+                do_chore(cluster);
+                self.schedule_chore(&mut cluster.world);
+            }
             _ => {}
         }
+    }
+
+    /// Chores continue until the next calm period.
+    pub(super) fn schedule_chore(&mut self, world: &mut World<'_>) {
+        self.timers.push(world.after_about(SECOND), Timer::Chore);
     }
 
     /// Sometimes requests a membership change before a new leader has settled its inherited slots.
@@ -70,6 +92,25 @@ impl Operator {
                     self.timers.push(at, Timer::Promote { group, learner: member.node });
                 }
             }
+        }
+    }
+}
+
+/// Makes one of the administrative calls that must be harmless at any time.
+fn do_chore(cluster: &mut Cluster<'_>) {
+    let (node, group) = (cluster.any_node(), cluster.any_group());
+    match cluster.world.random.below(4) {
+        0 => _ = cluster.administer(node, group, Request::SaveSnapshot),
+        1 => cluster.notify(node, group, Event::CompareDigests),
+        2 => {
+            let end = MS + cluster.world.after_about(SECOND);
+            cluster.notify(node, group, Event::PauseTrimming(true));
+            cluster.notify_at(end, node, group, Event::PauseTrimming(false));
+        }
+        _ => {
+            let waiting = cluster.nodes.iter().filter(|_| cluster.world.random.chance(300));
+            let waiting = waiting.map(Node::id).collect();
+            cluster.notify(cluster.leader(group).unwrap_or(node), group, Event::NotifyPromptly(waiting));
         }
     }
 }

@@ -63,6 +63,11 @@ impl Oracle {
         Ok(())
     }
 
+    /// The acceptor has removed its replica, and is no longer bound by its claims.
+    pub(in super::super) fn forget(&mut self, acceptor: Acceptor) {
+        self.claims.remove(&acceptor);
+    }
+
     /// Records that a stopped node lost its snapshots above `newest`.
     pub(in super::super) fn lost_snapshots(&mut self, acceptor: Acceptor, newest: Slot) {
         let claims = self.claims.entry(acceptor).or_default();

@@ -5,17 +5,17 @@
 
 use std::{format, vec::Vec};
 
-use super::calm::{align, all_admitted, probe};
+use super::{
+    calm::align,
+    recovery::{becomes_healthy, dispensable_node, others_continue, wipe},
+};
 use crate::{
     testing::sim::{
-        cluster::{Cluster, Node, group_id},
+        cluster::{Cluster, group_id},
         coverage::Event,
         disk::DiskState,
-        faults::{Fault, MS},
-        history::Outcome,
-        nemesis::can_lose_disk,
-        oracle::{Check, Violation, ensure},
-        simulation::{Simulation, TIMEOUT_STEPS},
+        oracle::{Check, ensure},
+        simulation::Simulation,
     },
     types::{EntryKind, Quarantine, Slot},
 };
@@ -24,12 +24,7 @@ use crate::{
 pub(super) fn tamper(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
     let group = cluster.any_group();
-    let victims: Vec<usize> =
-        (0..cluster.nodes.len()).filter(|node| may_be_altered(cluster, *node, group)).collect();
-    if victims.is_empty() || !cluster.world.has(Fault::Alteration) {
-        return Ok(());
-    }
-    let victim = cluster.world.random.pick(&victims);
+    let Some(victim) = dispensable_node(cluster, group) else { return Ok(()) };
     let id = cluster.nodes[victim].id();
     let is_entry = cluster.world.random.chance(500);
     if is_entry {
@@ -41,42 +36,27 @@ pub(super) fn tamper(sim: &mut Simulation<'_>) -> Check {
         // The attempt may have restarted the node.
         return align(sim);
     }
-    // No other fault is injected during an alteration, so a victim that is down has halted.
-    sim.run_until(|cluster| {
-        cluster.nodes[victim].status(group).is_none_or(|status| status.quarantine.is_some())
-    })?;
-    let cluster = &mut sim.cluster;
-    match cluster.nodes[victim].status(group).map(|status| status.quarantine) {
-        None => {}
-        Some(Some(Quarantine::Diverged { .. })) => cluster.world.coverage.record(Event::DivergedQuarantined),
-        Some(Some(Quarantine::RolledBack { .. })) => {
-            cluster.world.coverage.record(Event::RolledBackQuarantined);
-        }
-        Some(None) => {
-            ensure!(
-                is_entry && matches_its_leader(cluster, victim, group),
-                "quarantine",
-                "{id} has diverged from its group, but is not quarantined"
-            );
-            // A peer's snapshot replaced the altered entry before any hashes were compared.
-            cluster.world.altered.remove(&id);
-            return align(sim);
-        }
+    sim.run_until(|cluster| cluster.nodes[victim].instance(group).is_none())?;
+    if sim.cluster.nodes[victim].instance(group).is_some() {
+        ensure!(
+            is_entry && matches_its_leader(&sim.cluster, victim, group),
+            "quarantine",
+            "{id} has diverged from its group, but is not quarantined"
+        );
+        // A peer's snapshot replaced the altered entry before any hashes were compared.
+        sim.cluster.world.altered.remove(&id);
+        return align(sim);
     }
-    only_victim_is_quarantined(cluster, victim, group)?;
-    others_make_progress(sim, victim, group)?;
-    rejoin_empty(sim, victim)
-}
-
-/// Whether the node is running, every group can survive the loss of its disk, and this group has a running
-/// quorum without it.
-fn may_be_altered(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
-    let node = &cluster.nodes[victim];
-    let is_running = |id| cluster.node(id).is_some_and(Node::is_running);
-    node.is_running()
-        && node.hardware.store.is_none()
-        && cluster.membership(group).is_quorum(|voter| voter.node != node.id() && is_running(voter.node))
-        && (0..cluster.groups.len()).all(|group| can_lose_disk(cluster, victim, group))
+    others_continue(sim, victim, group)?;
+    let cluster = &mut sim.cluster;
+    match cluster.nodes[victim].quarantine(group) {
+        Some(Quarantine::Diverged { .. }) => cluster.world.coverage.record(Event::DivergedQuarantined),
+        Some(Quarantine::RolledBack { .. }) => cluster.world.coverage.record(Event::RolledBackQuarantined),
+        // Its machine has failed on the altered entry.
+        None => {}
+    }
+    wipe(cluster, victim)?;
+    becomes_healthy(sim)
 }
 
 /// Alters a random entry that the node will replay, if there is one.
@@ -93,6 +73,8 @@ fn alter_an_entry(cluster: &mut Cluster<'_>, victim: usize, group: usize) -> Che
         cluster.world.trace(|| format!("-- n{} has an altered entry in slot {slot}", victim + 1));
         if node.hardware.disk.alter(group_id(group), slot) {
             cluster.world.altered.insert(node.id());
+            // The running hash must detect this without the help of state digests.
+            cluster.world.plan.are_digests_stable = false;
         }
     }
     cluster.start(victim)
@@ -147,56 +129,4 @@ fn roll_back(sim: &mut Simulation<'_>, victim: usize, group: usize) -> Check {
 fn matches_its_leader(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
     let hash = |node: usize| Some(cluster.nodes[node].status(group)?.checkpoint);
     cluster.leader(group).is_some_and(|leader| leader != victim && hash(leader) == hash(victim))
-}
-
-fn only_victim_is_quarantined(cluster: &Cluster<'_>, victim: usize, group: usize) -> Check {
-    for (index, node) in cluster.nodes.iter().enumerate() {
-        for other in 0..cluster.groups.len() {
-            ensure!(
-                (index, other) == (victim, group)
-                    || node.status(other).is_none_or(|status| status.quarantine.is_none()),
-                "quarantine",
-                "{} is quarantined in group {}, but nothing is wrong with it",
-                node.id(),
-                other + 1
-            );
-        }
-    }
-    Ok(())
-}
-
-fn others_make_progress(sim: &mut Simulation<'_>, victim: usize, group: usize) -> Check {
-    for _ in 0..TIMEOUT_STEPS {
-        let nodes = &sim.cluster.nodes;
-        let Some(leader) = (0..nodes.len()).find(|node| *node != victim && nodes[*node].leads(group)) else {
-            sim.run_for(100 * MS)?;
-            continue;
-        };
-        let token = sim.cluster.propose(leader, group);
-        sim.run_for(500 * MS)?;
-        if token.is_some_and(|token| sim.cluster.outcome(token) == Some(Outcome::Answered)) {
-            return Ok(());
-        }
-    }
-    let detail =
-        format!("group {} makes no progress without {}, whose disk was altered", group + 1, victim + 1);
-    Err(Violation::new("quarantine", detail))
-}
-
-/// Restarts the node with an empty disk, and checks that the cluster is healthy again.
-fn rejoin_empty(sim: &mut Simulation<'_>, victim: usize) -> Check {
-    let cluster = &mut sim.cluster;
-    cluster.crash(victim)?;
-    let hardware = &mut cluster.nodes[victim].hardware;
-    hardware.replace_disk();
-    hardware.create_databases(cluster.world.workload);
-    cluster.world.altered.remove(&hardware.id);
-    cluster.start(victim)?;
-    align(sim)?;
-    sim.run_until(|cluster| all_admitted(cluster).is_ok())?;
-    // The node may have been the leader of other groups.
-    sim.run_for_elections(4)?;
-    probe(sim)?;
-    sim.run_for_elections(2)?;
-    align(sim)
 }

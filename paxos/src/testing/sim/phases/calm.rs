@@ -5,30 +5,33 @@ use std::{format, string::String, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
-    core::{Input, Token, TransferRejection},
+    core::{Token, TransferRejection},
+    host::{
+        self,
+        scrub::{CHUNK_BYTES, Scan},
+    },
     testing::sim::{
-        cluster::{Cluster, group_id, index_of},
-        coverage::Event,
+        cluster::{Cluster, Instance, group_id, index_of},
         faults::Fault,
         history::{Outcome, Request},
         oracle::{Check, Violation, ensure},
         simulation::Simulation,
     },
-    types::{NodeId, Slot},
+    types::NodeId,
 };
 
 /// Ends all faults, waits, and checks that every node answers.
 pub(super) fn calm(sim: &mut Simulation<'_>) -> Check {
     sim.cluster.world.trace(|| String::from("-- calm"));
     sim.nemesis.end_storm(&mut sim.cluster)?;
-    scrub(&mut sim.cluster);
+    scrub(&mut sim.cluster)?;
     if sim.cluster.world.random.chance(500) {
         sim.run_for_elections(2)?;
     }
     sim.clients.stop();
+    sim.operator.reconfigures = false;
     sim.run_for(sim.cluster.world.plan.client_timeout)?;
     sim.run_for_elections(4)?;
-    cancel_outside(&mut sim.cluster);
     align(sim)?;
     disturb_quiesced_leader(sim)?;
     probe(sim)?;
@@ -40,30 +43,21 @@ pub(super) fn calm(sim: &mut Simulation<'_>) -> Check {
 }
 
 /// Every running node scans its log for damage.
-fn scrub(cluster: &mut Cluster<'_>) {
+fn scrub(cluster: &mut Cluster<'_>) -> Check {
     for node in 0..cluster.nodes.len() {
         for group in 0..cluster.groups.len() {
-            let damaged = &cluster.nodes[node].hardware.disk.view.group(group_id(group)).damaged;
-            let slots: Vec<Slot> = damaged.iter().copied().collect();
-            if !slots.is_empty() {
-                cluster.world.coverage.record(Event::DamageAtRead);
-                cluster.input(node, group, Input::Damaged { slots });
+            let Some(status) = cluster.nodes[node].status(group) else { continue };
+            let (first, disk) = (status.trimmed.next(), cluster.nodes[node].durable(group));
+            let Some(last) = disk.damaged.last() else { continue };
+            let mut scan = Scan::new(first, *last);
+            while let Some(range) = scan.range() {
+                let loaded = cluster.nodes[node].hardware.load(group_id(group), range, CHUNK_BYTES)?;
+                scan.advance(&loaded, first);
+                cluster.notify(node, group, host::Event::Damaged(loaded));
             }
         }
     }
-}
-
-/// Cancels the pending requests at nodes that are not members of the group.
-fn cancel_outside(cluster: &mut Cluster<'_>) {
-    for group in 0..cluster.groups.len() {
-        for node in 0..cluster.nodes.len() {
-            if !cluster.is_member(node, group) {
-                for token in cluster.groups[group].history.open_at(cluster.nodes[node].id()) {
-                    cluster.cancel(token);
-                }
-            }
-        }
-    }
+    Ok(())
 }
 
 /// Checks that all replicas catch up without any further requests.
@@ -121,7 +115,7 @@ pub(super) fn probe(sim: &mut Simulation<'_>) -> Check {
 }
 
 /// A command that is within the size limit, so that a healthy cluster has no reason to reject it.
-fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Violation> {
+pub(super) fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Violation> {
     let (unique, world) = (cluster.unique(), &mut cluster.world);
     let limit = world.plan.config.max_command_bytes;
     let mut commands = (0..100).map(|_| world.workload.command(&mut world.random, unique));
@@ -179,16 +173,18 @@ fn probe_transfer(sim: &mut Simulation<'_>) -> Check {
     world.trace(|| format!("-- n{node} asks n{to} to lead"));
     let mut outcome = None;
     for _ in 0..3 {
-        let token = sim.operator.transfers.request(&mut sim.cluster, index_of(node), group, Some(to));
+        let token = sim.cluster.administer(index_of(node), group, host::Request::Transfer { to: Some(to) });
         sim.run_for_elections(4)?;
-        outcome = token.and_then(|token| sim.operator.transfers.outcome(token));
+        outcome = sim.operator.transfers.outcome(token);
         match outcome {
             Some(Ok(leader)) if leader == to => return Ok(()),
-            // The leader has just started a transfer of its own, to its preferred node.
+            // The leader has just started a transfer of its own, to its preferred node. Or the last
+            // heartbeat found the target's machine busy.
             Some(Err(
                 TransferRejection::UnderWay { .. }
                 | TransferRejection::OtherLeader { .. }
-                | TransferRejection::NoLeader,
+                | TransferRejection::NoLeader
+                | TransferRejection::NotReady { .. },
             )) => {}
             _ => break,
         }
@@ -202,16 +198,13 @@ pub(super) fn converge(sim: &mut Simulation<'_>) -> Check {
     is_aligned(cluster)?;
     all_admitted(cluster)?;
     for group in &cluster.groups {
-        let open = group.history.any_open();
-        ensure!(
-            open.is_none(),
-            "exactly once",
-            "{open:?} is still pending: {:?}",
-            open.and_then(|token| group.history.operation(token))
-        );
+        // Only a member can be expected to complete a request that has no deadline.
+        for node in cluster.members(group.index) {
+            let open = cluster.nodes[node].instance(group.index).and_then(Instance::first_open);
+            ensure!(open.is_none(), "exactly once", "{open:?} is still pending at {}", node + 1);
+        }
         all_repaired(cluster, group.index)?;
     }
-    sim.operator.transfers.all_ended(cluster)?;
     for hardware in cluster.nodes.iter_mut().map(|node| &mut node.hardware) {
         if let Some(store) = &mut hardware.store {
             store.close(&hardware.disk.durable)?;

@@ -2,6 +2,10 @@
 
 mod alteration;
 mod calm;
+mod divergence;
+mod poison;
+mod recovery;
+mod removal;
 mod restored_image;
 
 use std::{
@@ -62,8 +66,12 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
         storm(sim)?;
         calm::calm(sim)?;
     }
-    alteration::tamper(sim)?;
+    finale(sim)?;
     calm::converge(sim)?;
+    // After a skip, nodes that restart would have to exchange the decision again.
+    if sim.cluster.groups.iter().any(|group| group.history.has_skip()) {
+        return Ok(());
+    }
     restored_image::restore(sim)
 }
 
@@ -73,9 +81,25 @@ fn storm(sim: &mut Simulation<'_>) -> Check {
     let loses_disks = world.has(Fault::LostDisk) && world.random.chance(400);
     sim.operator.reconfigures = world.has(Fault::Reconfiguration) && !loses_disks;
     sim.clients.start(world);
+    sim.operator.schedule_chore(world);
     sim.nemesis.begin_storm(world);
     let duration = SECOND / 2 + world.random.exponential(world.plan.storm_mean).min(10 * SECOND);
     sim.run_for(duration)
+}
+
+/// Injects at most one of the faults that need a healthy cluster.
+fn finale(sim: &mut Simulation<'_>) -> Check {
+    let world = &mut sim.cluster.world;
+    if !world.has(Fault::Alteration) {
+        let removes = world.has(Fault::Reconfiguration) && world.random.chance(150);
+        return if removes { removal::remove_and_rejoin(sim) } else { Ok(()) };
+    }
+    match world.random.below(10) {
+        0 => divergence::diverge(sim),
+        // Only a snapshot store keeps the record of a failure across a restart.
+        1..=3 if world.plan.config.snapshots => poison::poison(sim),
+        _ => alteration::tamper(sim),
+    }
 }
 
 /// If the state machine is at fault, adds an explanation derived from the log alone.

@@ -126,10 +126,7 @@ fn quarantine(cluster: &Cluster<'_>, node: usize) -> Option<Quarantine> {
 
 fn leave(cluster: &mut Cluster<'_>, node: usize) {
     cluster.world.trace(|| format!("-- n{} leaves", node + 1));
-    for other in 0..cluster.nodes.len() {
-        cluster.network.cut(node, other);
-        cluster.network.cut(other, node);
-    }
+    cluster.network.isolate(node);
 }
 
 /// Takes a random subset out of `present`, which keeps a quorum with the victim, and returns it.

@@ -29,6 +29,10 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
+    pub(crate) fn is_held_by(&self, node: NodeId) -> bool {
+        self.held.contains_key(&node)
+    }
+
     pub(super) fn forget(&mut self, node: NodeId) {
         self.held.remove(&node);
     }

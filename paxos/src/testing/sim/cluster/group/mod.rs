@@ -7,13 +7,12 @@ mod results;
 
 use std::{format, vec::Vec};
 
-use bytes::Bytes;
-
 pub(super) use self::results::Subject;
 use self::{leases::Leases, observer::Observer, promotions::Promotions, results::Results};
 use super::world::{Notice, World};
 use crate::{
-    core::{ChosenEntry, Rejection, Token},
+    core::{Rejection, Token},
+    host::Run,
     testing::sim::{
         coverage::Event,
         disk::DiskState,
@@ -21,7 +20,7 @@ use crate::{
         history::History,
         oracle::{Acceptor, Check, Oracle, ensure},
     },
-    types::{EntryKind, GroupId, HardState, Incarnation, Membership, NodeId, Slot, WriteOp},
+    types::{EntryKind, GroupId, HardState, Membership, NodeId, Slot, WriteOp},
 };
 
 /// Groups are numbered from 0, and their ids from 1.
@@ -39,6 +38,8 @@ pub(crate) struct Group {
     pub(crate) promotions: Promotions,
     pub(super) leases: Leases,
     pub(super) observer: Observer,
+    /// Digests may differ, now and in reports that are still around.
+    pub(crate) has_had_altered_replica: bool,
     /// The number of chosen membership changes that have been checked and announced.
     changes_seen: usize,
 }
@@ -54,6 +55,7 @@ impl Group {
             promotions: Promotions::default(),
             leases: Leases::default(),
             observer: Observer::default(),
+            has_had_altered_replica: false,
             changes_seen: 0,
         }
     }
@@ -111,9 +113,12 @@ impl Group {
         world: &mut World<'_>,
         acceptor: Acceptor,
         (disk, mut hard): (&DiskState, HardState),
-        ops: impl Iterator<Item = &'a WriteOp>,
+        ops: impl Iterator<Item = &'a WriteOp> + Clone,
     ) -> Check {
-        for op in ops {
+        let removes = ops.clone().any(|op| matches!(op, WriteOp::RemoveGroup { .. }));
+        // `disk` no longer shows what a hard state before a removal referred to.
+        for op in ops.filter(|op| !removes || !matches!(op, WriteOp::HardState { .. })) {
+            world.coverage.paths.record(op);
             world.require_unless_altered(acceptor.0, self.oracle.durable(acceptor, op, disk, hard))?;
             if let WriteOp::HardState { state, .. } = op {
                 hard = *state;
@@ -123,6 +128,9 @@ impl Group {
                 world.coverage.record_if(ballots > 1, Event::TwoBallots);
                 world.coverage.record_if(values > 1, Event::TwoValues);
             }
+        }
+        if removes {
+            self.oracle.forget(acceptor);
         }
         self.follow_log(world)?;
         self.follow_memberships(world)
@@ -156,48 +164,45 @@ impl Group {
         Ok(())
     }
 
-    /// Checks the replies of a machine that has just applied an entry, and passes them to their clients.
+    /// Checks a run that a machine has just applied, starting after slot `before`.
     pub(super) fn applied(
         &mut self,
         world: &mut World<'_>,
         subject: Subject<'_>,
-        incarnation: Incarnation,
-        chosen: &ChosenEntry,
-        replies: &[Bytes],
+        before: Slot,
+        run: &Run,
     ) -> Check {
-        self.results.compare(world.workload, &mut self.history, subject, chosen, replies)?;
-        self.results.audit(world.workload, chosen, replies)?;
-        for (offset, (command, reply)) in chosen.commands.iter().zip(replies).enumerate() {
-            world.coverage.record_if(command.command.payload.is_empty(), Event::EmptyCommand);
-            if let Some(token) = command.token {
-                self.history.write_answered(subject.node, incarnation, token, chosen.slot, offset)?;
-                world.notify(Notice::Ended { token, reply: Some(reply.clone()), leader: None });
-            }
+        let (node, upto) = (subject.node, run.upto);
+        let expected = (before.0 + 1..=upto.0).flat_map(|slot| self.history.to_apply(Slot(slot)));
+        ensure!(
+            before < upto && expected.eq(run.commands.iter().cloned()),
+            "I4",
+            "the machine of {node} is at slot {before}, and is not given exactly the commands up to slot {upto}"
+        );
+        let mut done = 0;
+        for commands in run.commands.chunk_by(|one, other| one.slot == other.slot) {
+            let slot = (commands[0].slot, commands, &run.replies[done..done + commands.len()]);
+            done += commands.len();
+            self.results.compare_replies(world.workload, &mut self.history, subject, slot)?;
         }
-        Ok(())
+        world
+            .coverage
+            .record_if(run.commands.iter().any(|command| command.payload.is_empty()), Event::EmptyCommand);
+        self.results.compare_digests(&mut self.history, subject, upto)
     }
 
-    /// A read was answered from the state at slot `applied`.
-    pub(super) fn read_answered(
-        &mut self,
-        world: &mut World<'_>,
-        node: NodeId,
-        token: Token,
-        applied: Slot,
-    ) -> Check {
-        world.notify(Notice::Ended { token, reply: None, leader: None });
-        self.history.read_answered(node, token, applied)
-    }
-
+    /// A read or a write was not executed. `reason` is the replica's, if it was asked.
     pub(super) fn rejected(
         &mut self,
         world: &mut World<'_>,
         node: NodeId,
         token: Token,
-        reason: Rejection,
+        reason: Option<Rejection>,
     ) -> Check {
-        world.coverage.record(observer::rejection(reason));
-        let leader = if let Rejection::NotLeader { leader } = reason { leader } else { None };
+        if let Some(reason) = reason {
+            world.coverage.record(observer::rejection(reason));
+        }
+        let leader = if let Some(Rejection::NotLeader { leader }) = reason { leader } else { None };
         world.notify(Notice::Ended { token, reply: None, leader });
         self.history.rejected(node, token)
     }

@@ -28,6 +28,9 @@ impl Observer {
                 coverage.record_if(inherited, Event::ReadAtNewLeader);
             }
             Input::Disconnected(_) => coverage.record(Event::Disconnected),
+            Input::SnapshotTaken { .. } => coverage.record(Event::SnapshotTaken),
+            Input::ChunkLoaded { total: 0, .. } => coverage.record(Event::SnapshotGone),
+            Input::Damaged { .. } => coverage.record(Event::DamageAtRead),
             _ => {}
         }
     }

@@ -1,13 +1,13 @@
 //! Checks what the state machines of one group compute: their replies and their digests.
 
+use core::fmt;
 use std::{boxed::Box, format, string::String};
 
 use bytes::Bytes;
 
 use crate::{
-    core::ChosenEntry,
     sessions::Answer,
-    state_machine::StateMachine,
+    state_machine::{ApplyCommand, StateMachine},
     testing::sim::{
         erased::AnyWorkload,
         history::History,
@@ -25,6 +25,17 @@ pub(crate) struct Subject<'a> {
     pub(crate) is_on_disk: bool,
     /// The slot of the snapshot that the machine was last restored from.
     pub(crate) restored_at: Slot,
+    /// Its database already held the slots up to this one when it was opened.
+    pub(crate) reached: Slot,
+}
+
+impl fmt::Display for Subject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.restored_at {
+            Slot::ZERO => write!(f, "{}", self.node),
+            at => write!(f, "{} (restored at slot {at})", self.node),
+        }
+    }
 }
 
 pub(crate) struct Results {
@@ -50,75 +61,88 @@ impl Results {
         Violation::new("I8", detail)
     }
 
-    /// I8: a replica's replies and digest at a slot equal those of the first replica that applied it.
-    pub(super) fn compare(
+    /// I8: a replica's replies to the commands of a slot equal those of the first replica that applied it.
+    pub(super) fn compare_replies(
         &mut self,
         workload: &dyn AnyWorkload,
         history: &mut History,
         subject: Subject<'_>,
-        chosen: &ChosenEntry,
-        replies: &[Bytes],
+        (slot, commands, replies): (Slot, &[ApplyCommand], &[Bytes]),
     ) -> Check {
-        let (Subject { node, machine, .. }, slot) = (subject, chosen.slot);
-        // While the database is ahead of the rest of the machine, replies are lost and there is no digest.
-        if machine.reaches() > slot {
+        // The replies to commands that a database already held are lost.
+        if slot <= subject.reached {
             return Ok(());
         }
-        let digest = machine.digest();
         // A replica that reopened its database may have lost replies that its peers still cache for retries.
-        let dropped = subject.is_on_disk.then(|| Answer::ReplyDropped.encode());
-        let is_dropped = |reply: &Bytes| dropped.as_ref() == Some(reply);
-        let first = history.applied(node, chosen, replies, digest)?;
-        let mut pairs = first.replies.iter().zip(replies).zip(&chosen.commands);
+        let is_dropped = |reply: &Bytes| subject.is_on_disk && *reply == Answer::ReplyDropped.encode();
+        let (first, expected) = history.first_replies(subject.node, slot, replies)?;
+        let mut pairs = expected.iter().zip(replies).zip(commands);
         let differing =
             pairs.find(|((one, other), _)| one != other && !is_dropped(one) && !is_dropped(other));
-        if differing.is_none() && first.digest == digest {
+        let Some(((one, other), command)) = differing else {
+            return self.audit(workload, slot, commands, replies);
+        };
+        let detail = format!(
+            "two replicas reply differently to one command, at slot {slot}\n    \
+             the command:  {}\n    {first} replies:   {}\n    {subject} replies:   {}",
+            workload.show(PayloadKind::Command, &command.payload),
+            workload.show(PayloadKind::Reply, one),
+            workload.show(PayloadKind::Reply, other),
+        );
+        Err(self.dispute(slot, detail))
+    }
+
+    /// I8: a replica's digest after a run equals that of the first replica whose run ended at the same slot.
+    pub(super) fn compare_digests(
+        &mut self,
+        history: &mut History,
+        subject: Subject<'_>,
+        slot: Slot,
+    ) -> Check {
+        // While the database is ahead of the rest of the machine, there is no digest.
+        if slot < subject.reached {
             return Ok(());
         }
-        let who = match subject.restored_at {
-            Slot::ZERO => format!("{node}"),
-            at => format!("{node} (restored at slot {at})"),
-        };
-        let detail = match differing {
-            Some(((one, other), command)) => format!(
-                "two replicas reply differently to one command, at slot {slot}\n    \
-                 the command:  {}\n    {} replies:   {}\n    {who} replies:   {}",
-                workload.show(PayloadKind::Command, &command.command.payload),
-                first.node,
-                workload.show(PayloadKind::Reply, one),
-                workload.show(PayloadKind::Reply, other),
-            ),
-            None => format!(
-                "{who} and {} give the same replies, but have different states at slot {slot}",
-                first.node
-            ),
-        };
+        let digest = subject.machine.digest();
+        let (first, expected) = history.first_digest(subject.node, slot, digest)?;
+        if digest == expected {
+            return Ok(());
+        }
+        let detail =
+            format!("{subject} and {first} give the same replies, but have different states at slot {slot}");
         Err(self.dispute(slot, detail))
     }
 
     /// Passes a slot to the workload's auditor, the first time that any replica applies it.
-    pub(super) fn audit(
+    fn audit(
         &mut self,
         workload: &dyn AnyWorkload,
-        chosen: &ChosenEntry,
+        slot: Slot,
+        commands: &[ApplyCommand],
         replies: &[Bytes],
     ) -> Check {
-        let slot = chosen.slot;
         let Some(auditor) = self.auditor.as_mut().filter(|_| slot > self.audited) else {
             return Ok(());
         };
         self.audited = slot;
-        for (command, reply) in chosen.commands.iter().zip(replies) {
-            let command = &command.command.payload;
-            let Err(detail) = auditor.applied(command, reply) else { continue };
+        for (ApplyCommand { payload, .. }, reply) in commands.iter().zip(replies) {
+            let Err(detail) = auditor.applied(payload, reply) else { continue };
             let (command, reply) =
-                (workload.show(PayloadKind::Command, command), workload.show(PayloadKind::Reply, reply));
+                (workload.show(PayloadKind::Command, payload), workload.show(PayloadKind::Reply, reply));
             self.disputed = Some(slot);
             let detail =
                 format!("slot {slot}: {detail}\n    the command:  {command}\n    its reply:    {reply}");
             return Err(Violation::new(auditor.name(), detail));
         }
         Ok(())
+    }
+
+    /// Retires the auditor if a database holds commands that it has not seen: the node crashed before it
+    /// reported their replies, which are now lost.
+    pub(crate) fn reopened(&mut self, history: &History, reached: Slot) {
+        if (self.audited.0 + 1..=reached.0).any(|slot| !history.commands(Slot(slot)).is_empty()) {
+            self.auditor = None;
+        }
     }
 
     /// I8: a restored or reopened machine has the same state as those that applied the log up to its slot.

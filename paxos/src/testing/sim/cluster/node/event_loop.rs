@@ -1,69 +1,34 @@
-//! The queues of a running node, and what a replica on it can reach.
+//! What the groups of a running node share, and what each of them can reach.
 
-use std::{collections::VecDeque, format, vec::Vec};
+use std::{format, string::String, vec::Vec};
 
 use bytes::Bytes;
 
 use super::hardware::Hardware;
 use crate::{
     address_book::AddressBook,
-    core::{Config, Input, Token},
+    core::Config,
     peers::{Beat, Peers},
     testing::sim::{
         cluster::{group::Group, world::World},
+        faults::{Fault, MS},
+        files::{FileStore, Mishap},
         oracle::{Check, Violation},
         timers::Timers,
     },
-    types::{Ballot, Incarnation, NodeId, Slot, Time},
+    types::{Incarnation, NodeId, Time},
     wire::{Outgoing, WireError},
 };
 
-/// The inbox size at which messages to a paused node are dropped.
-const MAX_INBOX: usize = 20_000;
-
 #[derive(Debug)]
 pub(super) enum Timer {
-    /// The node processes its inbox.
+    /// The groups process their inboxes.
     Round,
     Synced,
     /// The failure detector is due to send heartbeats.
     Watch,
     /// A node-level heartbeat that arrived during a pause.
     Heard(NodeId, Beat),
-    Input(usize, Input),
-    Work(usize, Work),
-}
-
-/// What a replica waits for.
-#[derive(Debug)]
-pub(super) enum Work {
-    Tick,
-    Load {
-        from: Slot,
-        upto: Slot,
-        max_bytes: usize,
-    },
-    /// Writes the frozen state.
-    Save,
-    LoadChunk {
-        to: NodeId,
-        upto: Slot,
-        offset: u64,
-        max_bytes: usize,
-    },
-    StoreChunk {
-        upto: Slot,
-        total: u64,
-        offset: u64,
-        data: Bytes,
-    },
-    Restore,
-    /// The answer to a lease read is ready. The query ran at slot `applied`, under the lease of `ballot`.
-    Answer {
-        token: Token,
-        applied: Slot,
-        ballot: Ballot,
-    },
 }
 
 /// A frame that a node has passed to its transport.
@@ -76,10 +41,10 @@ pub(crate) struct Sent {
 
 pub(super) struct EventLoop {
     pub(super) timers: Timers<Timer>,
-    /// Queued inputs, each with the index of its group.
-    inbox: VecDeque<(usize, Input)>,
     is_round_due: bool,
     pub(super) is_paused: bool,
+    /// A slow call into a state machine blocks the node until this time.
+    pub(super) blocked_until: u64,
     pub(super) outbox: Vec<Sent>,
     /// The failure detector.
     pub(super) peers: Peers,
@@ -90,19 +55,12 @@ impl EventLoop {
     pub(super) fn new(config: &Config, incarnation: Incarnation, now: Time) -> Self {
         Self {
             timers: Timers::default(),
-            inbox: VecDeque::new(),
             is_round_due: false,
             is_paused: false,
+            blocked_until: 0,
             outbox: Vec::new(),
             peers: Peers::new(incarnation, config.heartbeat_interval, config.election_timeout, now),
             book: AddressBook::default(),
-        }
-    }
-
-    pub(super) fn input(&mut self, world: &mut World<'_>, group: usize, input: Input) {
-        if self.inbox.len() < MAX_INBOX || !matches!(input, Input::Message { .. }) {
-            self.inbox.push_back((group, input));
-            self.wake(world);
         }
     }
 
@@ -112,17 +70,18 @@ impl EventLoop {
         }
     }
 
-    fn wake(&mut self, world: &mut World<'_>) {
+    /// Schedules a round, unless one is due.
+    pub(super) fn wake(&mut self, world: &mut World<'_>) {
         if !self.is_paused && !self.is_round_due {
             self.is_round_due = true;
             self.timers.push(world.within(100), Timer::Round);
         }
     }
 
-    /// Returns the inputs of this iteration; none while the node is paused.
-    pub(super) fn begin_round(&mut self) -> VecDeque<(usize, Input)> {
+    /// Returns false while the node is paused.
+    pub(super) const fn begin_round(&mut self) -> bool {
         self.is_round_due = false;
-        if self.is_paused { VecDeque::new() } else { core::mem::take(&mut self.inbox) }
+        !self.is_paused
     }
 
     pub(super) fn send(
@@ -139,7 +98,7 @@ impl EventLoop {
     }
 }
 
-/// The surroundings of one replica during one event.
+/// The surroundings of one host during one event.
 pub(super) struct Context<'a, 'w> {
     pub(super) world: &'a mut World<'w>,
     pub(super) group: &'a mut Group,
@@ -148,17 +107,25 @@ pub(super) struct Context<'a, 'w> {
 }
 
 impl Context<'_, '_> {
-    /// The reading of the node's clock.
+    /// The reading of the node's clock at the start of the event.
     pub(super) fn now(&self) -> Time {
         self.hardware.clock.read(self.world.now)
     }
 
-    pub(super) fn input(&mut self, input: Input) {
-        self.event_loop.input(self.world, self.group.index, input);
+    /// The reading of the node's clock after a call into the state machine, which occasionally was slow.
+    pub(super) fn after_call(&mut self) -> Time {
+        let until = &mut self.event_loop.blocked_until;
+        *until = self.world.now.max(*until);
+        if self.world.has(Fault::Pause) && self.world.goes_wrong(10) {
+            *until += self.world.random.pick(&[2 * MS, 6 * MS, 6 * MS, 60 * MS]);
+        }
+        self.hardware.clock.read(*until)
     }
 
-    pub(super) fn schedule(&mut self, at: u64, work: Work) {
-        self.event_loop.timers.push(at, Timer::Work(self.group.index, work));
+    /// The group's snapshot store, if the node has one.
+    pub(super) fn open_store(&self, mishap: Option<Mishap>) -> Option<FileStore> {
+        let (plan, files) = (&self.world.plan, &self.hardware.files[self.group.index]);
+        plan.config.snapshots.then(|| files.open(self.hardware.id, plan.keep_snapshots, mishap))
     }
 
     /// Updates the node's address book, and the set of peers that its failure detector monitors.
@@ -170,7 +137,7 @@ impl Context<'_, '_> {
         }
     }
 
-    pub(super) fn trace(&self, line: impl FnOnce() -> std::string::String) {
+    pub(super) fn trace(&self, line: impl FnOnce() -> String) {
         self.world.trace(|| format!("n{}{} {}", self.hardware.id, self.world.tag(self.group.index), line()));
     }
 }

@@ -1,10 +1,12 @@
 //! The parts of a node that survive a crash: its clock, its disk and its files.
 
 use core::time::Duration;
-use std::{boxed::Box, collections::BTreeMap, format, string::String, vec::Vec};
+use std::{boxed::Box, collections::BTreeMap, format, string::String, sync::Arc, vec, vec::Vec};
 
+use super::probe::Defects;
 use crate::{
     core::PersistId,
+    host::Loaded,
     persistent::Provenance,
     testing::sim::{
         cluster::{
@@ -15,11 +17,11 @@ use crate::{
         disk::{Disk, Write},
         erased::{AnyDatabase, AnyWorkload},
         faults::{MS, SECOND},
-        files::Files,
+        files::Directory,
         oracle::{Acceptor, Check, Violation},
         store::Store,
     },
-    types::{GroupId, Identity, Incarnation, NodeId, StorageId, Time},
+    types::{GroupId, Identity, Incarnation, NodeId, Slot, StorageId, Time},
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +52,17 @@ pub(crate) struct NodeDatabase {
     pub(crate) backup: Option<Box<dyn AnyDatabase>>,
 }
 
+/// What a starting node does about a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Startup {
+    /// Adds it with the initial membership.
+    Add,
+    /// Adds it without a membership.
+    Join,
+    /// Nothing, because it has begun to remove the group.
+    Omit,
+}
+
 pub(crate) struct Hardware {
     pub(crate) id: NodeId,
     pub(crate) storage: StorageId,
@@ -57,15 +70,17 @@ pub(crate) struct Hardware {
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
     /// One snapshot store per group.
-    pub(crate) files: Vec<Files>,
+    pub(crate) files: Vec<Directory>,
     /// The user's storage, if the workload has one.
     pub(crate) store: Option<Store>,
     /// One per group, or none if the machine is in memory.
     pub(crate) databases: Vec<NodeDatabase>,
     pub(crate) is_disk_slow: bool,
     pub(crate) is_disk_full: bool,
-    /// The node starts without an initial membership.
-    pub(crate) joins: bool,
+    /// One per group.
+    pub(crate) startup: Vec<Startup>,
+    /// One per group.
+    pub(crate) defects: Vec<Arc<Defects>>,
 }
 
 impl Hardware {
@@ -79,12 +94,16 @@ impl Hardware {
                 rate: world.plan.clock_rates[index_of(id)],
             },
             disk: Disk::default(),
-            files: (0..world.plan.groups).map(|_| Files::default()).collect(),
+            files: (0..world.plan.groups).map(|_| Directory::default()).collect(),
             store: None,
             databases: Vec::new(),
             is_disk_slow: false,
             is_disk_full: false,
-            joins: index_of(id) >= world.plan.nodes,
+            startup: vec![
+                if index_of(id) < world.plan.nodes { Startup::Add } else { Startup::Join };
+                world.plan.groups
+            ],
+            defects: (0..world.plan.groups).map(|_| Arc::default()).collect(),
         };
         hardware.create_databases(world.workload);
         hardware
@@ -119,7 +138,7 @@ impl Hardware {
     /// Empties the log and the snapshot store of a stopped node. Its databases are kept.
     pub(crate) fn replace_disk(&mut self) {
         self.disk.replace();
-        self.files.fill_with(Files::default);
+        self.files.fill_with(Directory::default);
         self.storage = StorageId(self.storage.0 + 1_000);
     }
 
@@ -135,6 +154,25 @@ impl Hardware {
             (self.storage, Incarnation(self.disk.incarnation)) = store.identity_and_incarnation();
         }
         Ok(Incarnation(self.disk.incarnation))
+    }
+
+    /// Reads a range of a group's log, up to the first damaged slot.
+    pub(crate) fn load(
+        &mut self,
+        group: GroupId,
+        (from, upto): (Slot, Slot),
+        max_bytes: usize,
+    ) -> Result<Loaded, Violation> {
+        if let Some(store) = &mut self.store {
+            let expected = self.disk.durable.group(group).read(from, upto, max_bytes);
+            store.read(group, (from, upto), max_bytes, &expected)?;
+        }
+        let view = self.disk.view.group(group);
+        Ok(Loaded {
+            entries: view.read(from, upto, max_bytes),
+            damaged: view.damaged_run(from, upto),
+            why: String::new(),
+        })
     }
 
     /// Starts a sync if one is needed and none is in progress. Returns when it ends.
@@ -183,7 +221,7 @@ impl Hardware {
         coverage.record_if(keep < unsynced, Event::WritesLost);
         coverage.record_if(keep > 0, Event::WritesKept);
         coverage.record_if(keep > 0 && keep < unsynced, Event::WritesCut);
-        for files in &mut self.files {
+        for mut files in self.files.iter().map(Directory::lock) {
             coverage.record_if(files.is_receiving(), Event::ReceiverCrashed);
             files.crash();
         }

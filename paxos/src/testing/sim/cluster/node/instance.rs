@@ -1,396 +1,334 @@
-//! One group on a running node: executes its replica's outputs, and reports them to the oracles.
+//! One group on a running node: the production [`Host`], and the cycles that drive it.
 
-use std::{collections::VecDeque, format, vec::Vec};
+use core::{any::Any, fmt::Write};
+use std::{collections::VecDeque, format, string::String, sync::Arc};
 
 use super::{
-    driver::Driver,
-    event_loop::{Context, Work},
+    event_loop::Context,
+    jobs::Jobs,
+    port::{Outputs, Port, Timer},
+    probe::{Failure, Probe, Probed},
+    requests::{Caller, Kind},
+    start::{Started, start},
 };
 use crate::{
-    core::{Alarm, Input, Message, Output, PersistId, Phase, Replica, Standing, Start, Status, Token},
-    recovery::Opened,
+    core::{PersistId, Status, Token},
+    host::{Budget, End, Event, Host, Request, poison::Guard},
+    snapshot::SnapshotStore,
     testing::sim::{
-        cluster::{
-            group::observer,
-            world::{CLUSTER, Exposure, Notice, index_of},
-        },
-        coverage::{Coverage, Event},
-        disk::DiskState,
-        faults::MS,
-        oracle::{Check, Violation, alarm, ensure, within_bounds},
+        coverage::{Event as Sometimes, MachineEvent},
+        explain::replace_with_restored_copy,
+        faults::Fault,
+        machine::PayloadKind,
+        oracle::{Check, Violation, ensure},
         timers::NEVER,
-        trace,
     },
-    types::{Ballot, Incarnation, Membership, NodeId, Slot, WriteOp},
-    wire::{Envelope, Outgoing},
+    types::{Incarnation, Slot, Time},
 };
 
-/// The origin of the current snapshot transfer, used to detect that it resumed after its sender was down.
-struct Source {
-    peer: NodeId,
-    upto: Slot,
-    leader: Option<Ballot>,
-    has_reconnected: bool,
+/// The inbox size at which messages to a paused node are dropped.
+const MAX_INBOX: usize = 20_000;
+
+pub(crate) enum Item {
+    Event(Event),
+    Request(Caller, Request),
+}
+
+/// Why an instance cannot continue.
+pub(super) enum Stop {
+    Violation(Violation),
+    /// The workload's machine has failed or panicked.
+    Machine(Violation),
+    Ended(End),
+}
+
+impl From<Violation> for Stop {
+    fn from(violation: Violation) -> Self {
+        Self::Violation(violation)
+    }
 }
 
 pub(crate) struct Instance {
-    /// Distinguishes this instance from all others of its node and group.
-    pub(crate) started_in: (u64, Incarnation),
-    replica: Replica,
-    driver: Driver,
-    /// Messages that are sent once their write is durable.
-    messages: VecDeque<(PersistId, NodeId, Message)>,
-    /// The last durable write, if the replica has not been notified of it.
+    host: Host<Caller>,
+    outputs: Outputs,
+    probe: Arc<Probe>,
+    pub(crate) guard: Arc<Guard>,
+    _store: Option<Arc<dyn SnapshotStore>>,
+    inbox: VecDeque<Item>,
+    /// Whether the host takes part in the next round.
+    is_due: bool,
+    /// The last durable write, if the host has not been notified of it.
     durable: Option<PersistId>,
     tick_at: u64,
-    is_ticked: bool,
-    status: Status,
-    /// The replica has reported that it is drained, and has accepted no command since.
-    is_drained: bool,
-    source: Option<Source>,
-    /// The event in which the replica last installed a snapshot.
-    installed_in: u64,
 }
 
 impl Instance {
     pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Result<Self, Violation> {
-        let (driver, opened) = Driver::open(cx, incarnation)?;
-        let (id, now, config) = (cx.hardware.id, cx.now(), cx.world.plan.config.clone());
-        let mut replica = Replica::new(config, recover(cx, incarnation, &opened)?, now);
-        if cx.hardware.has_databases() {
-            replica.apply_after_first_write();
-            if cx.world.plan.config.snapshots {
-                replica.use_checkpoints(opened.is_checkpoint);
-            }
-        }
-        if let Some(slot) = opened.distrusted {
-            replica.distrust_state(slot);
-        }
-        let (group, status) = (cx.group.id(), replica.status(now));
-        cx.world.require_unless_altered(id, cx.group.oracle.status(id, &status, None))?;
-        ensure!(
-            status.promised >= cx.hardware.disk.durable.group(group).hard.promised,
-            "I6",
-            "{id} restarted with a lower promise than its disk holds"
-        );
-        cx.update_book(|book| book.put_in_force(group, status.membership.clone()));
-        cx.input(Input::Tick);
+        let Started { host, witness, probe, guard, store } = start(cx, incarnation)?;
+        cx.event_loop.wake(cx.world);
         Ok(Self {
-            started_in: (cx.world.events, incarnation),
-            replica,
-            driver,
-            messages: VecDeque::new(),
+            host,
+            outputs: Outputs::new(witness, Jobs::new(probe.clone())),
+            probe,
+            guard,
+            _store: store,
+            inbox: VecDeque::from([Item::Event(Event::Tick)]),
+            is_due: true,
             durable: None,
             tick_at: NEVER,
-            is_ticked: false,
-            status,
-            is_drained: false,
-            source: None,
-            installed_in: 0,
         })
     }
 
-    pub(super) fn kill(self, cx: &mut Context<'_, '_>) -> Check {
-        cx.group.stopped(cx.hardware.id);
-        self.driver.interrupt(cx)
+    pub(crate) const fn incarnation(&self) -> Incarnation {
+        self.outputs.witness.incarnation
     }
 
     pub(super) const fn status(&self) -> &Status {
-        &self.status
+        &self.outputs.witness.status
     }
 
     /// The last slot that the state machine has applied.
-    pub(crate) const fn applied(&self) -> Slot {
-        self.driver.applied()
+    pub(super) const fn applied(&self) -> Slot {
+        self.outputs.witness.machine.applied
     }
 
-    pub(super) fn step(&mut self, cx: &mut Context<'_, '_>, input: Input) -> Check {
-        let now = cx.now();
-        self.is_ticked |= matches!(input, Input::Tick);
-        if let Input::Cancel { token } = &input {
-            self.driver.cancel_read(cx, *token)?;
+    /// Whether a comparison of digests has shown a difference.
+    pub(crate) const fn has_seen_mismatch(&self) -> bool {
+        self.outputs.witness.has_seen_mismatch
+    }
+
+    /// Whether a job or its result is on its way.
+    pub(crate) const fn has_job(&self) -> bool {
+        self.outputs.jobs.due() != NEVER || self.is_due
+    }
+
+    pub(super) const fn has_hung_job(&self) -> bool {
+        self.outputs.jobs.has_hung()
+    }
+
+    /// The oldest request that the host has not answered.
+    pub(crate) fn first_open(&self) -> Option<(Token, Kind)> {
+        self.outputs.requests.first_open()
+    }
+
+    /// Queues an input for the next round, which the caller must schedule.
+    pub(super) fn push(&mut self, item: Item) {
+        if self.inbox.len() < MAX_INBOX || !matches!(item, Item::Event(Event::Message { .. })) {
+            self.inbox.push_back(item);
+            self.is_due = true;
         }
-        cx.world.note(cx.world.now << 8 | (cx.group.index << 4 | cx.hardware.index()) as u64);
-        cx.group.observer.input(&mut cx.world.coverage, &self.status, &input);
-        self.observe_transfer(cx, &input);
-        cx.trace(|| trace::input(&input));
+    }
+
+    pub(super) fn push_at(&mut self, at: u64, event: Event) {
+        self.outputs.timers.push(at, Timer::Event(event));
+    }
+
+    pub(super) const fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// The time of the next timer or job.
+    pub(super) fn due(&self) -> u64 {
+        self.outputs.timers.due().min(self.outputs.jobs.due())
+    }
+
+    /// Handles the next timer or job.
+    pub(super) fn step(&mut self, cx: &mut Context<'_, '_>) -> Result<(), Stop> {
+        if self.outputs.jobs.due() < self.outputs.timers.due() {
+            for done in self.outputs.jobs.step(cx).map_err(Stop::Machine)? {
+                cx.world.coverage.paths.record(&done);
+                self.push(Item::Event(Event::Done(done)));
+            }
+        } else {
+            match self.outputs.timers.pop() {
+                Some(Timer::Tick) if self.tick_at <= cx.world.now => {
+                    self.tick_at = NEVER;
+                    self.push(Item::Event(Event::Tick));
+                }
+                Some(Timer::Load { from, upto, max_bytes }) => {
+                    let loaded = cx.hardware.load(cx.group.id(), (from, upto), max_bytes)?;
+                    self.push(Item::Event(Event::Loaded { from, loaded }));
+                }
+                Some(Timer::Event(event)) => self.push(Item::Event(event)),
+                Some(Timer::Tick) | None => {}
+            }
+        }
+        if self.is_due {
+            cx.event_loop.wake(cx.world);
+        }
+        Ok(())
+    }
+
+    /// The writes up to `id` are durable. Releases the messages that waited for them. Notifies the host now
+    /// if it is waiting for the write, and otherwise in its next cycle.
+    pub(super) fn persisted(&mut self, cx: &mut Context<'_, '_>, id: PersistId) -> Check {
+        self.durable = Some(id);
+        if self.host.awaits().is_some_and(|awaited| awaited <= id) {
+            self.is_due = true;
+            cx.event_loop.wake(cx.world);
+        }
+        self.outputs.release(cx, id)
+    }
+
+    /// The first two phases of a cycle: passes the inbox to the host, and flushes it.
+    pub(super) fn flush(&mut self, cx: &mut Context<'_, '_>) -> Result<(), Stop> {
         if let Some(durable) = self.durable.take() {
-            self.replica.step(now, Input::Persisted(durable));
+            self.inbox.push_front(Item::Event(Event::Persisted(durable)));
         }
-        let waker = observer::waker(&input).filter(|_| self.replica.is_quiesced());
-        self.replica.step(now, input);
-        if let Some(waker) = waker {
-            cx.world.coverage.record_if(!self.replica.is_quiesced(), waker);
-        }
-        Ok(())
-    }
-
-    fn observe_transfer(&mut self, cx: &mut Context<'_, '_>, input: &Input) {
-        match input {
-            Input::Connected(peer) => {
-                if let Some(source) = &mut self.source {
-                    source.has_reconnected |= source.peer == *peer;
+        let mut is_ticked = false;
+        while let Some(item) = self.inbox.pop_front() {
+            let was_quiesced = self.host.replica().is_quiesced();
+            match item {
+                Item::Event(event) => {
+                    is_ticked |= matches!(event, Event::Tick);
+                    cx.world.coverage.paths.record(&event);
+                    self.call(cx, |host, now, port| host.handle(now, port, event))?;
+                }
+                Item::Request(caller, request) => {
+                    self.outputs.requests.begin(cx, &self.outputs.witness, caller.token, &request);
+                    self.call(cx, |host, now, port| {
+                        port.is_request = true;
+                        host.request(now, port, caller, request);
+                        Ok(())
+                    })?;
                 }
             }
-            Input::Message { from, message: Message::SnapshotChunk { upto, offset, total, .. }, .. }
-                if *total > 0 =>
-            {
-                let same = self
-                    .source
-                    .take()
-                    .filter(|source| *offset > 0 && (source.peer, source.upto) == (*from, *upto));
-                let is_resumed = same.as_ref().is_some_and(|source| source.has_reconnected);
-                cx.world.coverage.record_if(is_resumed, Event::FetchResumed);
-                let leader = same.map_or(self.status.leader, |source| source.leader);
-                self.source = Some(Source { peer: *from, upto: *upto, leader, has_reconnected: false });
-                let (group, sender, receiver) = (cx.group.index, index_of(*from), cx.hardware.index());
-                cx.world.expose(Exposure::SnapshotTransfer { group, sender, receiver });
+            if let Some(waker) = self.outputs.witness.waker.take() {
+                cx.world.coverage.record_if(was_quiesced && !self.host.replica().is_quiesced(), waker);
             }
-            _ => {}
+        }
+        self.call(cx, |host, now, port| host.flush(now, port))?;
+        self.outputs.witness.flushed(cx, self.host.replica())?;
+        let (id, now) = (cx.hardware.id, cx.now());
+        match self.host.replica().deadline().filter(|deadline| is_ticked && *deadline <= now) {
+            None => Ok(()),
+            Some(deadline) => {
+                let detail = format!("{id} was ticked at {now}, but still has the deadline {deadline}");
+                Err(Violation::new("deadline", detail).into())
+            }
         }
     }
 
-    /// Executes the outputs that result from this iteration's inputs.
-    pub(super) fn act(&mut self, cx: &mut Context<'_, '_>) -> Check {
-        let outputs: Vec<_> = core::iter::from_fn(|| self.replica.poll()).collect();
-        let undone = self.replica.left_undone();
-        ensure!(undone.is_none(), "contract", "{} left work undone: {undone:?}", cx.hardware.id);
-        for output in outputs {
-            cx.trace(|| format!("  {}", trace::output(&output)));
-            self.execute(cx, output)?;
+    /// The last phase of a cycle: lets the host call its machine, and schedules the next cycle.
+    pub(super) fn work(&mut self, cx: &mut Context<'_, '_>, budget: &mut Budget) -> Result<(), Stop> {
+        let before = self.applied();
+        self.is_due = self.call(cx, |host, now, port| host.work(now, port, budget))?;
+        // The host tolerates a machine that cannot be frozen, but a workload must not have one.
+        self.check_machine(cx)?;
+        if self.applied() > before {
+            self.swap_snapshot(cx).map_err(Stop::Machine)?;
         }
-        Driver::poll(cx, &mut self.replica)?;
-        self.check_status(cx)?;
-        self.schedule_tick(cx)
-    }
-
-    fn execute(&mut self, cx: &mut Context<'_, '_>, output: Output) -> Check {
-        let (id, node, group) = (cx.hardware.id, cx.hardware.index(), cx.group.id());
-        match output {
-            Output::Send { to, message } => return self.send(cx, &to, message),
-            Output::Persist { id, ops, sync } => return self.persist(cx, id, ops, sync),
-            Output::Load { from, upto, max_bytes } => {
-                cx.world.coverage.record(Event::Loaded);
-                let at = 10 + cx.world.within(2 * MS);
-                cx.schedule(at, Work::Load { from, upto, max_bytes });
-            }
-            Output::InstallSnapshot { .. } => {
-                let has_moved = self.source.take().is_some_and(|source| source.leader != self.status.leader);
-                cx.world.coverage.record_if(has_moved, Event::InstalledAcrossElection);
-                self.installed_in = cx.world.events;
-                return self.driver.execute(cx, &mut self.replica, output);
-            }
-            Output::Apply(_)
-            | Output::TakeSnapshot(_)
-            | Output::LoadChunk { .. }
-            | Output::StoreChunk { .. }
-            | Output::ReadReady { .. } => return self.driver.execute(cx, &mut self.replica, output),
-            Output::Rejected { token, reason } => return cx.group.rejected(cx.world, id, token, reason),
-            Output::Unknown { token } => return self.unknown(cx, token),
-            Output::Membership { membership, .. } => {
-                cx.update_book(|book| book.put_in_force(group, membership));
-            }
-            Output::Peers(membership) => cx.update_book(|book| book.hear_of(group, membership)),
-            Output::Departed { node, address } => cx.update_book(|book| book.note_departed(node, address)),
-            Output::Leader(_) => {}
-            Output::Transferred { token, result } => {
-                cx.world.notify(Notice::Transferred { node, token, result });
-            }
-            Output::MembershipChanged { token, result } => {
-                cx.world.notify(Notice::ChangeEnded { node, token, result: Some(result) });
-            }
-            Output::Alarm(what) => {
-                // An altered node may raise any alarm. Other nodes may only report that they have detected it.
-                let detects = matches!(what, Alarm::HashesDiffer { .. } | Alarm::RolledBack { .. });
-                if !detects || cx.world.altered.is_empty() {
-                    return cx.world.require_unless_altered(id, Err(alarm(id, &what)));
-                }
+        if self.is_due {
+            cx.event_loop.wake(cx.world);
+        }
+        if let Some(deadline) = self.host.deadline() {
+            let lateness = cx.world.random.below(cx.world.plan.tick_lateness);
+            let at = cx.hardware.clock.when(deadline).max(cx.world.now + 1) + lateness;
+            if at < self.tick_at {
+                self.tick_at = at;
+                self.outputs.timers.push(at, Timer::Tick);
             }
         }
         Ok(())
     }
 
-    fn unknown(&self, cx: &mut Context<'_, '_>, token: Token) -> Check {
-        let id = cx.hardware.id;
-        if cx.group.history.operation(token).is_none() {
-            cx.world.notify(Notice::ChangeEnded { node: index_of(id), token, result: None });
+    fn call<T>(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        call: impl FnOnce(&mut Host<Caller>, Time, &mut Port<'_, '_, '_>) -> Result<T, End>,
+    ) -> Result<T, Stop> {
+        let now = cx.now();
+        let mut port = Port { cx, outputs: &mut self.outputs, is_request: false, verdict: Ok(()) };
+        let result = call(&mut self.host, now, &mut port);
+        port.verdict?;
+        if let Some(at) = self.outputs.requests.used_lease_at.take()
+            && self.host.replica().lease().is_none_or(|(_, until)| until <= at)
+        {
+            let detail = format!("{} answers a read by a lease that has ended", cx.hardware.id);
+            return Err(Violation::new("I12", detail).into());
+        }
+        result.or_else(|end| {
+            self.check_machine(cx)?;
+            Err(Stop::Ended(end))
+        })
+    }
+
+    fn check_machine(&self, cx: &Context<'_, '_>) -> Result<(), Stop> {
+        let Some(Failure { mut violation, command }) = self.probe.take_failure() else { return Ok(()) };
+        if let Some(command) = command {
+            let (id, shown) =
+                (cx.hardware.id, cx.world.workload.show(PayloadKind::Command, &command.payload));
+            let _ = write!(violation.detail, "\n    {id} was at slot {}, applying {shown}", command.slot);
+        }
+        Err(Stop::Machine(violation))
+    }
+
+    /// Occasionally replaces the machine with a copy restored from its snapshot, which must be
+    /// indistinguishable.
+    fn swap_snapshot(&mut self, cx: &mut Context<'_, '_>) -> Check {
+        let (id, world) = (cx.hardware.id, &mut *cx.world);
+        if !world.has(Fault::SnapshotSwap)
+            || cx.hardware.has_databases()
+            || world.is_altered(id)
+            || !world.random.chance(8)
+        {
             return Ok(());
         }
-        cx.world.coverage.record_if(self.status.standing == Standing::Removed, Event::UnknownAtRemoved);
-        cx.world.coverage.record_if(self.installed_in == cx.world.events, Event::UnknownByInstall);
-        ensure!(
-            !self.is_drained,
-            "drain",
-            "{id} reports an unknown outcome for {token:?}, although it was drained"
+        let machine = self.host.machine_mut().and_then(|machine| (machine as &mut dyn Any).downcast_mut());
+        let Some(Probed { machine, .. }) = machine else { return Ok(()) };
+        world.coverage.record(Sometimes::SnapshotSwapped);
+        let position = &mut self.outputs.witness.machine;
+        position.restored_at = position.applied;
+        let Some(difference) = replace_with_restored_copy(world.workload, id, machine)? else {
+            return Ok(());
+        };
+        let detail = format!(
+            "{id} takes a snapshot at slot {}; a machine that is restored from it differs: {difference}",
+            position.applied
         );
-        cx.group.unknown(cx.world, id, token)
+        Err(cx.group.results.dispute(position.applied, detail))
     }
 
-    fn send(&mut self, cx: &mut Context<'_, '_>, to: &[NodeId], message: Message) -> Check {
-        let ((id, storage), group) = (cx.hardware.acceptor(), cx.group.id());
-        ensure!(
-            !to.is_empty() && !to.contains(&id),
-            "contract",
-            "{id} sends {} to nobody or to itself",
-            message.name()
-        );
-        let disk = cx.hardware.disk.durable.group(group);
-        let sent = cx.group.oracle.sent((id, storage), self.started_in.1, &message, disk);
-        cx.world.require_unless_altered(id, sent)?;
-        cx.group.observer.sent(&mut cx.world.coverage, &cx.group.oracle, (id, &self.status), &message);
-        if matches!(message, Message::Drained { .. }) {
-            let pending = self.replica.status(cx.now()).pending_commands;
-            ensure!(
-                pending == 0,
-                "drain",
-                "{id} reports that it is drained, but has {pending} pending commands"
-            );
-            self.is_drained = true;
-        }
-        let frame = Outgoing::encode(&Envelope { cluster: CLUSTER, from: id, storage, group, message });
-        cx.event_loop.send(to, Some(cx.group.index), frame)
-    }
-
-    fn persist(&mut self, cx: &mut Context<'_, '_>, id: PersistId, ops: Vec<WriteOp>, sync: bool) -> Check {
-        let (group, now) = (cx.group.id(), cx.now());
-        let (view, covered) =
-            (cx.hardware.disk.view.group(group), cx.hardware.files[cx.group.index].covered());
-        cx.group.submitted(cx.world, cx.hardware.acceptor(), (view, covered), &ops)?;
-        for op in &ops {
-            if let WriteOp::Accept { slot, .. } = op
-                && view.damaged.contains(slot)
-            {
-                let is_chosen = *slot <= self.replica.status(now).chosen;
-                cx.world.coverage.record(if is_chosen {
-                    Event::RepairedByLearning
-                } else {
-                    Event::RepairedByAccept
-                });
+    /// Ends a group that cannot continue. That is a violation unless the simulator has provoked it: a machine
+    /// may fail on an altered or poison command, and on any state that results from an altered one.
+    pub(super) fn halt(self, cx: &mut Context<'_, '_>, stop: Stop) -> Check {
+        let id = cx.hardware.id;
+        let is_altered = cx.world.is_altered(id);
+        let end = match stop {
+            Stop::Machine(violation) if is_altered => {
+                cx.world.coverage.record_machine(MachineEvent::HaltedOnAlteredEntry);
+                End::Halted(violation.detail)
             }
-        }
-        cx.hardware.disk.submit(group, id, ops, sync, cx.world.events);
-        while let Some((to, message)) = self.replica.message_after(id) {
-            self.messages.push_back((id, to, message));
-        }
-        Ok(())
-    }
-
-    /// The writes up to `id` are durable. Releases the messages that waited for them. Notifies the replica
-    /// now if it is waiting for the write, and otherwise with its next input.
-    pub(super) fn persisted(&mut self, cx: &mut Context<'_, '_>, id: PersistId) -> Check {
-        while let Some((_, to, message)) = self.messages.pop_front_if(|(write, ..)| *write <= id) {
-            self.send(cx, &[to], message)?;
-        }
-        self.durable = Some(id);
-        if self.replica.awaits().is_some_and(|awaited| awaited <= id) {
-            cx.input(Input::Persisted(id));
-        }
-        Ok(())
-    }
-
-    pub(super) fn work(&mut self, cx: &mut Context<'_, '_>, work: Work) -> Check {
-        match work {
-            Work::Tick if self.tick_at == cx.world.now => {
-                self.tick_at = NEVER;
-                cx.input(Input::Tick);
-                Ok(())
+            Stop::Ended(end) if is_altered || cx.hardware.defects[cx.group.index].has_poison() => end,
+            Stop::Ended(end) => {
+                return Err(Violation::new("machine", format!("{id} halts: {}", end.reason())));
             }
-            Work::Load { from, upto, max_bytes } => load(cx, (from, upto), max_bytes),
-            work => self.driver.work(cx, &mut self.replica, work),
-        }
+            Stop::Violation(violation) | Stop::Machine(violation) => return Err(violation),
+        };
+        self.stop(cx, &end)
     }
 
-    fn check_status(&mut self, cx: &mut Context<'_, '_>) -> Check {
-        let (id, group) = (cx.hardware.id, cx.group.index);
-        let before = core::mem::replace(&mut self.status, self.replica.status(cx.now()));
-        let status = &self.status;
-        if !cx.world.is_altered(id) {
-            let oracle = &mut cx.group.oracle;
-            oracle.status(id, status, Some(&before))?;
-            oracle.snapshots(cx.hardware.acceptor(), status, cx.hardware.files[group].covered())?;
-            oracle.hashed(id, status.checkpoint)?;
-        }
-        within_bounds(id, status, &before, &cx.world.plan.config)?;
-        self.is_drained &=
-            status.draining || (status.standing == Standing::Removed && status.leader.is_none());
-        cx.group.promotions.note_commit_index(id, status.chosen);
-        observer::status_changed(&mut cx.world.coverage, &cx.world.plan.config, &before, status);
-        if status.phase == Phase::Leader && before.phase != Phase::Leader && status.last > status.chosen {
-            cx.world.coverage.record(Event::LeaderWithPendingSlots);
-            cx.world.notify(Notice::Inherited { node: index_of(id), group });
-        }
-        cx.world.note(status.chosen.0 << 32 ^ status.promised.round << 8 ^ status.phase as u64);
-        let lease = self.replica.lease().map(|(ballot, until)| (ballot, cx.hardware.clock.when(until)));
-        cx.group.leases.check(cx.world, id, lease, (&before, status))
-    }
-
-    fn schedule_tick(&mut self, cx: &mut Context<'_, '_>) -> Check {
-        let (id, now, is_ticked) = (cx.hardware.id, cx.now(), core::mem::take(&mut self.is_ticked));
-        let Some(deadline) = self.replica.deadline() else { return Ok(()) };
-        ensure!(
-            !is_ticked || deadline > now,
-            "deadline",
-            "{id} was ticked at {now}, but still has the deadline {deadline}"
-        );
-        let lateness = cx.world.random.below(cx.world.plan.tick_lateness);
-        let at = cx.hardware.clock.when(deadline).max(cx.world.now + 1) + lateness;
-        if at < self.tick_at {
-            self.tick_at = at;
-            cx.schedule(at, Work::Tick);
-        }
+    /// Ends the group while its node keeps running.
+    pub(super) fn stop(self, cx: &mut Context<'_, '_>, end: &End) -> Check {
+        cx.trace(|| String::from("ends: ") + end.reason());
+        let Self { mut host, mut outputs, guard, .. } = self;
+        let now = cx.now();
+        outputs.requests.is_stopping = true;
+        let mut port = Port { cx, outputs: &mut outputs, is_request: false, verdict: Ok(()) };
+        host.stop(now, &mut port, end);
+        port.verdict?;
+        let (id, open) = (cx.hardware.id, outputs.requests.first_open());
+        ensure!(open.is_none(), "exactly once", "{id} has ended without answering {open:?}");
+        drop(host);
+        outputs.jobs.finish(cx);
+        guard.close();
+        cx.group.stopped(id);
         Ok(())
     }
-}
 
-/// Checks what the disk holds of a starting replica, and returns it.
-fn recover(cx: &mut Context<'_, '_>, incarnation: Incarnation, opened: &Opened) -> Result<Start, Violation> {
-    let snapshot = opened.found.newest.clone();
-    let upto = snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto);
-    let state = cx.hardware.disk.durable.group(cx.group.id());
-    let restarted = cx.group.oracle.restarted(cx.hardware.acceptor(), state, upto);
-    cx.world.require_unless_altered(cx.hardware.id, restarted)?;
-    observe_start(&mut cx.world.coverage, state, upto);
-    let empty = Membership::default();
-    let first = if cx.hardware.joins { &empty } else { &cx.group.first };
-    Ok(Start {
-        group: cx.group.id(),
-        identity: cx.hardware.identity(),
-        incarnation,
-        seed: cx.world.random.bits(),
-        membership: opened
-            .trimmed_membership(state.hard.membership, state.trimmed)
-            .unwrap_or_else(|| state.membership(first)),
-        hard_state: state.hard,
-        trimmed: state.trimmed,
-        tail: state.tail(),
-        damaged: state.damaged.iter().copied().collect(),
-        snapshot,
-    })
-}
-
-fn observe_start(coverage: &mut Coverage, state: &DiskState, snapshot: Slot) {
-    let chosen = state.hard.chosen;
-    coverage.record_if(state.damaged.first().is_some_and(|slot| *slot <= chosen), Event::DamageAtStart);
-    coverage.record_if(state.damaged.last().is_some_and(|slot| *slot > chosen), Event::DamagedVoteAtStart);
-    coverage.record_if(state.damaged.contains(&state.hard.membership), Event::DamagedMembership);
-    coverage.record_if(state.entries.keys().any(|slot| *slot > chosen), Event::RestartedWithTail);
-    coverage.record_if(snapshot > Slot::ZERO && snapshot < chosen, Event::RestartedFromSnapshot);
-    coverage.record_if(snapshot > chosen, Event::RestartedHalfInstalled);
-}
-
-/// Completes a read from the log.
-fn load(cx: &mut Context<'_, '_>, (from, upto): (Slot, Slot), max_bytes: usize) -> Check {
-    let (group, disk) = (cx.group.id(), &cx.hardware.disk);
-    if let Some(store) = &mut cx.hardware.store {
-        let expected = disk.durable.group(group).read(from, upto, max_bytes);
-        store.read(group, (from, upto), max_bytes, &expected)?;
+    /// Ends the group with its process.
+    pub(super) fn kill(self, cx: &mut Context<'_, '_>) -> Check {
+        cx.group.stopped(cx.hardware.id);
+        self.outputs.jobs.interrupt(cx)
     }
-    let view = disk.view.group(group);
-    let (entries, slots) = (view.read(from, upto, max_bytes), view.damaged_run(from, upto));
-    if !slots.is_empty() {
-        cx.world.coverage.record(Event::DamageAtRead);
-        cx.input(Input::Damaged { slots });
-    }
-    cx.input(Input::Loaded { from, entries });
-    Ok(())
 }

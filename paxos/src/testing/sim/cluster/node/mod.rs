@@ -1,10 +1,15 @@
 //! A simulated node: its hardware, and the process that runs on it.
 
-mod driver;
 mod event_loop;
 mod hardware;
 mod instance;
+mod jobs;
+mod port;
+mod probe;
 mod process;
+mod requests;
+mod start;
+mod witness;
 
 use std::format;
 
@@ -12,21 +17,25 @@ use bytes::Bytes;
 
 pub(super) use self::{
     event_loop::Sent,
+    instance::Item,
     process::{Process, Then},
+    requests::{Caller, draw_query},
 };
-use self::{hardware::Hardware, instance::Instance};
+use self::{hardware::Hardware, process::Outside};
+pub(crate) use self::{hardware::Startup, instance::Instance};
 use super::{
     group::{Group, group_id},
     world::{CLUSTER, World},
 };
 use crate::{
-    core::{Input, Phase, Status},
+    core::{Phase, Status},
+    host,
     testing::sim::{
         coverage::Event,
         disk::DiskState,
         oracle::{Check, Violation, ensure},
     },
-    types::{Ballot, NodeId, Slot},
+    types::{Ballot, NodeId, Quarantine, Slot},
     wire::{Frames, Prefix},
 };
 
@@ -49,8 +58,9 @@ impl Node {
         self.process.is_some()
     }
 
+    /// `None` if the node is down, or the group has halted or was removed on it.
     pub(crate) fn instance(&self, group: usize) -> Option<&Instance> {
-        self.process.as_ref().map(|process| &process.instances[group])
+        self.process.as_ref()?.instances[group].as_ref()
     }
 
     /// The status of a running replica after its last iteration.
@@ -71,6 +81,18 @@ impl Node {
         (0..self.hardware.files.len()).any(|group| self.leads(group))
     }
 
+    pub(crate) fn quarantine(&self, group: usize) -> Option<Quarantine> {
+        self.durable(group).hard.quarantine
+    }
+
+    /// Whether only a restart can end a fault: a job hangs, or a snapshot store is poisoned.
+    pub(crate) fn needs_restart(&self) -> bool {
+        let mut files = self.hardware.files.iter().enumerate();
+        files.any(|(group, files)| {
+            files.lock().is_poisoned || self.instance(group).is_some_and(Instance::has_hung_job)
+        })
+    }
+
     /// The part of a group's log that would survive a crash.
     pub(crate) fn durable(&self, group: usize) -> &DiskState {
         self.hardware.disk.durable.group(group_id(group))
@@ -87,21 +109,49 @@ impl Node {
             world.trace(|| format!("n{id} cannot start: its disk is full"));
             return Ok(());
         }
-        let process = self.process.insert(Process::start(world, groups, &mut self.hardware)?);
+        let process = self.process.insert(Process::start(&mut Outside {
+            world,
+            groups,
+            hardware: &mut self.hardware,
+        })?);
         world.trace(|| format!("n{id} starts, incarnation {}", process.incarnation.0));
         Ok(())
     }
 
     pub(super) fn crash(&mut self, world: &mut World<'_>, groups: &mut [Group]) -> Check {
         let Some(process) = self.process.take() else { return Ok(()) };
-        process.kill(world, groups, &mut self.hardware)?;
+        process.kill(&mut Outside { world, groups, hardware: &mut self.hardware })?;
         self.hardware.lose_power(world, groups)
     }
 
     /// Handles the process's next timer.
     pub(super) fn step(&mut self, world: &mut World<'_>, groups: &mut [Group]) -> Result<Then, Violation> {
         let Some(process) = &mut self.process else { return Ok(Then::Nothing) };
-        process.step(world, groups, &mut self.hardware)
+        process.step(&mut Outside { world, groups, hardware: &mut self.hardware })
+    }
+
+    pub(super) fn remove_group(
+        &mut self,
+        world: &mut World<'_>,
+        groups: &mut [Group],
+        group: usize,
+    ) -> Check {
+        self.hardware.startup[group] = Startup::Omit;
+        let Some(process) = &mut self.process else { return Ok(()) };
+        process.remove_group(&mut Outside { world, groups, hardware: &mut self.hardware }, group)
+    }
+
+    pub(super) fn join_group(&mut self, world: &mut World<'_>, groups: &mut [Group], group: usize) -> Check {
+        self.hardware.startup[group] = Startup::Join;
+        // A database that outlives its log can only be replaced by a snapshot.
+        if let Some(database) = self.hardware.databases.get_mut(group)
+            && (!world.plan.config.snapshots || world.random.chance(400))
+            && let Some(empty) = world.workload.database()
+        {
+            database.current = empty;
+        }
+        let Some(process) = &mut self.process else { return Ok(()) };
+        process.add_group(&mut Outside { world, groups, hardware: &mut self.hardware }, group)
     }
 
     /// Verifies and decodes a frame from the network, and queues its contents.
@@ -122,6 +172,12 @@ impl Node {
                 process.heard(world, &self.hardware, from, frame.beat().map_err(malformed)?);
                 continue;
             }
+            let (group, event) = if frame.is_audit() {
+                let (group, message) = frame.audit().map_err(malformed)?;
+                (group, host::Event::Audit { from, storage, message })
+            } else {
+                (group, host::Event::Message { from, storage, message: frame.message().map_err(malformed)? })
+            };
             let Some(group) = groups.iter().find(|known| known.id() == group) else {
                 return Err(Violation::new(
                     "wire",
@@ -130,8 +186,12 @@ impl Node {
             };
             let is_late = sent_under.is_some_and(|ballot| group.oracle.highest_ballot() > ballot);
             world.coverage.record_if(is_late, Event::ReplayAcrossElection);
-            let message = frame.message().map_err(malformed)?;
-            process.input(world, group.index, Input::Message { from, storage, message });
+            let instance = process.instances[group.index].as_ref();
+            if frame.is_audit()
+                || instance.is_some_and(|instance| instance.guard.gate.may_receive(from, storage))
+            {
+                process.push(world, group.index, Item::Event(event));
+            }
         }
         Ok(())
     }

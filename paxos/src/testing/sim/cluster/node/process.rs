@@ -1,25 +1,28 @@
 //! A running node: everything that a crash destroys.
 
-use std::{collections::BTreeMap, vec, vec::Vec};
+use std::{collections::BTreeMap, format, vec, vec::Vec};
 
 use super::{
     event_loop::{Context, EventLoop, Sent, Timer},
-    hardware::Hardware,
-    instance::Instance,
+    hardware::{Hardware, Startup},
+    instance::{Instance, Item, Stop},
 };
 use crate::{
-    core::Input,
+    core::PersistId,
+    host::{Budget, End, Event},
     peers::{Beat, Change},
+    snapshot::SnapshotStore,
     testing::sim::{
         cluster::{
             group::Group,
             world::{Notice, World},
         },
-        coverage::Event,
+        coverage::Event as Sometimes,
         faults::MS,
         oracle::{Check, Violation},
+        timers::NEVER,
     },
-    types::{Incarnation, NodeId},
+    types::{Incarnation, NodeId, WriteOp},
     wire::Outgoing,
 };
 
@@ -31,40 +34,79 @@ pub(crate) enum Then {
     Connect,
 }
 
+/// Everything outside a process that it uses.
+pub(super) struct Outside<'a, 'w> {
+    pub(super) world: &'a mut World<'w>,
+    pub(super) groups: &'a mut [Group],
+    pub(super) hardware: &'a mut Hardware,
+}
+
+impl<'w> Outside<'_, 'w> {
+    fn of<'c>(&'c mut self, group: usize, event_loop: &'c mut EventLoop) -> Context<'c, 'w> {
+        Context { world: self.world, group: &mut self.groups[group], hardware: self.hardware, event_loop }
+    }
+}
+
 pub(crate) struct Process {
     pub(crate) incarnation: Incarnation,
-    /// One for each group.
-    pub(super) instances: Vec<Instance>,
+    /// One for each group, unless it has halted or was removed.
+    pub(super) instances: Vec<Option<Instance>>,
+    /// The number of groups that this process has removed.
+    removals: u64,
     event_loop: EventLoop,
     /// The connected peers, each with its incarnation.
     connected: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Process {
-    pub(super) fn start(
-        world: &mut World<'_>,
-        groups: &mut [Group],
-        hardware: &mut Hardware,
-    ) -> Result<Self, Violation> {
+    pub(super) fn start(outside: &mut Outside<'_, '_>) -> Result<Self, Violation> {
+        let Outside { world, groups, hardware } = outside;
         let incarnation = hardware.open(world.workload)?;
         let mut event_loop = EventLoop::new(&world.plan.config, incarnation, hardware.clock.read(world.now));
         event_loop.timers.push(world.within(MS), Timer::Watch);
-        let start = |group| {
-            Instance::start(&mut Context { world, group, hardware, event_loop: &mut event_loop }, incarnation)
-        };
-        let instances = groups.iter_mut().map(start).collect::<Result<_, _>>()?;
-        Ok(Self { incarnation, instances, event_loop, connected: BTreeMap::new() })
+        let instances = groups.iter().map(|_| None).collect();
+        let mut process =
+            Self { incarnation, instances, removals: 0, event_loop, connected: BTreeMap::new() };
+        for group in 0..outside.groups.len() {
+            if outside.hardware.startup[group] != Startup::Omit {
+                process.add_group(outside, group)?;
+            }
+        }
+        Ok(process)
+    }
+
+    pub(super) fn add_group(&mut self, outside: &mut Outside<'_, '_>, group: usize) -> Check {
+        let incarnation = Incarnation(self.incarnation.0 << 16 | self.removals);
+        let mut instance = Instance::start(&mut outside.of(group, &mut self.event_loop), incarnation)?;
+        let connected = self.connected.keys().map(|peer| Event::Connected(*peer));
+        for event in connected.chain(self.event_loop.peers.known().map(Event::Peer)) {
+            instance.push(Item::Event(event));
+        }
+        self.instances[group] = Some(instance);
+        Ok(())
+    }
+
+    /// Stops a group, deletes its snapshots, and queues the deletion of its log.
+    pub(super) fn remove_group(&mut self, outside: &mut Outside<'_, '_>, group: usize) -> Check {
+        let cx = &mut outside.of(group, &mut self.event_loop);
+        if let Some(instance) = self.instances[group].take() {
+            self.removals += 1;
+            instance.stop(cx, &End::Stopped("the group was removed".into()))?;
+        }
+        let id = cx.group.id();
+        let removed = cx.open_store(None).map_or(Ok(()), |store| store.remove_group(id));
+        removed.map_err(|error| Violation::new("host", format!("group {id} cannot be removed: {error}")))?;
+        cx.hardware.disk.submit(id, PersistId(0), vec![WriteOp::RemoveGroup { group: id }], true, NEVER);
+        cx.update_book(|book| book.forget(id));
+        self.sync(outside);
+        Ok(())
     }
 
     /// Ends the process in the middle of whatever it is doing.
-    pub(super) fn kill(
-        mut self,
-        world: &mut World<'_>,
-        groups: &mut [Group],
-        hardware: &mut Hardware,
-    ) -> Check {
-        for (instance, group) in self.instances.into_iter().zip(groups) {
-            instance.kill(&mut Context { world, group, hardware, event_loop: &mut self.event_loop })?;
+    pub(super) fn kill(mut self, outside: &mut Outside<'_, '_>) -> Check {
+        for (group, instance) in self.instances.into_iter().enumerate() {
+            instance
+                .map_or(Ok(()), |instance| instance.kill(&mut outside.of(group, &mut self.event_loop)))?;
         }
         Ok(())
     }
@@ -81,12 +123,18 @@ impl Process {
         self.event_loop.resume(world);
     }
 
-    pub(crate) fn input(&mut self, world: &mut World<'_>, group: usize, input: Input) {
-        self.event_loop.input(world, group, input);
+    /// Puts an input into a group's inbox, if the group is running.
+    pub(crate) fn push(&mut self, world: &mut World<'_>, group: usize, item: Item) {
+        if let Some(instance) = &mut self.instances[group] {
+            instance.push(item);
+            self.event_loop.wake(world);
+        }
     }
 
-    pub(crate) fn input_at(&mut self, at: u64, group: usize, input: Input) {
-        self.event_loop.timers.push(at, Timer::Input(group, input));
+    pub(crate) fn push_at(&mut self, at: u64, group: usize, event: Event) {
+        if let Some(instance) = &mut self.instances[group] {
+            instance.push_at(at, event);
+        }
     }
 
     pub(crate) fn take_sent(&mut self) -> Vec<Sent> {
@@ -98,73 +146,96 @@ impl Process {
         self.event_loop.book.reached().get(&other.id) == Some(&other.address)
     }
 
-    pub(crate) const fn due(&self) -> u64 {
-        self.event_loop.timers.due()
+    pub(crate) fn due(&self) -> u64 {
+        self.next().0.max(self.event_loop.blocked_until)
+    }
+
+    /// The time of the next timer, and its group unless it is the event loop's.
+    fn next(&self) -> (u64, Option<usize>) {
+        let mut next = (self.event_loop.timers.due(), None);
+        for (group, instance) in self.instances.iter().enumerate() {
+            let due = instance.as_ref().map_or(NEVER, Instance::due);
+            if due < next.0 {
+                next = (due, Some(group));
+            }
+        }
+        next
     }
 
     /// Handles the next timer.
-    pub(super) fn step(
-        &mut self,
-        world: &mut World<'_>,
-        groups: &mut [Group],
-        hardware: &mut Hardware,
-    ) -> Result<Then, Violation> {
-        let event_loop = &mut self.event_loop;
-        match event_loop.timers.pop() {
-            Some(Timer::Round) => self.round(world, groups, hardware)?,
-            Some(Timer::Synced) => self.synced(world, groups, hardware)?,
-            Some(Timer::Watch) => return self.watch(world, hardware),
-            Some(Timer::Heard(from, beat)) => self.heard(world, hardware, from, beat),
-            Some(Timer::Input(group, input)) => event_loop.input(world, group, input),
-            Some(Timer::Work(group, work)) => {
-                let mut context = Context { world, group: &mut groups[group], hardware, event_loop };
-                self.instances[group].work(&mut context, work)?;
-            }
-            None => {}
+    pub(super) fn step(&mut self, outside: &mut Outside<'_, '_>) -> Result<Then, Violation> {
+        if let (_, Some(group)) = self.next() {
+            return self.drive(outside, group, Instance::step).map(|()| Then::Nothing);
+        }
+        match self.event_loop.timers.pop() {
+            Some(Timer::Round) if self.event_loop.begin_round() => self.round(outside)?,
+            Some(Timer::Synced) => self.synced(outside)?,
+            Some(Timer::Watch) => return self.watch(outside.world, outside.hardware),
+            Some(Timer::Heard(from, beat)) => self.heard(outside.world, outside.hardware, from, beat),
+            Some(Timer::Round) | None => {}
         }
         Ok(Then::Nothing)
     }
 
-    /// One event-loop iteration: steps all queued inputs, then executes all outputs. The writes of all groups
-    /// are merged into one.
-    fn round(&mut self, world: &mut World<'_>, groups: &mut [Group], hardware: &mut Hardware) -> Check {
-        let event_loop = &mut self.event_loop;
-        let mut is_stepped = vec![false; groups.len()];
-        for (group, input) in event_loop.begin_round() {
-            is_stepped[group] = true;
-            let mut context = Context { world, group: &mut groups[group], hardware, event_loop };
-            self.instances[group].step(&mut context, input)?;
+    /// Calls a group if it is running, and ends it if it cannot continue.
+    fn drive(
+        &mut self,
+        outside: &mut Outside<'_, '_>,
+        group: usize,
+        call: impl FnOnce(&mut Instance, &mut Context<'_, '_>) -> Result<(), Stop>,
+    ) -> Check {
+        let (instance, cx) = (&mut self.instances[group], &mut outside.of(group, &mut self.event_loop));
+        match instance.as_mut().map(|instance| call(instance, cx)) {
+            Some(Err(stop)) => instance.take().map_or(Ok(()), |instance| instance.halt(cx, stop)),
+            _ => Ok(()),
         }
-        for (instance, group) in self.instances.iter_mut().zip(groups) {
-            if is_stepped[group.index] {
-                instance.act(&mut Context { world, group, hardware, event_loop })?;
+    }
+
+    /// One event-loop iteration: a cycle of each group that has work. Their writes are merged into one, and
+    /// they share one time budget.
+    fn round(&mut self, outside: &mut Outside<'_, '_>) -> Check {
+        let is_due =
+            |process: &Self, group: usize| process.instances[group].as_ref().is_some_and(Instance::is_due);
+        for group in 0..self.instances.len() {
+            if is_due(self, group) {
+                self.drive(outside, group, Instance::flush)?;
             }
         }
-        self.sync(world, hardware);
+        self.sync(outside);
+        let mut budget = Budget::new(outside.hardware.clock.read(outside.world.now));
+        for group in 0..self.instances.len() {
+            if is_due(self, group) {
+                self.drive(outside, group, |instance, cx| instance.work(cx, &mut budget))?;
+            }
+        }
         Ok(())
     }
 
-    fn sync(&mut self, world: &mut World<'_>, hardware: &mut Hardware) {
-        if let Some(at) = hardware.begin_sync(world) {
+    fn sync(&mut self, outside: &mut Outside<'_, '_>) {
+        if let Some(at) = outside.hardware.begin_sync(outside.world) {
             self.event_loop.timers.push(at, Timer::Synced);
         }
     }
 
-    fn synced(&mut self, world: &mut World<'_>, groups: &mut [Group], hardware: &mut Hardware) -> Check {
+    fn synced(&mut self, outside: &mut Outside<'_, '_>) -> Check {
+        let Outside { world, groups, hardware } = outside;
         if world.goes_wrong(world.plan.sync_failure_permille) || hardware.is_disk_full {
-            world.coverage.record(if hardware.is_disk_full { Event::FullAtSync } else { Event::SyncFailed });
-            world.trace(|| std::format!("n{} sync fails", hardware.id));
+            world.coverage.record(if hardware.is_disk_full {
+                Sometimes::FullAtSync
+            } else {
+                Sometimes::SyncFailed
+            });
+            world.trace(|| format!("n{} sync fails", hardware.id));
             world.notify(Notice::SyncFailed { node: hardware.index() });
             return Ok(());
         }
         let last = hardware.finish_sync(world, groups)?;
-        for (instance, group) in self.instances.iter_mut().zip(groups) {
-            if let Some(id) = last.get(&group.id()) {
-                let event_loop = &mut self.event_loop;
-                instance.persisted(&mut Context { world, group, hardware, event_loop }, *id)?;
+        for group in 0..self.instances.len() {
+            if let Some(id) = last.get(&outside.groups[group].id()) {
+                self.drive(outside, group, |instance, cx| Ok(instance.persisted(cx, *id)?))?;
             }
         }
-        self.sync(world, hardware);
+        self.sync(outside);
         Ok(())
     }
 
@@ -175,19 +246,19 @@ impl Process {
             for (to, beat) in beats {
                 self.event_loop.send(&[to], None, Outgoing::encode_beat(hardware.identity(), &beat))?;
             }
-            self.notify_replicas(world, changes);
+            self.notify_groups(world, changes);
         }
         let next = hardware.clock.when(self.event_loop.peers.deadline()).max(world.now + MS);
         self.event_loop.timers.push(next + world.random.below(world.plan.tick_lateness), Timer::Watch);
         Ok(if self.is_paused() { Then::Nothing } else { Then::Connect })
     }
 
-    /// Replaces the set of connected peers, and notifies the replicas of new connections.
+    /// Replaces the set of connected peers, and notifies the groups of new connections.
     pub(crate) fn connect(&mut self, world: &mut World<'_>, reachable: BTreeMap<NodeId, Incarnation>) {
         for (peer, incarnation) in &reachable {
             if self.connected.get(peer) != Some(incarnation) {
                 for group in 0..self.instances.len() {
-                    self.input(world, group, Input::Connected(*peer));
+                    self.push(world, group, Item::Event(Event::Connected(*peer)));
                 }
             }
         }
@@ -200,13 +271,13 @@ impl Process {
             return self.event_loop.timers.push(world.now + 10 * MS, Timer::Heard(from, beat));
         }
         let changes = self.event_loop.peers.heard(from, beat, hardware.clock.read(world.now));
-        self.notify_replicas(world, changes);
+        self.notify_groups(world, changes);
     }
 
-    fn notify_replicas(&mut self, world: &mut World<'_>, changes: Vec<Change>) {
+    fn notify_groups(&mut self, world: &mut World<'_>, changes: Vec<Change>) {
         for change in changes {
             for group in 0..self.instances.len() {
-                self.input(world, group, change.into());
+                self.push(world, group, Item::Event(Event::Peer(change)));
             }
         }
     }

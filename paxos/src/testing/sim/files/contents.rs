@@ -1,24 +1,27 @@
-//! A simulated snapshot store. Complete snapshots survive a crash; partly written or received ones do not.
-
-mod at_start;
+//! The files of a snapshot store. Complete snapshots survive a crash; partly written or received ones do not.
 
 use std::{collections::BTreeMap, vec::Vec};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-pub(super) use self::at_start::FilesAtStart;
-use crate::{snapshot::SnapshotHeader, types::Slot};
+use crate::{
+    snapshot::{Metadata, SnapshotHeader},
+    types::Slot,
+};
 
 const MAX_CHUNKS: usize = 32;
 
 /// The snapshots of one group on one node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Files {
+pub(crate) struct Files {
     whole: BTreeMap<Slot, Bytes>,
     partial: Option<Partial>,
-    checkpoint: Option<(SnapshotHeader, Bytes)>,
+    pub(super) checkpoint: Option<(SnapshotHeader, Bytes)>,
     /// False if the machine's database is behind the checkpoint, or may be.
     is_checkpoint_usable: bool,
+    pub(super) metadata: BTreeMap<Metadata, Vec<u8>>,
+    /// The store rejects all changes until the node restarts.
+    pub(crate) is_poisoned: bool,
 }
 
 /// A snapshot that is being received.
@@ -31,7 +34,7 @@ struct Partial {
 
 /// The result of storing a chunk.
 #[derive(Debug)]
-pub(super) enum Stored {
+pub(crate) enum Stored {
     /// The number of contiguous bytes received.
     Upto(u64),
     Whole(SnapshotHeader),
@@ -40,42 +43,42 @@ pub(super) enum Stored {
 }
 
 impl Files {
-    pub(super) fn newest(&self) -> Slot {
+    pub(crate) fn newest(&self) -> Slot {
         self.whole.keys().next_back().copied().unwrap_or_default()
     }
 
     /// The last slot whose state the node can recover without its log.
-    pub(super) fn covered(&self) -> Slot {
+    pub(crate) fn covered(&self) -> Slot {
         let checkpoint = self.checkpoint.as_ref().filter(|_| self.is_checkpoint_usable);
         self.newest().max(checkpoint.map_or(Slot::ZERO, |(header, _)| header.upto))
     }
 
-    pub(super) fn save_checkpoint(&mut self, header: SnapshotHeader, machine: Bytes) {
+    pub(crate) fn save_checkpoint(&mut self, header: SnapshotHeader, machine: Bytes) {
         self.checkpoint = Some((header, machine));
         self.is_checkpoint_usable = true;
     }
 
-    pub(super) const fn set_checkpoint_usable(&mut self, is_usable: bool) {
+    pub(crate) const fn set_checkpoint_usable(&mut self, is_usable: bool) {
         self.is_checkpoint_usable = is_usable;
     }
 
     /// Deletes the full snapshots at or below `upto`.
-    pub(super) fn remove_snapshots(&mut self, upto: Slot) {
+    pub(crate) fn remove_snapshots(&mut self, upto: Slot) {
         self.whole.retain(|slot, _| *slot > upto);
     }
 
     /// The newest snapshot's header and serialized machine state.
-    pub(super) fn open_newest(&self) -> Option<(SnapshotHeader, Bytes)> {
+    pub(crate) fn open_newest(&self) -> Option<(SnapshotHeader, Bytes)> {
         self.whole.values().next_back().and_then(unseal)
     }
 
     /// The serialized machine state in a snapshot.
-    pub(super) fn open(&self, upto: Slot) -> Option<Bytes> {
+    pub(crate) fn open(&self, upto: Slot) -> Option<Bytes> {
         self.whole.get(&upto).and_then(unseal).map(|(_, machine)| machine)
     }
 
     /// Stores a snapshot durably, and deletes all but the newest `keep`.
-    pub(super) fn save(&mut self, header: &SnapshotHeader, machine: &[u8], keep: usize) {
+    pub(crate) fn save(&mut self, header: &SnapshotHeader, machine: &[u8], keep: usize) {
         self.add(header.upto, seal(header, machine), keep);
     }
 
@@ -90,7 +93,7 @@ impl Files {
     ///
     /// The simulator's chunks are tiny, so that even a small state needs several. A large state gets larger
     /// chunks; otherwise its transfer would outlast the liveness checks.
-    pub(super) fn read(&self, upto: Slot, offset: u64, max_bytes: usize) -> (u64, Bytes) {
+    pub(crate) fn read(&self, upto: Slot, offset: u64, max_bytes: usize) -> (u64, Bytes) {
         let Some(file) = self.whole.get(&upto) else {
             return (0, Bytes::new());
         };
@@ -100,7 +103,7 @@ impl Files {
     }
 
     /// Stores a chunk of a peer's snapshot.
-    pub(super) fn store(&mut self, upto: Slot, total: u64, offset: u64, data: &[u8], keep: usize) -> Stored {
+    pub(crate) fn store(&mut self, upto: Slot, total: u64, offset: u64, data: &[u8], keep: usize) -> Stored {
         let other = |partial: &Partial| partial.upto != upto || partial.total != total;
         if self.partial.as_ref().is_none_or(other) {
             if offset != 0 {
@@ -129,19 +132,24 @@ impl Files {
         }
     }
 
-    pub(super) const fn is_receiving(&self) -> bool {
+    pub(crate) const fn is_receiving(&self) -> bool {
         self.partial.is_some()
     }
 
     /// Loses the snapshots and the checkpoint above slot `kept`.
-    pub(super) fn lose_above(&mut self, kept: Slot) {
+    pub(crate) fn lose_above(&mut self, kept: Slot) {
         self.whole.retain(|upto, _| *upto <= kept);
         self.checkpoint.take_if(|(header, _)| header.upto > kept);
         self.partial = None;
     }
 
-    pub(super) fn crash(&mut self) {
+    pub(super) fn abort_transfer(&mut self) {
         self.partial = None;
+    }
+
+    pub(crate) fn crash(&mut self) {
+        self.abort_transfer();
+        self.is_poisoned = false;
     }
 }
 

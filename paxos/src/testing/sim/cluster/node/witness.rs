@@ -1,0 +1,321 @@
+//! Watches one replica and its host: reports what they do to the oracles, and records coverage.
+
+use std::{format, vec::Vec};
+
+use super::event_loop::Context;
+use crate::{
+    core::{Alarm, Input, Message, Output, Phase, Replica, Standing, Status},
+    host::{DigestComparison, Run},
+    recovery::Opened,
+    state_machine::StateMachine,
+    testing::sim::{
+        cluster::{
+            group::{Subject, observer},
+            world::{Exposure, Notice, index_of},
+        },
+        coverage::{Event, MachineEvent},
+        oracle::{Check, alarm, ensure, within_bounds},
+        trace,
+    },
+    types::{Ballot, Incarnation, NodeId, Slot, WriteOp},
+};
+
+/// The origin of the current snapshot transfer, used to detect that it resumed after its sender was down.
+struct Source {
+    peer: NodeId,
+    upto: Slot,
+    leader: Option<Ballot>,
+    has_reconnected: bool,
+}
+
+/// How far the state machine has got.
+#[derive(Clone, Copy)]
+pub(super) struct Position {
+    /// The last slot that it has applied.
+    pub(super) applied: Slot,
+    /// The slot of the snapshot that it was last restored from.
+    pub(super) restored_at: Slot,
+    /// Its database already held the slots up to this one when it was opened.
+    reached: Slot,
+    /// Its database came from another log, and no snapshot has replaced it yet.
+    pub(super) is_distrusted: bool,
+}
+
+impl Position {
+    pub(super) fn at_start(machine: &dyn StateMachine, opened: &Opened) -> Self {
+        let restored_at = opened.found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto);
+        let is_distrusted = opened.distrusted.is_some();
+        let [applied, reached] =
+            if is_distrusted { [Slot::ZERO; 2] } else { [machine.applied(), machine.reaches()] };
+        Self { applied, restored_at, reached, is_distrusted }
+    }
+
+    pub(super) fn subject<'a>(self, cx: &Context<'_, '_>, machine: &'a dyn StateMachine) -> Subject<'a> {
+        let Self { restored_at, reached, .. } = self;
+        Subject {
+            node: cx.hardware.id,
+            machine,
+            is_on_disk: cx.hardware.has_databases(),
+            restored_at,
+            reached,
+        }
+    }
+}
+
+pub(super) struct Witness {
+    pub(super) incarnation: Incarnation,
+    /// The replica's status after its last cycle.
+    pub(super) status: Status,
+    pub(super) machine: Position,
+    /// The last slot that the replica has passed to the host.
+    emitted: Slot,
+    /// The slot of the last snapshot that the replica has passed to the host, and the event in which it did.
+    installed: (Slot, u64),
+    /// The replica has reported that it is drained, and has accepted no command since.
+    is_drained: bool,
+    source: Option<Source>,
+    /// The damaged slots that this cycle has overwritten.
+    repaired: Vec<Slot>,
+    /// The coverage event to record if the last input has woken a quiesced replica.
+    pub(super) waker: Option<Event>,
+    /// Whether a comparison of digests has shown a difference.
+    pub(super) has_seen_mismatch: bool,
+}
+
+impl Witness {
+    pub(super) const fn new(incarnation: Incarnation, status: Status, machine: Position) -> Self {
+        Self {
+            incarnation,
+            status,
+            machine,
+            emitted: machine.restored_at,
+            installed: (Slot::ZERO, 0),
+            is_drained: false,
+            source: None,
+            repaired: Vec::new(),
+            waker: None,
+            has_seen_mismatch: false,
+        }
+    }
+
+    pub(super) fn input(&mut self, cx: &mut Context<'_, '_>, input: &Input) {
+        cx.world.note(cx.world.now << 8 | (cx.group.index << 4 | cx.hardware.index()) as u64);
+        cx.world.coverage.paths.record(input);
+        cx.group.observer.input(&mut cx.world.coverage, &self.status, input);
+        cx.trace(|| trace::input(input));
+        self.waker = observer::waker(input);
+        match input {
+            Input::Connected(peer) => {
+                if let Some(source) = &mut self.source {
+                    source.has_reconnected |= source.peer == *peer;
+                }
+            }
+            Input::Message { from, message: Message::SnapshotChunk { upto, offset, total, .. }, .. }
+                if *total > 0 =>
+            {
+                let same = self
+                    .source
+                    .take()
+                    .filter(|source| *offset > 0 && (source.peer, source.upto) == (*from, *upto));
+                let is_resumed = same.as_ref().is_some_and(|source| source.has_reconnected);
+                cx.world.coverage.record_if(is_resumed, Event::FetchResumed);
+                let leader = same.map_or(self.status.leader, |source| source.leader);
+                self.source = Some(Source { peer: *from, upto: *upto, leader, has_reconnected: false });
+                let (group, sender, receiver) = (cx.group.index, index_of(*from), cx.hardware.index());
+                cx.world.expose(Exposure::SnapshotTransfer { group, sender, receiver });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn output(&mut self, cx: &mut Context<'_, '_>, output: &Output) -> Check {
+        cx.trace(|| format!("  {}", trace::output(output)));
+        let (id, coverage, emitted) = (cx.hardware.id, &mut cx.world.coverage, self.emitted);
+        coverage.paths.record(output);
+        match output {
+            Output::Apply(entry) => {
+                ensure!(
+                    entry.slot == emitted.next(),
+                    "I4",
+                    "{id} applies slot {} after {emitted}",
+                    entry.slot
+                );
+                self.emitted = entry.slot;
+                if entry.slot <= self.machine.applied {
+                    coverage.record_machine(MachineEvent::EntrySkipped);
+                } else if entry.slot <= self.machine.reached {
+                    coverage.record_machine(MachineEvent::ReplayedThroughSessions);
+                }
+                if !cx.world.is_altered(id) {
+                    cx.group.history.emitted(id, entry)?;
+                }
+            }
+            Output::TakeSnapshot(header) => {
+                let upto = header.upto;
+                ensure!(
+                    upto == emitted,
+                    "contract",
+                    "{id} takes a snapshot of {upto} when {emitted} is applied"
+                );
+            }
+            Output::InstallSnapshot { upto } => {
+                ensure!(
+                    *upto > emitted,
+                    "I7",
+                    "{id} installs a snapshot of {upto} when {emitted} is applied"
+                );
+                let has_moved = self.source.take().is_some_and(|source| source.leader != self.status.leader);
+                coverage.record_if(has_moved, Event::InstalledAcrossElection);
+                coverage.record_if(self.installed.0 > self.machine.applied, Event::InstallOvertaken);
+                (self.emitted, self.installed) = (*upto, (*upto, cx.world.events));
+            }
+            Output::Load { .. } => coverage.record(Event::Loaded),
+            Output::ReadReady { slot, .. } => {
+                coverage.record_if(*slot > self.machine.applied, Event::ReadWaited);
+            }
+            Output::Alarm(Alarm::Stranded { .. }) if cx.hardware.files[cx.group.index].lock().is_poisoned => {
+            }
+            Output::Alarm(what) => {
+                // An altered node may raise any alarm. Other nodes may only report that they have detected it.
+                let detects = matches!(what, Alarm::HashesDiffer { .. } | Alarm::RolledBack { .. });
+                if !detects || cx.world.altered.is_empty() {
+                    return cx.world.require_unless_altered(id, Err(alarm(id, what)));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks a message as it leaves the node.
+    pub(super) fn sent(&mut self, cx: &mut Context<'_, '_>, to: &[NodeId], message: &Message) -> Check {
+        let (id, disk) = (cx.hardware.id, cx.hardware.disk.durable.group(cx.group.id()));
+        ensure!(
+            !to.is_empty() && !to.contains(&id),
+            "contract",
+            "{id} sends {} to nobody or to itself",
+            message.name()
+        );
+        let sent = cx.group.oracle.sent(cx.hardware.acceptor(), self.incarnation, message, disk);
+        cx.world.require_unless_altered(id, sent)?;
+        cx.world.coverage.paths.record(message);
+        cx.group.observer.sent(&mut cx.world.coverage, &cx.group.oracle, (id, &self.status), message);
+        self.is_drained |= matches!(message, Message::Drained { .. });
+        Ok(())
+    }
+
+    /// Checks a write before it reaches the disk.
+    pub(super) fn submitted(&mut self, cx: &mut Context<'_, '_>, ops: &[WriteOp]) -> Check {
+        let view = cx.hardware.disk.view.group(cx.group.id());
+        for op in ops {
+            if let WriteOp::Accept { slot, .. } = op
+                && view.damaged.contains(slot)
+            {
+                self.repaired.push(*slot);
+            }
+        }
+        let covered = cx.hardware.files[cx.group.index].covered();
+        cx.group.submitted(cx.world, cx.hardware.acceptor(), (view, covered), ops)
+    }
+
+    /// The outcome of a proposal is unknown, although the group keeps running.
+    pub(super) fn unknown(&self, cx: &mut Context<'_, '_>) -> Check {
+        cx.world.coverage.record_if(self.status.standing == Standing::Removed, Event::UnknownAtRemoved);
+        cx.world.coverage.record_if(self.installed.1 == cx.world.events, Event::UnknownByInstall);
+        ensure!(
+            !self.is_drained,
+            "drain",
+            "{} reports an unknown outcome, although it was drained",
+            cx.hardware.id
+        );
+        Ok(())
+    }
+
+    pub(super) fn applied(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        run: &Run,
+        machine: &dyn StateMachine,
+    ) -> Check {
+        let (id, before) = (cx.hardware.id, core::mem::replace(&mut self.machine.applied, run.upto));
+        ensure!(
+            !self.machine.is_distrusted,
+            "I4",
+            "{id} applies slot {} to a database from another log",
+            run.upto
+        );
+        if cx.world.is_altered(id) {
+            return Ok(());
+        }
+        let subject = self.machine.subject(cx, machine);
+        cx.group.applied(cx.world, subject, before, run)
+    }
+
+    pub(super) fn restored(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        upto: Slot,
+        machine: &dyn StateMachine,
+    ) -> Check {
+        cx.world.coverage.record(Event::SnapshotInstalled);
+        self.machine =
+            Position { applied: upto, restored_at: upto, reached: Slot::ZERO, is_distrusted: false };
+        let subject = self.machine.subject(cx, machine);
+        let restored = cx.group.results.restored(&cx.group.history, subject);
+        cx.world.require_unless_altered(cx.hardware.id, restored)
+    }
+
+    pub(super) fn compared(&mut self, cx: &mut Context<'_, '_>, comparison: &DigestComparison) -> Check {
+        let DigestComparison { slot, different, .. } = comparison;
+        self.has_seen_mismatch |= !different.is_empty();
+        if different.is_empty() || cx.group.has_had_altered_replica {
+            return Ok(());
+        }
+        let detail = format!(
+            "{} finds that its digest at slot {slot} differs from those of {different:?}",
+            cx.hardware.id
+        );
+        Err(cx.group.results.dispute(*slot, detail))
+    }
+
+    /// Checks the replica after all its outputs have been executed.
+    pub(super) fn flushed(&mut self, cx: &mut Context<'_, '_>, replica: &Replica) -> Check {
+        let (id, group, undone) = (cx.hardware.id, cx.group.index, replica.left_undone());
+        ensure!(undone.is_none(), "contract", "{id} left work undone: {undone:?}");
+        let before = core::mem::replace(&mut self.status, replica.status(cx.now()));
+        let status = &self.status;
+        if cx.world.is_altered(id) {
+            cx.group.has_had_altered_replica = true;
+        } else {
+            let oracle = &mut cx.group.oracle;
+            oracle.status(id, status, Some(&before))?;
+            oracle.snapshots(cx.hardware.acceptor(), status, cx.hardware.files[group].covered())?;
+            oracle.hashed(id, status.checkpoint)?;
+        }
+        within_bounds(id, status, &before, &cx.world.plan.config)?;
+        self.is_drained &=
+            status.draining || (status.standing == Standing::Removed && status.leader.is_none());
+        let pending = status.pending_commands;
+        ensure!(
+            !self.is_drained || pending == 0,
+            "drain",
+            "{id} is drained, but has {pending} pending commands"
+        );
+        cx.group.promotions.note_commit_index(id, status.chosen);
+        observer::status_changed(&mut cx.world.coverage, &cx.world.plan.config, &before, status);
+        let waits = self.installed.0 > self.machine.applied && status.known > self.installed.0;
+        cx.world.coverage.record_if(waits, Event::AppliesWaited);
+        for slot in self.repaired.drain(..) {
+            let event =
+                if slot <= status.chosen { Event::RepairedByLearning } else { Event::RepairedByAccept };
+            cx.world.coverage.record(event);
+        }
+        if status.phase == Phase::Leader && before.phase != Phase::Leader && status.last > status.chosen {
+            cx.world.coverage.record(Event::LeaderWithPendingSlots);
+            cx.world.notify(Notice::Inherited { node: index_of(id), group });
+        }
+        cx.world.note(status.chosen.0 << 32 ^ status.promised.round << 8 ^ status.phase as u64);
+        let lease = replica.lease().map(|(ballot, until)| (ballot, cx.hardware.clock.when(until)));
+        cx.group.leases.check(cx.world, id, lease, (&before, status))
+    }
+}
