@@ -164,6 +164,7 @@ impl Leader {
             // chosen.
             let run = base.log.run(first, end, base.config.max_message_bytes);
             let entries: Vec<Entry> = run.map(|accepted| accepted.entry.clone()).collect();
+            assert!(!entries.is_empty(), "a leader holds every slot that it has assigned and not evicted");
             let bytes = entries.iter().map(Entry::size).sum();
             let upto = first.plus(entries.len() as u64).previous();
             let mut to = Receivers::default();
