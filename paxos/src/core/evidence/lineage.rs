@@ -50,7 +50,7 @@ impl Lineage {
         match self.0.back_mut() {
             Some(known) if run.last <= known.last => {}
             Some(known) if run.first <= known.last.next() && run.ballot == known.ballot => {
-                known.last = run.last
+                known.last = run.last;
             }
             _ => {
                 if self.0.len() >= MAX_RUNS {
