@@ -33,11 +33,14 @@ mod input;
 pub mod net;
 pub mod node;
 pub mod output;
+mod planted;
 mod platform;
 #[doc(hidden)]
 pub mod server;
 mod services;
 pub mod settings;
+#[cfg(all(test, feature = "wal", feature = "fjall"))]
+mod simulation;
 mod values;
 
 #[doc(hidden)]

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     cluster::{Cluster, Replica},
     net::ListenerKind,
+    planted::{self, Bug},
     platform::Prober,
 };
 
@@ -190,6 +191,7 @@ async fn change_group(
             Ok(None) => return done(now.version, changed),
             Err((reason, error)) => return Outcome::failure(replica, reason, error),
         };
+        let force = force || *goal == Goal::Voter && planted::is(Bug::EarlyPromotion);
         let error = match timeout_at(deadline, replica.change_membership(now.version, change, force)).await {
             Ok(Ok(membership)) => return done(membership.version, true),
             Ok(Err(error)) => error,

@@ -80,6 +80,11 @@ impl Node {
         &self.addresses
     }
 
+    #[cfg(all(test, feature = "wal", feature = "fjall"))]
+    pub(crate) fn server(&self) -> &Arc<crate::server::Server> {
+        &self.servers.server
+    }
+
     /// Whether every group has a leader, and this node has its data and is admitted with its disk, as
     /// `/readyz` reports.
     pub async fn is_ready(&self) -> bool {

@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The running servers of a node, and their tasks in the order in which they are stopped.
 #[derive(Debug)]
 pub(super) struct Servers {
-    server: Arc<Server>,
+    pub(super) server: Arc<Server>,
     pub(super) groups: Vec<Group>,
     restart: Arc<SetOnce<Restart>>,
     stranded: Arc<SetOnce<Stranded>>,

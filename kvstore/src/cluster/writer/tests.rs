@@ -12,7 +12,7 @@ use paxos::{
 use super::*;
 
 /// The Unix time at which a test starts.
-const START: Duration = Duration::from_secs(1_800_000_000);
+const START: Duration = Duration::from_hours(500_000);
 
 #[derive(Clone)]
 struct FaultyGroup(Arc<Mutex<Inner>>);

@@ -2,11 +2,13 @@
 
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
+use kvstore_engine::ClusterVersion;
 use paxos::node::Group;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::Cluster,
+    planted::{self, Bug},
     values::{ValueDirectory, ValueStore},
 };
 
@@ -148,7 +150,13 @@ impl Maintenance {
     /// because a repair could not fetch that group.
     async fn request_repair(&self, why: String) -> Restart {
         let mut is_logged = false;
-        while !self.cluster.copies.withdraw(&self.cluster.replicas, &self.cluster.calls).await {
+        let Cluster { copies, replicas, calls, peers, .. } = &*self.cluster;
+        while !copies.withdraw(replicas, calls).await {
+            if planted::is(Bug::SilentPeerHasCopy)
+                && !peers.announcing(|peer| peer.version < ClusterVersion::V4).is_empty()
+            {
+                break;
+            }
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::error!(
                     why,

@@ -15,6 +15,7 @@ use super::{login::credentials, overview, slow_log};
 use crate::{
     admin::{self, status},
     net::ListenerKind,
+    planted::{self, Bug},
     server::instance::Server,
 };
 
@@ -63,8 +64,10 @@ async fn livez(State(server): State<Arc<Server>>) -> (StatusCode, String) {
 
 /// 200 if every group has a leader and keeps up, otherwise 503. `?verbose` adds the reasons.
 async fn readyz(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
-    let report =
+    let mut report =
         status::report_without_data_size(&server.cluster, &server.services, ListenerKind::Plain).await;
+    report.ready |=
+        planted::is(Bug::ReadyBeforeAdmission) && report.groups.iter().all(|it| it.leader.is_some());
     let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
     if query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose"))) {
         for group in &report.groups {

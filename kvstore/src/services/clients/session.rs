@@ -13,6 +13,7 @@ use super::{
 use crate::{
     coordinator::{Caller, RequestError, invalid},
     net::ListenerKind,
+    planted::{self, Bug},
     resp::write,
     services::{acl::Access, catalog::Catalog},
     settings::PushLimits,
@@ -188,7 +189,7 @@ impl Session {
 
     /// See [`ConnectionState::Aborted`].
     pub(crate) fn abort_if(&mut self, condition: bool) {
-        if condition && self.state == ConnectionState::Open {
+        if condition && self.state == ConnectionState::Open && !planted::is(Bug::RejectedMultiIsForgotten) {
             self.state = ConnectionState::Aborted;
         }
     }

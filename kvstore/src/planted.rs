@@ -1,0 +1,34 @@
+//! Bugs that earlier versions had, which prove that the simulation finds such bugs. A unit test enables one on
+//! its own thread. In any other build [`is`] is a constant, and the bugs compile to nothing.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// A voter that has announced nothing counts as an old release with intact data.
+    SilentPeerHasCopy,
+    /// `/readyz` passes once the node knows a leader, even if its disk is not admitted.
+    ReadyBeforeAdmission,
+    /// A learner is promoted whether or not it has caught up.
+    EarlyPromotion,
+    /// The commands after a `MULTI` that a starting node has rejected run on their own.
+    RejectedMultiIsForgotten,
+}
+
+#[cfg(test)]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(all(test, feature = "wal", feature = "fjall"))]
+pub(crate) fn plant(bug: Option<Bug>) {
+    PLANTED.set(bug);
+}
+
+#[cfg(test)]
+pub(crate) fn is(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
+
+#[cfg(not(test))]
+pub(crate) const fn is(_: Bug) -> bool {
+    false
+}

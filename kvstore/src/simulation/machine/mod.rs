@@ -1,0 +1,10 @@
+//! A simulated machine, and the processes that run on it.
+
+mod disk;
+mod process;
+mod stores;
+
+pub(super) use self::{
+    disk::{Disk, Space},
+    process::{Machine, Process},
+};

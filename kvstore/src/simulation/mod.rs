@@ -1,0 +1,24 @@
+//! Runs whole nodes on one thread and on virtual time, so that a seed determines everything that happens. See
+//! [the manual](crate::docs::architecture#simulation).
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `plan` | what a seed chooses: the cluster's settings, the workloads and the kinds of faults |
+//! | `world` | what all machines share: the network, the trace and the violations |
+//! | `machine` | a node's clock, disk and sockets, behind [`Platform`](crate::platform::Platform) |
+//! | `supervisor` | runs the processes of a node, and checks how they end |
+//! | `cluster` | starts, stops and asks nodes, as an operator does |
+//! | `disturbances`, `incidents` | the faults: those that pass by themselves, and those that an operator ends |
+//! | `run` | one run, and its final checks |
+
+mod cluster;
+mod disturbances;
+mod incidents;
+mod machine;
+mod network;
+mod pipe;
+mod plan;
+mod run;
+mod supervisor;
+mod tests;
+mod world;
