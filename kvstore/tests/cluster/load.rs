@@ -97,3 +97,15 @@ fn increment(ports: &[u16], first: usize, pause: Duration, stop: &AtomicBool) ->
     }
     tally
 }
+
+#[test]
+fn the_check_detects_lost_and_repeated_increments() {
+    let tallies = |numbers: &[i64], unknown| [Tally { acknowledged: numbers.to_vec(), unknown }];
+    assert_eq!(check(&tallies(&[1, 2, 3], 0), 3), Ok(()));
+    assert_eq!(check(&tallies(&[1, 3], 1), 3), Ok(()));
+    for (numbers, unknown, count) in
+        [(&[1, 2, 3][..], 0, 2), (&[1, 2, 3], 0, 4), (&[1, 2, 2], 0, 3), (&[1, 2, 5], 1, 4), (&[], 3, 0)]
+    {
+        assert!(check(&tallies(numbers, unknown), count).is_err(), "{numbers:?} {unknown} {count}");
+    }
+}

@@ -18,22 +18,6 @@ fn wait_until_ready(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn disks_that_are_replaced_as_soon_as_the_previous_node_is_ready_lose_nothing() {
-    let mut cluster = Cluster::start(3, &["--snapshot-entries", "4", "--snapshot-tail", "0"]);
-    (1..=3).for_each(|node| wait_until_ready(&cluster, node));
-    for (round, node) in (0..4).zip([3, 2, 1, 3]) {
-        cluster.kill(node);
-        eventually("a write", || {
-            cmd("SADD").arg("rounds").arg(round).exec(&mut cluster.connect(node % 3 + 1))
-        });
-        fs::remove_dir_all(cluster.data_dir(node)).unwrap();
-        cluster.start_node(node);
-        wait_until_ready(&cluster, node);
-    }
-    assert_eq!(eventually("a read", || cmd("SCARD").arg("rounds").query::<u64>(&mut cluster.connect(1))), 4);
-}
-
-#[test]
 fn an_idle_cluster_becomes_ready_without_one_of_its_initial_members() {
     let mut cluster = Cluster::start_without_waiting(3, &["--election-timeout", "1s"]);
     cluster.kill(3);

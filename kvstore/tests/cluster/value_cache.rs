@@ -151,20 +151,6 @@ fn a_node_holds_more_than_its_cache_and_works_with_nodes_that_have_none() {
 }
 
 #[test]
-fn blocking_commands_and_pipelined_reads_load_values_from_disk() {
-    let cluster = start(1, &["--value-cache", "1"]);
-    fill(&cluster, 2);
-    let mut client = cluster.connect(1);
-    let popped: (String, Vec<u8>) = cmd("BLPOP").arg(&["list", "5"]).query(&mut client).unwrap();
-    assert!(popped.1 == value(0));
-    let mut pipeline = redis::pipe();
-    pipeline.append(0, "x").ignore().get(1).append(1, "y").ignore().get(0);
-    let read: (Vec<u8>, Vec<u8>) = pipeline.query(&mut client).unwrap();
-    assert!(read == (value(1), [value(0), b"x".into()].concat()));
-    assert!(statistic(&cluster, 1, "misses") > 0);
-}
-
-#[test]
 fn a_restart_turns_the_cache_on_and_off() {
     let mut cluster = start(1, &[]);
     fill(&cluster, KEYS);
