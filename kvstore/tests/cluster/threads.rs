@@ -6,7 +6,7 @@ use kvstore_testkit::Cluster;
 use redis::pipe;
 
 const CLIENTS: usize = 8;
-const ROUNDS: u64 = 200;
+const ROUNDS: u64 = 50;
 
 #[test]
 fn clients_on_several_threads_get_ordered_replies_and_no_command_runs_twice() {

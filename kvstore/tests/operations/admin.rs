@@ -168,11 +168,10 @@ impl Load {
             assert!(["LOADING", "BUSY"].iter().any(|code| error.starts_with(code)), "{error}");
         }
         let mut client = cluster.connect(node);
-        for key in 0..written {
-            let value: Option<u64> =
-                redis::cmd("GET").arg(format!("key-{key}")).query(&mut client).expect("a value");
-            assert_eq!(value, Some(key));
-        }
+        let mut reads = redis::pipe();
+        (0..written).for_each(|key| _ = reads.cmd("GET").arg(format!("key-{key}")));
+        let values: Vec<Option<u64>> = reads.query(&mut client).expect("the values");
+        assert_eq!(values, (0..written).map(Some).collect::<Vec<_>>());
         println!("{written} writes, {} refused", errors.len());
     }
 }

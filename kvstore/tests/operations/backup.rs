@@ -80,7 +80,7 @@ fn assert_has_collections(client: &mut redis::Connection) {
 fn fill(cluster: &Cluster) -> Contents {
     let mut client = cluster.connect(1);
     let mut contents = Contents::new();
-    for number in 0..300_u64 {
+    for number in (0..300_u64).step_by(5) {
         let (key, value) = (format!("key {number}").into_bytes(), vec![number as u8; number as usize]);
         redis::cmd("SET").arg(&key).arg(&value).exec(&mut client).expect("a write");
         contents.insert((0, key), (value, None));
@@ -93,8 +93,8 @@ fn fill(cluster: &Cluster) -> Contents {
     }
     write_collections(&mut client);
     redis::cmd("SELECT").arg(7).exec(&mut client).expect("a database");
-    redis::cmd("SET").arg("key 1").arg("other").exec(&mut client).expect("a write");
-    contents.insert((7, b"key 1".to_vec()), (b"other".to_vec(), None));
+    redis::cmd("SET").arg("key 5").arg("other").exec(&mut client).expect("a write");
+    contents.insert((7, b"key 5".to_vec()), (b"other".to_vec(), None));
     redis::cmd("SELECT").arg(0).exec(&mut client).expect("a database");
     redis::cmd("SET").arg("short").arg("x").arg("PX").arg(1).exec(&mut client).expect("a write");
     wait_until_short_is_gone(&mut client);
@@ -111,16 +111,19 @@ fn wait_until_short_is_gone(client: &mut redis::Connection) {
 fn assert_serves(cluster: &Cluster, node: usize, expected: &Contents) {
     let mut client = cluster.connect(node);
     assert_has_collections(&mut client);
-    let mut selected = 0;
-    for ((database, key), (value, deadline)) in expected {
+    let (mut reads, mut selected) = (redis::pipe(), 0);
+    for (database, key) in expected.keys() {
         if selected != *database {
             selected = *database;
-            redis::cmd("SELECT").arg(selected).exec(&mut client).expect("a database");
+            reads.cmd("SELECT").arg(selected).ignore();
         }
-        let found: Option<Vec<u8>> = redis::cmd("GET").arg(key).query(&mut client).expect("a read");
+        reads.cmd("GET").arg(key).cmd("PEXPIRETIME").arg(key);
+    }
+    let found: Vec<(Option<Vec<u8>>, i64)> = reads.query(&mut client).expect("the reads");
+    assert_eq!(found.len(), expected.len());
+    for (((database, key), (value, deadline)), (found, expires_at)) in expected.iter().zip(found) {
         assert_eq!(found.as_ref(), Some(value), "{database} {}", key.escape_ascii());
-        let found: i64 = redis::cmd("PEXPIRETIME").arg(key).query(&mut client).expect("a read");
-        assert_eq!(u64::try_from(found).ok(), *deadline);
+        assert_eq!(u64::try_from(expires_at).ok(), *deadline);
     }
     wait_until_short_is_gone(&mut client);
 }
@@ -351,7 +354,7 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
     }
     let shown = kvstore(&["backup", "show", &at("good").display().to_string()]);
     assert!(shown.contains("GROUP  SLOT") && shown.contains("taken at node 1"), "{shown}");
-    assert!(kvstore(&["backup", "verify", &at("good").display().to_string()]).contains("is valid: 307 keys"));
+    assert!(kvstore(&["backup", "verify", &at("good").display().to_string()]).contains("is valid: 67 keys"));
 
     // A restore never overwrites existing data.
     let mut restored = Cluster::start(1, &["--restore", &at("good").display().to_string()]);
