@@ -124,6 +124,8 @@ pub mod snapshot;
 mod types;
 
 #[cfg(feature = "runtime")]
+mod identity;
+#[cfg(feature = "runtime")]
 pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod node;

@@ -337,7 +337,7 @@ fn round_trip(back: Beat, incarnation: Incarnation, now: Time) -> Option<Duratio
     away.checked_sub(echo.held_micros).map(Duration::from_micros)
 }
 
-fn micros(time: Time) -> u64 {
+pub(crate) fn micros(time: Time) -> u64 {
     whole_micros(time.since_origin())
 }
 

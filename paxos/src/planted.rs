@@ -57,6 +57,8 @@ mod switch {
         "lease_not_checked_after_query",
         "removal_without_drain",
         "promotion_without_state",
+        "identity_not_checked",
+        "empty_nodes_bootstrap_again",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::membership::{
-    Change, ChangeRejection, ChosenMembership, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member, Membership, Role,
+    Change, ChangeRejection, ChosenMembership, GroupIdentity, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
+    Membership, Role,
 };
 
 macro_rules! id {

@@ -1,4 +1,4 @@
-//! Warnings about node identity: a copied disk, or a cluster that may have been bootstrapped twice.
+//! Warnings about node identity: a copied disk, another cluster with this name, or a second bootstrap.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(super) fn identity_warnings(cluster: &Cluster) -> Vec<String> {
              writes now go to an empty cluster: stop these nodes and recover from node {node}"
         )
     });
-    duplicates.chain(absent).collect()
+    let strangers = node.strangers().into_iter().map(|stranger| stranger.to_string());
+    duplicates.chain(strangers).chain(absent).collect()
 }
 
 /// Logs each warning when it appears. Never returns.

@@ -64,6 +64,10 @@ impl Replica {
         *self.leader.borrow()
     }
 
+    pub(crate) fn identity(&self) -> Option<paxos::GroupIdentity> {
+        self.group.identity()
+    }
+
     pub(super) fn watch_leader(&self) -> watch::Receiver<Option<Ballot>> {
         self.leader.clone()
     }

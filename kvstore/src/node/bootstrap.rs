@@ -1,13 +1,14 @@
 //! The first start of a node: it bootstraps a cluster, restores one from a backup, or joins a running one.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::BTreeMap, io::ErrorKind::TimedOut, path::Path, time::Duration};
 
+use futures_util::future::try_join_all;
 use paxos::ClusterId;
 use tokio::time::Instant;
 
 use super::{
     config::Config,
-    discovery::{self, Introduction, RETRY_DELAY},
+    discovery::{self, Introduction, PEER_TIMEOUT, RETRY_DELAY},
     error::{Cause, ConfigError, Error},
     manifest::{FORMAT, Manifest},
     restore,
@@ -69,7 +70,13 @@ pub(super) async fn new_manifest(config: &Config, prober: &Prober) -> Result<Man
         }
     };
     match Origin::of(config)? {
-        Origin::Bootstrap(members) => Ok(initial_member(members)),
+        Origin::Bootstrap(members) => {
+            let manifest = initial_member(members);
+            let others = members.iter().filter(|(id, _)| **id != config.id);
+            try_join_all(others.map(|(id, address)| check_member(prober, manifest.cluster, *id, address)))
+                .await?;
+            Ok(manifest)
+        }
         Origin::Restore(members, file) => {
             restore::new_manifest(config, prober, file, initial_member(members)).await
         }
@@ -77,6 +84,27 @@ pub(super) async fn new_manifest(config: &Config, prober: &Prober) -> Result<Man
             let (cluster, Introduction { groups, name, .. }) = find_cluster(config, prober).await?;
             let (peer, join) = (peer.clone(), config.join.clone());
             Ok(Manifest { cluster, name, groups, peer, join, ..initial_member(&BTreeMap::new()) })
+        }
+    }
+}
+
+/// Fails if another initial member is running in a cluster with other bootstrap settings. Whether a member
+/// with the same settings has data is checked by the library, before the first election.
+async fn check_member(prober: &Prober, ours: ClusterId, id: u64, address: &str) -> Result<(), ConfigError> {
+    loop {
+        match prober.who_is_at(address, PEER_TIMEOUT).await {
+            Ok(answer) if answer.introduction.cluster != ours => {
+                return Err(ConfigError::ClusterExists(id, address.into()));
+            }
+            // A node answers only after it has opened its data directory, which takes long if it has much data.
+            Err(error)
+                if error.kind() == TimedOut && prober.platform.is_listening(address, PEER_TIMEOUT).await =>
+            {
+                tracing::warn!(
+                    "waiting for node {id} at {address}, which is starting and may hold the cluster's data"
+                );
+            }
+            _ => return Ok(()),
         }
     }
 }

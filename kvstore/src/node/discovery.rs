@@ -96,7 +96,14 @@ pub(super) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) ->
         let Owner { cluster, node } = identify(prober, &address).await?;
         (cluster == own.cluster && node != own.node).then_some(Peer { node, address })
     };
-    join_all(addresses.into_iter().take(MAX_PROBES).map(peer_at)).await.into_iter().flatten().collect()
+    // A peer's certificate may be valid only for its name.
+    for addresses in [addresses, seeds.iter().cloned().collect()] {
+        let found = join_all(addresses.into_iter().take(MAX_PROBES).map(peer_at)).await;
+        if found.iter().any(Option::is_some) {
+            return found.into_iter().flatten().collect();
+        }
+    }
+    Vec::new()
 }
 
 #[cfg(test)]

@@ -42,7 +42,10 @@ impl From<ConfigError> for Error {
 /// Settings that are invalid by themselves, or for the cluster that the node is to join.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConfigError {
-    #[error("--id {} is not in --cluster, which has {}; use one of those ids or add this one", .0, list(.1))]
+    #[error(
+        "--id {} is not in --cluster, which has {}; use one of those ids, or add this node to a running \
+         cluster with --join and --peer instead of --cluster", .0, list(.1)
+    )]
     NotAMember(u64, Vec<u64>),
     #[error("{0} {1} is not a valid address; write host:port, as in 127.0.0.1:7101")]
     Address(&'static str, String),
@@ -88,6 +91,12 @@ pub(super) enum ConfigError {
          --join {1} and --peer instead of --cluster and --restore"
     )]
     AlreadyRestored(u64, String),
+    #[error(
+        "node {0} at {1} is already in a cluster that was started with another --cluster, --cluster-id, \
+         --groups or --restore. To add this node to it, pass --join {1} and --peer instead of --cluster; for a \
+         new cluster, give all its nodes the same settings"
+    )]
+    ClusterExists(u64, String),
     #[error("the restore into the data directory {0} was interrupted; pass --restore FILE again")]
     RestoreInterrupted(PathBuf),
 }
@@ -200,7 +209,7 @@ pub(super) enum Mismatch {
     Setting { flag: &'static str, stored: String, given: String },
     #[error("belongs to a node that joined a running cluster; omit --cluster")]
     Joined,
-    #[error("was created for a cluster of the nodes {}, not {}; omit --cluster", list(.0), list(.1))]
+    #[error("was created for a cluster of the nodes {}, not {}; omit --cluster (new nodes use --join)", list(.0), list(.1))]
     Members(Vec<u64>, Vec<u64>),
     #[error(
         "belongs to cluster {0}, which was bootstrapped with other addresses than those in --cluster; omit \

@@ -57,7 +57,7 @@ pub(super) async fn open(
         let (seeds, prober) = (Arc::clone(&seeds), prober.clone());
         async move { discovery::find_peers(&prober, &seeds, owner).await }
     });
-    let builder = builder.wall_clock(move || platform.wall_clock());
+    let builder = builder.strict_bootstrap().wall_clock(move || platform.wall_clock());
     let node = builder.snapshots(snapshots).throttle_snapshots_only_under_load().spawn().await;
     Ok((node.map_err(Cause::Consensus)?, machines))
 }

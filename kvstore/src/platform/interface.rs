@@ -94,6 +94,11 @@ pub(crate) trait Platform: Debug + Send + Sync + RefUnwindSafe {
         security: Security,
     ) -> Result<Box<dyn Transport>, TransportError>;
 
+    /// Whether a process has bound the peer port at `address`, even if it does not answer yet.
+    fn is_listening<'a>(&'a self, _address: &'a str, _timeout: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+
     /// Asks a peer port which node it belongs to.
     fn who_is_at<'a>(
         &'a self,

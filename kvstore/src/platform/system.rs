@@ -19,7 +19,7 @@ use paxos::{
 use paxos_backends::Backend;
 use paxos_transports::tcp::{Security, Tcp, TcpConfig};
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     task::{JoinHandle, spawn_blocking},
 };
 
@@ -105,6 +105,12 @@ impl Platform for System {
         security: Security,
     ) -> Result<Box<dyn Transport>, TransportError> {
         Ok(Box::new(Tcp::bind_with(config, security)?))
+    }
+
+    fn is_listening<'a>(&'a self, address: &'a str, timeout: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            matches!(tokio::time::timeout(timeout, TcpStream::connect(address)).await, Ok(Ok(_)))
+        })
     }
 
     fn who_is_at<'a>(

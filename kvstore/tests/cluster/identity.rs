@@ -264,16 +264,84 @@ fn two_wiped_nodes_of_three_serve_and_warn_that_the_third_may_hold_data() {
     });
     // The third node's data is neither merged into the new cluster nor lost.
     cluster.start_node(3);
-    eventually("the third node raises an alarm", || {
-        let status = cluster.status(3).map_err(|error| error.to_string())?;
-        let alarms = status["alarms"].to_string();
-        if alarms.contains("bootstrapped again") {
+    for node in 1..=3 {
+        warns(&cluster, node, "another cluster with the same name");
+    }
+    write(&cluster, 2, "later");
+    assert!(identity(&cluster, 1) == identity(&cluster, 2) && identity(&cluster, 1) != identity(&cluster, 3));
+}
+
+/// Waits until the status and the log of `node` contain `warning`.
+fn warns(cluster: &Cluster, node: usize, warning: &str) {
+    eventually("the node warns", || {
+        let alarms = cluster.status(node).map_err(|error| error.to_string())?["alarms"].to_string();
+        let log = cluster.log(node);
+        if alarms.contains(warning) && log.contains(warning) { Ok(()) } else { Err(alarms + &log) }
+    });
+}
+
+fn identity(cluster: &Cluster, node: usize) -> String {
+    eventually("the cluster has an identity", || {
+        let info: String =
+            redis::cmd("INFO").arg("server").query(&mut cluster.connect(node)).unwrap_or_default();
+        let identity = info.lines().find_map(|line| line.strip_prefix("kvstore_cluster_identity:"));
+        identity.filter(|identity| identity.len() == 16).map(str::to_owned).ok_or(info.clone())
+    })
+}
+
+#[test]
+fn a_new_node_at_a_reused_address_does_not_join_the_cluster_that_dials_it() {
+    let mut cluster = Cluster::start(3, &["--cluster-id", "shop"]);
+    write(&cluster, 1, "production");
+    assert!(cluster.terminate(3).success());
+    std::fs::remove_dir_all(cluster.data_dir(3)).expect("the directory is removed");
+    std::fs::create_dir(cluster.data_dir(3)).expect("a directory");
+    let others = free_ports(2);
+    let staging = format!("1=127.0.0.1:{},2=127.0.0.1:{},3={}", others[0], others[1], cluster.peer(3));
+    cluster.flags.extend(["--cluster".into(), staging]);
+    cluster.start_node(3);
+    eventually("the node warns", || {
+        let log = cluster.log(3);
+        if log.contains("does not answer at the addresses that this node was given") {
             Ok(())
         } else {
-            Err(format!("{status} {}", cluster.log(3)))
+            Err(log)
         }
     });
-    write(&cluster, 2, "later");
+    let read = redis::cmd("GET").arg("production").query::<Option<String>>(&mut cluster.connect(3));
+    assert!(read.is_err(), "{read:?}");
+}
+
+#[test]
+fn a_longer_cluster_flag_does_not_start_a_second_cluster() {
+    let cluster = Cluster::start(1, &[]);
+    let ports = free_ports(2);
+    let members = format!("1={},2=127.0.0.1:{},3=127.0.0.1:{}", cluster.peer(1), ports[0], ports[1]);
+    let directory = cluster.directory.path().join("new").display().to_string();
+    for members in [members, cluster.members()] {
+        let serve = ["serve", "--id", "2", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+        let output = run(&[&serve[..], &["--data-dir", &directory, "--cluster", &members]].concat());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && stderr.contains("--join"), "{stderr}");
+        assert!(!Path::new(&directory).join("kvstore.json").exists());
+    }
+}
+
+#[test]
+fn empty_nodes_wait_for_a_member_that_is_slow_to_answer_and_do_not_bootstrap_again() {
+    let mut cluster = Cluster::start(3, &[]);
+    let before = identity(&cluster, 3);
+    signal(cluster.pid(3), "-STOP");
+    for node in [1, 2] {
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.data_dir(node)).expect("the directory is removed");
+    }
+    for node in [1, 2] {
+        cluster.start_node(node);
+    }
+    eventually("the node waits", || cluster.log(2).contains("waiting for node 3").then_some(()).ok_or("no"));
+    signal(cluster.pid(3), "-CONT");
+    assert_eq!([1, 2].map(|node| identity(&cluster, node)), [before.clone(), before]);
 }
 
 /// Forwards connections from `port` to `to`, like a container's published port.

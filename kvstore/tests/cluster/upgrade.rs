@@ -209,7 +209,7 @@ fn begin(cluster: &Mixed) -> Load {
     for key in 0..KEYS {
         let () = cmd("SET").arg(format!("key{key}")).arg(value(key)).query(&mut client).unwrap();
     }
-    Load::start(3, &cluster.ports[4..7], Duration::from_millis(2))
+    Load::start(3, &cluster.ports[4..7], Duration::from_millis(25))
 }
 
 /// Stops the workload and checks that no node has lost an acknowledged write.
@@ -318,7 +318,13 @@ fn types_in_both_releases(release: &str, storage: &str) {
         // Wait until the cluster version supports all types.
         cluster.ask::<i64>(node, cmd("PEXPIRETIME").arg("n"));
         let mut client = eventually("connecting", || cluster.client(node));
-        commands.iter().for_each(|command| _ = everything::ask(&mut client, command));
+        let mut pipeline = redis::pipe();
+        for words in commands {
+            let mut command = Cmd::new();
+            words.iter().for_each(|word| _ = command.arg(word));
+            pipeline.add_command(command);
+        }
+        pipeline.exec(&mut client).expect("every command succeeds");
     };
     // Hold the cluster version, since raising it would prevent the rollback.
     cluster.replace(1, new, &["--hold-level"]);
@@ -344,6 +350,57 @@ fn types_in_both_releases(release: &str, storage: &str) {
 #[test]
 fn an_upgrade_may_skip_a_release() {
     types_in_both_releases(SECOND, "wal");
+}
+
+/// Release 0.2.1 knows nothing of the cluster's identity, but must preserve it as a leader and in snapshots.
+#[cfg(feature = "wal")]
+#[test]
+fn a_mixed_cluster_acquires_an_identity_and_keeps_it_while_disks_are_replaced() {
+    let Some(released) = released(THIRD) else {
+        return;
+    };
+    let (new, hold) = (Path::new(program()), ["--hold-level"]);
+    let mut cluster = Mixed::start(&released, "wal");
+    let load = begin(&cluster);
+    let lead = |cluster: &Mixed, node: usize| {
+        eventually("the node leads", || {
+            let output = kvstore_testkit::run(&[
+                "leader",
+                "transfer",
+                &node.to_string(),
+                "--endpoints",
+                &cluster.address(1, node),
+            ]);
+            if output.status.success() { Ok(()) } else { Err(output) }
+        });
+    };
+    let identity = |cluster: &Mixed, node: usize| {
+        eventually("the node knows the identity", || {
+            let info: String = cluster.ask(node, cmd("INFO").arg("server"));
+            let line = info.lines().find(|line| line.starts_with("kvstore_cluster_identity:"));
+            line.filter(|line| !line.ends_with("none")).map(str::to_owned).ok_or("none yet")
+        })
+    };
+    cluster.replace(1, new, &hold);
+    lead(&cluster, 1);
+    let first = identity(&cluster, 1);
+    lead(&cluster, 2);
+    for (node, program, flags) in [(3, released.as_path(), &[][..]), (1, new, &hold), (3, new, &hold)] {
+        let () = cluster.ask(2, cmd("KV.SNAPSHOT").arg("SAVE"));
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.directory.path().join(format!("node-{node}"))).unwrap();
+        cluster.run(node, program, flags);
+        cluster.all_are_ready();
+        eventually("the new disk is admitted", || match cluster.status(node)? {
+            status if status["groups"][0]["standing"] == "voter" && status["groups"][0]["applied"] != 0 => {
+                Ok(())
+            }
+            status => Err(status.to_string()),
+        });
+    }
+    cluster.run(4, new, &hold);
+    assert_eq!([1, 3, 4].map(|node| identity(&cluster, node)), [first.as_str(); 3]);
+    end(&cluster, load);
 }
 
 macro_rules! with_storage {

@@ -87,6 +87,8 @@ mod evidence;
 mod exploration;
 mod follower;
 mod hash;
+#[cfg(feature = "runtime")]
+mod identity;
 mod inspect;
 mod io;
 mod leader;
@@ -140,7 +142,7 @@ use self::{
     snapshots::Snapshots,
     transition::Transition,
 };
-use crate::types::{Ballot, Identity, Incarnation, NodeId, Time};
+use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};
 
 #[doc(hidden)]
 #[deprecated(since = "0.2.1", note = "renamed to `LogHash`")]
@@ -183,6 +185,8 @@ struct Base {
     config: Arc<Config>,
     identity: Identity,
     incarnation: Incarnation,
+    /// The identity that this replica gives its group if it leads one that has none.
+    proposed_identity: Option<GroupIdentity>,
     now: Time,
     log: Log,
     following: Following,
@@ -428,6 +432,7 @@ impl Base {
             config,
             identity,
             incarnation,
+            proposed_identity: None,
             now,
             log,
         }

@@ -31,6 +31,8 @@ pub(crate) struct Settings {
     pub(crate) small_snapshot_bytes: u64,
     /// Whether jobs run in parallel with the host. If not, moving a slow call to a job gains nothing.
     pub(crate) has_threads: bool,
+    /// See [`NodeBuilder::strict_bootstrap`](crate::node::NodeBuilder::strict_bootstrap).
+    pub(crate) is_strict: bool,
 }
 
 /// Why a group ends.

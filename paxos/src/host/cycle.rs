@@ -31,12 +31,13 @@ use super::{
 };
 use crate::{
     core::{Alarm, Input, Message, Output, PersistId, Replica, Start},
+    identity::{Screen, Verdict},
     metrics::GroupMetrics,
     planted,
     poison::Skip,
     recovery::Opened,
     snapshot::{Chunk, SnapshotError},
-    types::{Ballot, Membership, NodeId, Slot, Time},
+    types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
 };
 
 /// The recovered state from which a host is created.
@@ -69,6 +70,8 @@ struct Parts {
     audit: Audit,
     unconfirmed: Unconfirmed,
     is_saving_evidence: bool,
+    /// `None` if the group records no storage ids, and therefore no identity.
+    screen: Option<Screen>,
 }
 
 impl<C> Host<C> {
@@ -79,11 +82,16 @@ impl<C> Host<C> {
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
         let config = settings.replica.clone();
+        let proposed = GroupIdentity::new(start.seed, identity.storage, start.incarnation);
+        let screen = config
+            .pin_storages
+            .then(|| Screen::new(identity.node, settings.is_strict, config.election_timeout));
         let mut replica =
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
         if let Some(evidence) = guard.take_evidence() {
             replica.restore_evidence(evidence);
         }
+        replica.propose_identity(proposed);
         if machine.persistent().is_some() {
             replica.apply_after_first_write();
             if has_checkpoints {
@@ -112,6 +120,7 @@ impl<C> Host<C> {
             audit: Audit::new(identity.node, now),
             unconfirmed,
             is_saving_evidence: false,
+            screen,
         };
         let group =
             GroupView { id, identity, settings, metrics, guard, leader: None, membership: status.membership };
@@ -143,6 +152,10 @@ impl<C> Host<C> {
         self.base.machine.get_mut()
     }
 
+    pub(crate) fn group_identity(&self) -> Option<GroupIdentity> {
+        self.base.replica.chosen_membership().membership.identity()
+    }
+
     /// See [`Replica::awaits`]. Valid after [`flush`](Self::flush).
     pub(crate) fn awaits(&self) -> Option<PersistId> {
         self.base.replica.awaits()
@@ -157,8 +170,18 @@ impl<C> Host<C> {
         let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
         match event {
             Event::Tick => cx.step(Input::Tick),
-            Event::Message { from, storage, message } => cx.step(Input::Message { from, storage, message }),
-            Event::Audit { from, storage, message } => parts.audit.on_message(cx, (from, storage), message),
+            Event::Message { from, storage, message } => parts.receive(cx, from, storage, message),
+            Event::Reached(peer, storage) => {
+                if parts.screen.as_mut().is_some_and(|screen| screen.on_reached(cx.replica, peer, storage)) {
+                    send(cx, &[peer], Screen::introduction(cx.replica));
+                }
+            }
+            Event::Audit { from, storage, message } => {
+                if !parts.screen.as_ref().is_some_and(|screen| screen.is_stranger(cx.replica, from, storage))
+                {
+                    parts.audit.on_message(cx, (from, storage), message);
+                }
+            }
             Event::Persisted(id) => cx.step(Input::Persisted(id)),
             Event::Loaded { from, loaded } => {
                 repair(cx, &loaded);
@@ -300,8 +323,10 @@ impl<C> Host<C> {
 
     pub(crate) fn status_without_digest(&self, now: Time) -> GroupStatus {
         let Base { group, replica, machine, .. } = &self.base;
+        let mut replica = replica.status(now);
+        replica.membership.take_identity();
         GroupStatus {
-            replica: replica.status(now),
+            replica,
             applied: machine.applied(),
             digest: None,
             restoring: machine.restoring().map(|(upto, _)| upto),
@@ -325,6 +350,24 @@ impl<C> Host<C> {
 }
 
 impl Parts {
+    /// Passes a message to the replica if its sender belongs to the group.
+    fn receive<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        from: NodeId,
+        storage: StorageId,
+        message: Message,
+    ) {
+        let check = |screen: &mut Screen| screen.check(cx.replica, cx.now, (from, storage), &message);
+        match self.screen.as_mut().map_or(Verdict::Deliver, check) {
+            Verdict::Deliver => {}
+            Verdict::Answer => send(cx, &[from], Screen::introduction(cx.replica)),
+            Verdict::Drop => return,
+            Verdict::Report(sighting) => return cx.io.notify(Notice::Stranger(sighting)),
+        }
+        cx.step(Input::Message { from, storage, message });
+    }
+
     fn finish_job<I: Io>(&mut self, cx: &mut Context<'_, I>, done: Done) -> Result<(), End> {
         match done {
             Done::Applied(applied) => _ = self.applying.applied(cx, *applied)?,
@@ -390,7 +433,9 @@ impl Parts {
             Output::Rejected { token, reason } => cx.reject(token, reason),
             Output::Unknown { token } => cx.answer(token, Answer::Unknown),
             Output::Transferred { token, result } => cx.answer(token, Answer::Transferred(result)),
-            Output::MembershipChanged { token, result } => cx.answer(token, Answer::Changed(result)),
+            Output::MembershipChanged { token, result } => {
+                cx.answer(token, Answer::Changed(result.map(Membership::without_identity)));
+            }
             Output::Leader(leader) => self.note_leader(cx, leader),
             Output::Membership { membership, .. } => note_membership(cx, membership),
             Output::Peers(peers) => cx.io.notify(Notice::Peers(peers)),
@@ -493,10 +538,11 @@ fn repair<I: Io>(cx: &mut Context<'_, I>, loaded: &Loaded) {
     cx.step(Input::Damaged { slots: loaded.damaged.clone() });
 }
 
-fn note_membership<I: Io>(cx: &mut Context<'_, I>, membership: Membership) {
+fn note_membership<I: Io>(cx: &mut Context<'_, I>, mut membership: Membership) {
+    let identity = membership.take_identity();
     log!(info, cx, version = membership.version, members = ?membership.members, "the membership changed");
     cx.group.membership = membership.clone();
-    cx.io.notify(Notice::Membership(membership));
+    cx.io.notify(Notice::Membership(membership, identity));
     if cx.group.has_left() {
         // No leader would answer these reads.
         for token in cx.waiting.reads_without_slot() {

@@ -46,6 +46,8 @@ pub(crate) enum Event {
     Connected(NodeId),
     /// The last connection to this peer broke.
     Disconnected(NodeId),
+    /// This disk is at the address that this node lists for the peer; see [`Contacts`](crate::identity::Contacts).
+    Reached(NodeId, StorageId),
     /// A peer's liveness changed.
     Peer(peers::Change),
     /// The transport refused a message to this peer.

@@ -14,9 +14,10 @@ use super::{
 };
 use crate::{
     core::{Input, Message, Output, PersistId, Rejection, TransferRejection},
+    identity::Sighting,
     snapshot::SnapshotError,
     state_machine::ApplyCommand,
-    types::{Ballot, ChangeRejection, Membership, NodeId, Slot, Time, WriteOp},
+    types::{Ballot, ChangeRejection, GroupIdentity, Membership, NodeId, Slot, Time, WriteOp},
     wire::audit::AuditMessage,
 };
 
@@ -122,7 +123,9 @@ pub(crate) enum Notice {
     /// See [`Output::Leader`].
     Leader(Option<Ballot>),
     /// See [`Output::Membership`].
-    Membership(Membership),
+    Membership(Membership, Option<GroupIdentity>),
+    /// A message was dropped because of its sender.
+    Stranger(Sighting),
     /// See [`Output::Peers`].
     Peers(Membership),
     /// See [`Output::Departed`].

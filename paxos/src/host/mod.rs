@@ -27,6 +27,7 @@
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
 //! | the comparison of state digests | [`audit`] |
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
+//! | which senders belong to the group | [`Screen`](crate::identity::Screen) |
 //!
 //! The first three are shared through a [`Context`](context::Context). The others never call each other:
 //! [`Host`] connects them.

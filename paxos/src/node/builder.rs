@@ -17,6 +17,7 @@ pub struct NodeBuilder<S, T> {
     pub(super) snapshots: Option<Arc<dyn SnapshotStore>>,
     pub(super) throttled: Throttled,
     pub(super) discovery: Option<Arc<dyn Discovery>>,
+    pub(super) is_strict: bool,
     pub(super) wall_clock: WallClock,
 }
 
@@ -30,6 +31,7 @@ impl Node {
             snapshots: None,
             throttled: Throttled::Always,
             discovery: None,
+            is_strict: false,
             wall_clock: Arc::new(SystemTime::now),
         }
     }
@@ -87,6 +89,19 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// ```
     pub fn discovery(mut self, discovery: impl Discovery) -> Self {
         self.discovery = Some(Arc::new(discovery));
+        self
+    }
+
+    /// Tightens the rules by which an empty replica gets its [identity](crate::docs::protocol#identity). Use it
+    /// if every initial member adds each of its groups at startup.
+    ///
+    /// - After [`add_group`](Node::add_group), the first election waits for every initial member that is
+    ///   connected, because it may still be loading the group's data. By default it waits one election timeout.
+    /// - After [`join_group`](Node::join_group), the node joins only a group whose member its
+    ///   [`discovery`](Self::discovery) has found, and none without a discovery. By default it joins the first
+    ///   that contacts it, which may be another cluster that still lists this node's address.
+    pub const fn strict_bootstrap(mut self) -> Self {
+        self.is_strict = true;
         self
     }
 

@@ -45,7 +45,11 @@ pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Dis
     let first = environment.config.replica.election_timeout * 2;
     let mut pause = first;
     loop {
-        tokio::time::sleep(pause).await;
+        // A strict node cannot join before its first search.
+        let is_joining = environment.is_strict && lock(&environment.address_book).members().is_empty();
+        let wait =
+            if is_joining && pause == first { environment.config.replica.heartbeat_interval } else { pause };
+        tokio::time::sleep(wait).await;
         let needs_peers = lock(&environment.address_book).needs_peers(node);
         if !needs_peers || !environment.liveness.reachable().is_empty() {
             pause = first;
@@ -56,9 +60,10 @@ pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Dis
         let hints = found.into_iter().map(|peer| (peer.node, peer.address)).collect();
         environment.update_peers(|book| book.set_hints(hints));
         tokio::time::sleep(pause).await;
-        // Peers that did not respond fall back to their membership addresses.
+        // Peers that did not respond fall back to their membership addresses, if there are any.
         let found = environment.liveness.reachable();
-        environment.update_peers(|book| book.keep_hints(|node| found.contains(&node)));
+        environment
+            .update_peers(|book| !book.members().is_empty() && book.keep_hints(|node| found.contains(&node)));
         pause = (pause * 2).min(MAX_PAUSE.max(first));
     }
 }

@@ -26,6 +26,8 @@ pub(super) struct Environment {
     /// A shared copy of `config.replica`.
     pub(super) replica_config: Arc<core::Config>,
     pub(super) identity: Identity,
+    /// See [`NodeBuilder::strict_bootstrap`](super::NodeBuilder::strict_bootstrap).
+    pub(super) is_strict: bool,
     pub(super) clock: Clock,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) storage: storage::Handle,

@@ -18,11 +18,14 @@ use super::{
 };
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
-    host::{self, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request, poison::Poison},
+    host::{
+        self, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request, poison::Poison,
+        unwind::lock,
+    },
     metrics::GroupMetrics,
     snapshot::SnapshotError,
     state_machine::StateMachine,
-    types::{Ballot, Change, ChangeRejection, GroupId, Membership, NodeId, Role, Slot},
+    types::{Ballot, Change, ChangeRejection, GroupId, GroupIdentity, Membership, NodeId, Role, Slot},
 };
 
 /// The pause between the retries of [`Group::promote`].
@@ -338,6 +341,12 @@ impl Group {
             let answer = asked.map_err(|retry_after| ChangeError::Overloaded { retry_after })?;
             answer.await.map_err(|_| ChangeError::Stopped(shared.stop_reason()))?
         }
+    }
+
+    /// The [identity](crate::docs::protocol#identity) of this bootstrap of the group. `None` until this node has
+    /// learned it from the log.
+    pub fn identity(&self) -> Option<GroupIdentity> {
+        *lock(&self.0.identity)
     }
 
     /// Watches the membership as this node knows it. Receivers are notified only of changes. The version is 0

@@ -23,10 +23,11 @@ use super::{
 };
 use crate::{
     host::{self, unwind::lock},
+    identity::{Contacts, Sighting, Stranger},
     peers::{self, Announcement, Beat, Change, Peers},
     transport::Transport,
-    types::{Identity, Incarnation, NodeId},
-    wire::{Frame, Outgoing, WireError},
+    types::{Identity, Incarnation, NodeId, StorageId},
+    wire::{Frame, Outgoing, Prefix, WireError},
 };
 
 /// How far a subscriber may lag before it misses events.
@@ -87,6 +88,7 @@ pub(super) struct Liveness {
     /// Held while notifying groups of liveness and connection changes, so that every group sees them in
     /// order.
     peers: Mutex<Peers>,
+    contacts: Mutex<Contacts>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
     /// The service's metadata, sent with every beat (node-level heartbeat).
@@ -108,6 +110,7 @@ impl Liveness {
             wall_clock,
             routes,
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
+            contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
             addresses: Mutex::default(),
             connected: Mutex::default(),
             metadata: Mutex::default(),
@@ -120,16 +123,45 @@ impl Liveness {
         *lock(&self.addresses) = addresses;
     }
 
-    /// Handles an incoming beat.
-    pub(super) fn heard(&self, frame: Frame<'_>) -> Result<(), WireError> {
-        let (from, beat, announcement) = (frame.prefix().from, frame.beat()?, frame.announcement()?);
+    /// Whether to accept frames from this disk that no group screens.
+    pub(super) fn is_peer(&self, sender: (NodeId, StorageId)) -> bool {
+        lock(&self.contacts).is_peer(sender, self.clock.now(), || self.is_listed(sender))
+    }
+
+    fn is_listed(&self, (node, storage): (NodeId, StorageId)) -> bool {
+        self.routes.all().iter().any(|group| group.membership.borrow().lists(node, storage))
+    }
+
+    pub(super) fn sighted(&self, group: &Shared, sighting: Sighting) {
+        if let Some(stranger) = lock(&self.contacts).sighted(group.id, sighting, self.clock.now()) {
+            group.metrics.alarms.increment();
+            tracing::error!(group = %group.id, node = %group.node, "alarm: {stranger}");
+        }
+    }
+
+    pub(super) fn strangers(&self) -> Vec<Stranger> {
+        lock(&self.contacts).strangers(self.clock.now())
+    }
+
+    /// Handles an incoming beat. Returns a beat to send back, if one is due.
+    pub(super) fn heard(&self, frame: Frame<'_>) -> Result<Option<Beat>, WireError> {
+        let Prefix { from, storage, .. } = frame.prefix();
+        let (beat, announcement) = (frame.beat()?, frame.announcement()?);
         let (mut peers, now) = (lock(&self.peers), self.clock.now());
+        let heard =
+            lock(&self.contacts).heard((from, storage), beat, now, || self.is_listed((from, storage)));
+        if heard.is_newly_reached {
+            self.routes.notify_all(|| Event::Host(host::Event::Reached(from, storage)));
+        }
+        if !heard.is_peer {
+            return Ok(heard.echo);
+        }
         let changes = peers.heard(from, beat, now);
         if frame.takes_announcements() {
             peers.announced(from, beat, announcement, now);
         }
         self.notify(changes);
-        Ok(())
+        Ok(heard.echo)
     }
 
     pub(super) fn connected(&self, peer: NodeId) {
@@ -153,6 +185,9 @@ impl Liveness {
         self.routes.add(group.clone());
         for peer in lock(&self.connected).iter() {
             group.notify(Event::Host(host::Event::Connected(*peer)));
+        }
+        for (peer, storage) in lock(&self.contacts).reached() {
+            group.notify(Event::Host(host::Event::Reached(peer, storage)));
         }
         for change in peers.known() {
             group.notify(Event::Host(host::Event::Peer(change)));

@@ -78,3 +78,4 @@ pub use crate::host::{
     DigestComparison, GroupStatus, InSync, Obstacle, Read,
     poison::{Poison, PoisonState},
 };
+pub use crate::identity::Stranger;

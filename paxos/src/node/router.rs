@@ -4,7 +4,7 @@ use std::{
     boxed::Box,
     mem,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     vec::Vec,
@@ -23,9 +23,9 @@ use super::{
 use crate::{
     host,
     metrics::NodeMetrics,
-    transport::{Deliver, InboxClosed, Incoming},
+    transport::{Deliver, InboxClosed, Incoming, Transport},
     types::{Identity, NodeId},
-    wire::{Frame, Frames, Prefix, WireError},
+    wire::{Frame, Frames, Outgoing, Prefix, WireError},
 };
 
 /// Handles broadcasts from the services on other nodes.
@@ -37,6 +37,7 @@ pub(super) struct Router {
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) liveness: Arc<Liveness>,
     pub(super) exchange: Exchange,
+    pub(super) transport: Weak<dyn Transport>,
     /// Broadcasts are dropped until this is set.
     pub(super) peer_message_handler: OnceLock<PeerMessageHandler>,
     pub(super) closed: AtomicBool,
@@ -68,7 +69,12 @@ impl Router {
                 "dropped a frame from another cluster or from a node with this node's id"
             );
         } else if frame.is_beat() {
-            self.well_formed(self.liveness.heard(frame));
+            let echo = self.well_formed(self.liveness.heard(frame))??;
+            let _ = self.transport.upgrade()?.send(from, &Outgoing::encode_beat(self.identity, &echo).ok()?);
+        } else if (frame.is_peer_message() || frame.is_skip())
+            && !self.liveness.is_peer((from, prefix.storage))
+        {
+            self.metrics.stranger_frames.increment();
         } else if frame.is_peer_message() {
             if let (Some(message), Some(handler)) =
                 (self.well_formed(frame.peer_message()), self.peer_message_handler.get())

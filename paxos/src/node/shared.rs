@@ -24,7 +24,7 @@ use crate::{
     error::{ProposeError, ReadError},
     host::{DigestComparison, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
-    types::{Ballot, GroupId, Membership, NodeId},
+    types::{Ballot, GroupId, GroupIdentity, Membership, NodeId},
 };
 
 pub(super) struct Shared {
@@ -42,6 +42,7 @@ pub(super) struct Shared {
     pub(super) guard: Arc<Guard>,
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
+    pub(super) identity: Mutex<Option<GroupIdentity>>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
     pub(super) metrics: Arc<GroupMetrics>,
     /// Why the group stopped.

@@ -89,8 +89,16 @@ impl Node {
     pub(super) async fn start<S: Storage, T: Transport>(
         builder: NodeBuilder<S, T>,
     ) -> Result<Self, NodeError> {
-        let NodeBuilder { storage, transport, mut config, snapshots, throttled, discovery, wall_clock } =
-            builder;
+        let NodeBuilder {
+            storage,
+            transport,
+            mut config,
+            snapshots,
+            throttled,
+            discovery,
+            is_strict,
+            wall_clock,
+        } = builder;
         config.replica.snapshots = snapshots.is_some();
         config.check().map_err(NodeError::Configuration)?;
         let frame = config.replica.max_frame_bytes().saturating_add(FRAME_HEADROOM);
@@ -119,6 +127,7 @@ impl Node {
         let (exchange, skip_messages) = Exchange::new(identity, Arc::downgrade(&transport));
         let router = Arc::new(Router {
             exchange: exchange.clone(),
+            transport: Arc::downgrade(&transport),
             identity,
             routes: routes.clone(),
             metrics: metrics.clone(),
@@ -147,6 +156,7 @@ impl Node {
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,
+            is_strict,
             clock,
             transport,
             storage,
@@ -345,6 +355,7 @@ impl Node {
                 max_unapplied_bytes: self.environment.config.max_unapplied_bytes,
                 small_snapshot_bytes: SMALL_SNAPSHOT_BYTES,
                 has_threads: self.environment.config.storage_thread,
+                is_strict: self.environment.is_strict,
             },
             start,
             machine,
@@ -571,6 +582,7 @@ impl Node {
             guard,
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
+            identity: Mutex::new(host.group_identity()),
             metrics,
             comparison: watch::Sender::new(None),
             stopped: OnceLock::new(),

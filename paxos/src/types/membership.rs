@@ -2,13 +2,17 @@
 
 mod address;
 mod change;
+mod identity;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::change::{Change, ChangeRejection, MAX_ADDRESS_BYTES};
+pub use self::{
+    change::{Change, ChangeRejection, MAX_ADDRESS_BYTES},
+    identity::GroupIdentity,
+};
 use crate::planted;
 use crate::types::{Ballot, Entry, EntryKind, NodeId, Slot, StorageId};
 
@@ -74,7 +78,8 @@ pub struct Membership {
     pub version: u64,
     /// Sorted by node, without duplicates (see [`Membership::new`]).
     pub members: Vec<Member>,
-    /// Former members, most recently removed last. The list is bounded.
+    /// Former members, most recently removed last. The list is bounded. In log entries, snapshot headers and
+    /// messages, two more entries encode the [`GroupIdentity`].
     #[serde(default)]
     pub removed: Vec<NodeId>,
     /// The members that the latest change removed. If all members were replaced, only these can supply the
@@ -154,6 +159,23 @@ impl Membership {
             })
         };
         self.is_quorum(has_other_disk)
+    }
+
+    /// Whether an initial member has a different disk in each membership, which only two bootstraps can
+    /// cause: readmitting a member raises its `first_round`.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn has_other_initial_disk(&self, other: &Self) -> bool {
+        let initial_disk = |member: &Member| member.storage.filter(|_| member.first_round == 0);
+        self.members.iter().any(|member| {
+            let disks = initial_disk(member).zip(other.member(member.node).and_then(initial_disk));
+            disks.is_some_and(|(ours, theirs)| ours != theirs)
+        })
+    }
+
+    /// Whether `node` is a member whose recorded disk is `storage`.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn lists(&self, node: NodeId, storage: StorageId) -> bool {
+        self.member(node).is_some_and(|member| member.storage == Some(storage))
     }
 
     pub(crate) fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, ChangeRejection> {

@@ -13,6 +13,7 @@ mod disk_full;
 mod doubles;
 mod failures;
 mod groups;
+mod identity;
 mod leadership;
 mod list;
 mod long_work;

@@ -6,7 +6,7 @@
 //! refusal = "PxNo", length u16, text
 //!
 //! question = "PxWh"
-//! answer   = "PxMe", cluster u64, node u64, length u16, text, run u64
+//! answer   = "PxMe", cluster u64, node u64, length u16, text, run u64, storage u64
 //! ```
 //!
 //! The caller is the side that dials, and the acceptor is the side that listens. Integers are little-endian.
@@ -22,7 +22,7 @@
 //! verdict = "PxOk", or a refusal
 //! ```
 //!
-//! Release 0.1.0 has no run ids and sends zero for the flag.
+//! Release 0.1.0 has no run ids and sends zero for the flag. Up to release 0.2.1, the answer has no storage id.
 
 use std::io;
 
@@ -78,6 +78,14 @@ pub struct Answer {
     pub introduction: Introduction,
     /// The node's incarnation; `None` for release 0.1.0.
     pub run: Option<RunId>,
+    storage: Option<StorageId>,
+}
+
+impl Answer {
+    /// Whether the process is known to run on neither the disk `storage` nor a copy of it.
+    pub(super) fn has_other_disk(&self, storage: StorageId) -> bool {
+        self.storage.is_some_and(|own| own != storage)
+    }
 }
 
 /// How this process identifies itself in a handshake.
@@ -202,19 +210,21 @@ pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
     let introduction = Introduction { cluster, node, text: String::from_utf8_lossy(&text).into_owned() };
     // Release 0.1.0 sends no run id.
     let run = stream.read_u64_le().await.ok().and_then(RunId::from_wire);
-    Ok(Answer { introduction, run })
+    let storage = stream.read_u64_le().await.ok().map(StorageId);
+    Ok(Answer { introduction, run, storage })
 }
 
 async fn introduce(stream: &mut Stream, me: Me, text: &str) -> io::Result<()> {
     let text = text.as_bytes();
     let text = &text[..text.len().min(MAX_INTRODUCTION_BYTES)];
-    let mut answer = Vec::with_capacity(30 + text.len());
+    let mut answer = Vec::with_capacity(38 + text.len());
     answer.put_slice(ANSWER);
     answer.put_u64_le(me.identity.cluster.0);
     answer.put_u64_le(me.identity.node.0);
     answer.put_u16_le(text.len() as u16);
     answer.put_slice(text);
     answer.put_u64_le(me.run.0);
+    answer.put_u64_le(me.identity.storage.0);
     stream.write_all(&answer).await?;
     stream.shutdown().await
 }

@@ -8,7 +8,7 @@
 //!   its address*, meaning that it has dialed the address that its own membership lists for it and reached
 //!   itself. This implies that its membership is newer than this node's. A copy does not own an address until
 //!   the membership lists that address.
-//! * A process that finds *another* process at its own address is the copy, and stops sending.
+//! * A process that finds *another* process with its storage id at its own address is the copy, and stops sending.
 
 use std::{
     collections::BTreeMap,

@@ -58,6 +58,10 @@ impl Shared {
                 peer.set_found(caller.run);
                 Ok(())
             }
+            Some(answer) if answer.has_other_disk(caller.storage) => Err(format!(
+                "node {node} is at {address} and has another disk; the caller has been replaced, or belongs to \
+                 another cluster with the same name"
+            )),
             Some(_) => {
                 self.identities.note(Duplicate::new(node, &address, copy));
                 Err(format!(
@@ -85,8 +89,10 @@ impl Shared {
                 continue;
             };
             let answer = self.security.who_is_at(&address, self.config.handshake_timeout).await;
+            // A node of another cluster with the same name may have taken over the address.
             let answer = answer.ok().filter(|answer| {
                 (answer.introduction.cluster, answer.introduction.node) == (own.cluster, own.node)
+                    && !answer.has_other_disk(own.storage)
             });
             match answer {
                 Some(answer) if answer.run == Some(self.identities.run) => {

@@ -70,6 +70,32 @@ fn the_example_has_fewer_than_150_lines() {
 }
 
 #[test]
+fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
+    let mut cluster = Cluster::bootstrap(program, existing_file);
+    let (second, first) = (cluster.ports[&1].address.clone(), cluster.ports[&2].address.clone());
+    assert_eq!(orders(&["order", &first, "nails", "2"]).as_deref(), Ok("3"));
+    cluster.wait_for_equal_digests();
+    cluster.processes.clear();
+    fs::remove_dir_all(cluster.path(1)).unwrap();
+    fs::create_dir(cluster.path(1)).unwrap();
+    existing_file(cluster.path(1).join("orders.db"));
+    cluster.start("bootstrap", 1);
+    for _ in 0..10 {
+        eventually(|| orders(&["restock", &second, "screws", "1"]));
+    }
+    for id in [2, 3] {
+        cluster.start("serve", id);
+        cluster.operate(&format!("add {id} {}", cluster.ports[&id].address), "is already a member");
+    }
+    for id in 1..=3 {
+        let log = || cluster.log(id);
+        eventually(|| if log().contains("another cluster with the same name") { Ok(()) } else { Err(log()) });
+    }
+    let stock = |at: &str| ITEMS.map(|item| eventually(|| orders(&["stock", at, item])));
+    assert_eq!([stock(&first), stock(&second)], [["3", "5"], ["5", "15"]]);
+}
+
+#[test]
 fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     let nodes = cluster.address_list();

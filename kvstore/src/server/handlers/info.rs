@@ -132,6 +132,8 @@ fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Se
     out.add("uptime_in_days", uptime / 86_400);
     out.add("kvstore_node_id", settings.node);
     out.add("kvstore_cluster", &settings.cluster);
+    let identity = cluster.replicas.first().and_then(Replica::identity);
+    out.add("kvstore_cluster_identity", identity.map_or("none".into(), |identity| identity.to_string()));
     out.add("kvstore_storage", &settings.storage);
     out.add("kvstore_groups", cluster.replicas.len());
     out.add("kvstore_config_overrides", services.config.overridden().join(" "));

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::{Leader, progress::Progress, stage::ChangeRequest};
 use crate::core::Base;
 use crate::planted;
-use crate::types::{ChangeRejection, Member, Membership, NodeId, Role, StorageId};
+use crate::types::{ChangeRejection, GroupIdentity, Member, Membership, NodeId, Role, StorageId};
 
 /// How far above all known rounds a member with a new disk starts, so that it never reuses a ballot. With its
 /// old disk it may have used rounds that no other node saw, but not this many: each such round required a
@@ -80,10 +80,11 @@ impl Leader {
         node == base.identity.node || self.peers.get(node).is_some_and(is_current)
     }
 
-    /// Whether the storage id of a live member has yet to be recorded.
+    /// Whether the storage id of a live member, or the group's identity, has yet to be recorded.
     pub(super) fn has_disk_to_pin(&self, base: &Base) -> bool {
         let is_due = |member: &Member| member.storage.is_none() && self.disk_of(base, member.node).is_some();
-        base.config.pin_storages && base.log.members().members.iter().any(is_due)
+        let members = base.log.members();
+        base.config.pin_storages && (members.members.iter().any(is_due) || due_identity(base).is_some())
     }
 
     /// The automatic membership change that is due, if any: pinning storage ids, readmitting members with new
@@ -131,14 +132,21 @@ impl Leader {
         self.peers.get(node)?.storage.filter(|_| self.is_alive(base, node))
     }
 
-    /// Records the storage id of each member that has none yet.
+    /// Records the storage id of each member that has none yet, and the identity if the group has none.
     fn pin(&self, base: &Base, membership: &mut Membership) {
         if base.config.pin_storages {
             for member in &mut membership.members {
                 member.storage = member.storage.or_else(|| self.disk_of(base, member.node));
             }
+            if let Some(identity) = due_identity(base) {
+                membership.identify(identity);
+            }
         }
     }
+}
+
+fn due_identity(base: &Base) -> Option<GroupIdentity> {
+    base.proposed_identity.filter(|_| base.log.members().identity().is_none())
 }
 
 /// The first round for a member whose earlier ballots are unknown.

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use super::callers::Callers;
 use crate::{
     core::{Message, PersistId},
-    host::{self, Answer, AnyMachine, Io, Job, JobKind, Notice, Run},
+    host::{self, Answer, AnyMachine, Io, Job, JobKind, Notice, Run, unwind::lock},
     node::{
         environment::Environment,
         event::Event,
@@ -190,7 +190,9 @@ impl Io for Effects<'_> {
                 self.iteration.activity.forget_heartbeats(shared.id);
                 shared.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
             }
-            Notice::Membership(membership) => {
+            Notice::Stranger(sighting) => environment.liveness.sighted(shared, sighting),
+            Notice::Membership(membership, identity) => {
+                *lock(&shared.identity) = identity;
                 shared.membership.send_replace(membership.clone());
                 environment.update_peers(|book| book.put_in_force(shared.id, membership));
             }

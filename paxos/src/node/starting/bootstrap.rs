@@ -20,7 +20,7 @@ use crate::{
     snapshot::{Found, Origins, SnapshotHeader, SnapshotStore},
     state_machine::{Chosen, MachineError, StateMachine},
     storage::RecoveredGroup,
-    types::{Ballot, ChosenMembership, GroupId, HardState, Member, Membership, WriteOp},
+    types::{Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Member, Membership, WriteOp},
 };
 
 impl Node {
@@ -33,7 +33,8 @@ impl Node {
     /// with `join_group` too.
     ///
     /// Call it on one node only. To restore a backup, first stop all members of the old group and move their
-    /// data directories and databases away.
+    /// data directories and databases away. The group gets a new [identity](crate::docs::protocol#identity), so
+    /// members of an earlier bootstrap remain a separate group, and are reported as [strangers](Self::strangers).
     ///
     /// Slot numbers continue from the machine's last slot, but ballots start over. A machine that stores
     /// ballots as fencing tokens must not compare those of the old group with those of the new one.
@@ -64,7 +65,15 @@ impl Node {
         let identity = self.environment.identity;
         // The slot after the machine's last one stands in for the log entry of the initial membership.
         let upto = machine.reaches().next();
-        let membership = Membership::new([Member::voter(identity.node, address)]);
+        let mut membership = Membership::new([Member::voter(identity.node, address)]);
+        if self.environment.config.replica.pin_storages {
+            // Without an identity, the replica would obey the members of an earlier bootstrap until it leads.
+            membership.identify(GroupIdentity::new(
+                self.seed(group),
+                identity.storage,
+                self.replica_incarnation(group)?,
+            ));
+        }
         let header = SnapshotHeader {
             group,
             upto,

@@ -1,9 +1,9 @@
-//! Detects processes that run on a copy of a node's disk while the original is running.
+//! Reports processes that claim a member's id: copies of its disk, and nodes of other clusters.
 
 use std::{format, sync::Arc, vec::Vec};
 
 use super::super::{environment::Environment, running::Node};
-use crate::transport::Duplicate;
+use crate::{identity::Stranger, transport::Duplicate};
 
 impl Node {
     /// The processes seen in the last minute that run on a copy of some node's disk, typically a backup that
@@ -11,6 +11,12 @@ impl Node {
     /// node that finds that it is such a copy halts.
     pub fn duplicates(&self) -> Vec<Duplicate> {
         self.environment.transport.doubles()
+    }
+
+    /// The nodes of other clusters with the same cluster id that have contacted this one in the last minute.
+    /// They are ignored; see [identity](crate::docs::protocol#identity).
+    pub fn strangers(&self) -> Vec<Stranger> {
+        self.environment.liveness.strangers()
     }
 
     #[doc(hidden)]

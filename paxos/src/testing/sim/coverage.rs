@@ -173,6 +173,8 @@ events! {
     JobHung = "a job of the host never finished",
     QuarantinedByDigest = "a replica whose digest differed from a quorum's quarantined itself",
     CommandSkipped = "a group skipped a poison command",
+    BootstrappedAgain = "a member bootstrapped its group again on a new disk",
+    MajorityStartedEmpty = "a majority started with empty disks beside a member with data",
     GroupRemoved = "a node removed its replica of a group",
 }
 

@@ -52,7 +52,7 @@ paths! {
     }
     WriteOp { HardState Accept Trim RemoveGroup }
     Event {
-        Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Peer Refused PauseTrimming
+        Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
         NotifyPromptly CompareDigests Resume AppliedSkipped
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
@@ -66,7 +66,7 @@ paths! {
         Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored EvidenceSaved
     }
     Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
-    Notice { Leader Membership Peers Departed Compared }
+    Notice { Leader Membership Stranger Peers Departed Compared }
 }
 
 /// Whether a search must reach this variant.

@@ -169,6 +169,7 @@ impl Membership {
         let mut next = self.clone();
         next.version += 1;
         next.left.clear();
+        let identity = next.take_identity();
         if changes.is_empty() {
             return Err(ChangeRejection::NothingToChange);
         }
@@ -181,6 +182,9 @@ impl Membership {
         next.check_addresses(self)?;
         if next.members.len() > MAX_MEMBERS {
             return Err(ChangeRejection::TooManyMembers { max: MAX_MEMBERS });
+        }
+        if let Some(identity) = identity {
+            next.identify(identity);
         }
         Ok(next)
     }

@@ -67,7 +67,10 @@ impl Disk {
 
     /// An empty replacement disk with a different storage ID.
     pub(crate) fn another(node: u64) -> Self {
-        Self::with_id(node, StorageId(node * 100 + 1))
+        let disk = Self::with_id(node, StorageId(node * 100 + 1));
+        // A real store takes its incarnations from the clock.
+        lock(&disk.0).incarnation = Incarnation(1_000);
+        disk
     }
 
     fn with_id(node: u64, storage: StorageId) -> Self {

@@ -57,6 +57,17 @@ async fn a_copy_that_does_not_know_its_own_address_is_refused_by_the_members() {
 }
 
 #[tokio::test]
+async fn a_node_with_the_same_id_and_another_disk_is_refused_but_not_called_a_copy() {
+    let (mut one, mut two) = two_nodes(|_| {}).await;
+    let identity = Identity { storage: StorageId(7), ..identity(2, CLUSTER) };
+    let other = Node::start_as(identity, Security::default(), |_| {}).await;
+    other.joins(&[(1, &one.address()), (2, &two.address())]);
+    one.has_refused_at_least(2).await;
+    assert!([&one, &two, &other].iter().all(|node| node.doubles().is_empty()) && other.events.is_empty());
+    undisturbed(&mut one, &mut two).await;
+}
+
+#[tokio::test]
 async fn a_copy_cannot_replace_a_node_that_is_down() {
     let mut one = start(1, "127.0.0.1:0").await;
     let original = start(2, "127.0.0.1:0").await;

@@ -60,15 +60,18 @@ impl Node {
         security: Security,
         change: impl FnOnce(&mut TcpConfig),
     ) -> Self {
+        Self::start_as(identity(id, cluster), security, change).await
+    }
+
+    async fn start_as(identity: Identity, security: Security, change: impl FnOnce(&mut TcpConfig)) -> Self {
         let mut config = TcpConfig::new("127.0.0.1:0");
         change(&mut config);
         let tcp = Tcp::bind_with(config, security).unwrap();
         let (sender, events) = mpsc::unbounded_channel();
         let shut = watch::Sender::new(false);
-        let identity = identity(id, cluster);
         let probe = Probe { events: sender, shut: shut.subscribe() };
         tcp.start(Inbox::new(identity, Arc::new(probe))).await.unwrap();
-        Self { id: NodeId(id), tcp, events, shut }
+        Self { id: identity.node, tcp, events, shut }
     }
 
     fn address(&self) -> String {

@@ -40,6 +40,8 @@ pub(super) struct Cluster<'w> {
     pub(super) network: Network,
     pub(super) nodes: Vec<Node>,
     pub(super) groups: Vec<Group>,
+    /// A stopped node whose address another process uses, and the frames that this process has yet to take.
+    pub(super) diverted: Option<(usize, Vec<Bytes>)>,
     last_token: u64,
     /// The number of protocol messages sent.
     pub(super) messages: u64,
@@ -57,6 +59,7 @@ impl<'w> Cluster<'w> {
                 .map(|group| Group::new(group, first.clone(), world.workload))
                 .collect(),
             world,
+            diverted: None,
             last_token: 0,
             messages: 0,
         }
@@ -267,6 +270,10 @@ impl<'w> Cluster<'w> {
             let Some(Packet { to, frame, sent_under, .. }) = self.network.receive(&mut self.world) else {
                 return Ok(());
             };
+            if let Some((_, frames)) = self.diverted.as_mut().filter(|(node, _)| *node == to) {
+                frames.push(frame);
+                return Ok(());
+            }
             return self.nodes[to].receive(&mut self.world, &self.groups, frame, sent_under);
         };
         let stepped = self.nodes[node].step(&mut self.world, &mut self.groups);
@@ -277,6 +284,12 @@ impl<'w> Cluster<'w> {
             self.connect(node);
         }
         Ok(())
+    }
+
+    /// Sends a frame from a process outside the cluster that runs at the address of `from`.
+    pub(super) fn inject(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
+        let packet = Packet { from: index_of(from), to: index_of(to), frame, sent_under: None };
+        let _ = self.network.send(&mut self.world, packet);
     }
 
     /// Whether a node knows another node's current address.

@@ -70,7 +70,10 @@ pub(crate) fn ended(
         None => Event::ChangeUnknown,
         Some(Ok(membership)) => {
             ensure!(
-                cluster.groups[group].oracle.memberships().any(|(_, chosen)| *chosen == membership),
+                cluster.groups[group]
+                    .oracle
+                    .memberships()
+                    .any(|(_, chosen)| chosen.clone().without_identity() == membership),
                 "membership",
                 "{id} answers with a membership that was never chosen: {membership:?}"
             );

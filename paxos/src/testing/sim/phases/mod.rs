@@ -7,6 +7,7 @@ mod poison;
 mod recovery;
 mod removal;
 mod restored_image;
+mod second_bootstrap;
 
 use std::{
     format,
@@ -90,6 +91,14 @@ fn storm(sim: &mut Simulation<'_>) -> Check {
 /// Injects at most one of the faults that need a healthy cluster.
 fn finale(sim: &mut Simulation<'_>) -> Check {
     let world = &mut sim.cluster.world;
+    if world.has(Fault::LostDisk) && world.random.chance(250) {
+        let is_majority = world.random.chance(500);
+        return if is_majority {
+            second_bootstrap::start_majority_empty(sim)
+        } else {
+            second_bootstrap::bootstrap_again(sim)
+        };
+    }
     if !world.has(Fault::Alteration) {
         let removes = world.has(Fault::Reconfiguration) && world.random.chance(150);
         return if removes { removal::remove_and_rejoin(sim) } else { Ok(()) };

@@ -8,6 +8,7 @@ use super::hardware::Hardware;
 use crate::{
     address_book::AddressBook,
     core::Config,
+    identity::Contacts,
     peers::{Beat, Peers},
     testing::sim::{
         cluster::{group::Group, world::World},
@@ -16,7 +17,7 @@ use crate::{
         oracle::{Check, Violation},
         timers::Timers,
     },
-    types::{Incarnation, NodeId, Time},
+    types::{Incarnation, NodeId, StorageId, Time},
     wire::{Outgoing, WireError},
 };
 
@@ -28,7 +29,7 @@ pub(super) enum Timer {
     /// The failure detector is due to send heartbeats.
     Watch,
     /// A node-level heartbeat that arrived during a pause.
-    Heard(NodeId, Beat),
+    Heard((NodeId, StorageId), Beat),
 }
 
 /// A frame that a node has passed to its transport.
@@ -48,6 +49,7 @@ pub(super) struct EventLoop {
     pub(super) outbox: Vec<Sent>,
     /// The failure detector.
     pub(super) peers: Peers,
+    pub(super) contacts: Contacts,
     pub(super) book: AddressBook,
 }
 
@@ -60,6 +62,7 @@ impl EventLoop {
             blocked_until: 0,
             outbox: Vec::new(),
             peers: Peers::new(incarnation, config.heartbeat_interval, config.election_timeout, now),
+            contacts: Contacts::new(config, incarnation),
             book: AddressBook::default(),
         }
     }

@@ -73,6 +73,11 @@ impl Node {
         self.instance(group).map(Instance::applied)
     }
 
+    pub(crate) fn reports_a_stranger(&self, world: &World<'_>) -> bool {
+        let now = self.hardware.clock.read(world.now);
+        self.process.as_ref().is_some_and(|process| process.reports_a_stranger(now))
+    }
+
     pub(crate) fn leads(&self, group: usize) -> bool {
         self.status(group).is_some_and(|status| status.phase == Phase::Leader)
     }
@@ -169,7 +174,7 @@ impl Node {
             let prefix @ Prefix { cluster, from, storage, group } = frame.prefix();
             ensure!(cluster == CLUSTER && from != id, "wire", "{id} receives a frame with {prefix:?}");
             if frame.is_beat() {
-                process.heard(world, &self.hardware, from, frame.beat().map_err(malformed)?);
+                process.heard(world, &self.hardware, (from, storage), frame.beat().map_err(malformed)?)?;
                 continue;
             }
             let (group, event) = if frame.is_audit() {

@@ -136,7 +136,10 @@ impl Io for Port<'_, '_, '_> {
         cx.world.coverage.paths.record(&notice);
         match notice {
             Notice::Leader(_) => {}
-            Notice::Membership(membership) => cx.update_book(|book| book.put_in_force(group, membership)),
+            Notice::Stranger(sighting) => {
+                _ = cx.event_loop.contacts.sighted(group, sighting, cx.hardware.clock.read(cx.world.now));
+            }
+            Notice::Membership(membership, _) => cx.update_book(|book| book.put_in_force(group, membership)),
             Notice::Peers(membership) => cx.update_book(|book| book.hear_of(group, membership)),
             Notice::Departed { node, address } => cx.update_book(|book| book.note_departed(node, address)),
             Notice::Compared(comparison) => {

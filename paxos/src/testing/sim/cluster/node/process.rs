@@ -22,7 +22,7 @@ use crate::{
         oracle::{Check, Violation},
         timers::NEVER,
     },
-    types::{Incarnation, NodeId, WriteOp},
+    types::{Incarnation, NodeId, StorageId, Time, WriteOp},
     wire::Outgoing,
 };
 
@@ -79,7 +79,8 @@ impl Process {
         let incarnation = Incarnation(self.incarnation.0 << 16 | self.removals);
         let mut instance = Instance::start(&mut outside.of(group, &mut self.event_loop), incarnation)?;
         let connected = self.connected.keys().map(|peer| Event::Connected(*peer));
-        for event in connected.chain(self.event_loop.peers.known().map(Event::Peer)) {
+        let reached = self.event_loop.contacts.reached().map(|(peer, storage)| Event::Reached(peer, storage));
+        for event in connected.chain(reached).chain(self.event_loop.peers.known().map(Event::Peer)) {
             instance.push(Item::Event(event));
         }
         self.instances[group] = Some(instance);
@@ -171,7 +172,7 @@ impl Process {
             Some(Timer::Round) if self.event_loop.begin_round() => self.round(outside)?,
             Some(Timer::Synced) => self.synced(outside)?,
             Some(Timer::Watch) => return self.watch(outside.world, outside.hardware),
-            Some(Timer::Heard(from, beat)) => self.heard(outside.world, outside.hardware, from, beat),
+            Some(Timer::Heard(from, beat)) => self.heard(outside.world, outside.hardware, from, beat)?,
             Some(Timer::Round) | None => {}
         }
         Ok(Then::Nothing)
@@ -266,12 +267,36 @@ impl Process {
     }
 
     /// Takes a node-level heartbeat, or postpones it during a pause.
-    pub(super) fn heard(&mut self, world: &mut World<'_>, hardware: &Hardware, from: NodeId, beat: Beat) {
+    pub(super) fn heard(
+        &mut self,
+        world: &mut World<'_>,
+        hardware: &Hardware,
+        sender: (NodeId, StorageId),
+        beat: Beat,
+    ) -> Check {
         if self.is_paused() {
-            return self.event_loop.timers.push(world.now + 10 * MS, Timer::Heard(from, beat));
+            self.event_loop.timers.push(world.now + 10 * MS, Timer::Heard(sender, beat));
+            return Ok(());
         }
-        let changes = self.event_loop.peers.heard(from, beat, hardware.clock.read(world.now));
-        self.notify_groups(world, changes);
+        let ((from, storage), now) = (sender, hardware.clock.read(world.now));
+        let is_listed = || {
+            self.instances.iter().flatten().any(|instance| instance.status().membership.lists(from, storage))
+        };
+        let heard = self.event_loop.contacts.heard(sender, beat, now, is_listed);
+        for group in (0..self.instances.len()).filter(|_| heard.is_newly_reached) {
+            self.push(world, group, Item::Event(Event::Reached(from, storage)));
+        }
+        if heard.is_peer {
+            let changes = self.event_loop.peers.heard(from, beat, now);
+            self.notify_groups(world, changes);
+        }
+        heard.echo.map_or(Ok(()), |echo| {
+            self.event_loop.send(&[from], None, Outgoing::encode_beat(hardware.identity(), &echo))
+        })
+    }
+
+    pub(super) fn reports_a_stranger(&self, now: Time) -> bool {
+        !self.event_loop.contacts.strangers(now).is_empty()
     }
 
     fn notify_groups(&mut self, world: &mut World<'_>, changes: Vec<Change>) {

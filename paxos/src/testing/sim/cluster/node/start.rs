@@ -57,6 +57,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         max_unapplied_bytes: plan.max_unapplied_bytes,
         small_snapshot_bytes: plan.small_snapshot_bytes,
         has_threads: true,
+        is_strict: false,
     };
     let setup = Setup {
         settings,

@@ -1,0 +1,203 @@
+use alloc::vec;
+use core::time::Duration;
+
+use super::*;
+use crate::{
+    core::{Config, Input, Message, Replica, Start},
+    peers::{Beat, Echo},
+    types::{
+        Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Identity, Incarnation, Member,
+        Membership, NodeId, Slot, StorageId, Time,
+    },
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn at(seconds: u32) -> Time {
+    Time::at(SECOND * seconds)
+}
+
+/// Voters 1 to 3 with these disks, where zero is an unrecorded disk.
+fn members(disks: [u64; 3], identity: Option<u64>) -> Membership {
+    let member = |(node, disk)| Member {
+        storage: (disk > 0).then_some(StorageId(disk)),
+        ..Member::voter(NodeId(node), "")
+    };
+    let mut membership = Membership::new((1..).zip(disks).map(member));
+    identity.into_iter().for_each(|identity| membership.identify(GroupIdentity(identity)));
+    membership
+}
+
+/// Node 3's screen and replica.
+struct Node(Screen, Replica, Time);
+
+impl Node {
+    /// `membership` was chosen in `slot`, the last one.
+    fn with(slot: u64, membership: Membership, is_strict: bool) -> Self {
+        let slot = Slot(slot);
+        let start = Start {
+            identity: Identity { node: NodeId(3), storage: StorageId(30), ..Identity::default() },
+            membership: ChosenMembership { at: slot, ballot: Ballot::ZERO, membership },
+            hard_state: HardState { chosen: slot, membership: slot, ..HardState::default() },
+            group: GroupId(1),
+            incarnation: Incarnation(1),
+            seed: 1,
+            trimmed: Slot::ZERO,
+            snapshot: None,
+            tail: vec![],
+            damaged: vec![],
+        };
+        Self(Screen::new(NodeId(3), is_strict, SECOND), Replica::new(Config::default(), start, at(0)), at(0))
+    }
+
+    /// An empty initial member that has reached nodes 1 and 2.
+    fn empty(is_strict: bool) -> Self {
+        let mut node = Self::with(0, members([0; 3], None), is_strict);
+        for peer in [1, 2] {
+            assert!(node.0.on_reached(&node.1, NodeId(peer), StorageId(peer * 10)));
+            node.1.step(at(0), Input::PeerAlive(NodeId(peer)));
+        }
+        node
+    }
+
+    fn receive(&mut self, (from, disk): (u64, u64), message: Message) -> Verdict {
+        let (from, storage) = (NodeId(from), StorageId(disk));
+        let verdict = self.0.check(&self.1, self.2, (from, storage), &message);
+        if matches!(verdict, Verdict::Deliver | Verdict::Answer) {
+            self.1.step(self.2, Input::Message { from, storage, message });
+        }
+        verdict
+    }
+
+    fn obeys(&mut self, from: (u64, u64)) -> bool {
+        let ballot = Ballot { round: 1, node: NodeId(from.0) };
+        self.receive(from, Message::Chosen { ballot, start: Slot(1), chosen: Slot::ZERO }) == Verdict::Deliver
+    }
+
+    fn calls_foreign(&mut self, from: (u64, u64), slot: u64, membership: Membership) -> bool {
+        let verdict = self.receive(from, Message::Members { at: Slot(slot), membership });
+        matches!(verdict, Verdict::Report(Sighting { foreign: Some(_), .. }))
+    }
+
+    fn hears_commit_index(&mut self, from: (u64, u64), chosen: u64) {
+        self.receive(
+            from,
+            Message::Learned { from: Slot(chosen + 1), entries: vec![], chosen: Slot(chosen) },
+        );
+    }
+
+    /// Whether it would vote for an empty node 2, and count that node's vote for itself.
+    fn bootstraps(&mut self) -> (bool, bool) {
+        let (ballot, chosen) = (Ballot { round: 1, node: NodeId(2) }, Slot::ZERO);
+        let request = self.receive((2, 20), Message::Canvass { ballot, chosen });
+        let grant =
+            self.receive((2, 20), Message::CanvassReply { ballot, granted: true, highest: ballot, chosen });
+        (request == Verdict::Deliver, grant == Verdict::Deliver)
+    }
+}
+
+#[test]
+fn an_unlisted_disk_is_obeyed_only_after_it_has_presented_the_identity() {
+    let mut node = Node::with(5, members([10, 20, 30], Some(7)), false);
+    assert!(node.obeys((1, 10)) && !node.obeys((1, 11)) && !node.obeys((4, 40)));
+    assert!(node.calls_foreign((1, 11), 9, members([11, 21, 31], Some(8))));
+    assert!(node.obeys((1, 10)) && !node.obeys((1, 11)));
+    assert!(!node.calls_foreign((1, 12), 9, members([12, 22, 30], Some(7))));
+    assert!(node.obeys((1, 12)) && node.obeys((2, 22)));
+}
+
+#[test]
+fn a_listed_disk_that_was_bootstrapped_again_is_not_obeyed() {
+    let mut node = Node::with(5, members([10, 20, 30], Some(7)), false);
+    assert!(node.calls_foreign((1, 10), 1, members([10, 0, 0], Some(8))));
+    assert!(!node.obeys((1, 10)));
+}
+
+#[test]
+fn a_membership_without_an_identity_is_foreign_unless_it_is_older() {
+    let mut node = Node::with(5, members([10, 20, 30], Some(7)), false);
+    assert!(!node.calls_foreign((4, 40), 4, members([10, 20, 0], None)) && !node.obeys((4, 40)));
+    assert!(node.calls_foreign((4, 40), 5, members([0; 3], None)));
+}
+
+#[test]
+fn a_group_of_an_earlier_release_recognizes_a_second_bootstrap_by_its_disks() {
+    let mut node = Node::with(5, members([10, 20, 30], None), false);
+    assert!(node.calls_foreign((1, 11), 9, members([11, 0, 0], Some(8))) && !node.obeys((1, 11)));
+    let mut readmitted = members([12, 20, 30], Some(7));
+    readmitted.members[0].first_round = 1 << 20;
+    assert!(!node.calls_foreign((1, 12), 9, readmitted) && node.obeys((1, 12)));
+}
+
+#[test]
+fn an_empty_replica_adopts_only_the_identity_of_a_node_that_it_has_reached() {
+    let mut node = Node::empty(false);
+    let production = Message::Members { at: Slot(5), membership: members([11, 21, 31], Some(8)) };
+    assert!(matches!(node.receive((1, 11), production), Verdict::Report(Sighting { foreign: None, .. })));
+    assert!(!node.obeys((1, 11)));
+    assert!(!node.calls_foreign((1, 10), 5, members([10, 20, 0], Some(7))) && node.obeys((1, 10)));
+    assert!(node.calls_foreign((2, 20), 5, members([0, 20, 0], Some(9))) && !node.obeys((2, 20)));
+}
+
+#[test]
+fn a_joining_replica_keeps_to_the_first_group_that_asks_unless_it_is_strict() {
+    let mut node = Node::with(0, Membership::default(), false);
+    assert!(!node.calls_foreign((1, 10), 5, members([10, 20, 0], Some(7))));
+    assert!(node.obeys((2, 20)) && !node.obeys((2, 21)));
+    assert!(!Node::with(0, Membership::default(), true).obeys((1, 10)));
+}
+
+#[test]
+fn an_empty_replica_does_not_bootstrap_once_a_peer_has_reported_the_group() {
+    for (reported, expected) in [(0, (true, true)), (5, (false, false))] {
+        let mut node = Node::empty(false);
+        assert_eq!(node.bootstraps(), (false, false), "node 1 has not answered");
+        node.hears_commit_index((1, 10), reported);
+        assert_eq!(node.bootstraps(), expected);
+    }
+}
+
+#[test]
+fn only_a_strict_replica_keeps_waiting_for_a_peer_that_is_up_and_does_not_answer() {
+    for is_strict in [false, true] {
+        let mut node = Node::empty(is_strict);
+        assert_eq!(node.bootstraps(), (false, false));
+        node.2 = at(100);
+        assert_eq!(node.bootstraps(), (!is_strict, !is_strict));
+        node.1.step(at(100), Input::PeerSilent(NodeId(1)));
+        assert_eq!(node.bootstraps(), (true, true));
+    }
+}
+
+fn echo_of(incarnation: u64) -> Beat {
+    let echo = Echo { incarnation: Incarnation(incarnation), sent_micros: 0, held_micros: 0 };
+    Beat { incarnation: Incarnation(1), sent_micros: 0, echo: Some(echo) }
+}
+
+#[test]
+fn a_disk_is_a_peer_if_it_echoes_this_incarnation_and_is_not_in_a_foreign_group() {
+    let (mut contacts, node, disk) =
+        (Contacts::new(&Config::default(), Incarnation(5)), NodeId(2), StorageId(20));
+    let heard =
+        [4, 5, 5].map(|incarnation| contacts.heard((node, disk), echo_of(incarnation), at(0), || false));
+    assert_eq!(
+        heard.map(|heard| (heard.is_peer, heard.echo.is_some())),
+        [(false, true), (true, true), (true, false)]
+    );
+    let foreign = Some(members([10, 20, 0], Some(8)));
+    let leader = Sighting { node: NodeId(1), storage: StorageId(10), foreign };
+    assert!(contacts.sighted(GroupId(1), leader, at(1)).is_some_and(|stranger| stranger.is_foreign));
+    assert!(!contacts.is_peer((node, disk), at(2), || false));
+    assert!(contacts.is_peer((node, disk), at(99), || false) && contacts.strangers(at(99)).is_empty());
+}
+
+#[test]
+fn an_unreached_node_is_reported_once_and_only_if_it_stays_unreached() {
+    let (mut contacts, node, storage) =
+        (Contacts::new(&Config::default(), Incarnation(5)), NodeId(2), StorageId(20));
+    let mut sighted = |now| contacts.sighted(GroupId(1), Sighting { node, storage, foreign: None }, at(now));
+    assert_eq!([0, 4, 5, 6].map(|now| sighted(now).is_some()), [false, false, true, false]);
+    assert_eq!(contacts.strangers(at(7)).len(), 1);
+    contacts.heard((node, storage), echo_of(5), at(7), || false);
+    assert_eq!(contacts.strangers(at(7)), []);
+}
