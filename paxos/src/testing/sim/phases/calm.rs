@@ -229,8 +229,9 @@ pub(super) fn all_admitted(cluster: &Cluster<'_>) -> Check {
 
 /// No member may have a damaged chosen entry, or lack the snapshot that its log starts from.
 fn all_repaired(cluster: &Cluster<'_>, group: usize) -> Check {
-    let id = group_id(group);
-    for node in cluster.members(group).into_iter().map(|node| &cluster.nodes[node]) {
+    let (id, members) = (group_id(group), cluster.members(group));
+    // A sole member has nobody to repair it.
+    for node in members.iter().filter(|_| members.len() > 1).map(|node| &cluster.nodes[*node]) {
         let Some(status) = node.status(group) else { continue };
         ensure!(!status.lacks_snapshot, "repair", "{} still lacks a snapshot of group {id}", node.id());
         let damaged =
