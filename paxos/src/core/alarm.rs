@@ -35,9 +35,9 @@ pub enum Alarm {
         /// The implausible slot.
         slot: Slot,
     },
-    /// The log holds a command with this node's current incarnation that this incarnation never proposed, so
-    /// an incarnation number was reused. The replica can no longer identify its own commands; the driver
-    /// should halt it.
+    /// The log holds a command of this node from a later incarnation, or from the current one that it never
+    /// proposed, so incarnation numbers went back. The replica can no longer identify its own commands; the
+    /// driver should halt it.
     LifeReused {
         /// The slot of the command.
         slot: Slot,

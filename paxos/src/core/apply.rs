@@ -118,9 +118,11 @@ impl Base {
         run.first.node == self.identity.node && run.first.incarnation == self.incarnation
     }
 
-    /// Whether `run` claims to come from this incarnation, but has a sequence number that it never assigned.
+    /// Whether `run` comes from this node, with an id that this incarnation has yet to reach. The group would
+    /// skip this incarnation's commands as duplicates.
     fn is_forged(&self, run: &Run<'_>) -> bool {
-        self.is_own(run) && run.last >= self.requests.proposals.end()
+        run.first.node == self.identity.node
+            && (run.first.incarnation, run.last) >= (self.incarnation, self.requests.proposals.end())
     }
 
     /// Appends the commands of `run` to `chosen`, skipping duplicates. If a local client is waiting for a

@@ -559,8 +559,9 @@ fn raise<I: Io>(cx: &Context<'_, I>, alarm: Alarm) -> Result<(), End> {
     Err(End::Halted(match alarm {
         Alarm::Missing { slot } => format!("the store did not return the chosen entry at slot {slot}"),
         Alarm::LifeReused { slot } => format!(
-            "slot {slot} holds a command with this node's current incarnation that it never proposed: the \
-             store has lost its record of earlier incarnations"
+            "slot {slot} holds a command from a later start of this node: its store is new or was rolled back, \
+             and its clock is behind that start. Correct the clock and restart the node, or replace it with \
+             a node that has a new id"
         ),
         Alarm::FoundedTwice { peer } => format!(
             "node {peer} belongs to a group that was bootstrapped again after most voters lost their disks. \

@@ -65,6 +65,21 @@ async fn the_identity_survives_restarts_and_the_replacement_of_every_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_is_rebuilt_with_its_clock_behind_halts_and_says_so() {
+    let (mut cluster, _) = with_data(config()).await;
+    wipe(&mut cluster, 3).await;
+    cluster.start_node(3).await;
+    cluster.group(3).propose(text("later")).await.unwrap();
+    wipe(&mut cluster, 3).await;
+    // This disk's incarnations start below those of the one that it replaces.
+    cluster.disks.insert(3, Disk::new(3));
+    cluster.start_node(3).await;
+    sleep(SETTLE).await;
+    let halted = cluster.group(3).halted();
+    assert!(halted.as_ref().is_some_and(|why| why.contains("Correct the clock")), "{halted:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_without_an_identity_acquires_one() {
     let mut unpinned = config();
     unpinned.replica.pin_storages = false;

@@ -52,7 +52,7 @@ impl Disk {
     }
 
     /// An empty disk for the same node. Incarnations keep rising, as they do unless the clock is behind that of
-    /// an earlier start: the groups would then skip this node's commands.
+    /// an earlier start: the node would then halt.
     pub(in crate::simulation) fn replacement(&self) -> Self {
         Self { incarnation: Mutex::new(*lock(&self.incarnation)), ..Self::new() }
     }
