@@ -111,7 +111,14 @@ fn disturb_quiesced_leader(sim: &mut Simulation<'_>) -> Check {
 
 /// L1: sends a write and a read to every member of every group.
 pub(super) fn probe(sim: &mut Simulation<'_>) -> Check {
-    (0..sim.cluster.groups.len()).try_for_each(|group| probe_group(sim, group))
+    (0..sim.cluster.groups.len()).try_for_each(|group| match probe_group(sim, group) {
+        // Without forwarding, every node rejects requests while leadership is being balanced.
+        Err(violation) if violation.oracle == "L1" && !sim.cluster.world.plan.config.forward => {
+            sim.run_for_elections(1)?;
+            probe_group(sim, group)
+        }
+        checked => checked,
+    })
 }
 
 /// A command that is within the size limit, so that a healthy cluster has no reason to reject it.

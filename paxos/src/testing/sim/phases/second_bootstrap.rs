@@ -58,7 +58,7 @@ pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
     cluster.diverted = None;
     let now = second.replica.status(second.now);
     ensure!(
-        (now.leader, now.chosen, now.last) == (own.leader, own.chosen, own.last),
+        (now.known, now.last, now.quarantine) == (own.known, own.last, None),
         "identity",
         "the second bootstrap has reacted to the first: {now:?}"
     );
