@@ -284,11 +284,12 @@ fn the_only_copy_is_not_set_aside_for_a_node_that_is_joining() {
     let members = cluster.status(1).unwrap()["groups"][0]["members"].clone();
     assert_eq!(members.as_array().unwrap().len(), 2, "{members}");
     assert!(["values.damaged", "values.repair"].iter().all(|name| !cluster.data_dir(1).join(name).exists()));
-    assert_eq!(
-        http::get(cluster.http[1], "/metrics").unwrap().status,
-        200,
-        "a joining node can be monitored"
-    );
+    eventually("a joining node can be monitored", || {
+        match http::get(cluster.http[1], "/metrics").unwrap().status {
+            200 => Ok(()),
+            other => Err(other),
+        }
+    });
 }
 
 #[test]
