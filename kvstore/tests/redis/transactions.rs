@@ -141,7 +141,9 @@ fn a_transaction_may_have_more_than_65_536_commands() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut transaction = pipe();
     (0..70_000).for_each(|_| _ = transaction.incr("n", 1).ignore());
-    let (count,): (u32,) = transaction.atomic().get("n").query(&mut cluster.connect(1)).unwrap();
+    let mut client = cluster.connect(1);
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let (count,): (u32,) = transaction.atomic().get("n").query(&mut client).unwrap();
     assert_eq!(count, 70_000);
 }
 

@@ -70,6 +70,7 @@ async fn a_node_that_is_rebuilt_with_its_clock_behind_halts_and_says_so() {
     wipe(&mut cluster, 3).await;
     cluster.start_node(3).await;
     cluster.group(3).propose(text("later")).await.unwrap();
+    sleep(SETTLE).await;
     wipe(&mut cluster, 3).await;
     // This disk's incarnations start below those of the one that it replaces.
     cluster.disks.insert(3, Disk::new(3));

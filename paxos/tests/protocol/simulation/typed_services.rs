@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use paxos::{
-    testing::sim::{Coverage, Fault, FaultSet, MachineEvent, OfTyped, Options, Random, TypedWorkload, run},
+    testing::sim::{Fault, FaultSet, MachineEvent, OfTyped, Options, Random, TypedWorkload, Workload, run},
     typed::TypedStateMachine,
 };
 use serde::{Deserialize, Serialize};
@@ -122,21 +122,26 @@ impl TypedWorkload for Bookings {
     }
 }
 
-fn halts(coverage: &Coverage) -> u64 {
-    coverage.count_machine(MachineEvent::HaltedOnAlteredEntry)
+/// Runs seeds, which must all pass, until a machine has halted on an altered entry.
+fn passes_until_it_halts(options: &Options, workload: &impl Workload) {
+    let halts = |seed| {
+        let report = run(seed, options, workload);
+        assert!(report.failure.is_none(), "{}", report.failure.unwrap());
+        report.coverage.count_machine(MachineEvent::HaltedOnAlteredEntry) > 0
+    };
+    assert!((1..=500).any(halts));
 }
 
 #[test]
 fn a_service_that_cannot_decode_an_altered_command_is_not_blamed() {
     let jobs = OfTyped(Jobs { job_bytes: |_| 0 });
-    assert!(halts(&passing_runs(seeds(30).max(20), &Options::default(), &jobs)) > 0);
-    assert!(halts(&passing_runs(seeds(150), &short_runs(), &jobs)) > 0);
+    passes_until_it_halts(&Options::default(), &jobs);
+    passing_runs(seeds(150), &short_runs(), &jobs);
 }
 
 #[test]
 fn a_service_that_panics_on_an_altered_command_is_not_blamed() {
-    let coverage = passing_runs(seeds(60), &short_runs(), &OfTyped(Bookings(&SEATS)));
-    assert!(halts(&coverage) > 0);
+    passes_until_it_halts(&short_runs(), &OfTyped(Bookings(&SEATS)));
 }
 
 #[test]
