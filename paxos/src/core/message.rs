@@ -1,6 +1,6 @@
 //! The messages exchanged by the replicas of a group.
 
-use alloc::{vec, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -162,9 +162,8 @@ pub enum Message {
     },
     /// Forwards a follower's commands to the leader, in order.
     ///
-    /// At [`Ballot::ZERO`], which no leader has, it instead carries the sender's evidence of
-    /// [rolled-back disks](crate::docs::protocol#rolled-back-disks) to any member, as its only command.
-    /// Releases before 0.2.2 ignore that.
+    /// At [`Ballot::ZERO`], which no leader has, it instead carries an *extension* between any two members:
+    /// a message that releases before 0.2.2 do not have, and ignore.
     Forward {
         /// The leader's ballot. The commands are ignored at any other ballot.
         ballot: Ballot,
@@ -323,18 +322,6 @@ pub enum Message {
 }
 
 impl Message {
-    /// Wraps encoded [evidence](super::evidence).
-    pub(super) fn evidence(encoded: Bytes) -> Self {
-        Self::Forward { ballot: Ballot::ZERO, incarnation: Incarnation(0), first: 0, commands: vec![encoded] }
-    }
-
-    pub(crate) fn as_evidence(&self) -> Option<&Bytes> {
-        match self {
-            Self::Forward { ballot: Ballot::ZERO, commands, .. } => commands.first(),
-            _ => None,
-        }
-    }
-
     /// The leader's commit index, if this is a replication or heartbeat message from a leader.
     pub(super) const fn leader_commit_index(&self) -> Option<Slot> {
         match self {
@@ -400,8 +387,10 @@ impl Message {
             Self::Trimmed { .. } => "trimmed",
             Self::FetchSnapshot { .. } => "fetch_snapshot",
             Self::SnapshotChunk { .. } => "snapshot_chunk",
-            Self::Forward { ballot: Ballot::ZERO, .. } => "evidence",
-            Self::Forward { .. } => "forward",
+            Self::Forward { .. } => match self.as_extension() {
+                Some((kind, _)) => kind.name(),
+                None => "forward",
+            },
             Self::Forwarded { .. } => "forwarded",
             Self::ReadIndex { .. } => "read_index",
             Self::ReadIndexReply { .. } => "read_index_reply",

@@ -85,6 +85,7 @@ mod election;
 mod evidence;
 #[cfg(feature = "testing")]
 mod exploration;
+mod extension;
 mod follower;
 mod hash;
 #[cfg(feature = "runtime")]

@@ -2,9 +2,11 @@
 
 use core::time::Duration;
 
+use bytes::Bytes;
+
 use super::{
-    Replica, leader::ChangeRequest, message::Message, rejection::TransferRejection, report::AcceptorId,
-    requests::Requester, role::Role, transition::Transition,
+    Replica, extension::Extension, leader::ChangeRequest, message::Message, rejection::TransferRejection,
+    report::AcceptorId, requests::Requester, role::Role, transition::Transition,
 };
 use crate::planted;
 use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
@@ -17,15 +19,22 @@ impl Replica {
             return;
         }
         let is_barred = base.is_barred(sender, &message);
-        if let Some(evidence) = message.as_evidence() {
+        if let Some((kind, payload)) = message.as_extension() {
             if !is_barred {
-                self.on_evidence(sender, evidence);
+                self.on_extension(sender, kind, payload);
             }
         } else if base.witness.excludes(sender) {
             base.answer_excluded(sender, &message);
         } else if !(is_barred && base.reject_barred(from, &message)) {
             let next = self.on_message(sender, message);
             self.transition(next);
+        }
+    }
+
+    /// Unknown kinds and malformed payloads are ignored.
+    fn on_extension(&mut self, sender: AcceptorId, kind: Extension, payload: &[Bytes]) {
+        if let (Extension::Evidence, [evidence]) = (kind, payload) {
+            self.on_evidence(sender, evidence);
         }
     }
 

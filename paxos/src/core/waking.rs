@@ -24,7 +24,7 @@ impl Replica {
     pub(super) fn wake_for(&mut self, input: &Input) {
         let brings_work = match input {
             Input::Message { message, .. } => {
-                self.role.leader().is_some() && !message.is_reply() && message.as_evidence().is_none()
+                self.role.leader().is_some() && !message.is_reply() && message.as_extension().is_none()
             }
             Input::HoldApply(_) | Input::Damaged { .. } => true,
             _ => input.is_request(),

@@ -28,7 +28,7 @@
 mod lineage;
 mod voters;
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{collections::BTreeSet, vec, vec::Vec};
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,7 @@ use self::{
 use super::{
     Base, Replica,
     alarm::Alarm,
+    extension::Extension,
     io::ChosenEntry,
     message::Message,
     report::{AcceptorId, DurableState, IncarnationState},
@@ -165,7 +166,7 @@ impl Base {
         let mut encoded = Vec::new();
         ciborium::into_writer(&Evidence { addressee: member.storage, ..self.evidence() }, &mut encoded)
             .expect("plain fields can be encoded into memory");
-        self.send(peer, Message::evidence(encoded.into()));
+        self.send(peer, Extension::Evidence.message(vec![encoded.into()]));
     }
 
     pub(super) fn broadcast_evidence(&mut self) {

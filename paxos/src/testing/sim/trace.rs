@@ -83,7 +83,7 @@ pub fn message(message: &Message) -> String {
         Message::Learned { from, entries, chosen } => {
             format!("{name} {} chosen {chosen}", span(*from, entries.len()))
         }
-        Message::Forward { .. } if message.as_evidence().is_some() => name.into(),
+        Message::Forward { .. } if message.as_extension().is_some() => name.into(),
         Message::Forward { ballot: _, incarnation, first, commands } => {
             format!("{name} incarnation {} commands {first}+{}", incarnation.0, commands.len())
         }

@@ -1,0 +1,66 @@
+//! Messages added after release 0.2.1.
+//!
+//! [`Message`] is exhaustive, and 0.2.1 rejects unknown kinds. An extension therefore travels as a
+//! [`Message::Forward`] at [`Ballot::ZERO`], which no leader has, so that 0.2.1 ignores it. `first` holds the
+//! kind, and `commands` the payload. Every extension must be optional, because its receiver may ignore it.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::message::Message;
+use crate::types::{Ballot, Incarnation};
+
+macro_rules! extensions {
+    ($($(#[$doc:meta])* $number:literal $kind:ident $name:literal)*) => {
+        /// The kind of an extension.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Extension {
+            $($(#[$doc])* $kind = $number,)*
+            /// A kind from a later release.
+            Unknown = 255,
+        }
+
+        impl Extension {
+            const fn of(number: u64) -> Self {
+                match number {
+                    $($number => Self::$kind,)*
+                    _ => Self::Unknown,
+                }
+            }
+
+            pub(super) const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $name,)*
+                    Self::Unknown => "unknown_extension",
+                }
+            }
+        }
+    };
+}
+
+// A number must never be reused for another kind.
+extensions! {
+    /// The sender's [evidence](super::evidence).
+    0 Evidence "evidence"
+}
+
+impl Extension {
+    /// Wraps `payload` in a message of this kind.
+    pub(super) fn message(self, payload: Vec<Bytes>) -> Message {
+        let first = self as u64;
+        Message::Forward { ballot: Ballot::ZERO, incarnation: Incarnation(0), first, commands: payload }
+    }
+}
+
+impl Message {
+    /// The kind and payload, if this is an extension.
+    pub(crate) const fn as_extension(&self) -> Option<(Extension, &[Bytes])> {
+        match self {
+            Self::Forward { ballot: Ballot::ZERO, first, commands, .. } => {
+                Some((Extension::of(*first), commands.as_slice()))
+            }
+            _ => None,
+        }
+    }
+}
