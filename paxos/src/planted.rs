@@ -54,6 +54,7 @@ mod switch {
         "restore_ignores_readers",
         "distrusted_state_is_read",
         "digest_at_wrong_slot",
+        "fresh_before_applied",
         "lease_not_checked_after_query",
         "removal_without_drain",
         "promotion_without_state",

@@ -5,7 +5,7 @@ use std::{sync::Arc, vec::IntoIter};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvstore_engine::{ClusterVersion, ReadBatch};
-use paxos::{ReadError, node::Answers};
+use paxos::{Read, ReadError, node::Answers};
 
 use super::{
     request::{Failure, Request},
@@ -42,6 +42,8 @@ struct Mixed {
 #[derive(Debug, Default)]
 struct Lane {
     reads: Vec<Bytes>,
+    /// The consistency level of `reads`.
+    read: Read,
     writes: Vec<Proposal>,
     results: IntoIter<Result<Bytes, Failure>>,
 }
@@ -53,7 +55,14 @@ impl Batch {
 
     pub(crate) fn push(&mut self, group: usize, request: Request) {
         match request {
-            Request::Read(query) => self.lanes[group].reads.push(query),
+            Request::Read(read, query) => {
+                let lane = &mut self.lanes[group];
+                // A transaction with watched keys is linearizable even among bounded reads.
+                if lane.reads.is_empty() || !matches!(read, Read::Bounded { .. }) {
+                    lane.read = read;
+                }
+                lane.reads.push(query);
+            }
             Request::Write(proposal) => self.lanes[group].writes.push(proposal),
         }
     }
@@ -117,7 +126,11 @@ impl Batch {
         group: usize,
     ) -> Result<Bytes, Failure> {
         let lane = &mut self.lanes[group];
-        let request = lane.writes.pop().map(Request::Write).or_else(|| lane.reads.pop().map(Request::Read));
+        let request = lane
+            .writes
+            .pop()
+            .map(Request::Write)
+            .or_else(|| Some(Request::Read(lane.read, lane.reads.pop()?)));
         coordinator.submit(group, request.ok_or_else(missing)?).await
     }
 
@@ -161,11 +174,8 @@ impl Batch {
             self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| lane.needs_reads())
         {
             let (count, reads) = (lane.reads.len(), std::mem::take(&mut lane.reads));
-            submitted.push((
-                lane,
-                count,
-                replica.query_all(cluster.settings.read, reads, MAX_READ_REPLY_BYTES),
-            ));
+            let answers = replica.query_all(lane.read, reads, MAX_READ_REPLY_BYTES);
+            submitted.push((lane, count, answers));
         }
         for (lane, count, answers) in submitted {
             let results: Vec<_> = match answers.await {

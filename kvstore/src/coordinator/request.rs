@@ -1,7 +1,9 @@
 //! What the coordinator is given, and what it submits to a group.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use paxos::ReadError;
+use paxos::{Read, ReadError};
 
 use crate::{
     cluster::{Proposal, WriteError},
@@ -16,6 +18,8 @@ pub(crate) struct Caller<'a> {
     pub(crate) listener: ListenerKind,
     /// `READONLY`: reads are not redirected to the leader.
     pub(crate) read_only: bool,
+    /// `None` if reads are linearizable.
+    pub(crate) max_staleness: Option<Duration>,
     /// `CLIENT NO-TOUCH`: reads do not affect eviction.
     pub(crate) no_touch: bool,
     /// Tags the client's writes for `CLIENT TRACKING NOLOOP`.
@@ -27,7 +31,7 @@ pub(crate) struct Caller<'a> {
 /// An encoded command.
 #[derive(Debug)]
 pub(crate) enum Request {
-    Read(Bytes),
+    Read(Read, Bytes),
     Write(Proposal),
 }
 

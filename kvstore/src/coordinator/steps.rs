@@ -9,7 +9,7 @@ use kvstore_engine::{
     codec::{self, Header},
     hash_slot, op,
 };
-use paxos::{ProposeError, ReadError};
+use paxos::{ProposeError, Read, ReadError};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, sleep, timeout},
@@ -164,11 +164,21 @@ impl Coordinator {
         if !operation.is_write() {
             let is_exempt = caller.no_touch && operation.code != op::TOUCH_V4.code;
             let header = Header { client: is_exempt.then_some(codec::NO_TOUCH), ..header };
-            return Request::Read(codec::encoded_with(header, 0, operation.code, operands).freeze());
+            return Request::Read(
+                self.consistency(caller),
+                codec::encoded_with(header, 0, operation.code, operands).freeze(),
+            );
         }
         // Cluster version 1 cannot decode the tag.
         let client = caller.write_tag.filter(|_| self.cluster.version.active() > ClusterVersion::FIRST);
         Request::Write(Proposal::encode(Header { client, ..header }, operation.code, operands))
+    }
+
+    /// The consistency level of a client's reads of keys.
+    pub(crate) fn consistency(&self, caller: Caller<'_>) -> Read {
+        caller
+            .max_staleness
+            .map_or(self.cluster.settings.read, |max_staleness| Read::Bounded { max_staleness })
     }
 
     /// Encodes a command as an operand of `EXEC`, which supplies the timestamp.
@@ -188,9 +198,7 @@ impl Coordinator {
     pub(crate) async fn submit(&self, group: usize, request: Request) -> Result<Bytes, Failure> {
         let replica = &self.cluster.replicas[group];
         match request {
-            Request::Read(query) => {
-                replica.query(self.cluster.settings.read, query).await.map_err(Failure::Read)
-            }
+            Request::Read(read, query) => replica.query(read, query).await.map_err(Failure::Read),
             Request::Write(proposal) => {
                 let _in_flight = self.reserve(proposal.command().len()).await?;
                 self.update_limit(group).await;
@@ -235,7 +243,17 @@ impl Coordinator {
         group: usize,
         inspect: F,
     ) -> impl Future<Output = Result<T, RequestError>> + use<'_, T, F> {
-        let result = self.cluster.replicas[group].inspect(self.cluster.settings.read, inspect);
+        self.inspect_at(self.cluster.settings.read, group, inspect)
+    }
+
+    /// Like [`inspect`](Self::inspect), at a client's [consistency level](Self::consistency).
+    pub(crate) fn inspect_at<T: Send + 'static, F: FnOnce(&Machine) -> T + Send + 'static>(
+        &self,
+        read: Read,
+        group: usize,
+        inspect: F,
+    ) -> impl Future<Output = Result<T, RequestError>> + use<'_, T, F> {
+        let result = self.cluster.replicas[group].inspect(read, inspect);
         async move { result.await.map_err(|error| self.explain(&Failure::Read(error))) }
     }
 

@@ -3,7 +3,7 @@
 use std::{pin::Pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use kvstore_engine::{Command, Flags, Keys, Operation, Reply};
+use kvstore_engine::{Command, Flags, Keys, Machine, Operation, Reply};
 use serde::Serialize;
 
 use super::{retry::RetryGuard, transaction::Transaction};
@@ -207,7 +207,7 @@ pub(crate) struct Context<'a> {
     pub(super) reply: &'a mut BytesMut,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
     /// Calls the handler, unless the subcommand is invalid or is `HELP`.
     pub(super) async fn call(&mut self, run: Run) -> HandlerResult {
         self.subcommand = self.spec.subcommand(self.args)?;
@@ -223,6 +223,15 @@ impl Context<'_> {
 
     pub(super) fn caller(&self) -> Caller<'_> {
         self.env.caller(self.session)
+    }
+
+    /// Runs a closure on a group's keys, at this connection's consistency level.
+    pub(super) fn inspect<T: Send + 'static, F: FnOnce(&Machine) -> T + Send + 'static>(
+        &self,
+        group: usize,
+        inspect: F,
+    ) -> impl Future<Output = Result<T, RequestError>> + use<'a, T, F> {
+        self.env.coordinator.inspect_at(self.env.coordinator.consistency(self.caller()), group, inspect)
     }
 
     pub(super) async fn submit(&mut self, group: usize, request: Request) -> Result<Bytes, Failure> {

@@ -389,7 +389,7 @@ impl Pipeline {
             self.only_group = Some(group);
         }
         match request {
-            Request::Read(query) if self.is_write_batch => {
+            Request::Read(_, query) if self.is_write_batch => {
                 self.batch.interleave(env.cluster, group, query);
                 self.pending.push(Pending::Interleaved(call, group));
             }

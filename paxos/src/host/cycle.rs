@@ -130,12 +130,13 @@ impl<C> Host<C> {
 
     /// When [`Event::Tick`] is due. Valid between cycles.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let Parts { applying, audit, unconfirmed, .. } = &self.parts;
+        let Parts { applying, audit, reads, unconfirmed, .. } = &self.parts;
         let due = [
             self.base.replica.deadline(),
             self.base.waiting.next_deadline(),
             audit.deadline(),
             applying.deadline(),
+            reads.freshness.deadline(),
             unconfirmed.deadline(),
         ];
         due.into_iter().flatten().min()
@@ -226,7 +227,9 @@ impl<C> Host<C> {
                 let token = cx.waiting.add(Waiter::of(caller), deadline);
                 cx.step(Input::Propose { token, command });
             }
-            Request::Read { read, query, deadline } => Reads::open(cx, caller, read, query, deadline),
+            Request::Read { read, query, deadline } => {
+                self.parts.reads.open(cx, caller, read, query, deadline)
+            }
             Request::ChangeMembership { expected, changes, force, deadline } => {
                 let token = cx.waiting.add(Waiter::of(caller), Some(deadline));
                 cx.step(Input::ChangeMembership { token, expected, changes, force });
@@ -254,6 +257,9 @@ impl<C> Host<C> {
             } else {
                 cx.step(Input::Cancel { token });
             }
+        }
+        if let Some(input) = parts.reads.freshness.poll(now, || cx.waiting.next_token()) {
+            cx.step(input);
         }
         parts.applying.poll(cx);
         parts.unconfirmed.poll(cx);
@@ -429,8 +435,14 @@ impl Parts {
             Output::StoreChunk { upto, total, offset, data } => {
                 self.snapshots.store_chunk(cx, upto, offset, Chunk { total, data });
             }
-            Output::ReadReady { token, slot, lease } => cx.waiting.note_read_slot(token, slot, lease),
-            Output::Rejected { token, reason } => cx.reject(token, reason),
+            Output::ReadReady { token, slot, lease } => {
+                self.reads.freshness.on_answer(token, Some(slot));
+                cx.waiting.note_read_slot(token, slot, lease);
+            }
+            Output::Rejected { token, reason } => {
+                self.reads.freshness.on_answer(token, None);
+                cx.reject(token, reason);
+            }
             Output::Unknown { token } => cx.answer(token, Answer::Unknown),
             Output::Transferred { token, result } => cx.answer(token, Answer::Transferred(result)),
             Output::MembershipChanged { token, result } => {
@@ -511,7 +523,7 @@ impl Parts {
 fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
     match request {
         Request::Propose { .. } => cx.pause_reason().map(Answer::Stopped),
-        Request::Read { read: Read::Linearizable | Read::Lease, .. } => {
+        Request::Read { read: Read::Linearizable | Read::Lease | Read::Bounded { .. }, .. } => {
             cx.pause_reason().map(Answer::Stopped).or_else(|| cx.group.has_left().then_some(Answer::Left))
         }
         _ => None,

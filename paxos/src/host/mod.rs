@@ -49,6 +49,7 @@ mod cycle;
 mod digest;
 mod event;
 mod foreign;
+mod freshness;
 mod io;
 mod job;
 mod machine;

@@ -6,6 +6,7 @@ use std::{
     format, slice,
     string::String,
     sync::{Arc, Mutex},
+    time::Duration,
     vec::Vec,
 };
 
@@ -38,6 +39,21 @@ pub enum Read {
     /// clock stops while its machine is suspended. A paused process is safe, because the lease is checked
     /// again after the query has run.
     Lease,
+    /// Answered from the local state of any replica, including a learner, without a round trip. It sees every
+    /// write that was acknowledged more than `max_staleness` before the read began, and every write that this
+    /// node has acknowledged. Successive reads on one node never go back in time.
+    ///
+    /// While such reads arrive, the node confirms its state with the leader in the background, three times per
+    /// `max_staleness`. A read falls back to [`Read::Linearizable`] if the last confirmation is too old. That
+    /// applies to the first read after a minute without any, and on a node that lags or is disconnected.
+    /// Choose at least twice the latency of a linearizable read, and at least 10 ms.
+    ///
+    /// The bound is measured on this node's monotonic clock, which may stop while its machine is suspended.
+    /// A client outside the cluster can move between nodes, so it reads linearizably instead.
+    Bounded {
+        /// The age up to which other nodes' writes may be missing.
+        max_staleness: Duration,
+    },
     /// Answered from the local state, which may be stale, once the slot `at_least` has been applied.
     Stale {
         /// The slot to wait for. [`Slot::ZERO`] does not wait.

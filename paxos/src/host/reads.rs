@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::{
     context::{Budget, Context, MAX_READ_TIME},
+    freshness::Freshness,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind, SerialReads},
     machine::FrozenReader,
@@ -34,6 +35,7 @@ const MAX_BATCH_READS: usize = 64;
 
 /// The reads that run in jobs or wait for one.
 pub(super) struct Reads {
+    pub(super) freshness: Freshness,
     offload: Offload,
     parallel: Arc<ReadQueue>,
     /// The number of unfinished jobs that take reads from `parallel`.
@@ -51,6 +53,7 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn new(offload: Offload) -> Self {
         Self {
+            freshness: Freshness::default(),
             offload,
             parallel: Arc::default(),
             parallel_jobs: 0,
@@ -68,17 +71,26 @@ impl Reads {
 
     /// Opens a read, and asks the replica for the slot that must be applied first.
     pub(super) fn open<I: Io>(
+        &mut self,
         cx: &mut Context<'_, I>,
         caller: I::Caller,
         read: Read,
         query: Query,
         deadline: Time,
     ) {
-        let open = OpenRead { query, deadline, slot: None, lease: None };
-        let token = cx.waiting.add(Waiter { caller, read: Some(open) }, Some(deadline));
+        let token = add(cx, caller, query, deadline);
         match read {
             Read::Linearizable => cx.step(Input::Read { token }),
             Read::Lease => cx.step(Input::ReadByLease { token }),
+            // `cx.now` may be long before the read began, if the thread was paused.
+            Read::Bounded { max_staleness } if self.freshness.admits(cx.io.clock(), max_staleness) => {
+                cx.group.metrics.bounded_reads.increment();
+                cx.waiting.note_read_slot(token, cx.machine.applied(), None);
+            }
+            Read::Bounded { .. } => {
+                cx.group.metrics.bounded_fallbacks.increment();
+                cx.step(Input::Read { token });
+            }
             Read::Stale { at_least } => cx.waiting.note_read_slot(token, at_least, None),
         }
     }
@@ -88,6 +100,7 @@ impl Reads {
         if cx.machine.restoring().is_some() {
             return;
         }
+        self.freshness.on_applied(cx.machine.applied());
         // The state does not change during this call, so one frozen copy serves all slow reads.
         let frozen = FrozenReader::new();
         while let Some((token, caller, query)) = cx.waiting.next_read(cx.machine.applied()) {
@@ -309,7 +322,13 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
         let (applied, by_lease) = (cx.machine.applied(), lease.is_some());
         cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
     } else {
-        Reads::open(cx, caller, Read::Linearizable, query, deadline);
+        let token = add(cx, caller, query, deadline);
+        cx.step(Input::Read { token });
     }
     now
+}
+
+fn add<I: Io>(cx: &mut Context<'_, I>, caller: I::Caller, query: Query, deadline: Time) -> Token {
+    let open = OpenRead { query, deadline, slot: None, lease: None };
+    cx.waiting.add(Waiter { caller, read: Some(open) }, Some(deadline))
 }

@@ -59,6 +59,10 @@ pub struct GroupMetrics {
     pub lease_reads: Counter,
     /// Lease reads that fell back to a read index.
     pub lease_fallbacks: Counter,
+    /// Bounded-staleness reads that needed no round trip.
+    pub bounded_reads: Counter,
+    /// Bounded-staleness reads that fell back to a read index.
+    pub bounded_fallbacks: Counter,
     /// The number of commands per applied entry, excluding empty entries.
     pub batch_entries: Histogram,
     /// The slot of the newest durable snapshot.
@@ -121,6 +125,8 @@ impl Default for GroupMetrics {
             read_index_duration: Histogram::of_durations(),
             lease_reads: Counter::default(),
             lease_fallbacks: Counter::default(),
+            bounded_reads: Counter::default(),
+            bounded_fallbacks: Counter::default(),
             batch_entries: Histogram::of_counts(),
             snapshot_index: Gauge::default(),
             snapshot_save_duration: Histogram::of_durations(),

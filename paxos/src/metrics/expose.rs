@@ -42,6 +42,15 @@ const NUMBERS: &[Number] = &[
     ("paxos_lease_fallbacks_total", Kind::Counter, "Lease reads that fell back to a read index", |m| {
         m.lease_fallbacks.get()
     }),
+    ("paxos_bounded_reads_total", Kind::Counter, "Bounded-staleness reads served locally", |m| {
+        m.bounded_reads.get()
+    }),
+    (
+        "paxos_bounded_fallbacks_total",
+        Kind::Counter,
+        "Bounded-staleness reads that fell back to a read index",
+        |m| m.bounded_fallbacks.get(),
+    ),
     ("paxos_ballot_round", Kind::Gauge, "Round of the highest ballot promised", |m| m.ballot_round.get()),
     ("paxos_proposals_pending", Kind::Gauge, "Local commands that are queued or in flight", |m| {
         m.proposals_pending.get()

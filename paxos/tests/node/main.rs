@@ -5,6 +5,7 @@
 
 #[cfg(feature = "testing")]
 mod announcements;
+mod bounded_reads;
 mod broadcasts;
 mod cluster;
 mod digests;

@@ -14,7 +14,7 @@ use crate::{
 
 impl Cluster {
     /// Starts a node that joins the existing group.
-    async fn join(&mut self, node: u64) {
+    pub(crate) async fn join(&mut self, node: u64) {
         self.disks.insert(node, Disk::new(node));
         let joined = self.spawn_node(node).await.unwrap();
         joined.join_group(GROUP, List::default()).await.unwrap();
@@ -23,7 +23,7 @@ impl Cluster {
 
     /// Requests a change on `node` as an operator would: reads the membership version and retries transient
     /// errors.
-    async fn change(&self, node: u64, change: Change) -> Membership {
+    pub(crate) async fn change(&self, node: u64, change: Change) -> Membership {
         let group = self.group(node);
         let mut may_have_happened = false;
         for _ in 0..1_000 {

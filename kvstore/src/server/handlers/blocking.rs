@@ -255,7 +255,7 @@ impl BlockingCall<'_> {
 
     /// Executes `XREAD`.
     async fn read(&self, cx: &Context<'_>, read: Read) -> Attempt {
-        let Request::Read(query) = self.request(cx) else { return Ok(None) };
+        let Request::Read(_, query) = self.request(cx) else { return Ok(None) };
         let reply = self.env.cluster.replicas[self.group].query(read, query).await;
         reply.map(unless_null).map_err(|error| self.explain(&Failure::Read(error)))
     }

@@ -164,11 +164,7 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
             }
             let group = env.coordinator.route(cx.caller(), cx.spec.resolved(args).keys, args, true)?;
             let (database, key) = (cx.session.database, args.get(2).to_vec());
-            match env
-                .coordinator
-                .inspect(group, move |it| it.database(database, None).memory_usage(&key))
-                .await?
-            {
+            match cx.inspect(group, move |it| it.database(database, None).memory_usage(&key)).await? {
                 Some(bytes) => write::count(cx.reply, bytes as u64),
                 None => write::null(cx.reply),
             }

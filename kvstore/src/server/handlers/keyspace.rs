@@ -10,7 +10,7 @@ use super::reply::{list, texts};
 use crate::{
     coordinator::{RequestError, invalid},
     resp::write,
-    server::context::{Context, Env, HandlerResult, Row, run_async},
+    server::context::{Context, HandlerResult, Row, run_async},
 };
 
 pub(super) const ROWS: &[Row] = &[
@@ -28,8 +28,7 @@ const KEYS_PER_PAGE: &[u8] = b"4096";
 async fn key_counts(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, RequestError> {
     let (database, groups) =
         (cx.session.database, cx.env.cluster.visible_groups(cx.session.endpoints.listener));
-    let count =
-        |group| cx.env.coordinator.inspect(group, move |it| (group, it.database(database, None).key_count()));
+    let count = |group| cx.inspect(group, move |it| (group, it.database(database, None).key_count()));
     try_join_all(groups.into_iter().map(count)).await
 }
 
@@ -50,9 +49,7 @@ async fn randomkey(cx: &mut Context<'_>) -> HandlerResult {
         });
         let (group, _) = counts.remove(chosen.unwrap_or_default());
         // All keys of the group may have expired.
-        if let Some(key) =
-            cx.env.coordinator.inspect(group, move |it| it.database(database, None).random_key()).await?
-        {
+        if let Some(key) = cx.inspect(group, move |it| it.database(database, None).random_key()).await? {
             write::bulk(cx.reply, &key);
             return Ok(());
         }
@@ -62,14 +59,13 @@ async fn randomkey(cx: &mut Context<'_>) -> HandlerResult {
 
 /// One page of a group's keys, from `cursor` on.
 async fn page(
-    env: Env<'_>,
-    database: u8,
+    cx: &Context<'_>,
     group: usize,
     cursor: Cursor,
     options: Arc<[Bytes]>,
 ) -> Result<Page, RequestError> {
-    let end = env.cluster.shards.slots(group).end;
-    let page = env.coordinator.inspect(group, move |machine| {
+    let (database, end) = (cx.session.database, cx.env.cluster.shards.slots(group).end);
+    let page = cx.inspect(group, move |machine| {
         machine.database(database, None).scan(cursor, end, options.iter().map(|option| &option[..]))
     });
     Ok(page.await??)
@@ -94,8 +90,7 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     }
     let group = shards.group_of_slot(cursor.slot());
     let options = cx.args.from(2).map(Bytes::copy_from_slice).collect();
-    let (page, end) =
-        (page(cx.env, cx.session.database, group, cursor, options).await?, shards.slots(group).end);
+    let (page, end) = (page(cx, group, cursor, options).await?, shards.slots(group).end);
     let next = if page.next == Cursor::at(end) { next_visible(end).map(Cursor::at) } else { Some(page.next) };
     write::array(cx.reply, 2);
     texts(cx.reply, &[&next.map_or(0, Cursor::number).to_string()]);
@@ -112,9 +107,7 @@ async fn keys(cx: &mut Context<'_>) -> HandlerResult {
     let mut cursors: Vec<_> = groups.map(|group| (group, Cursor::at(shards.slots(group).start))).collect();
     let (mut found, mut count) = (BytesMut::new(), 0);
     while !cursors.is_empty() {
-        let pages = cursors
-            .iter()
-            .map(|(group, cursor)| page(env, cx.session.database, *group, *cursor, options.clone()));
+        let pages = cursors.iter().map(|(group, cursor)| page(cx, *group, *cursor, options.clone()));
         let pages = try_join_all(pages).await?;
         for ((_, cursor), page) in cursors.iter_mut().zip(pages) {
             (*cursor, count) = (page.next, count + page.keys.len());

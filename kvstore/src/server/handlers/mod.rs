@@ -15,6 +15,7 @@ mod cluster;
 mod command;
 mod config;
 mod connection;
+mod consistency;
 mod databases;
 mod diagnostics;
 mod functions;

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use kvstore_engine::{Flags, op};
 
 use super::{
-    acl, admin, blocking, client, cluster, command, config, connection, databases, diagnostics, functions,
-    import, info, keyspace, pubsub, scripting, sentinel, server, transaction,
+    acl, admin, blocking, client, cluster, command, config, connection, consistency, databases, diagnostics,
+    functions, import, info, keyspace, pubsub, scripting, sentinel, server, transaction,
 };
 use crate::{
     resp::Args,
@@ -24,6 +24,7 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         command::ROWS,
         config::ROWS,
         connection::ROWS,
+        consistency::ROWS,
         databases::ROWS,
         diagnostics::ROWS,
         functions::ROWS,

@@ -257,7 +257,10 @@ pub(in crate::server) fn batchable(
 pub(in crate::server) fn encode(env: Env<'_>, session: &Session, transaction: &Transaction) -> Request {
     let (operation, operands) =
         (if transaction.has_writes { &op::EXEC } else { &op::EXEC_READ }, transaction.operands());
-    env.coordinator.encode(env.caller(session), operation, operands.iter().map(|operand| &operand[..]))
+    // A change of a watched key must abort the transaction, however recent it is.
+    let max_staleness = session.max_staleness.filter(|_| transaction.watched.is_empty());
+    let caller = Caller { max_staleness, ..env.caller(session) };
+    env.coordinator.encode(caller, operation, operands.iter().map(|operand| &operand[..]))
 }
 
 /// Adds the commands that the group has executed to the statistics, in equal shares of the `elapsed` time.

@@ -113,6 +113,8 @@ pub(crate) struct Session {
     pub(crate) database: u8,
     /// `READONLY`.
     pub(crate) read_only: bool,
+    /// `KV.CONSISTENCY BOUNDED`.
+    pub(crate) max_staleness: Option<Duration>,
     /// `CLIENT NO-TOUCH`.
     pub(crate) no_touch: bool,
     pub(crate) reply_mode: ReplyMode,
@@ -141,6 +143,7 @@ impl Session {
             access: Access::default(),
             database: 0,
             read_only: false,
+            max_staleness: None,
             no_touch: false,
             reply_mode: ReplyMode::On,
             tracking: None,
@@ -199,7 +202,8 @@ impl Session {
         Caller {
             database: self.database,
             listener: self.endpoints.listener,
-            read_only: self.read_only,
+            read_only: self.read_only || self.max_staleness.is_some(),
+            max_staleness: self.max_staleness,
             no_touch: self.no_touch,
             write_tag: self.tracking.and_then(|tracking| tracking.no_loop),
             grant: self.access.grant(version),

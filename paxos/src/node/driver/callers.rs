@@ -154,7 +154,7 @@ impl Callers {
         };
         let Reader { reply, since, read, weight } = reader;
         let took = now.since(since);
-        if !by_lease && !matches!(read, Read::Stale { .. }) {
+        if !by_lease && !matches!(read, Read::Bounded { .. } | Read::Stale { .. }) {
             self.reads.add(weight.count, took, now);
         }
         match result {
@@ -170,7 +170,7 @@ impl Callers {
                     log!(warn, shared, millis = took.as_millis() as u64, suppressed, "slow read");
                 }
             }
-            Read::Stale { .. } => {}
+            Read::Bounded { .. } | Read::Stale { .. } => {}
         }
     }
 }

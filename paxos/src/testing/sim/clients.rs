@@ -96,7 +96,13 @@ impl Clients {
         }
         let (client, unique) = (&mut self.all[client], cluster.unique());
         let request = if cluster.world.random.chance(cluster.world.plan.reads_permille) {
-            if cluster.world.random.chance(150) { Request::StaleRead } else { Request::Read }
+            match cluster.world.random.below(20) {
+                0..3 => Request::StaleRead,
+                3..6 if cluster.world.has(Fault::Oddities) => Request::BoundedRead(
+                    cluster.world.random.pick(&[1, 2, 8]) * cluster.world.plan.election() / 2,
+                ),
+                _ => Request::Read,
+            }
         } else if let Some(script) = client.scripts.get_mut(group) {
             Request::Write(script.command(&mut cluster.world.random, unique))
         } else {

@@ -19,6 +19,8 @@ use crate::{
 pub(super) enum Request {
     Write(Bytes),
     Read,
+    /// A read that may miss other nodes' writes of this age, in virtual time.
+    BoundedRead(u64),
     /// A read that need not be linearizable.
     StaleRead,
 }
@@ -39,7 +41,8 @@ pub(super) struct Operation {
     pub(super) incarnation: Incarnation,
     pub(super) request: Request,
     pub(super) outcome: Outcome,
-    /// The highest log position that any client had seen when the operation started.
+    /// The highest log position that any client had seen when the operation started. For a bounded read, the
+    /// position that it must see.
     floor: u64,
 }
 
@@ -76,18 +79,38 @@ pub(super) struct History {
     origins: BTreeMap<NodeId, (Incarnation, u64)>,
     last_of_origin: BTreeMap<(NodeId, Incarnation), (u64, Token)>,
     answered: u64,
+    /// Earlier values of `answered`, each with a time by which it was reached.
+    answered_by: Vec<(u64, u64)>,
+    /// The highest position that each incarnation has shown to a client, except in stale reads.
+    answered_on: BTreeMap<(NodeId, Incarnation), u64>,
     duplicates: u64,
     /// The command that the group has agreed to skip.
     skip: Option<Skip>,
 }
 
 impl History {
-    pub(super) fn begin(&mut self, token: Token, node: NodeId, incarnation: Incarnation, request: Request) {
+    pub(super) fn begin(
+        &mut self,
+        now: u64,
+        token: Token,
+        node: NodeId,
+        incarnation: Incarnation,
+        request: Request,
+    ) {
         if let Request::Write(command) = &request {
             self.proposals.entry(command.clone()).or_default().tokens.push(token);
         }
-        let operation =
-            Operation { node, incarnation, request, outcome: Outcome::Open, floor: self.answered };
+        if self.answered_by.last().is_none_or(|(_, last)| *last < self.answered) {
+            self.answered_by.push((now, self.answered));
+        }
+        let floor = if let Request::BoundedRead(age) = request {
+            let old =
+                self.answered_by.iter().rfind(|(time, _)| time + age < now).map(|(_, position)| *position);
+            old.max(self.answered_on.get(&(node, incarnation)).copied()).unwrap_or_default()
+        } else {
+            self.answered
+        };
+        let operation = Operation { node, incarnation, request, outcome: Outcome::Open, floor };
         self.operations.insert(token, operation);
         self.open.insert(token);
     }
@@ -356,8 +379,14 @@ impl History {
             "exactly once",
             "{token:?} gets the reply of a command of another incarnation"
         );
-        self.answered = self.answered.max(position);
+        self.note_answer(node, incarnation, position);
         Ok(())
+    }
+
+    fn note_answer(&mut self, node: NodeId, incarnation: Incarnation, position: u64) {
+        self.answered = self.answered.max(position);
+        let own = self.answered_on.entry((node, incarnation)).or_default();
+        *own = position.max(*own);
     }
 
     /// A proposer has learned that the group skipped its command.
@@ -388,7 +417,8 @@ impl History {
             "{node} answers {token:?} from position {position}, but it began after {} was answered",
             operation.floor
         );
-        self.answered = self.answered.max(position);
+        let incarnation = operation.incarnation;
+        self.note_answer(node, incarnation, position);
         Ok(())
     }
 }

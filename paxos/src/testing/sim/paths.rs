@@ -56,7 +56,7 @@ paths! {
         NotifyPromptly CompareDigests Resume AppliedSkipped
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
-    Read { Linearizable Lease Stale }
+    Read { Linearizable Lease Bounded Stale }
     Query { One Many Barrier Inspect }
     JobKind {
         Apply SerialReads ParallelReads FreezeDigest ComputeDigest SaveSnapshot SaveCheckpoint Restore LoadChunk

@@ -5,7 +5,7 @@ mod network;
 mod node;
 mod world;
 
-use std::{format, vec, vec::Vec};
+use std::{format, time::Duration, vec, vec::Vec};
 
 use bytes::Bytes;
 
@@ -229,6 +229,11 @@ impl<'w> Cluster<'w> {
                 let read = if by_lease { Read::Lease } else { Read::Linearizable };
                 host::Request::Read { read, query: node::draw_query(world), deadline }
             }
+            Request::BoundedRead(age) => {
+                // The node's clock may be 5% slow.
+                let read = Read::Bounded { max_staleness: Duration::from_micros(age * 94 / 100) };
+                host::Request::Read { read, query: node::draw_query(world), deadline }
+            }
             Request::StaleRead => {
                 let at_least = world.random.pick(&[Slot::ZERO, self.groups[group].oracle.chosen()]);
                 host::Request::Read {
@@ -238,7 +243,7 @@ impl<'w> Cluster<'w> {
                 }
             }
         };
-        self.groups[group].history.begin(token, self.nodes[node].id(), incarnation, request);
+        self.groups[group].history.begin(self.world.now, token, self.nodes[node].id(), incarnation, request);
         self.push(node, group, Item::Request(Caller::new(token, leaves_after), asked));
         Some(token)
     }

@@ -1,0 +1,49 @@
+//! `KV.CONSISTENCY`: the consistency level of a connection's reads.
+
+use std::time::Duration;
+
+use kvstore_engine::Flags;
+
+use crate::{
+    coordinator::{RequestError, invalid},
+    resp::{excerpt, number, write},
+    server::context::{ALWAYS, Context, HandlerResult, Row, Run},
+    services::catalog::Subcommand,
+};
+
+pub(super) const ROWS: &[Row] = &[Row::new(
+    "kv.consistency",
+    -2,
+    ALWAYS.and(Flags::FAST).and(Flags::NOSCRIPT).and(Flags::NO_MULTI),
+    Run::Sync(consistency),
+    "Sets how stale the reads of this connection may be",
+)
+.group("connection")
+.subcommands(&[
+    Subcommand::new("bounded", 3, "<milliseconds>", "Answer reads locally, from state at most this old"),
+    Subcommand::new("get", 2, "", "Return the bound in milliseconds, or 0 for linearizable reads"),
+    // If this fails, the reads that follow must not be stale.
+    Subcommand::new("linearizable", 2, "", "Confirm every read with a majority (the default)").sets_context(),
+])];
+
+fn consistency(cx: &mut Context<'_>) -> HandlerResult {
+    cx.session.max_staleness = match cx.subcommand {
+        "bounded" => Some(bound(cx.args.get(2))?),
+        "linearizable" => None,
+        _ => {
+            write::count(cx.reply, cx.session.max_staleness.unwrap_or_default().as_millis() as u64);
+            return Ok(());
+        }
+    };
+    cx.session_changed()
+}
+
+fn bound(text: &[u8]) -> Result<Duration, RequestError> {
+    match number::integer(text) {
+        Some(millis @ 1..) => Ok(Duration::from_millis(millis.unsigned_abs())),
+        _ => Err(invalid!(
+            "invalid staleness bound '{}': expected a positive number of milliseconds",
+            excerpt(text)
+        )),
+    }
+}

@@ -1,0 +1,66 @@
+//! `KV.CONSISTENCY`.
+
+use kvstore_testkit::{
+    Cluster,
+    wire::{Client, command},
+};
+
+const AN_HOUR: &str = "KV.CONSISTENCY BOUNDED 3600000";
+
+#[test]
+fn a_connection_that_opts_in_reads_without_a_majority() {
+    let flags = ["--storage=memory", "--groups=2", "--quorum-loss-timeout=0", "--request-timeout=2s"];
+    let mut cluster = Cluster::start(3, &flags);
+    let mut client = Client::of_node(cluster.resp[0]);
+    assert_eq!(client.say("KV.CONSISTENCY GET"), ":0");
+    assert_eq!(client.say(AN_HOUR), "+OK");
+    assert_eq!(client.say("KV.CONSISTENCY GET"), ":3600000");
+    for count in 1..=50 {
+        client.send(&["INCR n", "PING", "GET n", "DBSIZE"].map(command));
+        let replies = [(); 4].map(|()| client.reply().number());
+        assert_eq!(replies, [Some(count), None, Some(count), Some(1)]);
+    }
+    let reads = [
+        "GET n",
+        "MGET n n",
+        "DBSIZE",
+        "KEYS *",
+        "SCAN 0",
+        "RANDOMKEY",
+        "MEMORY USAGE n",
+        "EVAL_RO return(1) 1 n",
+    ];
+    let expected = reads.map(|read| client.say(read));
+    assert!(expected.iter().all(|reply| !reply.starts_with('-')), "{expected:?}");
+    let mut watcher = Client::of_node(cluster.resp[0]);
+    assert_eq!([AN_HOUR, "WATCH n"].map(|line| watcher.say(line)), ["+OK"; 2]);
+
+    cluster.kill(2);
+    cluster.kill(3);
+    assert_eq!(reads.map(|read| client.say(read)), expected);
+    client.send(&["GET n", "MULTI", "GET n", "EXEC"].map(command));
+    assert_eq!([(); 4].map(|()| client.reply())[3].items[0].number(), Some(50));
+
+    watcher.send(&["MULTI", "GET n", "EXEC"].map(command));
+    let others = ["KV.CONSISTENCY BOUNDED 1", "KV.CONSISTENCY LINEARIZABLE", "RESET"].map(|line| {
+        let mut other = Client::of_node(cluster.resp[0]);
+        other.send(&[AN_HOUR, line, "GET n"].map(command));
+        other
+    });
+    for mut other in others.into_iter().chain([watcher]) {
+        assert_eq!([(); 3].map(|()| other.reply().is_error()), [false, false, true]);
+    }
+}
+
+#[test]
+fn an_invalid_bound_is_rejected_and_changes_nothing() {
+    let cluster = Cluster::start(1, &["--storage=memory"]);
+    let mut client = Client::of_node(cluster.resp[0]);
+    for bound in ["0", "-5", "1s", "99999999999999999999"] {
+        let reply = client.say(&format!("KV.CONSISTENCY BOUNDED {bound}"));
+        assert!(reply.contains("expected a positive number of milliseconds"), "{reply}");
+    }
+    assert_eq!(client.say("KV.CONSISTENCY GET"), ":0");
+    assert_eq!(client.say(&format!("KV.CONSISTENCY BOUNDED {}", i64::MAX)), "+OK");
+    assert_eq!(["INCR n", "EXISTS n", "EXISTS n"].map(|line| client.say(line)), [":1"; 3]);
+}
