@@ -16,10 +16,11 @@ use tokio::{
 };
 
 use super::{
+    lock::lock,
     machine::{Disk, Machine},
     network::Port,
     supervisor::{Servers, Service, Stop, Supervisor},
-    world::{World, lock},
+    world::World,
 };
 use crate::{admin::Outcome, net::from_json, node::Config};
 
@@ -58,7 +59,7 @@ impl Cluster {
         let (count, members) = (world.plan.voters + SPARES, (1..=world.plan.voters).collect::<BTreeSet<_>>());
         let connected = Arc::clone(&world);
         let target = Target::new(count as usize, CLIENT_SLOWDOWN, move |node| {
-            let end = connected.connect(node as u64, Port::Resp);
+            let end = connected.network.connect(node as u64, Port::Resp);
             Box::pin(async { Ok(Box::new(end?) as _) })
         });
         let state = State {
@@ -198,7 +199,7 @@ impl Cluster {
         let (request, mut response) =
             (b"GET /readyz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n", String::new());
         let exchange = async {
-            let mut connection = self.world.connect(node, Port::Http)?;
+            let mut connection = self.world.network.connect(node, Port::Http)?;
             connection.write_all(request).await?;
             connection.read_to_string(&mut response).await
         };

@@ -14,6 +14,7 @@
 mod cluster;
 mod disturbances;
 mod incidents;
+mod lock;
 mod machine;
 mod network;
 mod pipe;
@@ -21,4 +22,5 @@ mod plan;
 mod run;
 mod supervisor;
 mod tests;
+mod trace;
 mod world;

@@ -21,8 +21,9 @@ use paxos_transports::{
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
+    lock::lock,
     pipe::{Connection, End},
-    world::{World, lock},
+    trace::Trace,
 };
 use crate::net::{Accepted, Listener};
 
@@ -48,6 +49,7 @@ impl Port {
 #[derive(Debug)]
 pub(super) struct Network {
     links: in_process::Network,
+    trace: Arc<Trace>,
     state: Mutex<State>,
 }
 
@@ -75,8 +77,8 @@ struct PeerPort {
 }
 
 impl Network {
-    pub(super) fn new(seed: u64) -> Self {
-        let network = Self { links: in_process::Network::with_seed(seed), state: Mutex::default() };
+    pub(super) fn new(seed: u64, trace: Arc<Trace>) -> Self {
+        let network = Self { links: in_process::Network::with_seed(seed), trace, state: Mutex::default() };
         network.heal();
         network
     }
@@ -142,14 +144,13 @@ impl Network {
             .and_then(|it| it.peer.as_ref())
             .is_some_and(|port| Instant::now() < port.hears_from)
     }
-}
 
-impl World {
-    pub(super) fn connect(self: &Arc<Self>, node: u64, port: Port) -> io::Result<End> {
+    pub(super) fn connect(&self, node: u64, port: Port) -> io::Result<End> {
         let connection = Arc::default();
         // HTTP responses carry the real date.
-        let [client, server] = End::pair(&connection, (port == Port::Resp).then(|| (Arc::clone(self), node)));
-        let mut state = lock(&self.network.state);
+        let [client, server] =
+            End::pair(&connection, (port == Port::Resp).then(|| (Arc::clone(&self.trace), node)));
+        let mut state = lock(&self.state);
         let sockets = state.nodes.get_mut(&node).ok_or(io::ErrorKind::ConnectionRefused)?;
         let listener = sockets.listeners.get(&port.address(node));
         listener.and_then(|listener| listener.send(server).ok()).ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -161,10 +162,10 @@ impl World {
     pub(super) fn bind_peers(self: &Arc<Self>, introduction: Introduction) -> Box<dyn Transport> {
         let node = introduction.node;
         let hears_from = Instant::now() + Duration::from_millis(fastrand::u64(..600).saturating_sub(200));
-        let inner = Arc::new(self.network.links.transport(node));
-        lock(&self.network.state).nodes.entry(node.0).or_default().peer =
+        let inner = Arc::new(self.links.transport(node));
+        lock(&self.state).nodes.entry(node.0).or_default().peer =
             Some(PeerPort { introduction, transport: Arc::downgrade(&inner), hears_from });
-        Box::new(Traced { world: Arc::clone(self), node, inner })
+        Box::new(Traced { network: Arc::clone(self), node, inner })
     }
 }
 
@@ -181,7 +182,7 @@ impl Listener for Backlog {
 }
 
 struct Traced {
-    world: Arc<World>,
+    network: Arc<Network>,
     node: NodeId,
     inner: Arc<InProcess>,
 }
@@ -193,12 +194,12 @@ impl Transport for Traced {
     }
 
     fn send(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
-        if self.world.network.is_deaf(to.0) {
+        if self.network.is_deaf(to.0) {
             return Ok(());
         }
         self.inner.send(to, message)?;
         let bytes = message.to_frames().len() as u64;
-        self.world.trace(self.node.0, "frame", [to.0, bytes].map(u64::to_le_bytes).as_flattened());
+        self.network.trace.add(self.node.0, "frame", [to.0, bytes].map(u64::to_le_bytes).as_flattened());
         Ok(())
     }
 

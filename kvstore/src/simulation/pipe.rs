@@ -13,7 +13,7 @@ use bytes::{Buf as _, BytesMut};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::world::{World, lock};
+use super::{lock::lock, trace::Trace};
 use crate::net::{Accepted, Duplex, ListenerKind};
 
 const BUFFER_BYTES: usize = 4 << 10;
@@ -66,11 +66,11 @@ pub(super) struct End {
     connection: Arc<Connection>,
     side: usize,
     /// Where written bytes are traced, and under which node.
-    trace: Option<(Arc<World>, u64)>,
+    trace: Option<(Arc<Trace>, u64)>,
 }
 
 impl End {
-    pub(super) fn pair(connection: &Arc<Connection>, trace: Option<(Arc<World>, u64)>) -> [Self; 2] {
+    pub(super) fn pair(connection: &Arc<Connection>, trace: Option<(Arc<Trace>, u64)>) -> [Self; 2] {
         [0, 1].map(|side| Self { connection: Arc::clone(connection), side, trace: trace.clone() })
     }
 }
@@ -90,8 +90,8 @@ impl Duplex for End {
         } else if written.is_empty() && !bytes.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        if let Some((world, node)) = &self.trace {
-            world.trace(*node, ["request", "reply"][self.side], written);
+        if let Some((trace, node)) = &self.trace {
+            trace.add(*node, ["request", "reply"][self.side], written);
         }
         outgoing.bytes.extend_from_slice(written);
         outgoing.wake();

@@ -81,7 +81,7 @@ struct VirtualTime(Arc<World>);
 
 impl FormatTime for VirtualTime {
     fn format_time(&self, to: &mut Writer<'_>) -> fmt::Result {
-        write!(to, "{:7.3}", self.0.elapsed().as_secs_f64())
+        write!(to, "{:7.3}", self.0.trace.elapsed().as_secs_f64())
     }
 }
 

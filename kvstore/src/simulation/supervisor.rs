@@ -12,8 +12,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    lock::lock,
     machine::{Disk, Machine, Process},
-    world::{World, lock},
+    world::World,
 };
 use crate::{
     node::{Config, Error, Node},

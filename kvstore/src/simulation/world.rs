@@ -4,20 +4,19 @@ use std::{
     collections::BTreeSet,
     fmt::{self, Display},
     ops::Range,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use tokio::time::sleep;
 
-use super::{network::Network, plan::Plan};
+use super::{lock::lock, network::Network, plan::Plan, trace::Trace};
 
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) plan: Plan,
-    pub(super) network: Network,
-    started: Instant,
+    pub(super) network: Arc<Network>,
+    pub(super) trace: Arc<Trace>,
     record: Mutex<Record>,
 }
 
@@ -34,26 +33,20 @@ pub(super) struct Record {
 
 impl World {
     pub(super) fn new(plan: Plan) -> Self {
-        Self { network: Network::new(plan.seed), plan, started: Instant::now(), record: Mutex::default() }
-    }
-
-    pub(super) fn elapsed(&self) -> Duration {
-        self.started.elapsed()
-    }
-
-    /// Adds traffic at `node` to the trace.
-    pub(super) fn trace(&self, node: u64, kind: &str, bytes: &[u8]) {
-        tracing::trace!(node, "{kind} {}", bytes.escape_ascii());
-        let mut record = lock(&self.record);
-        let seed = record.trace_hash.wrapping_add(self.elapsed().as_nanos() as u64) ^ node;
-        record.trace_hash = xxh3_64_with_seed(bytes, seed);
+        let trace = Arc::new(Trace::new());
+        Self {
+            network: Arc::new(Network::new(plan.seed, Arc::clone(&trace))),
+            plan,
+            trace,
+            record: Mutex::default(),
+        }
     }
 
     /// Records a fault or an operator's action.
     pub(super) fn event(&self, text: fmt::Arguments<'_>) {
         tracing::warn!("{text}");
-        let line = format!("{:7.3} {text}", self.elapsed().as_secs_f64());
-        self.trace(0, "event", line.as_bytes());
+        let line = format!("{:7.3} {text}", self.trace.elapsed().as_secs_f64());
+        self.trace.add(0, "event", line.as_bytes());
         lock(&self.record).events.push(line);
     }
 
@@ -67,12 +60,8 @@ impl World {
     }
 
     pub(super) fn record(&self) -> Record {
-        lock(&self.record).clone()
+        Record { trace_hash: self.trace.hash(), ..lock(&self.record).clone() }
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sleeps for a random number of milliseconds.

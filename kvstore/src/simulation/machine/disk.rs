@@ -14,7 +14,7 @@ use paxos::{Incarnation, MemorySnapshots, directory::DiskSpace};
 use paxos_backends::MemoryDisk;
 use tempfile::TempDir;
 
-use crate::{simulation::world::lock, values::ValueDirectory};
+use crate::{simulation::lock::lock, values::ValueDirectory};
 
 const TOTAL_BYTES: u64 = 1 << 30;
 const BLOBS_FILE: &str = "simulated";

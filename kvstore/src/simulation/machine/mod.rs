@@ -1,6 +1,7 @@
 //! A simulated machine, and the processes that run on it.
 
 mod disk;
+mod platform;
 mod process;
 mod stores;
 

@@ -22,7 +22,7 @@ use paxos::{
 use paxos_backends::Memory;
 
 use super::process::Process;
-use crate::simulation::world::lock;
+use crate::simulation::lock::lock;
 
 pub(super) struct Log(pub(super) Process, pub(super) Memory);
 

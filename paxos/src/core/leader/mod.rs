@@ -21,6 +21,7 @@ mod quiescence;
 mod reads;
 mod reconfigure;
 mod replication;
+mod reported;
 mod rollback;
 mod stage;
 mod transfer;

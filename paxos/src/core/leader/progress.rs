@@ -3,7 +3,7 @@
 use alloc::{collections::VecDeque, vec::Vec};
 use core::{slice, time::Duration};
 
-use super::rollback::ReportedState;
+use super::reported::ReportedState;
 use crate::core::{
     Base,
     report::{AcceptorId, LogHash},

@@ -14,7 +14,7 @@
 use super::{
     Leader,
     progress::Progress,
-    rollback::ReportedState,
+    reported::ReportedState,
     stage::{ChangeRequest, Drain, Reconfiguration, Stage},
 };
 use crate::core::{
