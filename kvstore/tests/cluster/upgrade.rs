@@ -205,6 +205,8 @@ fn value(key: usize) -> String {
 
 /// Writes some keys and starts the counter workload.
 fn begin(cluster: &Mixed) -> Load {
+    // Release 0.2.0 reports that it is ready a moment before it accepts commands.
+    cluster.ask::<bool>(1, cmd("EXISTS").arg("n"));
     let mut client = eventually("connecting", || cluster.client(1));
     for key in 0..KEYS {
         let () = cmd("SET").arg(format!("key{key}")).arg(value(key)).query(&mut client).unwrap();
