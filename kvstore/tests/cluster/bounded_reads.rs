@@ -9,7 +9,7 @@ const AN_HOUR: &str = "KV.CONSISTENCY BOUNDED 3600000";
 
 #[test]
 fn a_connection_that_opts_in_reads_without_a_majority() {
-    let flags = ["--storage=memory", "--groups=2", "--quorum-loss-timeout=0", "--request-timeout=2s"];
+    let flags = ["--storage=memory", "--groups=2", "--quorum-loss-timeout=0"];
     let mut cluster = Cluster::start(3, &flags);
     let mut client = Client::of_node(cluster.resp[0]);
     assert_eq!(client.say("KV.CONSISTENCY GET"), ":0");
