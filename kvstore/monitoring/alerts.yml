@@ -98,6 +98,13 @@ groups:
         annotations:
           summary: "A snapshot of group {{ $labels.group }} on {{ $labels.instance }} was corrupt or could not be saved"
           action: "Check for a full or failing disk. The log cannot be trimmed until a snapshot succeeds."
+      - alert: KvstoreDiskStalled
+        expr: max by (job, instance) (paxos_disk_stalled{job=~"kvstore.*"}) == 1 unless on (job, instance) paxos_log_waits_for_room == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} completes no log writes"
+          action: "Check the disk and the kernel log. The node has handed over its leaderships if it could, and resumes by itself. It does not count towards a majority meanwhile, so stop no other node."
       - alert: KvstoreLogWaitsForRoom
         expr: paxos_log_waits_for_room{job=~"kvstore.*"} == 1
         for: 1m

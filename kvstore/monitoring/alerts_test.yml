@@ -202,6 +202,22 @@ tests:
           - { labels: '{alertname="KvstoreCertificateAuthorityExpires", instance="a3"}', value: 1 }
           - { labels: '{alertname="KvstoreCertificateAuthorityExpired", instance="a3"}', value: 1 }
 
+  - name: a hung disk raises one alert for all groups, and a full disk its own
+    interval: 1m
+    input_series:
+      - { series: 'paxos_disk_stalled{job="kvstore", instance="a1", group="0"}', values: "0x5 1x15" }
+      - { series: 'paxos_disk_stalled{job="kvstore", instance="a1", group="1"}', values: "0x5 1x15" }
+      - { series: 'paxos_disk_stalled{job="kvstore", instance="a2", group="0"}', values: "0x5 1x15" }
+      - { series: 'paxos_disk_stalled{job="kvstore", instance="a3", group="0"}', values: "0x20" }
+      - { series: 'paxos_log_waits_for_room{job="kvstore", instance="a1"}', values: "0x20" }
+      - { series: 'paxos_log_waits_for_room{job="kvstore", instance="a2"}', values: "0x5 1x15" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", alertname=~"Kvstore(Disk|Log).*"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="KvstoreDiskStalled", instance="a1"}', value: 1 }
+          - { labels: '{alertname="KvstoreLogWaitsForRoom", instance="a2"}', value: 1 }
+
   - name: other services that use the paxos library are ignored
     interval: 1m
     input_series:

@@ -106,6 +106,7 @@ fn group_alarms(replica: &Replica, status: &GroupStatus) -> impl Iterator<Item =
             PoisonState::Stalled => format!("is stalled: {}", poison.description),
             _ => format!("cannot apply slot {}: {SKIP_ADVICE}", poison.slot),
         }),
+        replica.is_disk_stalled().then(|| "cannot write its log, because the disk hangs or is full".into()),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
         (replica.metrics().digest_mismatches.get() > 0)
             .then(|| "has different data here than on another node; see 'Quarantine' in the recovery manual".into()),
@@ -156,7 +157,7 @@ fn group_report(
     let status = &group.replica;
     let ballot = status.leader.unwrap_or(status.promised);
     let (sync, hash) = (group.in_sync(MAX_READY_LAG_SLOTS), status.checkpoint);
-    let out_of_sync = out_of_sync(cluster, group);
+    let out_of_sync = out_of_sync(cluster, replica, group);
     let standing = match status.standing {
         Standing::Voter => "voter",
         Standing::Learner => "learner",
@@ -196,16 +197,17 @@ fn group_report(
 }
 
 /// Why this replica could not stand in for a voter that fails.
-fn out_of_sync(cluster: &Cluster, group: &GroupStatus) -> Option<String> {
-    let obstacle = group.in_sync(MAX_READY_LAG_SLOTS).obstacle;
+fn out_of_sync(cluster: &Cluster, replica: &Replica, group: &GroupStatus) -> Option<String> {
+    let stall = (replica.is_disk_stalled() && group.halted.is_none()).then_some(Obstacle::DiskStalled);
+    let obstacle = stall.or_else(|| group.in_sync(MAX_READY_LAG_SLOTS).obstacle);
     obstacle.as_ref().map(describe).or_else(|| pending_admission(cluster, &group.replica))
 }
 
 /// Answers [`OUT_OF_SYNC_REQUEST`].
 pub(crate) async fn groups_out_of_sync(cluster: &Cluster) -> String {
-    let statuses = cluster.statuses().await;
-    let behind = statuses.iter().filter(|group| out_of_sync(cluster, group).is_some());
-    behind.map(|group| group.replica.group.to_string()).collect::<Vec<_>>().join(" ")
+    let groups = cluster.replicas.iter().zip(cluster.statuses().await);
+    let behind = groups.filter(|(replica, group)| out_of_sync(cluster, replica, group).is_some());
+    behind.map(|(replica, _)| replica.id().to_string()).collect::<Vec<_>>().join(" ")
 }
 
 /// The number of voters that are up and in sync, and of all voters, in the group with the fewest to spare. A
@@ -266,6 +268,7 @@ fn describe(obstacle: &Obstacle) -> String {
         Obstacle::Standing(Standing::Removed) => {
             "it was removed from the cluster and can be shut down".into()
         }
+        Obstacle::DiskStalled => "its disk completes no writes: check the disk and its free space".into(),
         Obstacle::NoLeader => "it knows no leader".into(),
         Obstacle::Behind { lag_slots } => format!("it has {lag_slots} slots to apply"),
         other => format!("{other:?}"),

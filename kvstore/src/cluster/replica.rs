@@ -64,6 +64,10 @@ impl Replica {
         *self.leader.borrow()
     }
 
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.group.is_disk_stalled()
+    }
+
     pub(crate) fn identity(&self) -> Option<paxos::GroupIdentity> {
         self.group.identity()
     }

@@ -171,9 +171,11 @@ impl Candidate {
     }
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
-        let waits = self.promises.has(base.identity.node);
-        let election_at = base.election_at().unwrap_or(self.retry_at);
-        waits.then_some(self.retry_at.min(election_at))
+        if !self.promises.has(base.identity.node) {
+            // No other input may arrive, and a stall must still be noticed.
+            return base.disk_stalls_at().filter(|at| *at > base.now);
+        }
+        Some(base.election_at().map_or(self.retry_at, |at| at.min(self.retry_at)))
     }
 }
 

@@ -17,6 +17,13 @@ impl Replica {
         self.role.leader()?.lease(&self.base)
     }
 
+    /// Whether writes were pending at the last step, and none had become durable for two election timeouts,
+    /// or for one second if that is longer. Such a replica does not start elections. If it leads, it transfers
+    /// leadership, provided that the other voters form a quorum without it.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.base.is_disk_stalled()
+    }
+
     /// Whether [`Input::HoldApply`](super::Input::HoldApply) with this value would have an effect.
     #[cfg(feature = "runtime")]
     pub(crate) fn would_change_hold(&self, is_held: bool) -> bool {

@@ -46,12 +46,13 @@ impl Base {
     }
 
     /// Whether this node is eligible to lead. A node that is replaying its log could not serve commands, and
-    /// one that cannot read its log must never lead.
+    /// one that cannot read or write its log must never lead.
     pub(super) fn could_lead(&self) -> bool {
         // Peers may need the chosen entries or the snapshot that this node has lost, so a peer should lead
         // instead. That does not apply to a sole member.
         let has_lost = self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot();
-        self.is_voter() && !self.is_replaying() && (!has_lost || self.other_members().next().is_none())
+        let has_log = !has_lost || self.other_members().next().is_none();
+        self.is_voter() && !self.is_replaying() && has_log && !self.is_disk_stalled()
     }
 
     /// Resets the driver's peer addresses to the newest known chosen membership, because a membership that is

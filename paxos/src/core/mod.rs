@@ -81,6 +81,7 @@ pub mod batch;
 mod catch_up;
 mod checkpoints;
 mod config;
+mod disk;
 mod election;
 mod evidence;
 #[cfg(feature = "testing")]
@@ -385,6 +386,7 @@ impl Replica {
             self.base.trim(&peers.unwrap_or_default());
         }
         self.base.log.write_commit_index(self.base.now, self.base.config.heartbeat_interval);
+        self.base.log.gate.note_waiting(self.base.now);
     }
 
     /// The latest time at which the driver must step [`Input::Tick`]. Valid from when `poll` returns `None`
@@ -461,12 +463,6 @@ impl Base {
     /// How many slots above its commit index an acceptor accepts. Bounds memory use.
     fn max_ahead(&self) -> u64 {
         2 * self.config.max_window_entries as u64
-    }
-
-    /// Whether so many bytes await a sync that this node must stop accepting entries. Bounds memory use; a
-    /// quorum with faster disks proceeds without this node.
-    fn disk_lags(&self) -> bool {
-        self.log.pending_bytes() >= self.config.max_window_bytes
     }
 
     /// The retry time for a request sent now.

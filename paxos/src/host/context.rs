@@ -116,11 +116,12 @@ pub(super) struct Base<C> {
 }
 
 impl<C> Base<C> {
-    pub(super) const fn outline(&self) -> Outline {
+    pub(super) fn outline(&self) -> Outline {
         Outline {
             leader: self.group.leader,
             is_quiesced: self.replica.is_quiesced(),
             is_paused: self.machine.steps.is_paused,
+            is_disk_stalled: self.replica.is_disk_stalled(),
         }
     }
 

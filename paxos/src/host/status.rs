@@ -77,6 +77,9 @@ pub enum Obstacle {
     },
     /// The node has lost its state, and is waiting for a peer's snapshot.
     LostState,
+    /// The node's log writes do not complete; see [`Group::is_disk_stalled`](crate::Group::is_disk_stalled).
+    /// Only [`Group::in_sync`](crate::Group::in_sync) reports this.
+    DiskStalled,
 }
 
 impl GroupStatus {
@@ -142,6 +145,7 @@ pub(super) struct Outline {
     pub(super) leader: Option<Ballot>,
     pub(super) is_quiesced: bool,
     pub(super) is_paused: bool,
+    pub(super) is_disk_stalled: bool,
 }
 
 /// When the gauges were last updated.
@@ -161,7 +165,16 @@ impl Gauges {
         metrics: &GroupMetrics,
         own: NodeId,
     ) {
-        self.0 = Some((now, outline));
+        let before = self.0.replace((now, outline));
+        let group = status.replica.group;
+        match (before.is_some_and(|(_, before)| before.is_disk_stalled), outline.is_disk_stalled) {
+            (false, true) => {
+                tracing::warn!(%group, node = %own, "the disk is stalled: log writes do not complete")
+            }
+            (true, false) => tracing::info!(%group, node = %own, "the disk completes log writes again"),
+            _ => {}
+        }
+        metrics.disk_stalled.set(u64::from(outline.is_disk_stalled));
         let replica = &status.replica;
         let leads = replica.leader.is_some_and(|ballot| ballot.node == own);
         metrics.has_leader.set(u64::from(replica.leader.is_some()));

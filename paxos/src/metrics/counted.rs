@@ -87,6 +87,8 @@ pub struct GroupMetrics {
     pub damaged_slots: Gauge,
     /// Damaged slots that were repaired from peers, from memory, or by a snapshot.
     pub repaired_slots: Counter,
+    /// 1 while the [disk is stalled](crate::Group::is_disk_stalled), else 0.
+    pub disk_stalled: Gauge,
     /// Alarms raised (see [`Alarm`](crate::core::Alarm)).
     pub alarms: Counter,
     /// 1 if the group has halted, else 0.
@@ -139,6 +141,7 @@ impl Default for GroupMetrics {
             damaged_reads: Counter::default(),
             damaged_slots: Gauge::default(),
             repaired_slots: Counter::default(),
+            disk_stalled: Gauge::default(),
             alarms: Counter::default(),
             halted: Gauge::default(),
             quarantined: Gauge::default(),

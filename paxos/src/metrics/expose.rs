@@ -114,6 +114,9 @@ const NUMBERS: &[Number] = &[
     ("paxos_repaired_slots_total", Kind::Counter, "Damaged slots of the log that were repaired", |m| {
         m.repaired_slots.get()
     }),
+    ("paxos_disk_stalled", Kind::Gauge, "1 while log writes are pending and none completes", |m| {
+        m.disk_stalled.get()
+    }),
     ("paxos_alarms_total", Kind::Counter, "Alarms raised for conditions that should never occur", |m| {
         m.alarms.get()
     }),

@@ -19,8 +19,8 @@ use super::{
 use crate::{
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{
-        self, DigestComparison, GroupStatus, InSync, Inspection, Query, Read, Request, poison::Poison,
-        unwind::lock,
+        self, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
+        poison::Poison, unwind::lock,
     },
     metrics::GroupMetrics,
     snapshot::SnapshotError,
@@ -401,9 +401,21 @@ impl Group {
         self.notify_promptly(nodes);
     }
 
-    /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`].
+    /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
+    /// [disk is stalled](Self::is_disk_stalled) is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
-        self.status().await.in_sync(max_lag_slots)
+        let sync = self.status().await.in_sync(max_lag_slots);
+        if self.is_disk_stalled() && !matches!(sync.obstacle, Some(Obstacle::Halted(_))) {
+            return InSync { in_sync: false, obstacle: Some(Obstacle::DiskStalled), ..sync };
+        }
+        sync
+    }
+
+    /// Whether the group has log writes pending on this node, and none has completed for two election
+    /// timeouts, or for one second if that is longer. The disk hangs or is full. The node then transfers its
+    /// leadership if the other voters form a quorum, and recovers by itself when a write completes.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.0.metrics.disk_stalled.get() > 0
     }
 
     /// Watches the leader's ballot as this node knows it. Receivers are notified only of changes.

@@ -8,10 +8,17 @@ use std::{
     time::Duration,
 };
 
-use paxos::{Group, NodeId, TransferError, core::TransferRejection, node::Config};
+use paxos::{
+    Group, NodeId, TransferError,
+    core::TransferRejection,
+    node::{Config, Obstacle},
+};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, config, text};
+use crate::{
+    cluster::{Cluster, alone, config, text},
+    doubles::Disk,
+};
 
 /// The longest allowed write pause during a transfer under load, with a disk latency of 5 ms.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -146,6 +153,41 @@ mod leases {
         }
         assert_eq!(cluster.group(leader).metrics().lease_reads.get(), 1);
         assert_eq!(cluster.group(follower).metrics().lease_fallbacks.get(), 1);
+    }
+}
+
+mod stalled_disk {
+    use super::*;
+
+    const HANG: Duration = Duration::from_secs(20);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiesced_leader_hands_over_after_its_first_write_hangs_and_reports_it_until_it_recovers() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        let group = cluster.group(leader);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(group.status().await.replica.resting);
+
+        cluster.disks[&leader].write_takes(HANG);
+        group.propose(text("x")).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        assert_ne!(cluster.leader().await, leader);
+        assert_eq!(group.in_sync(100).await.obstacle, Some(Obstacle::DiskStalled));
+        assert!(cluster.nodes[&leader].prometheus().contains("paxos_disk_stalled{group=\"1\"} 1"));
+
+        cluster.disks[&leader].write_takes(Duration::ZERO);
+        tokio::time::sleep(HANG).await;
+        assert_eq!(group.in_sync(100).await.obstacle, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sole_voter_reports_a_stall_during_its_election() {
+        let disk = Disk::new(1);
+        let (_node, group) = alone(config(), &disk).await;
+        disk.write_takes(HANG);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(group.is_disk_stalled() && !group.is_leader());
     }
 }
 

@@ -10,7 +10,8 @@
 //!
 //! A node that a client has explicitly named is preferred for as long as it leads and the voters and their
 //! priorities do not change. Otherwise a voter with the highest priority is preferred; with
-//! `balance_leaders`, groups are spread over those voters.
+//! `balance_leaders`, groups are spread over those voters. A leader whose disk is stalled hands over
+//! regardless.
 
 use alloc::vec::Vec;
 
@@ -216,6 +217,13 @@ impl Leader {
 
     /// Starts a transfer if another node has been preferred for long enough. Called on every heartbeat.
     pub(super) fn follow_preference(&mut self, base: &Base) {
+        if base.is_disk_stalled() {
+            if self.others_have_working_quorum(base) {
+                // An error means that a transfer is already in progress.
+                let _ = self.begin_transfer(base, None, false);
+            }
+            return;
+        }
         if self.reconfiguration.drain().is_some() {
             // A transfer would cause the pending membership change to be rejected.
             return;
@@ -235,6 +243,14 @@ impl Leader {
             // An error means that the node is no longer eligible or that a transfer is already in progress.
             let _ = self.begin_transfer(base, preferred, false);
         }
+    }
+
+    /// Whether the other voters can elect a leader without this node's disk: a quorum of them is ready, and has
+    /// stored the first entry that this disk has not.
+    fn others_have_working_quorum(&self, base: &Base) -> bool {
+        let stuck = self.own_matched.next().min(self.next.previous());
+        let works = |voter: &Member| self.may_succeed(base, voter.node).is_ok_and(|holds| holds >= stuck);
+        base.log.members().is_quorum(works)
     }
 
     /// Records a client's request for this node to remain leader.

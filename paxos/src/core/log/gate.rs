@@ -9,7 +9,7 @@ use crate::core::{
     message::Message,
     report::DurableState,
 };
-use crate::types::{Ballot, NodeId, Slot, WriteOp};
+use crate::types::{Ballot, NodeId, Slot, Time, WriteOp};
 
 /// An action deferred until a write is durable.
 #[derive(Clone, Debug, Hash)]
@@ -68,6 +68,8 @@ pub(crate) struct Gate {
     pub(super) pending: VecDeque<PendingWrite>,
     /// The bytes of entries in `pending`.
     pub(super) pending_bytes: usize,
+    /// Since when `pending` has not been empty, and none of its writes has become durable.
+    waiting_since: Option<Time>,
     /// The highest slot and promised ballot that this incarnation has made durable.
     pub(super) holds: DurableState,
     pub(super) held: VecDeque<(PersistId, Deferred)>,
@@ -146,6 +148,17 @@ impl Gate {
         self.needed.0 <= self.durable.0
     }
 
+    /// Starts to time the pending writes. Called at the end of each cycle.
+    pub(crate) fn note_waiting(&mut self, now: Time) {
+        if !self.pending.is_empty() {
+            self.waiting_since.get_or_insert(now);
+        }
+    }
+
+    pub(crate) const fn waiting_since(&self) -> Option<Time> {
+        self.waiting_since
+    }
+
     /// Takes the current write, unless it is empty.
     pub(crate) fn take_write(&mut self) -> Option<Output> {
         if self.ops.is_empty() {
@@ -163,6 +176,7 @@ impl Gate {
         while let Some(write) = self.pending.pop_front_if(|write| write.id <= id) {
             self.pending_bytes -= write.bytes;
             self.holds = self.holds.join(write.adds);
+            self.waiting_since = None;
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod leases;
 mod preference;
+mod stalled_disks;
 mod transfer;
 
 use core::time::Duration;

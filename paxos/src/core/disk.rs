@@ -1,0 +1,29 @@
+//! The health of the local disk, as far as a replica can tell from its own writes.
+
+use core::time::Duration;
+
+use super::Base;
+use crate::types::Time;
+
+/// The least time without progress that counts as a stall. A short election timeout says that the network is
+/// fast, not that the disk is.
+const MIN_STALL: Duration = Duration::from_secs(1);
+
+impl Base {
+    /// Whether so many bytes await a sync that this node must stop accepting entries. Bounds memory use; a
+    /// quorum with faster disks proceeds without this node.
+    pub(super) fn disk_lags(&self) -> bool {
+        self.log.pending_bytes() >= self.config.max_window_bytes
+    }
+
+    /// When the disk counts as stalled, unless it completes a write first. `None` if no write is pending.
+    pub(super) fn disk_stalls_at(&self) -> Option<Time> {
+        let since = self.log.gate.waiting_since()?;
+        Some(since.plus((self.config.election_timeout * 2).max(MIN_STALL)))
+    }
+
+    /// See [`Replica::is_disk_stalled`](super::Replica::is_disk_stalled).
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        self.disk_stalls_at().is_some_and(|at| at <= self.now)
+    }
+}

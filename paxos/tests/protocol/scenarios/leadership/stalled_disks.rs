@@ -1,0 +1,83 @@
+//! Disks that complete no writes, or complete them slowly.
+
+use super::*;
+
+/// A group whose disks at `stalled` have been stuck on the same command for three seconds.
+fn stalled(nodes: u64, stalled: &[u64]) -> Rig {
+    let mut rig = led_by_1(nodes);
+    stalled.iter().for_each(|node| rig.hold_disk(*node));
+    rig.propose(1, b"stuck");
+    rig.pass(3_000);
+    rig
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_hands_over_although_it_was_chosen_explicitly() {
+    let mut rig = led_by_1_with(3, Config { max_window_bytes: 1_000, ..Config::default() });
+    rig.transfer(1, Some(1));
+    rig.hold_disk(1);
+    let commands: Vec<Token> = (0..20).map(|_| rig.propose(2, &[0; 200])).collect();
+    rig.pass(900);
+    assert!(!happened(&rig, commands[19]), "the leader's write buffer is full");
+    rig.pass(400);
+    assert_ne!(rig.leader(), Some(1));
+    assert!(commands.iter().all(|command| happened(&rig, *command)));
+}
+
+#[test]
+fn a_leader_whose_disk_is_only_slow_keeps_leading() {
+    let mut rig = led_by_1(3);
+    let ballot = rig.status(1).leader;
+    for _ in 0..10 {
+        rig.hold_disk(1);
+        let command = rig.propose(2, b"command");
+        rig.settle();
+        assert!(happened(&rig, command));
+        rig.pass(900);
+        rig.release_disk(1);
+    }
+    assert_eq!(rig.status(1).leader, ballot);
+}
+
+#[test]
+fn a_stalled_leader_stays_and_serves_reads_if_the_others_cannot_elect_one() {
+    for (nodes, disks) in [(1, &[1][..]), (2, &[1]), (3, &[1, 2]), (3, &[1, 2, 3]), (5, &[1, 4, 5])] {
+        let mut rig = stalled(nodes, disks);
+        assert_eq!(
+            rig.status(1).leader.map(|ballot| (ballot.round, ballot.node.0)),
+            Some((1, 1)),
+            "{disks:?}"
+        );
+        let (read, command) = (rig.read(1), rig.propose(1, b"later"));
+        rig.settle();
+        assert!(matches!(rig.ending(read), Some(Ending::Read(_))), "{disks:?}");
+        disks.iter().for_each(|node| rig.release_disk(*node));
+        rig.pass(500);
+        assert!(happened(&rig, command), "{disks:?}");
+    }
+}
+
+#[test]
+fn a_stalled_leader_hands_over_as_soon_as_the_other_disks_recover() {
+    let mut rig = stalled(3, &[1, 2, 3]);
+    rig.release_disk(2);
+    rig.release_disk(3);
+    rig.pass(500);
+    assert!(matches!(rig.leader(), Some(2 | 3)));
+}
+
+#[test]
+fn a_stalled_leader_skips_a_stalled_successor() {
+    assert!(matches!(stalled(5, &[1, 5]).leader(), Some(2..=4)));
+}
+
+#[test]
+fn a_stalled_follower_is_refused_as_leader_and_starts_no_election() {
+    let mut rig = stalled(5, &[2]);
+    let transfer = rig.transfer(1, Some(2));
+    assert_eq!(transferred(&rig, transfer), Some(Err(TransferRejection::NotReady { node: NodeId(2) })));
+    let promised = rig.status(2).promised;
+    rig.crash(1);
+    rig.pass_for(&[2], 3_000);
+    assert_eq!((rig.status(2).phase, rig.status(2).promised), (Phase::Follower, promised));
+}
