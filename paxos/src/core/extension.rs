@@ -43,6 +43,8 @@ macro_rules! extensions {
 extensions! {
     /// The sender's [evidence](super::evidence).
     0 Evidence "evidence"
+    /// A follower's [vote](super::requests::Endorsement) for its next `ReadIndex`.
+    20 Endorsement "endorsement"
 }
 
 impl Extension {

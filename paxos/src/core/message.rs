@@ -183,7 +183,7 @@ pub enum Message {
         /// The leader has all commands below this sequence number.
         expected: u64,
     },
-    /// Requests a read index for linearizable reads.
+    /// Requests a read index for linearizable reads. The reply also answers the sender's earlier requests.
     ReadIndex {
         /// A request id that increases across all incarnations of the sender. A request may be retransmitted;
         /// any reply generated after its first transmission is valid.

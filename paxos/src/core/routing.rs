@@ -33,8 +33,10 @@ impl Replica {
 
     /// Unknown kinds and malformed payloads are ignored.
     fn on_extension(&mut self, sender: AcceptorId, kind: Extension, payload: &[Bytes]) {
-        if let (Extension::Evidence, [evidence]) = (kind, payload) {
-            self.on_evidence(sender, evidence);
+        match (kind, payload, &mut self.role) {
+            (Extension::Evidence, [evidence], _) => self.on_evidence(sender, evidence),
+            (Extension::Endorsement, _, Role::Leader(leader)) => leader.on_endorsement(sender, payload),
+            _ => {}
         }
     }
 
@@ -150,7 +152,7 @@ impl Replica {
             Message::Forward { ballot, incarnation, first, commands } if ballot == own => {
                 leader.on_forward(base, ProposalId { node: from, incarnation, sequence: first }, commands);
             }
-            Message::ReadIndex { token } => leader.on_read_index(base, requester(token)),
+            Message::ReadIndex { token } => leader.on_read_index(base, sender, token),
             Message::TransferLeadership { request, to } => {
                 leader.on_transfer_request(base, from, request, to);
             }

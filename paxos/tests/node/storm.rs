@@ -63,6 +63,9 @@ async fn storm(seed: u64) -> u64 {
     for (command, proposal) in open {
         outcomes.push((command, proposal.await));
     }
+    let first_read = cluster.list(1).await;
+    // Commands with an unknown outcome may still be on their way.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     let list = cluster.list(1).await;
     for node in [2, 3] {
         assert_eq!(cluster.list(node).await, list, "seed {seed}: all nodes have the same state");
@@ -75,6 +78,7 @@ async fn storm(seed: u64) -> u64 {
         match outcome {
             Ok(place) => {
                 assert_eq!(places.first().map(u64::to_string).unwrap_or_default(), place, "seed {seed}");
+                assert!(first_read.split(' ').any(|held| held == command), "seed {seed}: a stale read");
             }
             Err(ProposeError::Unknown) => {}
             Err(error) => {

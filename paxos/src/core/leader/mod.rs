@@ -102,7 +102,6 @@ impl Leader {
         }
         base.log.begin_to_follow(ballot, start);
         base.set_leader(Some(ballot));
-        base.requests.reads.requeue();
         leader.adopt(base);
         leader.heartbeat(base);
         leader
@@ -136,7 +135,7 @@ impl Leader {
 
     pub(super) fn deadline(&self, base: &Base) -> Option<Time> {
         let heartbeat_at = (!self.is_quiesced()).then_some(self.heartbeats.next_at);
-        let times = [heartbeat_at, self.reconfiguration.deadline(), self.reads.deadline()];
+        let times = [heartbeat_at, self.reconfiguration.deadline(), self.reads_deadline(base)];
         let times = times.into_iter().chain(self.delays.deadlines()).chain([self.transfer.deadline(base)]);
         times.flatten().min()
     }

@@ -23,13 +23,19 @@ struct Sent {
 }
 
 /// The sort key by which a leader selects voters for a quorum, given a voter's latency (`latency`) and the
-/// lowest latency (`quickest`). Voters slower than 1.5 times the quickest come last. The others are in id
-/// order, starting after the leader and wrapping around. All groups led by one node thus select the same
-/// voters, which get large batches, and the load is spread evenly over the nodes.
-pub(super) fn quorum_order(latency: Duration, quickest: Duration, voter: NodeId, leader: NodeId) -> impl Ord {
-    let is_quick = latency <= quickest.saturating_add(quickest / 2);
-    let lateness = if is_quick { Duration::ZERO } else { latency };
-    (lateness, voter < leader, voter)
+/// lowest latency (`quickest`). Voters that are about as quick as the quickest have no lateness, and come first.
+/// They are in id order, starting after the leader and wrapping around. All groups led by one node thus select
+/// the same voters, which get large batches, and the load is spread evenly over the nodes.
+pub(super) fn quorum_order(
+    latency: Duration,
+    quickest: Duration,
+    voter: NodeId,
+    leader: NodeId,
+) -> (Duration, impl Ord + use<>) {
+    // Short latencies are mostly noise. Long ones are mostly distance, which every command would pay for.
+    let tolerance = (quickest / 2).min(Duration::from_millis(1) + quickest / 16);
+    let lateness = if latency.saturating_sub(quickest) <= tolerance { Duration::ZERO } else { latency };
+    (lateness, (voter < leader, voter))
 }
 
 /// An exponentially weighted moving average of latency, with weight 1/8. `None` before the first sample.
@@ -370,11 +376,8 @@ mod tests {
             voters
         };
         assert_eq!(order(2, [10, 0, 10, 10]), [3, 4, 1]);
-        assert_eq!(
-            order(2, [10, 0, 15, 12]),
-            [3, 4, 1],
-            "a voter within 1.5 times the quickest counts as fast"
-        );
+        assert_eq!(order(2, [2, 0, 3, 2]), [3, 4, 1], "a small difference is noise");
+        assert_eq!(order(2, [60, 0, 80, 63]), [4, 1, 3]);
         assert_eq!(order(2, [10, 0, 30, 16]), [1, 4, 3]);
     }
 }

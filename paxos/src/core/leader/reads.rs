@@ -1,82 +1,139 @@
 //! Linearizable reads by read index (Ongaro, *Consensus: Bridging Theory and Practice*, section 6.4). The
 //! leader records its commit index and confirms with a heartbeat round that it was still leader at that
-//! point. The read then waits until the reading node has applied that index. All queued reads share one
-//! round, which goes to a quorum of fast voters, and to all peers if that quorum is slow to reply.
+//! point. The read then waits until the reading node has applied that index.
+//!
+//! All queued reads share one round, and [rounds may overlap](ReadRounds). A round goes to a quorum of fast
+//! voters, and to all peers if that quorum is slow to reply. A follower's read needs no round if its
+//! [`Endorsement`] completes a quorum. For the safety argument, see [the protocol](crate::docs::protocol#reads).
 
 use alloc::vec::Vec;
+use core::{mem, time::Duration};
+
+use bytes::Bytes;
 
 use super::{
     Leader,
     progress::{Progress, quorum_order},
+    stage::Stage,
 };
-use crate::core::{Base, requests::Requester};
+use crate::core::{
+    Base,
+    io::Receivers,
+    report::AcceptorId,
+    requests::{Endorsement, ReadRounds, Requester},
+};
 use crate::planted;
-use crate::types::{NodeId, Slot, Time};
+use crate::types::{Slot, Time};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct LeaderReads {
     /// `ReadIndex` requests from peers. Local reads are queued in `requests`.
     waiting: Vec<Requester>,
-    round: Option<Round>,
+    /// Each is numbered with its heartbeat round. A quorum must answer that round or a later one.
+    rounds: ReadRounds<Round>,
+    /// The latest endorsement. One is enough, because its request arrives right behind it; a request that
+    /// misses its endorsement joins a round.
+    endorsed: Option<(AcceptorId, Endorsement)>,
 }
 
 /// The reads that one heartbeat round confirms.
 #[derive(Clone, Debug, Hash)]
 struct Round {
-    /// A quorum must answer this heartbeat round or a later one.
-    heartbeat: u64,
     index: Slot,
     requesters: Vec<Requester>,
-    /// When to send the heartbeat to all peers, if it went only to a quorum.
+    /// When to send a heartbeat to all peers, if this one went only to a quorum.
     widen_at: Option<Time>,
 }
 
 impl LeaderReads {
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.round.is_none()
+        self.waiting.is_empty() && self.rounds.is_empty()
     }
 
-    pub(super) fn deadline(&self) -> Option<Time> {
-        self.round.as_ref()?.widen_at
+    fn widen_at(&self) -> Option<Time> {
+        self.rounds.oldest()?.1.widen_at
     }
 }
 
 impl Leader {
-    pub(crate) fn on_read_index(&mut self, base: &mut Base, requester: Requester) {
-        if self.reads.waiting.len() < base.config.max_pending_reads {
+    pub(crate) fn on_endorsement(&mut self, sender: AcceptorId, payload: &[Bytes]) {
+        self.reads.endorsed = Endorsement::decode(payload).map(|endorsement| (sender, endorsement));
+    }
+
+    pub(crate) fn on_read_index(&mut self, base: &mut Base, sender: AcceptorId, request: u64) {
+        let (node, storage) = sender;
+        let requester = Requester::Peer { node, number: request };
+        let is_endorsed =
+            self.reads.endorsed.take() == Some((sender, Endorsement { ballot: self.ballot, request }));
+        let is_sender = |peer: &Progress| peer.node == node && peer.storage == Some(storage);
+        let suffices = || self.knows_read_index(base) && self.is_confirmed(base, is_sender);
+        if is_endorsed && (suffices() || planted::is("endorsement_always_suffices")) {
+            self.grant_read(base, requester, base.log.chosen());
+        } else if self.reads.waiting.len() < base.config.max_pending_reads {
             self.reads.waiting.push(requester);
         } else {
             base.answer_read(requester, None);
         }
     }
 
-    /// Starts a round for the queued reads, or extends the current round to all peers if it is overdue.
+    /// Whether the commit index covers everything that was chosen at lower ballots. An earlier leader may have
+    /// continued after an inherited membership, which only the promises of the new voters reveal.
+    fn knows_read_index(&self, base: &Base) -> bool {
+        let lacks_promises =
+            matches!(self.reconfiguration.stage, Stage::Chosen { .. } | Stage::Leaving { .. });
+        (base.log.chosen() >= self.inherited || planted::is("read_before_inherited"))
+            && (!lacks_promises || planted::is("read_before_new_promises"))
+    }
+
+    /// Whether this node and the peers that satisfy `confirms` are a quorum of every membership in play.
+    fn is_confirmed(&self, base: &Base, confirms: impl Fn(&Progress) -> bool) -> bool {
+        let mut electorates = self.reconfiguration.electorates(base.log.members());
+        electorates.all(|members| self.has_quorum(base, members, &confirms))
+    }
+
+    /// When to start a round for the queued reads, if there are any.
+    fn next_round_at(&self, base: &Base) -> Option<Time> {
+        let has_waiting = !self.reads.waiting.is_empty() || base.requests.reads.has_waiting();
+        if has_waiting && self.knows_read_index(base) {
+            self.reads.rounds.next_at(&base.config)
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn reads_deadline(&self, base: &Base) -> Option<Time> {
+        // Without a round in flight, a read that can be served never waits.
+        let (_, oldest) = self.reads.rounds.oldest()?;
+        oldest.widen_at.into_iter().chain(self.next_round_at(base)).min()
+    }
+
+    /// Starts a round for the queued reads, and asks all peers if the selected voters have not replied in time.
     pub(crate) fn serve_reads(&mut self, base: &mut Base) {
-        if let Some(round) = &mut self.reads.round {
-            // The selected voters have not replied in time, so ask all peers.
-            if round.widen_at.take_if(|at| *at <= base.now).is_some() {
-                self.heartbeat_to(base, |_| true);
-            }
-            return;
+        if self.next_round_at(base).is_some_and(|at| at <= base.now) {
+            self.start_round(base);
         }
-        let index = base.log.chosen();
-        let is_known = index >= self.inherited || planted::is("read_before_inherited");
-        if !is_known || (self.reads.waiting.is_empty() && !base.requests.reads.has_waiting()) {
-            return;
+        if self.reads.widen_at().is_some_and(|at| at <= base.now) {
+            self.reads.rounds.iter_mut().for_each(|round| round.widen_at = None);
+            self.heartbeat_to(base, |_| true);
         }
-        let mut requesters = core::mem::take(&mut self.reads.waiting);
+    }
+
+    fn start_round(&mut self, base: &mut Base) {
+        let mut requesters = mem::take(&mut self.reads.waiting);
         requesters.extend(base.requests.reads.take_waiting().map(Requester::Own));
-        let enough = self.quick_quorum(base);
-        let widen_at = enough.as_ref().map(|_| base.now.plus(base.config.heartbeat_interval / 10));
-        let heartbeat = self.heartbeats.round + 1;
-        self.reads.round = Some(Round { heartbeat, index, requesters, widen_at });
-        self.heartbeat_to(base, |node| enough.as_ref().is_none_or(|voters| voters.contains(&node)));
+        let (quorum, interval) = (self.quick_quorum(base), base.config.heartbeat_interval);
+        let widen_at = quorum.as_ref().map(|(_, round_trip)| {
+            base.now.plus(round_trip.saturating_add(*round_trip / 2).clamp(interval / 10, interval))
+        });
+        let round = Round { index: base.log.chosen(), requesters, widen_at };
+        self.reads.rounds.start(self.heartbeats.round + 1, base.now, round);
+        self.heartbeat_to(base, |node| quorum.as_ref().is_none_or(|(voters, _)| voters.contains(&node)));
         self.confirm_reads(base);
     }
 
-    /// The fastest peers that form a quorum with this node. Returns `None` if too few are available or the
-    /// membership is changing.
-    fn quick_quorum(&self, base: &Base) -> Option<Vec<NodeId>> {
+    /// The fastest peers that form a quorum with this node, and the round-trip time of the slowest of them.
+    /// Returns `None` if too few are available or the membership is changing.
+    fn quick_quorum(&self, base: &Base) -> Option<(Receivers, Duration)> {
         if self.reconfiguration.bars_proposals() {
             return None;
         }
@@ -86,42 +143,46 @@ impl Leader {
         let prompt = counting.filter(|peer| peer.sending.is_possible());
         let quickest = prompt.clone().map(|peer| peer.contact.answers_after(now)).min().unwrap_or_default();
         let rank = |peer: &Progress| {
+            let round_trip = peer.contact.answers_after(now);
+            let (lateness, place) = quorum_order(round_trip, quickest, peer.node, own.0);
             // Avoid peers with delayed entries, which would have to be sent before the heartbeat.
             let lacks_entries = peer.sending.left_out && peer.sending.next < self.next;
-            (
-                lacks_entries,
-                quorum_order(peer.contact.answers_after(now), quickest, peer.node, own.0),
-                peer.node,
-            )
+            (lateness, lacks_entries, place, peer.node, round_trip)
         };
         let mut voters: Vec<_> = prompt.map(rank).collect();
         voters.sort_unstable();
-        (voters.len() >= needed).then(|| voters.into_iter().take(needed).map(|(.., node)| node).collect())
+        let selected = voters.get(..needed)?.iter();
+        let slowest = selected.clone().map(|(.., round_trip)| *round_trip).max().unwrap_or_default();
+        Some((selected.map(|(.., node, _)| *node).collect(), slowest))
     }
 
-    /// Completes the current round if a quorum has answered its heartbeat.
+    /// Completes the rounds that a quorum has answered.
     pub(super) fn confirm_reads(&mut self, base: &mut Base) {
-        let Some(Round { heartbeat, .. }) = self.reads.round else { return };
-        let has_answered =
-            |members| self.has_quorum(base, members, |peer| peer.contact.answered >= heartbeat);
-        let is_confirmed = self.reconfiguration.electorates(base.log.members()).all(has_answered);
-        let Some(round) = self.reads.round.take_if(|_| is_confirmed || planted::is("read_without_quorum"))
-        else {
-            return;
-        };
-        for requester in round.requesters {
-            if let Requester::Peer { node, .. } = requester {
-                self.notify_commit(node);
+        while let Some((heartbeat, _)) = self.reads.rounds.oldest()
+            && (self.is_confirmed(base, |peer| peer.contact.answered >= heartbeat)
+                || planted::is("read_without_quorum"))
+            && let Some(Round { index, requesters, .. }) = self.reads.rounds.end_oldest()
+        {
+            // The current voters cannot tell what another leader has had chosen up to their membership entry.
+            let floor = if planted::is("read_below_membership") { index } else { base.log.membership().at };
+            for requester in requesters {
+                self.grant_read(base, requester, index.max(floor));
             }
-            base.answer_read(requester, Some(round.index));
         }
+    }
+
+    fn grant_read(&mut self, base: &mut Base, requester: Requester, index: Slot) {
+        if let Requester::Peer { node, .. } = requester {
+            self.notify_commit(node);
+        }
+        base.answer_read(requester, Some(index));
     }
 
     /// Fails all pending read index requests when the leadership ends. Each requester retries with the next
     /// leader.
     pub(super) fn give_up_reads(&mut self, base: &mut Base) {
-        let LeaderReads { waiting, round } = core::mem::take(&mut self.reads);
-        for requester in round.map(|round| round.requesters).into_iter().flatten().chain(waiting) {
+        let LeaderReads { waiting, mut rounds, .. } = mem::take(&mut self.reads);
+        for requester in rounds.end_upto(u64::MAX).flat_map(|round| round.requesters).chain(waiting) {
             base.answer_read(requester, None);
         }
     }

@@ -5,13 +5,16 @@
 //! the new leader, and pending membership changes complete with an unknown outcome.
 
 mod changes;
+mod endorsement;
 mod proposals;
+mod read_rounds;
 mod reads;
 mod transfers;
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
 use self::{changes::Draining, proposals::Proposals, reads::Reads, transfers::TransferRequest};
+pub(super) use self::{endorsement::Endorsement, read_rounds::ReadRounds};
 use super::{Base, io::Token};
 use crate::types::{Ballot, Incarnation, NodeId};
 
@@ -60,7 +63,7 @@ impl Base {
     pub(super) fn redirect_requests(&mut self) {
         self.requests.stop_draining();
         self.requests.proposals.restart_forwarding();
-        self.requests.reads.ask_again(self.now);
+        self.requests.reads.requeue();
         if let Some(leader) = self.leader() {
             self.give_up_changes(leader);
             self.settle_transfers(leader);

@@ -1,23 +1,18 @@
 //! Reads from local clients. The leader supplies and confirms the read index: see
 //! [`leader::reads`](crate::core::leader).
 
-use alloc::{
-    collections::{BTreeSet, VecDeque},
-    vec::Vec,
-};
+use alloc::{collections::BTreeSet, vec::Vec};
 use core::mem;
 
-use super::Requester;
+use super::{Endorsement, ReadRounds, Requester};
 use crate::core::{
     Base,
     io::{Output, Token},
     message::Message,
     rejection::Rejection,
 };
+use crate::planted;
 use crate::types::{Incarnation, Slot, Time};
-
-/// Maximum number of outstanding `ReadIndex` requests. Further reads wait and share the next one.
-const MAX_READ_INDEX_REQUESTS: usize = 8;
 
 /// Pending reads.
 #[derive(Clone, Debug, Default, Hash)]
@@ -25,17 +20,12 @@ pub(crate) struct Reads {
     open: BTreeSet<Token>,
     /// Reads that are not yet part of a `ReadIndex` request or a heartbeat round.
     waiting: Vec<Token>,
-    index_requests: VecDeque<ReadIndexRequest>,
+    /// The unanswered `ReadIndex` requests to the current leader, by request id.
+    requests: ReadRounds<Vec<Token>>,
     /// The last request id. It starts above the ids of earlier incarnations, so that replies to those are
     /// ignored.
     last_request_id: u64,
-}
-
-/// A `ReadIndex` request to a remote leader.
-#[derive(Clone, Debug, Hash)]
-struct ReadIndexRequest {
-    number: u64,
-    reads: Vec<Token>,
+    /// When to retransmit the last request, whose reply answers all of `requests`.
     ask_at: Time,
 }
 
@@ -45,24 +35,17 @@ impl Reads {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.index_requests.is_empty()
+        self.open.is_empty() && self.requests.is_empty()
     }
 
-    pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty() || !self.index_requests.is_empty()
+    pub(crate) const fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
-    /// Schedules all outstanding requests to be resent to a new leader.
-    pub(super) fn ask_again(&mut self, now: Time) {
-        for request in &mut self.index_requests {
-            request.ask_at = now;
-        }
-    }
-
-    /// Requeues the reads of outstanding requests, because this node is now the leader.
-    pub(crate) fn requeue(&mut self) {
-        let asked = self.index_requests.drain(..).flat_map(|request| request.reads);
-        self.waiting.extend(asked);
+    /// Requeues the reads of all unanswered requests, because the leader has changed.
+    pub(super) fn requeue(&mut self) {
+        let asked = self.requests.end_upto(u64::MAX).flatten();
+        self.waiting.extend(asked.filter(|read| self.open.contains(read)));
     }
 
     /// Takes the queued reads for the local leader to confirm.
@@ -114,46 +97,48 @@ impl Base {
         }
     }
 
-    /// Sends one `ReadIndex` for all queued reads to a remote leader, and retransmits overdue requests.
+    /// Sends one `ReadIndex` for all queued reads to a remote leader, or retransmits the last one.
     pub(crate) fn ask_for_reads(&mut self) {
-        let Some(leader) = self.leader_elsewhere().filter(|_| self.requests.reads.has_waiting()) else {
+        let Some(ballot) = self.leader_elsewhere() else { return };
+        let (now, reads) = (self.now, &mut self.requests.reads);
+        if reads.has_waiting() && reads.requests.may_start(now, &self.config) {
+            reads.last_request_id += 1;
+            reads.requests.start(reads.last_request_id, now, mem::take(&mut reads.waiting));
+        } else if reads.requests.is_empty() || now < reads.ask_at {
             return;
-        };
-        let (now, again_at) = (self.now, self.retry_at());
-        let Reads { waiting, index_requests, last_request_id, .. } = &mut self.requests.reads;
-        if !waiting.is_empty() && index_requests.len() < MAX_READ_INDEX_REQUESTS {
-            *last_request_id += 1;
-            index_requests.push_back(ReadIndexRequest {
-                number: *last_request_id,
-                reads: mem::take(waiting),
-                ask_at: now,
-            });
         }
-        for request in index_requests.iter_mut().filter(|request| request.ask_at <= now) {
-            request.ask_at = again_at;
-            let message = Message::ReadIndex { token: request.number };
-            self.outputs.push_back(Output::Send { to: leader.node.into(), message });
+        let request = reads.last_request_id;
+        self.requests.reads.ask_at = self.retry_at();
+        // The leader decides whether the two are a quorum. This check only saves a useless message.
+        if (self.log.members().quorum() == 2 && self.is_voter()) || planted::is("endorsement_always_suffices")
+        {
+            debug_assert!(self.log.promised() <= ballot, "a higher promise ends the following of a leader");
+            self.send(ballot.node, Endorsement { ballot, request }.message());
         }
+        self.send(ballot.node, Message::ReadIndex { token: request });
     }
 
     /// Handles a `ReadIndexReply`. If `slot` is `None`, the request is retried after a heartbeat interval.
     pub(crate) fn on_read_index_reply(&mut self, number: u64, slot: Option<Slot>) {
-        let index_requests = &mut self.requests.reads.index_requests;
-        let Some(at) = index_requests.iter().position(|request| request.number == number) else {
+        let Reads { open, requests, ask_at, .. } = &mut self.requests.reads;
+        if !requests.contains(number) {
+            return;
+        }
+        let Some(slot) = slot else {
+            *ask_at = self.now.plus(self.config.heartbeat_interval);
             return;
         };
-        if slot.is_none() {
-            index_requests[at].ask_at = self.now.plus(self.config.heartbeat_interval);
-        } else if let Some(request) = index_requests.remove(at) {
-            for token in request.reads {
-                self.answer_read(Requester::Own(token), slot);
-            }
-        }
+        let answered = requests.end_upto(number).flatten().filter(|token| open.remove(token));
+        self.outputs.extend(answered.map(|token| Output::ReadReady { token, slot, lease: None }));
     }
 
     pub(crate) fn read_index_deadline(&self) -> Option<Time> {
-        self.leader_elsewhere()?;
-        self.requests.reads.index_requests.iter().map(|request| request.ask_at).min()
+        let reads = &self.requests.reads;
+        if reads.requests.is_empty() {
+            return None;
+        }
+        let next_at = reads.requests.next_at(&self.config).filter(|_| reads.has_waiting());
+        Some(next_at.map_or(reads.ask_at, |at| at.min(reads.ask_at)))
     }
 }
 

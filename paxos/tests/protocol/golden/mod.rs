@@ -265,8 +265,8 @@ mod reading {
         assert_eq!(scene.rig.ending(read), Some(Ending::Read(Slot(1))));
         scene.show(
             "read.txt",
-            "A client reads on n3 before n3 has received slot 1. Once a quorum has confirmed its
-             leadership, the leader returns the slot that n3 must wait for.",
+            "A client reads on n3 before n3 has received slot 1. The leader and n3, which endorses its ballot,
+             are a quorum, so the leader immediately returns the slot that n3 must wait for.",
         );
     }
 

@@ -2,12 +2,16 @@
 
 use paxos::core::Message;
 
+use super::Packet;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     /// How many times each of nodes 1, 2 and 3 runs for election.
     pub(crate) candidacies: [usize; 3],
     /// How many commands each of nodes 1, 2 and 3 proposes at the start.
     pub(crate) proposals: [usize; 3],
+    /// How many linearizable reads each of nodes 1, 2 and 3 starts, at any time.
+    pub(crate) reads: [usize; 3],
     /// If set, node 1 requests a membership change once it leads, and then proposes a command. The change
     /// makes the given node the only voter.
     pub(crate) last_voter: Option<u64>,
@@ -15,6 +19,10 @@ pub(crate) struct Bounds {
     pub(crate) restarts: usize,
     /// How many heartbeats a leader sends after its first. With `None`, all heartbeats are lost.
     pub(crate) heartbeats: Option<usize>,
+    /// Whether the heartbeats that confirm reads are delivered, even if all others are lost.
+    pub(crate) read_rounds: bool,
+    /// Whether all messages between nodes 1 and 2 are lost.
+    pub(crate) is_split: bool,
     /// Whether a message may be delivered more than once.
     pub(crate) repeats: bool,
     /// Whether standalone commit index messages are delivered.
@@ -30,18 +38,22 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Whether the network delivers messages of this type.
-    pub(crate) fn carries(&self, message: &Message) -> bool {
+    /// Whether the network delivers this packet.
+    pub(crate) fn carries(&self, Packet { from, to, message }: &Packet) -> bool {
         match message {
+            _ if self.is_split && *from != 3 && *to != 3 => false,
             Message::Prepare { .. }
             | Message::Promise { .. }
             | Message::Accept { .. }
-            | Message::Accepted { .. } => true,
+            | Message::Accepted { .. }
+            | Message::HeartbeatReply { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. } => true,
             Message::Chosen { .. } => self.commit_index_messages,
             Message::Refuse { .. } => self.refusals,
             Message::Learn { .. } | Message::Learned { .. } => self.learning,
-            Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => self.heartbeats.is_some(),
-            _ => false,
+            Message::Heartbeat { round, .. } => self.heartbeats.is_some() || (self.read_rounds && *round > 1),
+            _ => message.name() == "endorsement",
         }
     }
 }
@@ -51,9 +63,12 @@ impl Bounds {
 pub(crate) const BASE: Bounds = Bounds {
     candidacies: [1, 1, 0],
     proposals: [1, 1, 0],
+    reads: [0; 3],
     last_voter: None,
     restarts: 0,
     heartbeats: None,
+    read_rounds: false,
+    is_split: false,
     repeats: false,
     commit_index_messages: true,
     refusals: false,

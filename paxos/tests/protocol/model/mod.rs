@@ -1,7 +1,8 @@
 //! Exhaustive model checking of the real [`Replica`](paxos::core::Replica) in a small cluster.
 //!
 //! There are three acceptors. Either two of them propose one command each, which gives two leaders and two
-//! slots, or one leader makes another node the only voter and a second leader follows. Each exploration is
+//! slots, or one leader makes another node the only voter and a second leader follows. A read must get an index
+//! that covers every slot that any node had applied when the read began. Each exploration is
 //! exhaustive within its [`Bounds`]. Messages are reordered, delayed or lost, and duplicated if the bounds
 //! allow it. Disks may lag, in which case a restart loses any suffix of the writes.
 //!
@@ -9,7 +10,7 @@
 //!
 //! - time: a candidacy can start at any point;
 //! - the pre-vote, which always succeeds, as the worst case;
-//! - forwarded commands and reads;
+//! - forwarded commands and leases;
 //! - separate writes of the commit index: a restart sees the index that was last stored with a promise.
 //!
 //! By default the search stops early. `PAXOS_MODEL=small` completes it, and `large` raises the bounds:
@@ -223,6 +224,7 @@ impl Event {
             Self::Sync => 3,
             Self::Restart => 4,
             Self::Change => 5,
+            Self::Read { visible } => 6 + visible.0,
         }
     }
 }
@@ -255,7 +257,10 @@ impl Model for Exploration {
             }));
         }
         let bounds = &self.bounds;
-        for (node, model_node) in self.model_nodes(cluster).into_iter().enumerate() {
+        let model_nodes = self.model_nodes(cluster);
+        let visible =
+            Slot(model_nodes.iter().map(|model_node| model_node.applied.len() as u64).max().unwrap_or(0));
+        for (node, model_node) in model_nodes.into_iter().enumerate() {
             let leads = model_node.phase() == Phase::Leader;
             let restarts = bounds.disks_lag[node] || !bounds.disks_lag.contains(&true);
             let more_heartbeats = bounds.heartbeats.is_some_and(|most| model_node.heartbeats < most);
@@ -263,6 +268,7 @@ impl Model for Exploration {
                 (!leads && model_node.candidacies < bounds.candidacies[node], Event::Campaign),
                 (leads && more_heartbeats, Event::Heartbeat),
                 (model_node.is_writing(), Event::Sync),
+                (model_node.reads.len() < bounds.reads[node], Event::Read { visible }),
                 (leads && node == 0 && bounds.last_voter.is_some() && !model_node.has_changed, Event::Change),
                 (restarts && cluster.restarts < bounds.restarts, Event::Restart),
             ];
@@ -393,5 +399,28 @@ fn the_last_voter_leads() {
         ..BASE
     };
     let large = Bounds { candidacies: [1, 1, 1], ..small };
+    explore(small_or_large(small, large));
+}
+
+/// Node 3 may ask a deposed leader, or a new one whose inherited slot is not chosen yet.
+#[test]
+fn a_follower_reads_while_the_leader_changes() {
+    let small = Bounds { proposals: [1, 0, 0], reads: [0, 0, 1], commit_index_messages: false, ..BASE };
+    let large = Bounds { restarts: 1, disks_lag: [false, false, true], ..small };
+    explore(small_or_large(small, large));
+}
+
+/// Node 3 alone completes every quorum.
+const READING: Bounds = Bounds { read_rounds: true, is_split: true, commit_index_messages: false, ..BASE };
+
+#[test]
+fn overlapping_reads_at_a_follower() {
+    explore(Bounds { candidacies: [1, 0, 0], proposals: [1, 0, 0], reads: [0, 0, 2], ..READING });
+}
+
+#[test]
+fn overlapping_reads_at_a_deposed_leader() {
+    let small = Bounds { proposals: [0, 1, 0], reads: [2, 0, 0], ..READING };
+    let large = Bounds { restarts: 1, disks_lag: [false, false, true], ..small };
     explore(small_or_large(small, large));
 }

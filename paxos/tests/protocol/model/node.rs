@@ -50,6 +50,8 @@ pub(crate) enum Event {
     Sync,
     /// The user requests a membership change and proposes a command.
     Change,
+    /// A read begins, which must see every slot that some node has applied: up to `visible`.
+    Read { visible: Slot },
     /// The node crashes, loses its pending writes, and restarts.
     Restart,
 }
@@ -80,6 +82,16 @@ struct Change {
     is_vote: bool,
 }
 
+#[derive(Clone, Copy, Debug, Hash)]
+pub(crate) struct Read {
+    /// The lowest valid read index.
+    pub(crate) visible: Slot,
+    pub(crate) is_answered: bool,
+}
+
+/// The token of a node's first read.
+const FIRST_READ: u64 = 200;
+
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct ModelNode {
     node: u64,
@@ -94,6 +106,8 @@ pub(crate) struct ModelNode {
     pub(crate) candidacies: usize,
     pub(crate) heartbeats: usize,
     pub(crate) has_changed: bool,
+    /// The reads that have begun, in order.
+    pub(crate) reads: Vec<Read>,
 }
 
 /// The payload of the `count`th command that `node` proposes.
@@ -125,6 +139,8 @@ fn replica(
         // Send the commit index as soon as it advances, without a timer.
         max_watermark_delay: Duration::ZERO,
         max_copy_delay: Duration::ZERO,
+        // The minimum gap between read rounds is a hundredth of this, so that they overlap without a timer.
+        heartbeat_interval: Duration::from_nanos(99),
         ..Config::default()
     };
     let tail = entries.range(hard_state.chosen.next()..);
@@ -157,6 +173,7 @@ impl ModelNode {
             candidacies: 0,
             heartbeats: 0,
             has_changed: false,
+            reads: Vec::new(),
         };
         for count in 1..=proposals as u64 {
             let input = Input::Propose { token: Token(count), command: command(node, count) };
@@ -182,7 +199,7 @@ impl ModelNode {
         if attempt.is_err() {
             effects.fault = Some(format!("n{} panics", self.node));
         }
-        effects.sent.retain(|packet| bounds.carries(&packet.message));
+        effects.sent.retain(|packet| bounds.carries(packet));
         (next, effects)
     }
 
@@ -205,6 +222,11 @@ impl ModelNode {
             }
             Event::Sync => self.sync(effects),
             Event::Change => self.change(bounds, effects),
+            Event::Read { visible } => {
+                let token = Token(FIRST_READ + self.reads.len() as u64);
+                self.reads.push(Read { visible: *visible, is_answered: false });
+                self.step(Input::Read { token }, effects);
+            }
             Event::Restart => {
                 self.writing.clear();
                 self.applied.clear();
@@ -297,6 +319,13 @@ impl ModelNode {
                 self.writing.push_back(changes.collect());
             }
             Output::Apply(entry) => self.apply(entry, effects),
+            Output::ReadReady { token, slot, .. } => {
+                let read = &mut self.reads[(token.0 - FIRST_READ) as usize];
+                if slot < read.visible || read.is_answered {
+                    effects.fault = Some(format!("n{} answers {read:?} at {slot}", self.node));
+                }
+                read.is_answered = true;
+            }
             Output::Load { from, upto, .. } => {
                 let entries = self.entries.range(from..=upto);
                 let entries = entries.map(|(slot, accepted)| (*slot, accepted.clone())).collect();
@@ -311,7 +340,6 @@ impl ModelNode {
             Output::Alarm(alarm) => effects.fault = Some(format!("n{} raises {alarm:?}", self.node)),
             Output::Rejected { .. }
             | Output::Unknown { .. }
-            | Output::ReadReady { .. }
             | Output::Transferred { .. }
             | Output::Leader(_)
             | Output::Membership { .. }

@@ -14,7 +14,7 @@ use stateright::Property;
 
 use super::{
     Cluster, Exploration,
-    node::{ModelNode, Vote, command},
+    node::{ModelNode, Read, Vote, command},
 };
 
 impl Exploration {
@@ -71,8 +71,22 @@ impl Exploration {
         ]
     }
 
+    fn any_read(&self, cluster: &Cluster, holds: impl Fn(&Read) -> bool) -> bool {
+        self.model_nodes(cluster).iter().flat_map(|model_node| &model_node.reads).any(holds)
+    }
+
     /// States that an exploration must reach, or it would prove nothing.
     pub(crate) fn reachable(&self) -> Vec<Property<Self>> {
+        if self.bounds.reads != [0; 3] {
+            return vec![
+                Property::sometimes("a read is answered", |model: &Self, cluster| {
+                    model.any_read(cluster, |read| read.is_answered)
+                }),
+                Property::sometimes("a read must see a write", |model: &Self, cluster| {
+                    model.any_read(cluster, |read| read.visible > Slot::ZERO)
+                }),
+            ];
+        }
         let mut properties = vec![
             Property::sometimes("a slot has votes at two ballots", |model: &Self, cluster: &Cluster| {
                 let votes = model.votes(cluster);

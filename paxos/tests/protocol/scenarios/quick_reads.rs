@@ -48,7 +48,8 @@ fn leader() -> Replica {
         damaged: vec![],
         snapshot: None,
     };
-    let mut replica = Replica::new(Config::default(), start, Time::default());
+    let mut replica =
+        Replica::new(Config { pin_storages: false, ..Config::default() }, start, Time::default());
     outputs(&mut replica, 0, Input::Tick);
     let yes =
         Message::CanvassReply { ballot: BALLOT, granted: true, highest: Ballot::ZERO, chosen: Slot::ZERO };
@@ -120,4 +121,37 @@ fn read_rounds_do_not_replace_the_regular_heartbeats() {
     let (_, everybody) = asked(&outputs(&mut replica, 200, Input::Tick))
         .expect("a heartbeat 100 ms after the last regular one");
     assert_eq!(everybody, [NodeId(2), NodeId(3)]);
+}
+
+fn ready(outputs: &[Output]) -> Vec<u64> {
+    let token = |output: &Output| match output {
+        Output::ReadReady { token, .. } => Some(token.0),
+        _ => None,
+    };
+    outputs.iter().filter_map(token).collect()
+}
+
+/// A leader whose round trips are 80 ms to node 2 and 60 ms to node 3. Its next heartbeat is due at 200 ms.
+fn distant_leader() -> Replica {
+    let mut replica = leader();
+    answer(&mut replica, 60, 3, 1);
+    answer(&mut replica, 80, 2, 1);
+    outputs(&mut replica, 100, Input::Tick);
+    replica
+}
+
+#[test]
+fn a_read_does_not_wait_for_the_round_in_flight_to_the_nearest_voter() {
+    let mut replica = distant_leader();
+    let mut read = |millis, token| asked(&outputs(&mut replica, millis, Input::Read { token: Token(token) }));
+    assert_eq!(read(101, 1), Some((3, vec![NodeId(3)])));
+    assert_eq!(read(110, 2), Some((4, vec![NodeId(3)])));
+    assert_eq!([read(110, 3), read(110, 4)], [None, None], "they share the next round");
+    assert_eq!(replica.deadline(), Some(Time::at(Duration::from_millis(60_111))));
+    assert_eq!(asked(&outputs(&mut replica, 111, Input::Tick)), Some((5, vec![NodeId(3)])));
+
+    assert_eq!(ready(&answer(&mut replica, 160, 3, 2)), [0; 0], "that heartbeat was sent before the reads");
+    let answered = answer(&mut replica, 161, 3, 3);
+    assert_eq!((ready(&answered), asked(&answered)), (vec![1], None), "node 3 was not late");
+    assert_eq!(ready(&answer(&mut replica, 171, 3, 5)), [2, 3, 4], "the reply to round 4 was lost");
 }
