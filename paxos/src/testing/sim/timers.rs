@@ -41,7 +41,16 @@ impl<E> Timers<E> {
 
     pub(super) fn pop(&mut self) -> Option<E> {
         let (_, event) = self.events.pop_first()?;
-        self.due = self.events.first_key_value().map_or(NEVER, |((at, _), _)| *at);
+        self.update_due();
         Some(event)
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(&E) -> bool) {
+        self.events.retain(|_, event| keep(event));
+        self.update_due();
+    }
+
+    fn update_due(&mut self) {
+        self.due = self.events.first_key_value().map_or(NEVER, |((at, _), _)| *at);
     }
 }

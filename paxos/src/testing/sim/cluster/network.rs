@@ -58,6 +58,11 @@ impl Network {
         self.link(from, to).cuts += 1;
     }
 
+    /// Loses the packets that are on their way to a node.
+    pub(crate) fn lose_packets_to(&mut self, node: usize) {
+        self.in_flight.retain(|packet| packet.to != node);
+    }
+
     /// Cuts all links to and from a node.
     pub(crate) fn isolate(&mut self, node: usize) {
         for peer in 0..self.nodes {

@@ -13,7 +13,7 @@ use std::{format, vec::Vec};
 
 use crate::{
     testing::sim::{
-        cluster::{Cluster, Node, index_of},
+        cluster::{Cluster, Node, group_id, index_of},
         coverage::MachineEvent,
         faults::Fault,
         oracle::{Check, Violation, ensure},
@@ -43,7 +43,12 @@ pub(super) fn restore(sim: &mut Simulation<'_>) -> Check {
     let (log, files) = (hardware.disk.durable.clone(), hardware.files.clone());
     let databases: Vec<_> = hardware.databases.iter().map(|database| database.current.backup()).collect();
     cluster.start(victim)?;
+    // Evidence names only the last slot, so the victim must outgrow the unchosen entries in its image too.
+    let last = log.group(group_id(GROUP)).entries.last_key_value().map(|(slot, _)| *slot);
     write(sim, victim)?;
+    while Some(sim.cluster.groups[GROUP].oracle.chosen()) <= last {
+        write(sim, victim)?;
+    }
     let mut aware = leave_while_a_quorum_remains(&mut sim.cluster, &mut present, victim);
     write(sim, victim)?;
 

@@ -30,6 +30,10 @@ pub(super) fn bootstrap_again(sim: &mut Simulation<'_>) -> Check {
     };
     cluster.world.trace(|| format!("-- n{} bootstraps its group again", victim + 1));
     cluster.crash(victim)?;
+    // Both bootstraps may use the same ballot, so replies to the old process must not reach the new one.
+    sim.run_for_elections(2)?;
+    let cluster = &mut sim.cluster;
+    cluster.network.lose_packets_to(victim);
     let mut second = Second::bootstrap(cluster, victim, group);
     // Its log may be shorter or longer than the first.
     for _ in 0..cluster.world.random.below(2 * cluster.groups[group].oracle.chosen().0.min(500) + 2) {
