@@ -64,6 +64,7 @@ mod switch {
         "promotion_without_state",
         "identity_not_checked",
         "empty_nodes_bootstrap_again",
+        "fixed_transfer_timeout",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -405,6 +405,48 @@ fn a_mixed_cluster_acquires_an_identity_and_keeps_it_while_disks_are_replaced() 
     end(&cluster, load);
 }
 
+/// The transfers span many messages, and the releases differ in how they pace them.
+#[cfg(feature = "wal")]
+#[test]
+fn each_release_catches_up_from_the_other_by_log_and_by_snapshot() {
+    let Some(released) = released(THIRD) else {
+        return;
+    };
+    let programs = [(released.as_path(), &[][..]), (Path::new(program()), &["--hold-level"][..])];
+    let mut cluster = Mixed::start(&released, "wal");
+    for [(sender, sender_flags), (receiver, receiver_flags)] in [programs, [programs[1], programs[0]]] {
+        if sender != released {
+            (1..=2).for_each(|node| cluster.replace(node, sender, sender_flags));
+        }
+        for by_snapshot in [false, true] {
+            cluster.kill(3);
+            // More entries than `--snapshot-tail`.
+            for key in 0..60 {
+                let () = cluster.ask(1, cmd("SET").arg(key).arg(vec![u8::from(by_snapshot); 50_000]));
+            }
+            if by_snapshot {
+                // A restart empties the cache of entries.
+                for node in 1..=2 {
+                    let () = cluster.ask(node, cmd("KV.SNAPSHOT").arg("SAVE"));
+                    eventually("the log is trimmed", || match cluster.status(node)? {
+                        status if status["groups"][0]["first_slot"] != 1 => Ok(()),
+                        status => Err(status.to_string()),
+                    });
+                    cluster.stop(node);
+                    cluster.run(node, sender, sender_flags);
+                }
+                std::fs::remove_dir_all(cluster.directory.path().join("node-3")).unwrap();
+            }
+            let logged = cluster.log(3).len();
+            cluster.run(3, receiver, receiver_flags);
+            cluster.all_are_ready();
+            cluster.replicas_agree();
+            assert_eq!(cluster.log(3)[logged..].contains("received a peer's snapshot"), by_snapshot);
+            assert_eq!([1, 2, 3].map(|node| cluster.malformed_frames(node)).concat(), "");
+        }
+    }
+}
+
 macro_rules! with_storage {
     ($($feature:literal $upgraded:ident $rolled_back:ident $types:ident)*) => {$(
         #[cfg(feature = $feature)]

@@ -60,7 +60,9 @@ impl Base {
             self.log.promise(ballot);
         }
         self.reset_election_timer();
-        self.report(ballot, first);
+        if !self.is_promise_in_flight(ballot, first) {
+            self.report(ballot, first);
+        }
         if is_new { Transition::Follow(None) } else { Transition::Stay }
     }
 
@@ -94,6 +96,7 @@ impl Base {
             }
         }
         chunks.push(chunk);
+        chunks.truncate(self.admit_promise(ballot, &chunks));
         for reported in chunks {
             let message = Message::Promise { ballot, chosen, reported };
             if planted::is("promise_before_sync") {

@@ -37,7 +37,8 @@ pub struct Config {
     pub max_pending_reads: usize,
     /// Maximum bytes of entries in one message. A larger entry gets a message of its own.
     pub max_message_bytes: usize,
-    /// Maximum bytes of unacknowledged entries sent to one peer.
+    /// Maximum bytes of unacknowledged entries sent to one peer. A transfer to a peer that is catching up has at
+    /// most half as many in flight.
     pub max_peer_inflight_bytes: usize,
     /// Maximum bytes of chosen entries cached in memory for peers that lag slightly.
     pub max_cache_bytes: usize,

@@ -4,7 +4,7 @@
 //! A model checker steps with a constant time. Timers then never expire on their own, and stored timestamps
 //! do not depend on the path that led to a state.
 
-use super::{Output, Replica, evidence::Witness, role::Role};
+use super::{Output, Replica, evidence::Witness, role::Role, serving::Serving};
 
 /// A timer of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,7 +36,7 @@ impl Replica {
     }
 
     /// Resets state that does not affect safety: the PRNG, randomized timeouts, the evidence of disk
-    /// rollbacks and the write counter. The driver must then renumber its writes so that the oldest one not
+    /// rollbacks, flow control and the write counter. The driver must then renumber its writes so that the oldest one not
     /// yet reported durable has id 1.
     ///
     /// Call this only after [`Self::poll`] has returned `None`, from a driver that keeps the time constant.
@@ -48,6 +48,7 @@ impl Replica {
             .following
             .forget_times(self.base.now, self.base.now.plus(self.base.config.election_timeout));
         self.base.log.renumber_writes();
+        self.base.serving = Serving::default();
         self.base.witness = Witness::new(self.base.log.members());
     }
 }

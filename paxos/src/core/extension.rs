@@ -43,11 +43,20 @@ macro_rules! extensions {
 extensions! {
     /// The sender's [evidence](super::evidence).
     0 Evidence "evidence"
+    /// The bytes that the sender takes in answer to its next request: see [`serving`](super::serving).
+    10 Window "window"
+    /// The sender's answer to a request is in flight.
+    11 Wait "wait"
     /// A follower's [vote](super::requests::Endorsement) for its next `ReadIndex`.
     20 Endorsement "endorsement"
 }
 
 impl Extension {
+    /// Whether this only paces a transfer. A node that may not vote yet needs these to catch up.
+    pub(crate) const fn is_flow_control(self) -> bool {
+        matches!(self, Self::Window | Self::Wait)
+    }
+
     /// Wraps `payload` in a message of this kind.
     pub(super) fn message(self, payload: Vec<Bytes>) -> Message {
         let first = self as u64;

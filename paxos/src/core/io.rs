@@ -269,8 +269,8 @@ pub enum Output {
     /// Store a chunk of a peer's snapshot. Append it if `offset` equals the stored length; otherwise only
     /// report that length. A chunk at offset 0 with a different slot or total discards the stored data and
     /// starts over. Then step [`Input::ChunkStored`]. After the last chunk, instead verify the snapshot, make
-    /// it durable, and step [`Input::SnapshotReceived`] or [`Input::SnapshotFailed`]. Only a few chunks are
-    /// outstanding at a time, all for the same snapshot.
+    /// it durable, and step [`Input::SnapshotReceived`] or [`Input::SnapshotFailed`]. At most a window of
+    /// chunks is outstanding at a time, all for the same snapshot.
     StoreChunk {
         /// The slot of the snapshot.
         upto: Slot,

@@ -11,7 +11,7 @@ use crate::types::{Accepted, NodeId, Slot};
 const MAX_SERVED_PEERS: usize = 64;
 
 /// The consumer of a storage read.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Purpose {
     Apply,
     SendLearned(NodeId),
@@ -24,8 +24,8 @@ enum Purpose {
 pub(super) struct Loading {
     /// The first slot and the consumer of the outstanding read.
     open: Option<(Slot, Purpose)>,
-    /// Queued requests: the peer, the first slot and the last slot.
-    waiting: VecDeque<(NodeId, Slot, Slot)>,
+    /// Queued requests: the peer, the first slot, the last slot and the maximum bytes.
+    waiting: VecDeque<(NodeId, Slot, Slot, usize)>,
 }
 
 impl Loading {
@@ -42,25 +42,15 @@ impl Loading {
 }
 
 impl Base {
-    pub(super) fn on_learn(&mut self, from: NodeId, first: Slot, upto: Slot) {
-        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
-            checkpoints.note_learner(from, first.previous(), self.now);
+    /// Queues a storage read for a peer, unless one is queued or outstanding.
+    pub(super) fn load_for_peer(&mut self, peer: NodeId, first: Slot, upto: Slot, max_bytes: usize) {
+        let Loading { open, waiting } = &self.loading;
+        let is_served = open.is_some_and(|(_, purpose)| purpose == Purpose::SendLearned(peer))
+            || waiting.iter().any(|(other, ..)| *other == peer);
+        let may_wait = !is_served && waiting.len() < MAX_SERVED_PEERS;
+        if self.can_send_learned(peer, first) && may_wait {
+            self.loading.waiting.push_back((peer, first, upto, max_bytes));
         }
-        let upto = upto.min(self.log.chosen());
-        if first > upto || first == Slot::ZERO {
-            return;
-        }
-        self.note_reader(from, first.previous(), false);
-        if first < self.log.first_in_memory() {
-            let waiting = &self.loading.waiting;
-            let may_wait = waiting.len() < MAX_SERVED_PEERS && waiting.iter().all(|(peer, ..)| *peer != from);
-            if self.can_send_learned(from, first) && may_wait {
-                self.loading.waiting.push_back((from, first, upto));
-            }
-            return;
-        }
-        let entries = self.log.run(first, upto.next(), self.config.max_message_bytes).cloned().collect();
-        self.send_learned(from, first, entries);
     }
 
     /// Whether storage can supply slot `first`. If not, replies with `Trimmed` or an empty `Learned`.
@@ -74,12 +64,6 @@ impl Base {
             return true;
         }
         false
-    }
-
-    /// Sends chosen entries from `first` on. With no entries, the message only reports the commit index, and
-    /// the peer then asks another node.
-    pub(super) fn send_learned(&mut self, peer: NodeId, first: Slot, entries: Vec<Accepted>) {
-        self.send(peer, Message::Learned { from: first, entries, chosen: self.log.chosen() });
     }
 
     /// Applies chosen entries for as long as they are in memory.
@@ -124,21 +108,25 @@ impl Base {
         let next = self.applying.applied().next();
         let applies = next <= self.log.chosen() && self.applying.may_apply();
         if applies && next <= last && !self.waits_for_repair() {
-            return self.load(next, self.log.chosen().min(last), Purpose::Apply);
+            return self.load(
+                next,
+                self.log.chosen().min(last),
+                self.config.max_message_bytes,
+                Purpose::Apply,
+            );
         }
-        while let Some((peer, first, upto)) = self.loading.waiting.pop_front() {
+        while let Some((peer, first, upto, max_bytes)) = self.loading.waiting.pop_front() {
             if self.can_send_learned(peer, first) {
-                return self.load(first, upto.min(last), Purpose::SendLearned(peer));
+                return self.load(first, upto.min(last), max_bytes, Purpose::SendLearned(peer));
             }
         }
     }
 
-    fn load(&mut self, from: Slot, upto: Slot, purpose: Purpose) {
+    fn load(&mut self, from: Slot, upto: Slot, max_bytes: usize, purpose: Purpose) {
         self.loading.open = Some((from, purpose));
         // Stop before the first damaged slot.
         let damaged = self.log.damage.first_from(from);
         let upto = damaged.map_or(upto, |damaged| upto.min(damaged.previous()));
-        let max_bytes = self.config.max_message_bytes;
         self.outputs.push_back(Output::Load { from, upto, max_bytes });
     }
 
@@ -155,7 +143,7 @@ impl Base {
                 _ = self.can_send_learned(peer, first);
             }
             Purpose::SendLearned(peer) => {
-                self.send_learned(peer, first, run.map(|(_, accepted)| accepted).collect());
+                self.on_entries_loaded(peer, first, run.map(|(_, accepted)| accepted).collect());
             }
             Purpose::Apply if run.peek().is_none() && !self.waits_for_repair() => {
                 self.stop_applying(Alarm::Missing { slot: first });

@@ -96,7 +96,8 @@ pub enum Message {
         /// The leader's commit index.
         chosen: Slot,
         /// The heartbeat's sequence number. Replies from a quorum to this round or a later one prove that the
-        /// sender was still leader when it sent this round.
+        /// sender was still leader when it sent this round. Zero in a *keepalive*, which only prevents an
+        /// election while the control lane is busy.
         round: u64,
         /// The requested lease duration, or zero for no lease.
         lease: Duration,
@@ -157,7 +158,7 @@ pub enum Message {
         total: u64,
         /// The byte offset of the chunk.
         offset: u64,
-        /// The chunk. Only the last one is shorter than the sender's chunk size.
+        /// The chunk, whose size the sender adapts to the link.
         data: Bytes,
     },
     /// Forwards a follower's commands to the leader, in order.
@@ -415,8 +416,16 @@ impl Message {
     /// messages can overtake them.
     ///
     /// `Accept` is a control message: the window bounds its size, and a heartbeat that overtook it would
-    /// announce entries that have not arrived yet.
+    /// announce entries that have not arrived yet. A keepalive and its reply use the bulk lane, to get past
+    /// a large `Accept` or `Forward`.
     pub const fn is_bulk(&self) -> bool {
-        matches!(self, Self::Promise { .. } | Self::Learned { .. } | Self::SnapshotChunk { .. })
+        matches!(
+            self,
+            Self::Promise { .. }
+                | Self::Learned { .. }
+                | Self::SnapshotChunk { .. }
+                | Self::Heartbeat { round: 0, .. }
+                | Self::HeartbeatReply { pulse: HeartbeatState { round: 0, .. }, .. }
+        )
     }
 }

@@ -52,7 +52,7 @@
 //! | current leader and election timer | `follower` |
 //! | applied index and duplicate detection | `apply` |
 //! | local snapshots, and peers that still need the log they cover | `snapshots`, `checkpoints` |
-//! | pending reads from storage | `loading` |
+//! | pending reads from storage, and transfers to peers | `loading`, `serving` |
 //! | hints about memberships not yet learned from the log | `membership` |
 //! | requests to peers for missing or damaged entries | `catch_up` |
 //! | the role | `Replica::transition`, which performs the transition that a role returns (`transition`) |
@@ -106,12 +106,15 @@ mod report;
 mod requests;
 mod role;
 mod routing;
+mod serving;
 mod snapshots;
 mod status;
+mod timeout;
 mod transition;
 mod waking;
 
 use alloc::{collections::VecDeque, sync::Arc};
+use core::time::Duration;
 
 #[cfg(feature = "runtime")]
 pub(crate) use self::evidence::Evidence;
@@ -141,6 +144,7 @@ use self::{
     report::AcceptorId,
     requests::{Requester, Requests},
     role::Role,
+    serving::Serving,
     snapshots::Snapshots,
     transition::Transition,
 };
@@ -198,6 +202,7 @@ struct Base {
     applying: Applying,
     catch_up: CatchUp,
     loading: Loading,
+    serving: Serving,
     snapshots: Snapshots,
     requests: Requests,
     /// Another `flush` pass is needed: an input arrived, or the last pass created work for a stage that had
@@ -295,6 +300,7 @@ impl Replica {
             Input::PeerAlive(peer) => self.on_peer_alive(peer),
             Input::PeerSilent(peer) => self.on_peer_silent(peer),
             Input::SendRefused(peer) => {
+                base.serving.suspect_loss(peer);
                 if let Role::Leader(leader) = &mut self.role {
                     leader.pause(peer);
                 }
@@ -428,6 +434,7 @@ impl Base {
             applying: Applying::new(group, snapshot),
             catch_up: CatchUp::default(),
             loading: Loading::default(),
+            serving: Serving::default(),
             snapshots: Snapshots::new(upto, log.damage.count() > 0),
             requests: Requests::new(incarnation),
             needs_flush: true,
@@ -465,9 +472,14 @@ impl Base {
         2 * self.config.max_window_entries as u64
     }
 
+    /// How long to wait for the answer to a request, unless the answer may be large.
+    fn retry_interval(&self) -> Duration {
+        self.config.heartbeat_interval * 2
+    }
+
     /// The retry time for a request sent now.
     fn retry_at(&self) -> Time {
-        self.now.plus(self.config.heartbeat_interval * 2)
+        self.now.plus(self.retry_interval())
     }
 
     fn alarm(&mut self, alarm: Alarm) {

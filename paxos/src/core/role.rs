@@ -184,6 +184,14 @@ impl Replica {
         }
     }
 
+    /// Handles a peer's notice that its answer is in flight. A new ballot would only request it again.
+    pub(super) fn on_wait(&mut self, from: NodeId) {
+        self.base.on_wait(from);
+        if let Role::Candidate(_) = self.role {
+            self.base.reset_election_timer();
+        }
+    }
+
     /// Steps down if an acceptor has refused this node's current ballot for a higher one.
     pub(super) fn on_refuse(&mut self, ballot: Ballot, promised: Ballot) {
         self.base.log.note_ballot(promised);

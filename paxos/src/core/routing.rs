@@ -20,7 +20,7 @@ impl Replica {
         }
         let is_barred = base.is_barred(sender, &message);
         if let Some((kind, payload)) = message.as_extension() {
-            if !is_barred {
+            if !is_barred || kind.is_flow_control() {
                 self.on_extension(sender, kind, payload);
             }
         } else if base.witness.excludes(sender) {
@@ -36,6 +36,8 @@ impl Replica {
         match (kind, payload, &mut self.role) {
             (Extension::Evidence, [evidence], _) => self.on_evidence(sender, evidence),
             (Extension::Endorsement, _, Role::Leader(leader)) => leader.on_endorsement(sender, payload),
+            (Extension::Window, [window], _) => self.base.on_window(sender.0, window),
+            (Extension::Wait, ..) => self.on_wait(sender.0),
             _ => {}
         }
     }

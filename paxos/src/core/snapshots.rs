@@ -1,23 +1,19 @@
-//! Decides when to take a snapshot and how far to trim the log, and serves snapshots to peers.
+//! Decides when to take a snapshot, how far to trim the log, and which snapshot a peer gets.
 //!
-//! The core makes the decisions and the driver moves the bytes. Snapshots are *pulled*: the receiver requests
-//! one chunk at a time, so it is never sent more than it can store, and it retries lost chunks. A snapshot is
-//! installed only after the driver has verified all of it and made it durable.
+//! The core makes the decisions and the driver moves the bytes. A snapshot is installed only after the driver
+//! has verified all of it and made it durable.
 
 use alloc::{
     boxed::Box,
     collections::{BTreeMap, VecDeque},
 };
 
-use bytes::Bytes;
-
-use super::{Base, catch_up::NoChunk, checkpoints::Checkpoints, io::Output, message::Message};
+use super::{Base, catch_up::NoChunk, checkpoints::Checkpoints, io::Output};
 use crate::planted;
 use crate::snapshot::{Origins, SnapshotHeader};
 use crate::types::{ChosenMembership, NodeId, Slot, Time};
 
-/// Maximum number of peers tracked as catching up from this node. Further snapshot requests are dropped, and
-/// those peers retry or ask another node.
+/// Maximum number of peers tracked as catching up from this node. The log is not retained for further ones.
 const MAX_READERS: usize = 64;
 
 /// The local snapshots, and the peers that still need the entries they cover.
@@ -52,8 +48,6 @@ struct Reader {
     has: Slot,
     heard_at: Time,
     fetches: bool,
-    /// A chunk is being read for the peer.
-    loading: bool,
 }
 
 /// A leader's view of a peer that may still need old entries.
@@ -192,29 +186,16 @@ impl Base {
         let forgotten_after = self.config.election_timeout * 4;
         let readers = &mut self.snapshots.readers;
         if readers.len() >= MAX_READERS && !readers.contains_key(&peer) {
-            readers.retain(|_, reader| reader.loading || now.since(reader.heard_at) < forgotten_after);
+            readers.retain(|_, reader| now.since(reader.heard_at) < forgotten_after);
             if readers.len() >= MAX_READERS {
                 return;
             }
         }
-        let reader = readers.entry(peer).or_default();
-        *reader = Reader { has, heard_at: now, fetches, ..*reader };
-    }
-
-    pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {
-        let Some(upto) = self.snapshot_for(from, upto) else { return };
-        self.note_reader(from, upto, true);
-        let max_bytes = self.config.snapshot_chunk_bytes;
-        if let Some(reader) = self.snapshots.readers.get_mut(&from)
-            && !reader.loading
-        {
-            reader.loading = true;
-            self.outputs.push_back(Output::LoadChunk { to: from, upto, offset, max_bytes });
-        }
+        readers.insert(peer, Reader { has, heard_at: now, fetches });
     }
 
     /// Selects the snapshot to read for a peer that requested slot `upto`, where zero means the newest.
-    fn snapshot_for(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
+    pub(super) fn snapshot_for(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
         let is_on_disk = self.snapshots.checkpoints.is_some();
         if (is_on_disk || self.distrusts_state()) && self.is_beyond_log(upto) {
             self.send(peer, NoChunk::BeyondLog.message(upto));
@@ -235,16 +216,6 @@ impl Base {
 
     fn is_beyond_log(&self, slot: Slot) -> bool {
         slot > self.log.last().max(self.log.known()) && self.log.damage.first_from(slot).is_none()
-    }
-
-    pub(super) fn on_chunk_loaded(&mut self, to: NodeId, upto: Slot, total: u64, offset: u64, data: Bytes) {
-        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
-            checkpoints.note_chunk(upto, total);
-        }
-        if let Some(reader) = self.snapshots.readers.get_mut(&to) {
-            reader.loading = false;
-        }
-        self.send(to, Message::SnapshotChunk { upto, total, offset, data });
     }
 }
 

@@ -47,6 +47,7 @@ impl Replica {
     /// wakes to send it the membership.
     pub(super) fn on_connected(&mut self, peer: NodeId) {
         self.base.send_evidence(peer);
+        self.base.serving.suspect_loss(peer);
         if planted::is("unheard_peer_is_excused") {
             return;
         }
@@ -61,6 +62,7 @@ impl Replica {
     /// Handles a lost connection. If the peer was the leader, it may be down, so an election starts early.
     pub(super) fn on_disconnected(&mut self, peer: NodeId) {
         self.base.nodes.on_disconnected(peer);
+        self.base.on_source_disconnected(peer);
         if let Role::Leader(leader) = &mut self.role {
             leader.pause(peer);
         } else if self.base.leader().is_some_and(|ballot| ballot.node == peer) {

@@ -24,6 +24,9 @@ use super::{
 };
 use crate::error::ProposeError;
 
+/// Each byte of commands extends an attempt by this much, which allows for 2 Mbit/s.
+const ALLOWANCE_PER_BYTE: Duration = Duration::from_micros(4);
+
 /// The timeouts and limits of a [`SessionClient`].
 #[derive(Clone, Copy, Debug)]
 pub struct ClientOptions {
@@ -31,7 +34,8 @@ pub struct ClientOptions {
     pub ttl: Duration,
     /// The total time for a call, including retries. Default 10 s.
     pub deadline: Duration,
-    /// How long to wait for one node before trying the next. Default 2 s.
+    /// How long to wait for one node before trying the next. Default 2 s. It doubles whenever all nodes
+    /// have timed out, and each MiB of commands adds 4 s, so that a slow link is not filled with retries.
     pub attempt: Duration,
     /// The maximum number of commands in flight; further calls wait. Must not exceed the group's
     /// [`max_window`](super::Limits::max_window). Default 4,096.
@@ -288,7 +292,8 @@ impl<P: Proposer> Inner<P> {
         deadline: Instant,
     ) -> Result<Answer, SessionError> {
         for attempt in 0.. {
-            let (at, mut outcomes) = self.attempt(vec![command().encode()], deadline).await;
+            let (at, mut outcomes) =
+                self.attempt(vec![command().encode()], self.options.attempt, deadline).await;
             match outcomes.pop().unwrap_or(Err(ProposeError::Unknown)) {
                 Ok(bytes) => return Answer::decode(&bytes).ok_or_else(no_answer),
                 Err(error) if is_permanent(&error) || Instant::now() >= deadline => {
@@ -343,13 +348,17 @@ impl<P: Proposer> Inner<P> {
         results: &mut Results,
         deadline: Instant,
     ) {
+        let mut timeouts = 0;
         for attempt in 0.. {
             let (acked, stamp_ms) = (self.acked(reservation), stamp_ms());
             let calls = pending.iter().map(|item| {
                 let call = Call { session: reservation.session, sequence: item.sequence, acked, stamp_ms };
                 call.encode(&commands[item.index])
             });
-            let (at, outcomes) = self.attempt(calls.collect(), deadline).await;
+            let calls: Vec<Bytes> = calls.collect();
+            let (began, timeout) = (Instant::now(), self.attempt_timeout(&calls, timeouts));
+            let (at, outcomes) = self.attempt(calls, timeout, deadline).await;
+            timeouts += usize::from(began.elapsed() >= timeout);
             let mut expired = false;
             let open = pending.drain(..).zip(outcomes).filter_map(|(item, outcome)| {
                 let index = item.index;
@@ -374,16 +383,28 @@ impl<P: Proposer> Inner<P> {
         }
     }
 
+    /// How long to wait for `commands` after this many attempts have timed out.
+    fn attempt_timeout(&self, commands: &[Bytes], timeouts: usize) -> Duration {
+        let bytes = u32::try_from(commands.iter().map(Bytes::len).sum::<usize>()).unwrap_or(u32::MAX);
+        let doublings = (timeouts / self.proposers.len()).min(16);
+        self.options.attempt.saturating_mul(1 << doublings).saturating_add(ALLOWANCE_PER_BYTE * bytes)
+    }
+
     /// Proposes through the current proposer. Also returns the value of `cursor` that selected it.
-    async fn attempt(&self, commands: Vec<Bytes>, deadline: Instant) -> (usize, Vec<Outcome>) {
+    async fn attempt(
+        &self,
+        commands: Vec<Bytes>,
+        timeout: Duration,
+        deadline: Instant,
+    ) -> (usize, Vec<Outcome>) {
         let at = self.cursor.load(Relaxed);
         let proposer = &self.proposers[at % self.proposers.len()];
         let count = commands.len();
-        let until = deadline.min(Instant::now() + self.options.attempt);
-        let timeout = until.saturating_duration_since(Instant::now());
+        let timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
         // A group enforces the timeout itself. The grace period lets it report a definite outcome.
         let grace = Duration::from_millis(100);
-        let outcomes = timeout_at(until + grace, proposer.propose_all(commands, timeout)).await;
+        let outcomes =
+            timeout_at(Instant::now() + timeout + grace, proposer.propose_all(commands, timeout)).await;
         let mut outcomes = outcomes.unwrap_or_default();
         outcomes.resize(count, Err(ProposeError::Unknown));
         (at, outcomes)

@@ -170,6 +170,29 @@ async fn a_command_has_one_effect_and_one_reply_under_any_failure() {
     }
 }
 
+/// A node that takes this long for anything but opening a session.
+struct SlowNode(FakeNode, Duration);
+
+impl Proposer for SlowNode {
+    async fn propose_all(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<Result<Bytes, ProposeError>> {
+        let is_call = matches!(Command::decode(&commands[0]), Some(Command::Call(..)));
+        let outcomes = self.0.propose_all(commands, timeout).await;
+        tokio::time::sleep(if is_call { self.1 } else { Duration::ZERO }).await;
+        outcomes
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_last_longer_for_large_commands_and_after_timeouts() {
+    for (bytes, attempts) in [(1 << 20, 1), (1, 2)] {
+        let log = Log::new(Limits::default());
+        let node = SlowNode(FakeNode(log.clone(), 1), Duration::from_secs(3));
+        let client = SessionClient::new([node], ClientOptions::default());
+        assert_eq!(client.call(vec![b'x'; bytes]).await.unwrap(), "1");
+        assert_eq!(log.asked().len(), 1 + attempts, "one more opens the session");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_command_whose_session_may_not_have_opened_is_definitely_not_executed() {
     let log = Log::new(Limits::default());

@@ -5,13 +5,18 @@ use alloc::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 
 use super::NoChunk;
-use crate::core::{Base, alarm::Alarm, io::Output, message::Message, status::FetchStatus};
+use crate::core::{
+    Base,
+    alarm::Alarm,
+    io::Output,
+    message::Message,
+    serving::{Limits, MAX_IN_FLIGHT},
+    status::FetchStatus,
+    timeout::Timeout,
+};
 use crate::planted;
 use crate::snapshot::SnapshotHeader;
 use crate::types::{NodeId, Slot, Time};
-
-/// Maximum number of received chunks that may be waiting to be stored.
-const MAX_UNSTORED_CHUNKS: u8 = 2;
 
 /// Number of unanswered retries after which the fetch moves to another peer.
 const MAX_UNANSWERED: u8 = 4;
@@ -28,6 +33,10 @@ pub(super) struct Fetching {
     /// The peer of the last failed fetch.
     failed: Option<NodeId>,
     partial: Partial,
+    /// When the last chunk arrived, or the first one was requested. Like `timeout`, this outlasts a fetch that
+    /// timed out, so that a late chunk shows how slow the link is.
+    waits_since: Option<Time>,
+    timeout: Timeout,
     /// The end of the backoff after a failed fetch.
     not_before: Time,
     /// The number of consecutive failed fetches.
@@ -56,10 +65,11 @@ pub(super) struct Fetch {
     upto: Slot,
     /// Zero until the first chunk arrives.
     total: u64,
-    /// The offset of the outstanding or next chunk request.
+    /// The offset of the next chunk to accept.
     next: u64,
-    asked: bool,
-    unstored: u8,
+    /// The number of chunks that the driver is storing. The peer is not retried meanwhile.
+    unstored: usize,
+    /// The stored bytes. Only they are acknowledged, so the window bounds the unstored ones.
     done: u64,
     unanswered: u8,
     again_at: Time,
@@ -72,9 +82,15 @@ impl Fetch {
         Self { peer, upto, next: from, done: from, ..Self::default() }
     }
 
-    const fn may_ask(&self) -> bool {
-        let more = self.total == 0 && self.unstored == 0 || self.next < self.total;
-        more && !self.asked && self.unstored < MAX_UNSTORED_CHUNKS
+    /// When to retry the peer.
+    fn deadline(&self) -> Option<Time> {
+        (self.unstored == 0).then_some(self.again_at)
+    }
+}
+
+impl Fetching {
+    fn forget_measurements(&mut self) {
+        (self.waits_since, self.timeout) = (None, Timeout::default());
     }
 }
 
@@ -189,14 +205,13 @@ impl Base {
     }
 
     fn ask_for_chunk(&mut self) {
-        let again_at = self.now.plus(self.config.election_timeout);
-        let Some(fetch) = self.catch_up.fetching.open.as_mut().filter(|fetch| fetch.may_ask()) else {
+        let Fetching { open: Some(fetch), waits_since, timeout, .. } = &mut self.catch_up.fetching else {
             return;
         };
-        fetch.asked = true;
-        fetch.again_at = again_at;
-        let (peer, upto, offset) = (fetch.peer, fetch.upto, fetch.next);
-        self.send(peer, Message::FetchSnapshot { upto, offset });
+        waits_since.get_or_insert(self.now);
+        fetch.again_at = self.now.plus(timeout.duration(self.config.election_timeout, 0));
+        let (peer, upto, offset) = (fetch.peer, fetch.upto, fetch.done);
+        self.request_transfer(peer, Message::FetchSnapshot { upto, offset });
     }
 
     /// Retries an overdue chunk request. Abandons the fetch if the peer stays silent or the snapshot is no
@@ -206,12 +221,11 @@ impl Base {
             return;
         };
         let is_wanted = fetch.upto == Slot::ZERO || self.is_wanted(fetch.upto);
-        let is_overdue = fetch.asked && self.now >= fetch.again_at;
+        let is_overdue = fetch.deadline().is_some_and(|at| self.now >= at);
         let fetching = &mut self.catch_up.fetching;
         if !is_wanted {
             fetching.open = None;
         } else if is_overdue && let Some(fetch) = &mut fetching.open {
-            fetch.asked = false;
             fetch.unanswered += 1;
             if fetch.unanswered > MAX_UNANSWERED {
                 fetching.open = None;
@@ -240,7 +254,8 @@ impl Base {
         if self.catch_up.fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted
         {
             // A late reply to a fetch that timed out: resume that fetch.
-            self.open_fetch(Fetch { asked: true, ..Fetch::new(peer, upto, offset) });
+            self.catch_up.missing.offers.clear();
+            self.catch_up.fetching.open = Some(Fetch::new(peer, upto, offset));
         }
         let fetching = &mut self.catch_up.fetching;
         let Some(fetch) = fetching.open.as_mut().filter(|fetch| fetch.peer == from) else {
@@ -263,11 +278,15 @@ impl Base {
             fetch.upto = upto;
         }
         let end = offset.saturating_add(data.len() as u64);
-        let is_expected = fetch.asked && fetch.upto == upto && fetch.next == offset;
+        let max_unstored_bytes = Limits::of_snapshots(&self.config).max_window as u64;
+        let fits = fetch.unstored < MAX_IN_FLIGHT && offset.saturating_sub(fetch.done) < max_unstored_bytes;
+        let is_expected = fits && fetch.upto == upto && fetch.next == offset;
         if !is_expected || data.is_empty() || end > total || (fetch.total != 0 && fetch.total != total) {
             return;
         }
-        fetch.asked = false;
+        if let Some(since) = fetching.waits_since.replace(self.now) {
+            fetching.timeout.on_progress(data.len(), self.now.since(since));
+        }
         fetch.unanswered = 0;
         fetch.total = total;
         fetch.next = end;
@@ -276,14 +295,27 @@ impl Base {
             fetching.partial = Partial { peer: from, upto, bytes: 0 };
         }
         self.outputs.push_back(Output::StoreChunk { upto, total, offset, data });
-        self.ask_for_chunk();
     }
 
     /// Handles a peer's reply that it is still writing its snapshot. That may take minutes, so the fetch
     /// keeps retrying instead of timing out.
     fn on_preparing(&mut self, from: NodeId) {
-        if let Some(fetch) = self.catch_up.fetching.open.as_mut().filter(|fetch| fetch.peer == from) {
+        self.catch_up.fetching.waits_since = None;
+        self.keep_fetching_from(from);
+    }
+
+    pub(super) fn keep_fetching_from(&mut self, peer: NodeId) {
+        if let Some(fetch) = self.catch_up.fetching.open.as_mut().filter(|fetch| fetch.peer == peer) {
             fetch.unanswered = 0;
+        }
+    }
+
+    /// Retries soon after the connection to the sender broke, however slow that connection was.
+    pub(super) fn on_fetch_disconnected(&mut self, peer: NodeId) {
+        let fetching = &mut self.catch_up.fetching;
+        if let Some(fetch) = fetching.open.as_mut().filter(|fetch| fetch.peer == peer) {
+            fetch.again_at = fetch.again_at.min(self.now.plus(self.config.election_timeout));
+            fetching.forget_measurements();
         }
     }
 
@@ -310,6 +342,7 @@ impl Base {
         let fetching = &mut self.catch_up.fetching;
         fetching.failed = fetching.open.take().map(|fetch| fetch.peer);
         fetching.partial = Partial::default();
+        fetching.forget_measurements();
         // Back off exponentially: a full disk tends to stay full, and each attempt may transfer a whole
         // snapshot.
         let pause = self.config.election_timeout * (1 << fetching.failures.min(MAX_DOUBLINGS));
@@ -324,21 +357,19 @@ impl Base {
             return;
         };
         fetch.unstored = fetch.unstored.saturating_sub(1);
-        fetch.done = next_offset;
+        let has_advanced = next_offset > core::mem::replace(&mut fetch.done, next_offset);
         fetching.partial = Partial { peer: fetch.peer, upto, bytes: next_offset };
-        if fetch.unstored == 0 && fetch.next != next_offset {
-            // The driver holds more (from an earlier attempt) or less than expected. Continue from its
-            // offset.
-            fetch.next = next_offset;
-            fetch.asked = false;
+        // The driver may hold more (from an earlier attempt) or less than expected. Continue from its offset.
+        fetch.next = if fetch.unstored == 0 { next_offset } else { fetch.next.max(next_offset) };
+        if has_advanced || fetch.unstored == 0 {
+            self.ask_for_chunk();
         }
-        self.ask_for_chunk();
     }
 
     pub(crate) fn fetch_deadline(&self) -> Option<Time> {
         let fetching = &self.catch_up.fetching;
         if let Some(fetch) = &fetching.open {
-            return fetch.asked.then_some(fetch.again_at);
+            return fetch.deadline();
         }
         let is_wanted = || !self.catch_up.missing.offers.is_empty() || self.lacks_snapshot();
         Some(fetching.not_before).filter(|at| *at > self.now && is_wanted())
@@ -360,6 +391,7 @@ impl Base {
         let fetching = &mut self.catch_up.fetching;
         if let Some(fetch) = fetching.open.take_if(|fetch| fetch.upto == upto) {
             fetching.partial = Partial::default();
+            fetching.forget_measurements();
             fetching.failed = None;
             fetching.failures = 0;
             self.catch_up.missing.reset();

@@ -2,7 +2,8 @@
 //!
 //! When a peer reports a higher commit index, this replica immediately asks that peer for the missing
 //! entries. If the peer does not reply or has trimmed them, the next peer is asked. When no peer is left, a
-//! snapshot is fetched from a peer that has trimmed the entries: see [`fetching`].
+//! snapshot is fetched from a peer that has trimmed the entries: see [`fetching`]. Each request
+//! acknowledges what has arrived, and the peer paces the transfer: see [`serving`](super::serving).
 //!
 //! # Damaged records
 //!
@@ -25,14 +26,12 @@
 mod distrust;
 mod fetching;
 mod no_chunk;
+mod request;
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, vec::Vec};
 
 pub(super) use self::no_chunk::NoChunk;
-use self::{distrust::Distrust, fetching::Fetching};
+use self::{distrust::Distrust, fetching::Fetching, request::PeerRequest};
 use super::{Base, log::NewlyChosen, message::Message, transition::Transition};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
@@ -47,46 +46,6 @@ pub(super) struct CatchUp {
     undecidable: Option<Slot>,
     fetching: Fetching,
     distrust: Option<Distrust>,
-}
-
-/// A request for entries that is sent to each peer in turn until one supplies them.
-#[derive(Clone, Debug, Default, Hash)]
-struct PeerRequest {
-    /// The peer that was asked most recently, and when to retry.
-    open: Option<(NodeId, Time)>,
-    /// The peers asked since the last progress.
-    tried: BTreeSet<NodeId>,
-    /// The peers that have trimmed the entries, each with the slot of its snapshot.
-    offers: BTreeMap<NodeId, Slot>,
-}
-
-impl PeerRequest {
-    fn waits(&self, now: Time) -> bool {
-        self.open.is_some_and(|(_, again_at)| now < again_at)
-    }
-
-    fn ask(&mut self, peer: NodeId, again_at: Time) {
-        self.tried.insert(peer);
-        self.open = Some((peer, again_at));
-    }
-
-    /// Skips a peer that cannot help, so that the next one is asked immediately.
-    fn skip(&mut self, peer: NodeId) {
-        self.open.take_if(|(asked, _)| *asked == peer);
-    }
-
-    /// Makes every peer eligible to be asked again.
-    fn reset(&mut self) {
-        self.open = None;
-        self.tried.clear();
-    }
-
-    /// Ends the request. Called on every `flush` pass, so it avoids work when nothing is open.
-    fn close(&mut self) {
-        if self.open.is_some() || !self.tried.is_empty() || !self.offers.is_empty() {
-            *self = Self::default();
-        }
-    }
 }
 
 impl CatchUp {
@@ -119,6 +78,7 @@ impl Base {
     ) -> (Vec<NewlyChosen>, bool) {
         let (mut newly, mut is_other, mut is_repaired) = (Vec::new(), false, false);
         let answers_nothing = entries.is_empty();
+        let bytes = entries.iter().map(|accepted| accepted.entry.size()).sum();
         for (accepted, slot) in entries.into_iter().zip((first.0..=chosen.0).map(Slot)) {
             if slot <= self.log.chosen() {
                 is_repaired |= self.repair(slot, accepted);
@@ -141,12 +101,12 @@ impl Base {
             self.log.write_hard_state();
         }
         if is_repaired {
-            self.catch_up.damaged.close();
+            self.catch_up.damaged.on_progress(from, bytes, true, self.now);
         } else if answers_nothing {
             self.skip_repair_source(from);
         }
         if !newly.is_empty() {
-            self.catch_up.missing.close();
+            self.catch_up.missing.on_progress(from, bytes, chosen > self.log.chosen(), self.now);
             self.log.note_source(from);
             self.note_learned_from(from);
             self.acknowledge();
@@ -164,6 +124,7 @@ impl Base {
         if self.catch_up.missing.waits(self.now) || self.is_busy() {
             return;
         }
+        self.catch_up.missing.expire(|peer| self.nodes.is_alive(peer));
         let mut peer = self.next_to_ask();
         if peer.is_none() {
             self.catch_up.missing.reset();
@@ -173,23 +134,38 @@ impl Base {
             peer = self.next_to_ask();
         }
         if let Some(peer) = peer {
-            self.catch_up.missing.ask(peer, self.retry_at());
-            self.send_evidence(peer);
-            let message = Message::Learn { from: self.log.chosen().next(), upto: self.log.known() };
-            self.send(peer, message);
+            if !self.catch_up.missing.ask(peer, self.now, self.retry_interval()) {
+                self.send_evidence(peer);
+            }
+            let request = Message::Learn { from: self.log.chosen().next(), upto: self.log.known() };
+            self.request_transfer(peer, request);
         }
     }
 
-    /// The next untried peer: the one that announced the entries, then the leader, then the other members.
+    /// The next untried peer: the one that is supplying entries, the one that announced them, the leader, and
+    /// then the other members.
     fn next_to_ask(&self) -> Option<NodeId> {
         let (source, missing) = (self.log.source(), &self.catch_up.missing);
         let members = self.catch_up_sources(source);
         let leader = self.leader().map(|ballot| ballot.node);
-        let first = [source, leader].into_iter().flatten();
+        let first = [missing.supplier, source, leader].into_iter().flatten();
         let untried = |peer: &NodeId| {
             members.contains(peer) && !missing.tried.contains(peer) && !missing.offers.contains_key(peer)
         };
         first.chain(members.iter().copied()).find(untried)
+    }
+
+    /// Handles a peer's notice that its answer is in flight.
+    pub(super) fn on_wait(&mut self, peer: NodeId) {
+        self.catch_up.missing.on_wait(peer);
+        self.catch_up.damaged.on_wait(peer);
+        self.keep_fetching_from(peer);
+    }
+
+    pub(super) fn on_source_disconnected(&mut self, peer: NodeId) {
+        self.catch_up.missing.on_disconnected(peer);
+        self.catch_up.damaged.on_disconnected(peer);
+        self.on_fetch_disconnected(peer);
     }
 
     /// Whether catch-up must wait for the disk or for a snapshot fetch.
@@ -230,21 +206,23 @@ impl Base {
         if self.catch_up.damaged.waits(self.now) || self.is_busy() {
             return Transition::Stay;
         }
-        let catch_up_sources = self.catch_up_sources(None);
-        let untried = catch_up_sources.iter().find(|peer| !self.catch_up.damaged.tried.contains(*peer));
-        let Some(peer) = untried.or(catch_up_sources.first()).copied() else {
-            self.catch_up.damaged.open = None;
+        self.catch_up.damaged.expire(|peer| self.nodes.is_alive(peer));
+        let (catch_up_sources, damaged) = (self.catch_up_sources(None), &self.catch_up.damaged);
+        let mut in_order = damaged.supplier.into_iter().chain(catch_up_sources.iter().copied());
+        let untried = in_order.find(|peer| !damaged.tried.contains(peer));
+        let Some(peer) = untried.or(catch_up_sources.first().copied()) else {
             return Transition::Stay;
         };
         if untried.is_none() {
-            let PeerRequest { offers, .. } = core::mem::take(&mut self.catch_up.damaged);
+            self.catch_up.damaged.reset();
+            let offers = core::mem::take(&mut self.catch_up.damaged.offers);
             if !offers.is_empty() && self.begin_fetch(offers) {
                 self.catch_up.damaged.open = Some((peer, self.retry_at()));
                 return Transition::Stay;
             }
         }
-        self.catch_up.damaged.ask(peer, self.retry_at());
-        self.send(peer, Message::Learn { from, upto });
+        self.catch_up.damaged.ask(peer, self.now, self.retry_interval());
+        self.request_transfer(peer, Message::Learn { from, upto });
         // No peer could supply the entry. Peers may hold it as accepted, and a new leader's phase 1 would get
         // it chosen again, so step down.
         let must_yield = untried.is_none() && self.leads() && !self.is_about_to_cover(from);

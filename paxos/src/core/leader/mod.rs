@@ -128,6 +128,7 @@ impl Leader {
         if let Some(next) = self.own_change(base) {
             self.propose_membership(base, &next, None);
         }
+        self.send_keepalives(base);
         self.heartbeat_or_quiesce(base);
         self.follow_preference(base);
         Transition::Stay
@@ -243,7 +244,8 @@ impl Leader {
         let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
         let now = base.now;
         peer.acknowledged(pulse.accepted, pulse.chosen, now);
-        peer.heartbeat_answered(pulse.round, pulse.received, now);
+        let is_behind =
+            peer.heartbeat_answered(pulse.round, pulse.received, now) || peer.sending.learning.is_some();
         let contact = &mut peer.contact;
         contact.granted = contact.granted.max(granted);
         if pulse.leased && planted::is("lease_from_arrival") {
@@ -253,6 +255,9 @@ impl Leader {
             contact.answered = pulse.round;
             contact.is_ready = pulse.ready;
             peer.has_state = pulse.checkpoint != LogHash::NO_STATE;
+        }
+        if is_behind {
+            self.review_backlog(base, from);
         }
         self.count_votes(base);
         base.log.note_commit_index(from, pulse.chosen);

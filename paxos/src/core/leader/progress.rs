@@ -138,6 +138,9 @@ pub(super) struct Sending {
     /// Set when a send was refused or the connection broke. No entries are sent until the peer answers a
     /// heartbeat later than this round.
     paused: Option<u64>,
+    /// Set while the peer fetches a backlog with `Learn`: the slot that it must reach, and when that was the
+    /// commit index. No entries are sent meanwhile.
+    pub(super) learning: Option<(Slot, Time)>,
     /// Unacknowledged messages, oldest first.
     in_flight: VecDeque<Sent>,
     in_flight_bytes: usize,
@@ -179,6 +182,11 @@ impl Contact {
         self.is_heard && !self.is_overdue(base)
     }
 
+    /// Whether the peer is alive, but a heartbeat has been unanswered for longer than a retry would wait.
+    pub(super) fn is_stalled(&self, base: &Base) -> bool {
+        self.is_alive(base) && self.asked.is_some_and(|(_, at)| base.now.since(at) >= base.retry_interval())
+    }
+
     /// The estimated heartbeat round-trip time.
     pub(super) fn answers_after(&self, now: Time) -> Duration {
         self.answering.latency(self.asked.map(|(_, at)| at), now)
@@ -188,11 +196,11 @@ impl Contact {
 impl Sending {
     /// Whether sending to the peer is not paused.
     pub(super) const fn is_possible(&self) -> bool {
-        self.paused.is_none()
+        self.paused.is_none() && self.learning.is_none()
     }
 
     pub(super) const fn may_go_on(&self, max_in_flight_bytes: usize) -> bool {
-        self.paused.is_none() && self.in_flight_bytes < max_in_flight_bytes
+        self.is_possible() && self.in_flight_bytes < max_in_flight_bytes
     }
 
     /// Records an `Accept` for the slots up to `upto`.
@@ -279,8 +287,8 @@ impl Progress {
     }
 
     /// Handles a heartbeat reply from a peer that has received all slots up to `received`. Later slots that
-    /// were sent before that heartbeat are presumed lost and are sent again.
-    pub(super) fn heartbeat_answered(&mut self, round: u64, received: Slot, now: Time) {
+    /// were sent before that heartbeat are presumed lost. Returns whether sending restarts after `received`.
+    pub(super) fn heartbeat_answered(&mut self, round: u64, received: Slot, now: Time) -> bool {
         if let Some((_, at)) = self.contact.asked.take_if(|(asked, _)| *asked <= round) {
             self.contact.answering.note(now.since(at));
         }
@@ -300,6 +308,7 @@ impl Progress {
             sending.in_flight_bytes = 0;
             sending.probes.clear();
         }
+        sends_again
     }
 }
 

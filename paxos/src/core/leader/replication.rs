@@ -12,13 +12,13 @@
 //! which it is sent to all peers.
 
 use alloc::vec::Vec;
-use core::mem;
+use core::{mem, time::Duration};
 
 use super::{
     Leader,
     progress::{Progress, quorum_order},
 };
-use crate::core::{Base, io::Receivers, message::Message};
+use crate::core::{Base, io::Receivers, message::Message, report::LogHash, serving::Limits};
 use crate::types::{Entry, NodeId, Time};
 
 /// Deadlines for the entries and commit index notifications that the leader is delaying.
@@ -167,6 +167,8 @@ impl Leader {
             assert!(!entries.is_empty(), "a leader holds every slot that it has assigned and not evicted");
             let bytes = entries.iter().map(Entry::size).sum();
             let upto = first.plus(entries.len() as u64).previous();
+            // A higher commit index would make the peer ask for the entries that follow this message.
+            let chosen = chosen.min(upto);
             let mut to = Receivers::default();
             for peer in self.peers.iter_mut() {
                 if peer.sending.next == first && is_ready(peer) {
@@ -190,6 +192,51 @@ impl Leader {
             }
         } else {
             self.delays = Delays { commit_index_at: self.delays.commit_index_at, ..Delays::default() };
+        }
+    }
+
+    /// Decides whether a peer that has missed entries is sent them. It asks for the chosen ones anyway, so a
+    /// large backlog would cross the link twice, and would delay the heartbeats behind it.
+    ///
+    /// Under load the peer never quite reaches the commit index by asking. It therefore catches up in rounds,
+    /// and sending resumes after a short round, whose backlog is small too.
+    pub(super) fn review_backlog(&mut self, base: &Base, node: NodeId) {
+        let is_other =
+            |peer: &Progress| peer.node != node && peer.contact.is_alive(base) && peer.sending.is_possible();
+        let is_needed = !self.has_quorum(base, base.log.members(), is_other);
+        let Some(Progress { sending, .. }) = self.peers.get_mut(node) else { return };
+        let (chosen, small) = (base.log.chosen(), Limits::of_log(&base.config).initial_window());
+        let mut bytes = 0;
+        let is_large =
+            base.log.from(sending.next).take_while(|(slot, _)| *slot <= chosen).any(|(_, accepted)| {
+                bytes += accepted.entry.size();
+                bytes > small
+            });
+        sending.learning = match sending.learning {
+            _ if is_needed || !is_large => None,
+            Some((target, _)) if sending.next <= target => sending.learning,
+            Some((_, since)) if base.now.since(since) < base.config.election_timeout * 2 => None,
+            _ => Some((chosen, base.now)),
+        };
+    }
+
+    /// Sends a keepalive to each peer whose heartbeats or replies may be queued behind a large `Accept` or
+    /// `Forward`. An election would not help, because the next leader has to send the same entry.
+    ///
+    /// A keepalive overtakes entries, so it announces no new commit index and detects no loss. Its round is
+    /// zero, so its reply confirms no read and extends no lease.
+    pub(super) fn send_keepalives(&self, base: &mut Base) {
+        // A node stops draining after a few heartbeats without `Drain`.
+        if self.reconfiguration.drain().is_some() {
+            return;
+        }
+        let (ballot, start) = (self.ballot, self.start);
+        let (round, lease, checkpoint) = (0, Duration::ZERO, LogHash::default());
+        for peer in self.peers.iter() {
+            if peer.contact.is_stalled(base) {
+                let chosen = peer.known_chosen.min(base.log.chosen());
+                base.send(peer.node, Message::Heartbeat { ballot, start, chosen, round, lease, checkpoint });
+            }
         }
     }
 

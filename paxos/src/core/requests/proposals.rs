@@ -49,8 +49,10 @@ pub(crate) struct Proposals {
     forward_acked: u64,
     /// Bytes of the commands in `forward_acked..forward_next`.
     forwarding_bytes: usize,
-    /// When to retransmit the unacknowledged commands.
+    /// When to ask the leader whether the unacknowledged commands have arrived.
     forward_again_at: Time,
+    /// The commands below this sequence number were forwarded before such a probe.
+    forward_probed: u64,
     bytes: usize,
 }
 
@@ -156,6 +158,7 @@ impl Proposals {
         self.forward_next = to;
         self.forward_acked = to;
         self.forwarding_bytes = 0;
+        self.forward_probed = 0;
     }
 
     /// Removes an applied command, which must be the oldest one. Returns its token if the client is still
@@ -262,7 +265,8 @@ impl Base {
         }
     }
 
-    /// Forwards new commands to a remote leader, and retransmits unacknowledged ones after a timeout.
+    /// Forwards new commands to a remote leader. After a timeout, an empty `Forward` probes for the
+    /// unacknowledged ones. It queues behind them, so its answer distinguishes a loss from a slow link.
     pub(crate) fn forward_waiting(&mut self) {
         let Some(ballot) = self.leader_elsewhere().filter(|_| self.requests.proposals.count() > 0) else {
             return;
@@ -271,7 +275,12 @@ impl Base {
         let max_message_bytes = self.config.max_message_bytes;
         let proposals = &mut self.requests.proposals;
         if proposals.forward_next > proposals.forward_acked && self.now >= proposals.forward_again_at {
-            proposals.rewind_forwards(proposals.forward_acked);
+            proposals.forward_again_at = again_at;
+            if proposals.forward_probed <= proposals.forward_acked {
+                proposals.forward_probed = proposals.forward_next;
+            }
+            let (incarnation, first) = (self.incarnation, proposals.forward_next);
+            self.send(ballot.node, Message::Forward { ballot, incarnation, first, commands: Vec::new() });
         }
         while self.requests.proposals.forwarding_bytes < max_message_bytes * MAX_FORWARDS {
             let proposals = &mut self.requests.proposals;
@@ -295,6 +304,8 @@ impl Base {
         if is_addressee && expected > proposals.forward_acked {
             proposals.forwarded_upto(expected);
             proposals.forward_again_at = again_at;
+        } else if is_addressee && expected == proposals.forward_acked && expected < proposals.forward_probed {
+            proposals.rewind_forwards(expected);
         }
     }
 

@@ -30,7 +30,7 @@ faults! {
     Duplication = "Messages arrive twice.",
     Replay = "Messages arrive again, seconds later.",
     Reordering = "Messages overtake each other.",
-    Clog = "A link delivers nothing for a while, then everything.",
+    Clog = "A link has little bandwidth or none for a while, and then delivers what has queued.",
     Partition = "The nodes are split into two partitions.",
     Cut = "Two nodes cannot reach each other.",
     OneWayCut = "One node's messages do not reach another.",

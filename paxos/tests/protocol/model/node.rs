@@ -289,8 +289,8 @@ impl ModelNode {
 
     fn execute(&mut self, output: Output, learned: bool, effects: &mut Effects) {
         match output {
-            // No disk is rolled back in the model, so evidence would only multiply the states.
-            Output::Send { message, .. } if message.name() == "evidence" => {}
+            // No disk is rolled back and no link is slow in the model, so these would only multiply the states.
+            Output::Send { message, .. } if matches!(message.name(), "evidence" | "window" | "wait") => {}
             Output::Send { to, message } => {
                 let promised = match message {
                     Message::Prepare { ballot, .. } | Message::Promise { ballot, .. } => ballot,

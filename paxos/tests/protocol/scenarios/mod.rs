@@ -13,6 +13,7 @@
 //! | [`membership`], [`drain`] | nodes that join, leave, move or lose their disks |
 //! | [`quiescence`] | quiescence of idle groups |
 //! | [`snapshots`] | taking snapshots, trimming the log, and catching up |
+//! | [`slow_links`] | the time and the bytes that transfers take at limited bandwidth |
 //! | [`damage`] | unreadable records and snapshots |
 //! | [`divergence`] | disks that were altered or rolled back |
 //! | [`regressions`] | bugs of other systems, and the tests that guard against them |
@@ -34,6 +35,7 @@ mod quick_reads;
 mod quiescence;
 mod reads;
 mod regressions;
+mod slow_links;
 mod snapshots;
 
 use paxos::{

@@ -34,6 +34,11 @@ struct Link {
     cuts: u32,
     /// Nothing arrives before this time.
     clogged_until: u64,
+    /// Until this time the link carries `bytes_per_second`.
+    limited_until: u64,
+    bytes_per_second: u64,
+    /// When the limited link has transmitted all frames.
+    busy_until: u64,
     /// The arrival time of the last frame, used to preserve order.
     last: u64,
 }
@@ -80,6 +85,12 @@ impl Network {
         self.link(from, to).clogged_until = until;
     }
 
+    /// Limits the bandwidth of a link. Frames queue for it.
+    pub(crate) fn limit(&mut self, from: usize, to: usize, bytes_per_second: u64, until: u64) {
+        let link = self.link(from, to);
+        (link.bytes_per_second, link.limited_until) = (bytes_per_second, until);
+    }
+
     pub(crate) fn heal_all(&mut self) {
         self.links.fill(Link::default());
     }
@@ -115,6 +126,11 @@ impl Network {
         } else {
             (50 + world.after_about(world.plan.delay_mean)).max(link.clogged_until)
         };
+        if world.now < link.limited_until {
+            let transmission = packet.frame.len() as u64 * SECOND / link.bytes_per_second;
+            link.busy_until = (link.busy_until.max(world.now) + transmission).min(link.limited_until);
+            at += link.busy_until - world.now;
+        }
         if world.is_calm || !world.has(Fault::Reordering) {
             at = at.max(link.last);
             link.last = at;

@@ -254,7 +254,10 @@ impl Nemesis {
             }
             Fault::Clog => {
                 let other = cluster.any_node();
-                cluster.network.clog(victim, other, end);
+                match cluster.world.random.pick(&[0, 0, 2_000, 10_000]) {
+                    0 => cluster.network.clog(victim, other, end),
+                    bytes_per_second => cluster.network.limit(victim, other, bytes_per_second, end),
+                }
             }
             _ => {
                 let links = links_to_cut(cluster, fault, victim);

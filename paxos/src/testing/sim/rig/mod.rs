@@ -3,6 +3,7 @@
 mod deprecated;
 mod disks;
 mod host;
+mod link;
 mod network;
 mod snapshots;
 
@@ -18,6 +19,7 @@ use bytes::Bytes;
 
 use self::{
     host::{GROUP, Host},
+    link::Link,
     snapshots::thaw,
 };
 use super::{
@@ -78,6 +80,8 @@ pub struct Rig {
     hosts: BTreeMap<u64, Host>,
     packets: Vec<Packet>,
     cuts: BTreeSet<(u64, u64)>,
+    /// The links that are not instantaneous.
+    links: BTreeMap<(u64, u64), Link>,
     endings: BTreeMap<Token, Ending>,
     by_lease: BTreeSet<Token>,
     tokens: u64,
@@ -126,6 +130,7 @@ impl Rig {
             hosts: (1..=nodes).map(|id| (id, Host::default())).collect(),
             packets: Vec::new(),
             cuts: BTreeSet::new(),
+            links: BTreeMap::new(),
             endings: BTreeMap::new(),
             by_lease: BTreeSet::new(),
             tokens: 0,

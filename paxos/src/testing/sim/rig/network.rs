@@ -3,10 +3,11 @@
 use core::time::Duration;
 use std::{format, string::String, vec::Vec};
 
-use super::{Packet, Rig};
+use super::{GROUP, Link, Packet, Rig};
 use crate::{
     core::{Input, Message, Phase, Replica},
-    types::NodeId,
+    types::{ClusterId, NodeId},
+    wire::{Envelope, Outgoing},
 };
 
 impl Rig {
@@ -18,10 +19,35 @@ impl Rig {
             let place = self.hosts.get(&to).and_then(|host| host.address.as_ref());
             place.is_none_or(|place| place == address)
         };
-        if known.is_some_and(is_there) {
-            self.packets.push(Packet { from, to, message });
-        } else {
-            self.trace(&format!("n{from}   does not know where n{to} is"));
+        if !known.is_some_and(is_there) {
+            return self.trace(&format!("n{from}   does not know where n{to} is"));
+        }
+        let (node, storage) = self.acceptor(from);
+        let Some(link) = self.links.get_mut(&(from, to)) else {
+            return self.packets.push(Packet { from, to, message });
+        };
+        let envelope = Envelope { cluster: ClusterId(1), from: node, storage, group: GROUP, message };
+        let frame = Outgoing::encode(&envelope).expect("the configuration limits messages to a frame");
+        link.send(Packet { from, to, message: envelope.message }, frame.len() as u64);
+    }
+
+    /// Gives the link between two nodes a round-trip time, and a bandwidth in each direction. Its packets can be
+    /// taken or delivered only once the clock has advanced to their arrival.
+    pub fn shape_link(&mut self, a: u64, b: u64, bits_per_second: u64, round_trip: Duration) {
+        for direction in [(a, b), (b, a)] {
+            self.links.insert(direction, Link::new(bits_per_second, round_trip / 2));
+        }
+    }
+
+    /// The bytes that one node has sent to another since [`Self::shape_link`].
+    pub fn shaped_bytes(&self, from: u64, to: u64) -> u64 {
+        self.links.get(&(from, to)).map_or(0, |link| link.sent_bytes)
+    }
+
+    fn pass_millisecond(&mut self) {
+        self.now = self.now.plus(Duration::from_millis(1));
+        for link in self.links.values_mut() {
+            link.tick(self.now, &mut self.packets);
         }
     }
 
@@ -95,7 +121,7 @@ impl Rig {
     pub fn pass_for_where(&mut self, nodes: &[u64], millis: u64, which: impl Fn(&Packet) -> bool) {
         self.settle_where(&which);
         for _ in 0..millis {
-            self.now = self.now.plus(Duration::from_millis(1));
+            self.pass_millisecond();
             for node in nodes {
                 let deadline = self.hosts[node].replica.as_ref().and_then(Replica::deadline);
                 if deadline.is_some_and(|deadline| deadline <= self.now) {
@@ -112,7 +138,7 @@ impl Rig {
             if self.status(node).phase == Phase::Leader {
                 return self.settle();
             }
-            self.now = self.now.plus(Duration::from_millis(1));
+            self.pass_millisecond();
             self.step(node, Input::Tick);
             let campaigns =
                 |message: &Message| matches!(message, Message::Canvass { .. } | Message::Prepare { .. });

@@ -76,21 +76,17 @@ fn fetches_from_peers_with_unreadable_snapshots_back_off() {
 /// Lets n3 fetch `count` chunks and returns the sender.
 fn fetch_chunks(rig: &mut Rig, count: usize) -> u64 {
     let mut sender = None;
-    for _ in 0..count {
-        let mut packets = Vec::new();
-        for _ in 0..5_000 {
+    for wanted in (0..).step_by(64).take(count) {
+        let is_wanted = |packet: &Packet| matches!(packet.message, Message::SnapshotChunk { offset, .. } if offset == wanted);
+        let chunk = (0..5_000).find_map(|_| {
             rig.pass_for_where(&[1, 2, 3], 1, |packet| !is_chunk(packet));
-            packets = rig.take(is_chunk);
-            if !packets.is_empty() {
-                break;
-            }
-        }
-        for packet in packets {
-            sender = Some(packet.from);
-            rig.deliver(packet);
-        }
+            rig.take(is_wanted).pop()
+        });
+        let chunk = chunk.expect("n3 fetches");
+        sender = Some(chunk.from);
+        rig.deliver(chunk);
     }
-    sender.expect("n3 fetches")
+    sender.expect("at least one chunk is fetched")
 }
 
 #[test]
@@ -136,7 +132,7 @@ fn a_fetch_restarts_when_it_switches_to_a_peer_with_a_shorter_snapshot() {
     let mut chunk = None;
     while chunk.is_none() {
         rig.pass_for_where(&[1, 2, 3], 100, |packet| !is_chunk(packet));
-        chunk = rig.take(|packet| is_chunk(packet) && packet.from != sender).pop();
+        chunk = rig.take(is_chunk).into_iter().find(|packet| packet.from != sender);
     }
     let mut chunk = chunk.expect("the other peer sends");
     if let Message::SnapshotChunk { data, total, offset, .. } = &mut chunk.message {

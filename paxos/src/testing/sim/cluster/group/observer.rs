@@ -83,7 +83,9 @@ impl Observer {
                 coverage.record_if(!reported.damaged.is_empty(), Event::DamagePromised);
                 coverage.record_if(reported.last != Slot::MAX, Event::PromiseInChunks);
             }
-            Message::Forward { incarnation, first, .. } if message.as_extension().is_none() => {
+            Message::Forward { incarnation, first, commands, .. }
+                if message.as_extension().is_none() && !commands.is_empty() =>
+            {
                 let is_new = self.forwarded.insert((node, *incarnation, *first));
                 coverage.record(if is_new { Event::Forwarded } else { Event::ForwardedAgain });
             }
