@@ -65,6 +65,10 @@ mod switch {
         "identity_not_checked",
         "empty_nodes_bootstrap_again",
         "fixed_transfer_timeout",
+        "stalled_leader_stays",
+        "slow_leader_stays",
+        "load_rotates_leaders",
+        "flapping_is_forgiven",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     address_check::{AddressError, NewAddress},
-    outcome::{Outcome, Reason},
+    outcome::{Listing, Outcome, Reason},
     status,
 };
 use crate::{
@@ -38,6 +38,8 @@ pub(crate) enum Goal {
     Replaced(NodeId, String),
     /// Reachable at this address.
     Moved(String),
+    /// A member with this leadership priority.
+    Priority(u8),
 }
 
 impl Goal {
@@ -46,7 +48,7 @@ impl Goal {
         match self {
             Self::Added(address) | Self::Enrolled(address) | Self::Moved(address) => Some((node, address)),
             Self::Replaced(by, address) => Some((*by, address)),
-            Self::Voter | Self::Learner | Self::Removed => None,
+            Self::Voter | Self::Learner | Self::Removed | Self::Priority(_) => None,
         }
     }
 
@@ -93,6 +95,9 @@ impl Goal {
             (Self::Moved(address), Some(_)) => {
                 Ok(Some(Change::SetAddress { node, address: address.clone() }))
             }
+            (&Self::Priority(priority), Some(member)) => {
+                Ok((member.priority != priority).then_some(Change::SetPriority { node, priority }))
+            }
             (Self::Voter, Some(member)) => {
                 Ok((member.role != Role::Voter).then_some(Change::Promote { node }))
             }
@@ -107,13 +112,16 @@ impl Goal {
     }
 }
 
-pub(crate) async fn list(cluster: &Cluster, replica: &Replica) -> Outcome {
+pub(crate) async fn list(cluster: &Cluster, replica: &Replica) -> Listing {
     let status = replica.status().await.replica;
+    let priorities =
+        status.membership.members.iter().map(|member| (member.node.0, member.priority)).collect();
     if status.membership.version == 0 {
-        return not_joined(replica);
+        return Listing { outcome: not_joined(replica), priorities };
     }
     let members = status::members(cluster, replica, &status, ListenerKind::Plain);
-    Outcome { version: Some(status.membership.version), members, ..Outcome::success(replica) }
+    let outcome = Outcome { version: Some(status.membership.version), members, ..Outcome::success(replica) };
+    Listing { outcome, priorities }
 }
 
 /// Brings `node` to `goal` in each of these groups.
@@ -285,6 +293,9 @@ mod tests {
             (1, replaced(2, "b:2"), Ok(Some(Change::Remove { node }))),
             (1, replaced(4, "d:4"), Ok(Some(Change::Replace { node, by: NodeId(4), address: "d:4".into() }))),
             (1, Learner, Ok(Some(Change::Demote { node }))),
+            (1, Priority(0), Ok(None)),
+            (1, Priority(7), Ok(Some(Change::SetPriority { node, priority: 7 }))),
+            (9, Priority(7), Err(Reason::NotFound)),
         ] {
             assert_eq!(
                 goal.change(NodeId(id), &now).map_err(|(reason, _)| reason),

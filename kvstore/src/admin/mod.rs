@@ -16,5 +16,7 @@ pub use self::{
     outcome::{Outcome, Reason},
     report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
 };
-pub(crate) use self::{prometheus::prometheus, warnings::log_identity_warnings};
+pub(crate) use self::{
+    outcome::Listing, prometheus::prometheus, report::FullReport, warnings::log_identity_warnings,
+};
 pub use crate::{cluster::LeaderChange, services::metrics::Second};

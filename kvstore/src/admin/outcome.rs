@@ -1,6 +1,8 @@
 //! The JSON result of `KV.LEADER`, `KV.MEMBER`, `KV.SNAPSHOT` and `KV.SKIP`. Field names are a stable
 //! interface.
 
+use std::{borrow::Borrow, collections::BTreeMap};
+
 use serde::{Deserialize, Serialize};
 
 use super::report::MemberReport;
@@ -34,6 +36,23 @@ pub struct Outcome {
     /// A description of the failure, and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+}
+
+/// The result of `KV.MEMBER LIST` for one group. Later fields go here, because a new field of [`Outcome`] or
+/// [`MemberReport`] would break programs that construct one.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    #[serde(flatten)]
+    pub(crate) outcome: Outcome,
+    /// Each member's leadership priority, by node ID.
+    #[serde(default)]
+    pub(crate) priorities: BTreeMap<u64, u8>,
+}
+
+impl Borrow<Outcome> for Listing {
+    fn borrow(&self) -> &Outcome {
+        &self.outcome
+    }
 }
 
 /// Why an administrative request failed.

@@ -13,13 +13,28 @@ use crate::{
 
 /// The whole JSON status. Later fields go here, because a new field of [`Report`] would break programs that
 /// construct one.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FullReport {
     #[serde(flatten)]
     pub(crate) report: Report,
     /// Present with `--value-cache`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub(crate) value_cache: Option<ValueCacheReport>,
+    /// The last leadership transfer of each group that has had one since this node started.
+    #[serde(default)]
+    pub(crate) handovers: Vec<HandoverReport>,
+}
+
+/// A completed leadership transfer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HandoverReport {
+    pub(crate) group: u32,
+    pub(crate) from: u64,
+    /// The successor's ballot.
+    pub(crate) to: BallotReport,
+    /// See [`HandoverReason::name`](paxos::core::HandoverReason::name).
+    pub(crate) reason: String,
+    pub(crate) description: String,
 }
 
 /// The status of a node.

@@ -11,7 +11,9 @@ use paxos::{
 
 use super::{
     health::SKIP_ADVICE,
-    report::{BallotReport, FetchReport, FullReport, GroupReport, HashReport, MemberReport, Report},
+    report::{
+        BallotReport, FetchReport, FullReport, GroupReport, HandoverReport, HashReport, MemberReport, Report,
+    },
     warnings::identity_warnings,
 };
 use crate::{
@@ -46,7 +48,19 @@ pub(crate) async fn full_report(
     listener: ListenerKind,
 ) -> FullReport {
     let report = report(cluster, services, listener).await;
-    FullReport { report, value_cache: cluster.value_store().map(ValueStore::report) }
+    let handovers = cluster.replicas.iter().filter_map(handover_report).collect();
+    FullReport { report, value_cache: cluster.value_store().map(ValueStore::report), handovers }
+}
+
+fn handover_report(replica: &Replica) -> Option<HandoverReport> {
+    let handover = replica.last_handover()?;
+    Some(HandoverReport {
+        group: replica.id().0,
+        from: handover.from.0,
+        to: BallotReport { round: handover.to.round, node: handover.to.node.0 },
+        reason: handover.reason.name().into(),
+        description: handover.to_string(),
+    })
 }
 
 /// The report with `data_bytes` set to 0. It does not wait for a state machine that is running a long

@@ -1,8 +1,12 @@
 //! `kvstore leader` and `kvstore snapshot`, and what all administrative subcommands share.
 
-use std::time::{Duration, Instant};
+use std::{
+    borrow::Borrow,
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Subcommand};
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 
 use super::{
@@ -32,6 +36,14 @@ pub(super) struct GroupOptions {
 impl GroupOptions {
     /// Executes a command, and retries it within the timeout while a group has no leader or is busy.
     pub(super) async fn execute(&self, words: &[&str]) -> Result<Vec<Outcome>> {
+        self.execute_as(words).await
+    }
+
+    /// Like [`Self::execute`], for a command whose results have additional fields.
+    pub(super) async fn execute_as<T: DeserializeOwned + Borrow<Outcome>>(
+        &self,
+        words: &[&str],
+    ) -> Result<Vec<T>> {
         let group = self.group.map(|group| group.to_string());
         let words = words.iter().copied().chain(group.iter().flat_map(|group| ["GROUP", group]));
         let args: Vec<&[u8]> = words.map(str::as_bytes).collect();
@@ -39,11 +51,10 @@ impl GroupOptions {
         let deadline = Instant::now() + client.timeout;
         loop {
             let asked = Instant::now();
-            let outcomes: Vec<Outcome> =
-                from_json(request::call(&client, &args).await?).map_err(Failure::error)?;
+            let outcomes: Vec<T> = from_json(request::call(&client, &args).await?).map_err(Failure::error)?;
             let took = asked.elapsed();
             let is_retryable =
-                |outcome: &Outcome| matches!(outcome.reason, Some(Reason::NoLeader | Reason::Busy));
+                |outcome: &T| matches!(outcome.borrow().reason, Some(Reason::NoLeader | Reason::Busy));
             client.timeout = deadline.saturating_duration_since(Instant::now());
             // Retry only if the retry has time to finish: this definite answer is better than a timeout.
             if !outcomes.iter().any(is_retryable) || client.timeout <= RETRY_DELAY + took {
@@ -56,7 +67,11 @@ impl GroupOptions {
         }
     }
 
-    pub(super) fn show(&self, outcomes: &[Outcome], table: fn(&[Outcome]) -> Table) -> Result {
+    pub(super) fn show<T: Serialize + Borrow<Outcome>>(
+        &self,
+        outcomes: &[T],
+        table: fn(&[T]) -> Table,
+    ) -> Result {
         match self.client.output {
             OutputFormat::Table => print(table(outcomes)),
             OutputFormat::Json => print_json(&outcomes),
@@ -66,8 +81,8 @@ impl GroupOptions {
 }
 
 /// Success, or a failure that names every group that failed.
-pub(super) fn exit_status(outcomes: &[Outcome]) -> Result {
-    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
+pub(super) fn exit_status(outcomes: &[impl Borrow<Outcome>]) -> Result {
+    let failed: Vec<&Outcome> = outcomes.iter().map(Borrow::borrow).filter(|outcome| !outcome.ok).collect();
     if failed.is_empty() {
         return Ok(Exit::Ok);
     }
@@ -102,7 +117,8 @@ pub(super) struct LeaderOptions {
 
 #[derive(Clone, Debug, Subcommand)]
 enum LeaderCommand {
-    /// Transfer leadership to another node
+    /// Transfer leadership to another node. It keeps leading regardless of priorities and distance, until it
+    /// fails or becomes much slower, or the voters or their priorities change
     Transfer {
         /// The id of the new leader
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]

@@ -285,7 +285,7 @@ impl Demo {
             let group = report.groups.first()?;
             group.is_leader.then_some((group.ballot.round, group.ballot.node))
         };
-        let leader = answers.iter().filter_map(|(_, answer)| leads(answer.as_ref().ok()?)).max();
+        let leader = status::reports(&answers).filter_map(leads).max();
         let (at, gap) = (self.started.elapsed().as_secs_f64(), self.leader_seen_at.elapsed().as_millis());
         match leader {
             _ if leader == self.leader => {}
@@ -303,7 +303,7 @@ impl Demo {
     /// Whether the first status is worth showing: nodes become ready shortly after the first election.
     async fn has_settled(&self) -> bool {
         let answers = status::ask_all(&self.awake(), POLL_INTERVAL * 5).await;
-        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|report| report.ready))
+        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|full| full.report.ready))
             || self.started.elapsed() > STARTUP_TIMEOUT / 2
     }
 

@@ -10,7 +10,7 @@ use super::{
     terminal::{Table, eprint_line},
 };
 use crate::{
-    admin::{Outcome, Reason},
+    admin::{Listing, Outcome, Reason},
     net::is_address,
 };
 
@@ -50,6 +50,15 @@ pub(super) enum MemberCommand {
     Demote {
         /// The node's id
         id: u64,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
+    /// Set a node's priority for leadership. A healthy voter with the highest priority leads
+    Priority {
+        /// The node's id
+        id: u64,
+        /// From 0, the default, to 255
+        priority: u8,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -156,9 +165,9 @@ fn waits_for(outcomes: &[Outcome]) -> Option<String> {
 }
 
 pub(super) async fn run(command: &MemberCommand) -> Result {
-    use MemberCommand::{Add, Demote, List, Promote, Remove, Replace, Update};
+    use MemberCommand::{Add, Demote, List, Priority, Promote, Remove, Replace, Update};
     let (options, outcomes) = match command {
-        List(options) => return options.show(&options.execute(&["KV.MEMBER", "LIST"]).await?, members),
+        List(options) => return options.show(&options.execute_as(&["KV.MEMBER", "LIST"]).await?, members),
         Add { member, promote, catch_up, options } => {
             let mut outcomes = options.execute(&["ADD", &member.id, &member.address]).await?;
             if *promote && exit_status(&outcomes).is_ok() {
@@ -171,6 +180,9 @@ pub(super) async fn run(command: &MemberCommand) -> Result {
             (options, options.retry(&["PROMOTE", &id.to_string()], limit).await?)
         }
         Demote { id, options } => (options, options.execute(&["DEMOTE", &id.to_string()]).await?),
+        Priority { id, priority, options } => {
+            (options, options.execute(&["PRIORITY", &id.to_string(), &priority.to_string()]).await?)
+        }
         Remove { id, options } => (options, options.execute(&["REMOVE", &id.to_string()]).await?),
         Update { member: Member { id, address }, options } => {
             (options, options.execute(&["UPDATE", id, address]).await?)
@@ -199,9 +211,10 @@ async fn replace(old: &str, new: &Member, limit: Duration, options: &ChangeOptio
     options.retry(&["REPLACE", old, &new.id, &new.address], limit).await
 }
 
-fn members(outcomes: &[Outcome]) -> Table {
-    let mut table = Table::new(&["GROUP", "NODE", "ADDRESS", "ROLE", "LEADER", "MATCHED", "ALIVE", "DISK"]);
-    for outcome in outcomes {
+fn members(listings: &[Listing]) -> Table {
+    let mut table =
+        Table::new(&["GROUP", "NODE", "ADDRESS", "ROLE", "LEADER", "MATCHED", "ALIVE", "DISK", "PRIORITY"]);
+    for Listing { outcome, priorities } in listings {
         for member in &outcome.members {
             let alive = member.alive.map(|alive| if alive { "yes" } else { "no" });
             table.row(vec![
@@ -213,6 +226,7 @@ fn members(outcomes: &[Outcome]) -> Table {
                 or_dash(member.matched),
                 alive.unwrap_or("-").to_owned(),
                 member.disk.clone().unwrap_or_else(|| "-".into()),
+                or_dash(priorities.get(&member.id).copied().map(u64::from)),
             ]);
         }
     }

@@ -174,8 +174,8 @@ struct ReplicationOptions {
     /// every node. To turn it off, stop all nodes for at least --election-timeout
     #[arg(long, env = "KVSTORE_LEASE_READS")]
     lease_reads: bool,
-    /// Spread the groups' leaders evenly over the nodes. A leader chosen with 'kvstore leader transfer' stays
-    /// until it fails or the voters change
+    /// Spread the groups' leaders evenly over the nodes that are equally healthy and fast, and have the same
+    /// priority
     #[arg(long, env = "KVSTORE_BALANCE_LEADERS", default_value_t = true, action = clap::ArgAction::Set)]
     balance_leaders: bool,
 }

@@ -1,6 +1,6 @@
 //! `kvstore status`: the health of a cluster and the state of each node.
 
-use std::{collections::BTreeSet, io::IsTerminal, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, io::IsTerminal, time::Duration};
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -11,7 +11,7 @@ use super::{
     terminal::{Table, print, reader_is_gone, stop_blocking, wrap},
 };
 use crate::{
-    admin::{GroupReport, Report, Verdict},
+    admin::{FullReport, GroupReport, Report, Verdict},
     net::{CallError, Client, ErrorCode, from_json, redact, with_host, without_default_login},
 };
 
@@ -19,7 +19,7 @@ use crate::{
 const WIDTH: usize = 100;
 
 /// An endpoint, without its login, and its report.
-pub(super) type Answer = (String, Result<Report, CallError>);
+pub(super) type Answer = (String, Result<FullReport, CallError>);
 
 /// The `STATE` of an endpoint that sent no report.
 fn error_state(error: &CallError) -> &'static str {
@@ -32,7 +32,7 @@ fn error_state(error: &CallError) -> &'static str {
     }
 }
 
-async fn ask(endpoint: &str, timeout: Duration) -> Result<Report, CallError> {
+async fn ask(endpoint: &str, timeout: Duration) -> Result<FullReport, CallError> {
     from_json(Client::connect(endpoint, timeout).await?.call(&[b"KV.STATUS"]).await?)
 }
 
@@ -49,8 +49,18 @@ pub(super) async fn ask_all(endpoints: &[String], timeout: Duration) -> Vec<Answ
     join_all(answers).await
 }
 
-fn reports(answers: &[Answer]) -> impl Iterator<Item = &Report> {
-    answers.iter().filter_map(|(_, report)| report.as_ref().ok())
+pub(super) fn reports(answers: &[Answer]) -> impl Iterator<Item = &Report> {
+    answers.iter().filter_map(|(_, full)| Some(&full.as_ref().ok()?.report))
+}
+
+/// A line for each group's last handover that any node knows of. Only `wide` shows routine balancing.
+fn handovers(answers: &[Answer], wide: bool) -> impl Iterator<Item = String> {
+    let known = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).flat_map(|full| &full.handovers);
+    let mut known: Vec<_> = known.collect();
+    known.sort_by_key(|it| (it.group, Reverse((it.to.round, it.to.node))));
+    known.dedup_by_key(|it| it.group);
+    let shown = known.into_iter().filter(move |it| wide || it.reason != "balance");
+    shown.map(|it| format!("group {}, ballot {}.{}: {}", it.group, it.to.round, it.to.node, it.description))
 }
 
 /// Asks `endpoints`, and then the other members that they report.
@@ -78,7 +88,7 @@ fn failure(answers: &[Answer]) -> Option<String> {
     })
 }
 
-/// A table of nodes, a table of their replicas, and a line for each problem.
+/// A table of nodes, a table of their replicas, and a line for each problem and handover.
 pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
     let mut nodes = Table::new(&["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME"]);
     let titles = [
@@ -90,7 +100,7 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
     let mut notes = Vec::new();
     for (endpoint, report) in answers {
         let report = match report {
-            Ok(report) => report,
+            Ok(full) => &full.report,
             Err(error) => {
                 nodes.row(["-", endpoint, error_state(error)]);
                 continue;
@@ -115,6 +125,7 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
     if reports(answers).next().is_none() {
         return nodes.to_string();
     }
+    notes.extend(handovers(answers, wide));
     let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
     format!("{nodes}\n{replicas}{notes}")
 }

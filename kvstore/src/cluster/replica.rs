@@ -11,6 +11,7 @@ use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, may_read_val
 use paxos::{
     ApplyCommand, Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError,
     TransferError,
+    core::Handover,
     metrics::GroupMetrics,
     node::{Answers, Group, GroupStatus, Poison, Read, SkipError},
     sessions::Sessions,
@@ -62,6 +63,10 @@ impl Replica {
 
     pub(crate) fn leader(&self) -> Option<Ballot> {
         *self.leader.borrow()
+    }
+
+    pub(crate) fn last_handover(&self) -> Option<Handover> {
+        self.group.last_handover()
     }
 
     pub(crate) fn is_disk_stalled(&self) -> bool {

@@ -66,6 +66,29 @@ fn group_leaders_are_balanced_across_nodes() {
 }
 
 #[test]
+fn a_priority_is_listed_moves_the_leader_and_is_named_as_the_reason() {
+    let cluster = Cluster::start(3, &[]);
+    let next = cluster.leader() % 3 + 1;
+    let id = next.to_string();
+    assert_eq!(json(&cluster, 1, &["member", "priority", &id, "7"])[0]["changed"], true);
+    assert_eq!(json(&cluster, 1, &["member", "priority", &id, "7"])[0]["changed"], false);
+    assert_eq!(json(&cluster, 1, &["member", "list"])[0]["priorities"][&id], 7);
+    let (_, table) = run_cli(&cluster, 1, &["member", "list"]);
+    assert!(table.lines().nth(next).is_some_and(|row| row.ends_with(" 7")), "{table}");
+    eventually("the status explains the handover", || {
+        let (_, output) = run_cli(&cluster, 1, &["status"]);
+        if output.contains(&format!("because node {id} has a higher priority")) {
+            Ok(())
+        } else {
+            Err(output)
+        }
+    });
+    assert_eq!(cluster.leader(), next);
+    assert_eq!(run_cli(&cluster, 1, &["member", "priority", "9", "1"]).0, 3);
+    assert_eq!(run_cli(&cluster, 1, &["member", "priority", "1", "256"]).0, 2);
+}
+
+#[test]
 fn an_impossible_transfer_reports_the_reason() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();

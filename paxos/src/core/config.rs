@@ -75,10 +75,8 @@ pub struct Config {
     pub max_laggard_entries: u64,
     /// Maximum bytes of a snapshot in one message.
     pub snapshot_chunk_bytes: usize,
-    /// Whether to spread leadership of the groups over the voters with the highest
-    /// [priority](crate::types::Member::priority). The group id determines the preferred voter. Once that
-    /// voter has been ready for a while, the current leader hands over to it, unless the current leader was
-    /// chosen by an explicit transfer. Off by default.
+    /// Whether to spread leadership of the groups over the voters that are equally suited to lead; see
+    /// [leader placement](crate::docs::protocol#leader-placement). Off by default.
     pub balance_leaders: bool,
     /// Enables leader leases, which allow reads without a heartbeat round ([`Input::ReadByLease`]). Off by
     /// default. Leases rely on the clock assumptions described at [`Lease`], and a disconnected leader cannot

@@ -43,6 +43,12 @@ macro_rules! extensions {
 extensions! {
     /// The sender's [evidence](super::evidence).
     0 Evidence "evidence"
+    // The signals of leader placement.
+    1 Survey "survey"
+    2 Ping "ping"
+    3 Pong "pong"
+    4 Fitness "fitness"
+    5 Handover "handover"
     /// The bytes that the sender takes in answer to its next request: see [`serving`](super::serving).
     10 Window "window"
     /// The sender's answer to a request is in flight.

@@ -61,7 +61,7 @@ impl Base {
         self.outputs.push_back(Output::Leader(leader));
         self.redirect_requests();
         if let Some(leader) = leader {
-            self.nodes.on_new_leader(leader.node);
+            self.conclude_handover(leader);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::{Replica, leader::Leader, status::Status};
+use super::{Replica, leader::Leader, placement::Handover, status::Status};
 use crate::types::{Ballot, Time};
 
 impl Replica {
@@ -22,6 +22,12 @@ impl Replica {
     /// leadership, provided that the other voters form a quorum without it.
     pub fn is_disk_stalled(&self) -> bool {
         self.base.is_disk_stalled()
+    }
+
+    /// The last leadership transfer that this replica has learned of. Elections do not count, and releases
+    /// before 0.2.2 do not announce their transfers.
+    pub fn last_handover(&self) -> Option<&Handover> {
+        self.base.handovers.last().map(|(handover, _)| handover)
     }
 
     /// Whether [`Input::HoldApply`](super::Input::HoldApply) with this value would have an effect.

@@ -46,7 +46,8 @@
 //! | state | owner |
 //! |---|---|
 //! | promised ballot, accepted entries, commit index, chosen memberships | `log` |
-//! | liveness of the other nodes, failed leadership transfers | `nodes` |
+//! | liveness of the other nodes | `nodes` |
+//! | the last handover, voters that have failed recently, the answer to a survey | `placement` |
 //! | evidence of rollbacks and forks, and the peers that it excludes | `evidence` |
 //! | pending requests of local clients | `requests` |
 //! | current leader and election timer | `follower` |
@@ -100,6 +101,7 @@ mod log;
 mod membership;
 mod message;
 mod nodes;
+mod placement;
 mod promises;
 mod rejection;
 mod report;
@@ -127,6 +129,7 @@ pub use self::{
     io::{ChosenCommand, ChosenEntry, Input, Output, PersistId, Receivers, Start, Token},
     lease::Lease,
     message::Message,
+    placement::{Handover, HandoverReason},
     rejection::{Rejection, TransferRejection},
     report::{DurableState, HeartbeatState, IncarnationState, LogHash, Reported},
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
@@ -141,6 +144,7 @@ use self::{
     log::{Deferred, Log},
     membership::MembershipHints,
     nodes::Nodes,
+    placement::{Handovers, Penalties, Probe},
     report::AcceptorId,
     requests::{Requester, Requests},
     role::Role,
@@ -197,6 +201,9 @@ struct Base {
     log: Log,
     following: Following,
     nodes: Nodes,
+    penalties: Penalties,
+    handovers: Handovers,
+    probe: Option<Probe>,
     witness: Witness,
     hints: MembershipHints,
     applying: Applying,
@@ -297,7 +304,10 @@ impl Replica {
             Input::Damaged { slots } => base.on_damaged(slots),
             Input::Connected(peer) => self.on_connected(peer),
             Input::Disconnected(peer) => self.on_disconnected(peer),
-            Input::PeerAlive(peer) => self.on_peer_alive(peer),
+            Input::PeerAlive(peer) => {
+                base.penalize_outage(peer);
+                self.on_peer_alive(peer);
+            }
             Input::PeerSilent(peer) => self.on_peer_silent(peer),
             Input::SendRefused(peer) => {
                 base.serving.suspect_loss(peer);
@@ -367,6 +377,7 @@ impl Replica {
     fn flush(&mut self) {
         self.send_acknowledgement();
         self.on_time();
+        self.base.poll_probe();
         self.lead(Leader::poll_reconfiguration);
         self.base.refuse_when_leaving();
         self.lead(|leader, base| {
@@ -407,6 +418,7 @@ impl Replica {
             base.forward_deadline(),
             base.read_index_deadline(),
             base.transfers_deadline(),
+            base.probe_deadline(),
             base.catch_up_deadline(),
             base.checkpoints_deadline(),
             base.foreign_at().filter(|at| *at > base.now),
@@ -429,6 +441,9 @@ impl Base {
         Self {
             following: Following::new(config.lease, seed, now),
             nodes: Nodes::default(),
+            penalties: Penalties::default(),
+            handovers: Handovers::default(),
+            probe: None,
             witness: Witness::new(log.members()),
             hints: MembershipHints::default(),
             applying: Applying::new(group, snapshot),

@@ -1,11 +1,8 @@
 //! This replica's view of the other nodes. Unlike a leader's view of its peers, it survives role changes.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::{collections::BTreeSet, vec::Vec};
 
-use crate::types::{Membership, NodeId};
+use crate::types::NodeId;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Nodes {
@@ -16,9 +13,8 @@ pub(super) struct Nodes {
     /// The nodes that have not been heard from since the transport connected to them. Such a node may not
     /// know this node's address, or even that this node exists.
     unheard: BTreeSet<NodeId>,
-    /// The number of failed leadership transfers to each member since that member last led. Kept across
-    /// ballots, because a failed transfer can end this node's leadership.
-    failed_transfers: BTreeMap<NodeId, u32>,
+    /// The silent nodes that were alive before.
+    lost: BTreeSet<NodeId>,
     /// The nodes that must learn of each chosen entry immediately; see
     /// [`Input::HurryTo`](super::Input::HurryTo).
     urgent: Vec<NodeId>,
@@ -27,6 +23,10 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
         self.alive.contains(&node)
+    }
+
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        self.silent.contains(&node)
     }
 
     pub(super) fn is_unheard(&self, node: NodeId) -> bool {
@@ -54,22 +54,15 @@ impl Nodes {
     }
 
     pub(super) fn on_silent(&mut self, node: NodeId) {
-        self.alive.remove(&node);
+        if self.alive.remove(&node) {
+            self.lost.insert(node);
+        }
         self.silent.insert(node);
     }
 
-    pub(super) fn failed_transfers(&self, to: NodeId) -> u32 {
-        self.failed_transfers.get(&to).copied().unwrap_or(0)
-    }
-
-    /// Counts a failed transfer. Also drops the counts of former members, to keep the map bounded.
-    pub(super) fn on_transfer_failed(&mut self, to: NodeId, members: &Membership) {
-        self.failed_transfers.retain(|node, _| members.member(*node).is_some());
-        *self.failed_transfers.entry(to).or_default() += 1;
-    }
-
-    pub(super) fn on_new_leader(&mut self, leader: NodeId) {
-        self.failed_transfers.remove(&leader);
+    /// Whether `node` was alive and then fell silent, since the last call.
+    pub(super) fn take_outage(&mut self, node: NodeId) -> bool {
+        self.lost.remove(&node)
     }
 
     pub(super) fn urgent(&self) -> &[NodeId] {

@@ -5,8 +5,9 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::{
-    Replica, extension::Extension, leader::ChangeRequest, message::Message, rejection::TransferRejection,
-    report::AcceptorId, requests::Requester, role::Role, transition::Transition,
+    Replica, extension::Extension, leader::ChangeRequest, message::Message, placement::Signal,
+    rejection::TransferRejection, report::AcceptorId, requests::Requester, role::Role,
+    transition::Transition,
 };
 use crate::planted;
 use crate::types::{Ballot, ChangeRejection, ProposalId, Slot};
@@ -38,7 +39,29 @@ impl Replica {
             (Extension::Endorsement, _, Role::Leader(leader)) => leader.on_endorsement(sender, payload),
             (Extension::Window, [window], _) => self.base.on_window(sender.0, window),
             (Extension::Wait, ..) => self.on_wait(sender.0),
-            _ => {}
+            _ => Signal::decode(kind, payload).into_iter().for_each(|signal| self.on_signal(sender, signal)),
+        }
+    }
+
+    fn on_signal(&mut self, sender: AcceptorId, signal: Signal) {
+        let (from, base) = (sender.0, &mut self.base);
+        if base.witness.excludes(sender) {
+            return;
+        }
+        match signal {
+            Signal::Survey { round, trial } => base.on_survey(Ballot { round, node: from }, trial),
+            Signal::Ping { probe } => base.on_ping(from, probe),
+            Signal::Pong { probe } => base.on_pong(sender, probe),
+            Signal::Fitness { round, trial, took } => {
+                if let Role::Leader(leader) = &mut self.role
+                    && leader.ballot().round == round
+                {
+                    leader.on_fitness(base, from, trial, took);
+                }
+            }
+            Signal::Handover { round, to, reason } => {
+                base.on_handover_announced(Ballot { round, node: from }, to, reason);
+            }
         }
     }
 

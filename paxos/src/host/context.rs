@@ -122,6 +122,7 @@ impl<C> Base<C> {
             is_quiesced: self.replica.is_quiesced(),
             is_paused: self.machine.steps.is_paused,
             is_disk_stalled: self.replica.is_disk_stalled(),
+            handover: self.replica.last_handover().map(|handover| handover.to),
         }
     }
 

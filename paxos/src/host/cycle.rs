@@ -24,9 +24,9 @@ use super::{
     query::Read,
     reads::Reads,
     snapshots::Snapshots,
-    status::{Gauges, GroupStatus},
+    status::{Gauges, GroupStatus, Outline},
     steps::Step,
-    unwind::caught,
+    unwind::{caught, lock},
     waiting::{Waiter, Waiting},
 };
 use crate::{
@@ -344,9 +344,26 @@ impl<C> Host<C> {
     /// Updates the gauges, and returns the status that they now show.
     pub(crate) fn refresh(&mut self, now: Time) -> GroupStatus {
         let status = self.status_without_digest(now);
-        let Base { group, .. } = &self.base;
-        self.gauges.set(now, self.base.outline(), &status, &group.metrics, group.identity.node);
+        let (group, outline) = (&self.base.group, self.base.outline());
+        self.log_changes(outline);
+        *lock(&group.metrics.last_handover) = self.base.replica.last_handover().copied();
+        self.gauges.set(now, outline, &status, &group.metrics, group.identity.node);
         status
+    }
+
+    /// Logs the changes for which the replica has no output.
+    fn log_changes(&self, outline: Outline) {
+        let (group, node, shown) = (self.base.group.id, self.base.group.identity.node, self.gauges.shown());
+        match (shown.is_some_and(|shown| shown.is_disk_stalled), outline.is_disk_stalled) {
+            (false, true) => tracing::warn!(%group, %node, "the disk is stalled: log writes do not complete"),
+            (true, false) => tracing::info!(%group, %node, "the disk completes log writes again"),
+            _ => {}
+        }
+        if let Some(handover) = self.base.replica.last_handover()
+            && shown.and_then(|shown| shown.handover) != outline.handover
+        {
+            tracing::info!(%group, %node, "{handover}");
+        }
     }
 
     /// Whether the gauges are due for a [`refresh`](Self::refresh).

@@ -146,6 +146,8 @@ pub(super) struct Outline {
     pub(super) is_quiesced: bool,
     pub(super) is_paused: bool,
     pub(super) is_disk_stalled: bool,
+    /// The ballot that the last handover led to.
+    pub(super) handover: Option<Ballot>,
 }
 
 /// When the gauges were last updated.
@@ -157,6 +159,10 @@ impl Gauges {
         self.0.is_none_or(|(at, shown)| now >= at.plus(REFRESH) || shown != outline)
     }
 
+    pub(super) fn shown(&self) -> Option<Outline> {
+        self.0.map(|(_, outline)| outline)
+    }
+
     pub(super) fn set(
         &mut self,
         now: Time,
@@ -165,15 +171,7 @@ impl Gauges {
         metrics: &GroupMetrics,
         own: NodeId,
     ) {
-        let before = self.0.replace((now, outline));
-        let group = status.replica.group;
-        match (before.is_some_and(|(_, before)| before.is_disk_stalled), outline.is_disk_stalled) {
-            (false, true) => {
-                tracing::warn!(%group, node = %own, "the disk is stalled: log writes do not complete")
-            }
-            (true, false) => tracing::info!(%group, node = %own, "the disk completes log writes again"),
-            _ => {}
-        }
+        self.0 = Some((now, outline));
         metrics.disk_stalled.set(u64::from(outline.is_disk_stalled));
         let replica = &status.replica;
         let leads = replica.leader.is_some_and(|ballot| ballot.node == own);

@@ -7,7 +7,7 @@ use std::{
 
 use super::{Counter, Gauge, Histogram};
 use crate::{
-    core::PeerStatus,
+    core::{Handover, PeerStatus},
     error::{ProposeError, ReadError},
     types::NodeId,
 };
@@ -100,6 +100,7 @@ pub struct GroupMetrics {
     /// The number of peers whose state digest differed from this replica's at the last comparison.
     pub digest_mismatches: Gauge,
     peers: Mutex<BTreeMap<NodeId, PeerStatus>>,
+    pub(crate) last_handover: Mutex<Option<Handover>>,
 }
 
 impl Default for GroupMetrics {
@@ -148,6 +149,7 @@ impl Default for GroupMetrics {
             digests: Counter::default(),
             digest_mismatches: Gauge::default(),
             peers: Mutex::default(),
+            last_handover: Mutex::default(),
         }
     }
 }

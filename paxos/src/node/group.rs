@@ -17,6 +17,7 @@ use super::{
     trace::Trace,
 };
 use crate::{
+    core::Handover,
     error::{ChangeError, ProposeError, ReadError, TransferError},
     host::{
         self, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
@@ -258,8 +259,8 @@ impl Group {
     /// duplicated or reordered. Writes pause for about two round trips and three disk writes. If `to` does
     /// not take over within an election timeout, the old leader resumes.
     ///
-    /// Afterwards `to` stays the leader regardless of priorities and leader balancing. This lasts until it
-    /// fails or transfers leadership, or until the voters or their priorities change.
+    /// Afterwards `to` is [pinned](crate::docs::protocol#leader-placement): it stays the leader regardless of
+    /// priorities, distance and balancing, until it fails or becomes much slower than it is now.
     ///
     /// # Errors
     ///
@@ -271,7 +272,7 @@ impl Group {
         self.transfer(Some(to))
     }
 
-    /// If this node is the leader, transfers leadership to the live voter with the most complete log, at the
+    /// If this node is the leader, transfers leadership to the most suitable live voter, at the
     /// same cost as [`transfer_leadership`](Self::transfer_leadership). Returns the new leader. If another
     /// node already leads, returns that node immediately.
     ///
@@ -422,6 +423,12 @@ impl Group {
     /// `ballot.node` is the leader, and the ballot serves as a fencing token.
     pub fn leader(&self) -> watch::Receiver<Option<Ballot>> {
         self.0.leader.subscribe()
+    }
+
+    /// The last leadership transfer that this node has learned of since it started, with its reason. Elections
+    /// do not count, and releases before 0.2.2 do not announce their transfers.
+    pub fn last_handover(&self) -> Option<Handover> {
+        *lock(&self.0.metrics.last_handover)
     }
 
     /// Whether this node leads the group, as far as it knows.

@@ -46,8 +46,8 @@ pub struct Member {
     /// of its disk at its old address, may have used lower rounds without leaving a record of them.
     #[serde(default)]
     pub first_round: u64,
-    /// Leadership is transferred, after a delay, to a voter with a higher priority that is alive and caught
-    /// up. Equal priorities cause no transfer.
+    /// Leadership moves to a healthy voter with a higher priority, however slow its links are; see
+    /// [leader placement](crate::docs::protocol#leader-placement).
     #[serde(default)]
     pub priority: u8,
 }

@@ -67,6 +67,7 @@ const MEMBER: &[Subcommand] = &[
     Subcommand::new("demote", -3, "<id>", "Make a voter a learner").admin(),
     Subcommand::new("enrol", -5, "<id> <host:port> <cluster>", "Like ADD, but reject a removed node").admin(),
     Subcommand::new("list", -2, "", "Return the members").admin(),
+    Subcommand::new("priority", -4, "<id> <priority>", "Set a node's priority for leadership").admin(),
     Subcommand::new("promote", -3, "<id>", "Make a learner a voter").admin(),
     Subcommand::new("remove", -3, "<id>", "Remove a node").admin(),
     Subcommand::new("replace", -5, "<id> <new-id> <host:port>", "Replace a node with a new one").admin(),
@@ -117,14 +118,15 @@ async fn skip(cx: &mut Context<'_>) -> HandlerResult {
 /// `KV.MEMBER subcommand ... [GROUP n] [FORCE]`
 async fn member(cx: &mut Context<'_>) -> HandlerResult {
     let cluster = cx.env.cluster;
-    let outcomes = if cx.subcommand == "list" {
-        join_all(options(cx, 2)?.0.iter().map(|replica| membership::list(cluster, replica))).await
-    } else {
-        let node = node_id(cx.args.get(2))?;
-        let (goal, options_at) = goal(cx.subcommand, cx.args, cluster.settings.cluster_id)?;
-        let (replicas, force) = options(cx, options_at)?;
-        membership::change(cluster, replicas, node, &goal, force).await
-    };
+    if cx.subcommand == "list" {
+        let listings =
+            join_all(options(cx, 2)?.0.iter().map(|replica| membership::list(cluster, replica))).await;
+        return cx.json(&listings);
+    }
+    let node = node_id(cx.args.get(2))?;
+    let (goal, options_at) = goal(cx.subcommand, cx.args, cluster.settings.cluster_id)?;
+    let (replicas, force) = options(cx, options_at)?;
+    let outcomes = membership::change(cluster, replicas, node, &goal, force).await;
     cx.json(&outcomes)
 }
 
@@ -149,6 +151,12 @@ fn goal(subcommand: &str, args: Args<'_>, own: ClusterId) -> Result<(Goal, usize
         }
         "update" => (Goal::Moved(address(3)?), 4),
         "replace" => (Goal::Replaced(node_id(args.get(3))?, address(4)?), 5),
+        "priority" => {
+            let priority = number::integer(args.get(3)).and_then(|priority| u8::try_from(priority).ok());
+            let priority =
+                priority.ok_or_else(|| invalid!("invalid priority: expected a number from 0 to 255"))?;
+            (Goal::Priority(priority), 4)
+        }
         "promote" => (Goal::Voter, 3),
         "demote" => (Goal::Learner, 3),
         _ => (Goal::Removed, 3),
@@ -223,7 +231,10 @@ mod tests {
         assert_eq!(parse("add 4 host:7104"), Ok((Goal::Added("host:7104".into()), 4)));
         assert_eq!(parse("enrol 4 host:7104 c0ffee"), Ok((Goal::Enrolled("host:7104".into()), 5)));
         assert_eq!(parse("promote 4"), Ok((Goal::Voter, 3)));
+        assert_eq!(parse("priority 4 255"), Ok((Goal::Priority(255), 4)));
         for (line, error) in [
+            ("priority 4 256", "from 0 to 255"),
+            ("priority 4 -1", "from 0 to 255"),
             ("replace 1 0 host:7104", "number above 0"),
             ("replace 1 x host:7104", "number above 0"),
             ("add 4 host", "host:port"),

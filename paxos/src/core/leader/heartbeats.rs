@@ -138,6 +138,7 @@ impl Leader {
 impl Leader {
     pub(crate) fn forget_times(&mut self) {
         self.heartbeats.sent.clear();
+        self.policy.forget_times();
     }
 
     /// Expires the heartbeat timer.

@@ -7,7 +7,7 @@
 //! | [`heartbeats`] | heartbeats, the quorum check and the lease |
 //! | [`reads`] | confirms leadership for linearizable reads |
 //! | [`reconfigure`], [`stage`], [`changes`] | membership changes |
-//! | [`transfer`] | leadership transfer |
+//! | [`placement`], [`transfer`] | whether to transfer leadership, and how |
 //! | [`quiescence`] | quiesces an idle group |
 //! | [`audit`], [`rollback`] | detects diverged peers and disk rollbacks |
 //! | [`progress`] | per-peer replication state |
@@ -15,6 +15,7 @@
 mod audit;
 mod changes;
 mod heartbeats;
+mod placement;
 mod progress;
 mod proposing;
 mod quiescence;
@@ -42,6 +43,7 @@ use self::{
 use super::{
     Base,
     log::NewlyChosen,
+    placement::Policy,
     promises::Promises,
     report::{AcceptorId, HeartbeatState, LogHash},
     snapshots::Laggard,
@@ -73,6 +75,7 @@ pub(super) struct Leader {
     heartbeats: Heartbeats,
     reads: LeaderReads,
     reconfiguration: Reconfiguration,
+    policy: Policy,
     transfer: TransferState,
     quiescence: Quiescence,
 }
@@ -129,8 +132,9 @@ impl Leader {
             self.propose_membership(base, &next, None);
         }
         self.send_keepalives(base);
+        let due = self.heartbeats.next_at;
         self.heartbeat_or_quiesce(base);
-        self.follow_preference(base);
+        self.review_placement(base, due);
         Transition::Stay
     }
 
@@ -261,6 +265,7 @@ impl Leader {
         }
         self.count_votes(base);
         base.log.note_commit_index(from, pulse.chosen);
+        self.time_quorum(base);
         self.confirm_reads(base);
         self.compare_with_peer(base, from, pulse.checkpoint)
     }

@@ -34,6 +34,11 @@ impl Leader {
         self.quiescence.is_quiesced
     }
 
+    /// Whether the peers have been asked to quiesce.
+    pub(super) const fn is_quiescing(&self) -> bool {
+        self.quiescence.asked_in.is_some()
+    }
+
     pub(crate) fn wake(&mut self, base: &Base) {
         if core::mem::take(&mut self.quiescence).is_quiesced {
             self.heartbeats.next_at = base.now;
@@ -60,7 +65,7 @@ impl Leader {
     pub(super) fn heartbeat_or_quiesce(&mut self, base: &mut Base) {
         let is_idle = self.is_idle(base)
             && self.hears_quorum(base)
-            && self.preferred_leader(base).is_none_or(|node| node == base.identity.node)
+            && !self.policy.is_undecided()
             && self.all_in_step(base)
             && !self.has_disk_to_pin(base);
         let enough = base.config.rest_after_heartbeats;

@@ -22,6 +22,7 @@ use crate::core::{
     alarm::Alarm,
     io::{Output, Token},
     message::Message,
+    placement::HandoverReason,
     report::{AcceptorId, Reported},
     requests::Requester,
     transition::Transition,
@@ -184,7 +185,7 @@ impl Leader {
             // Shorten the leaderless period: the best successor takes over without waiting for the lease to
             // expire.
             if let Some(successor) = self.best_successor(base) {
-                self.send_take_over(base, successor, false);
+                self.send_take_over(base, successor, HandoverReason::Removed);
             }
             self.heartbeat(base);
         }

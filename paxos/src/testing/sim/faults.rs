@@ -40,7 +40,7 @@ faults! {
     Crash = "A minority of the nodes crashes and restarts.",
     CrashAll = "All nodes crash at once and restart.",
     Pause = "A node is paused for a while, or blocked by a slow call into its state machine.",
-    SlowDisk = "A disk is slow for a while, and jobs of the host finish very late or never.",
+    SlowDisk = "A disk is slow or hangs for a while, and jobs of the host finish very late or never.",
     FailedSync = "A sync fails, which stops its node.",
     FullDisk = "A disk is full for a while: syncs fail, and its node cannot start again.",
     Damage = "Log records are corrupted or snapshots lost, but each slot stays intact at a quorum.",

@@ -95,6 +95,7 @@
 //! | wire | Every frame that a node encodes passes its peer's checks and is decoded. |
 //! | L1 | After a period without faults, every node answers writes and reads. |
 //! | L2 | At the end, all replicas have applied the same log. |
+//! | L3 | A leader with a hung disk, a slow link or too little CPU time is replaced in bounded time. Noise, load and a flapping link do not rotate leaders. |
 
 mod clients;
 mod cluster;

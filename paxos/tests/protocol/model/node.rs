@@ -291,6 +291,8 @@ impl ModelNode {
         match output {
             // No disk is rolled back and no link is slow in the model, so these would only multiply the states.
             Output::Send { message, .. } if matches!(message.name(), "evidence" | "window" | "wait") => {}
+            // The reason for a handover does not affect safety.
+            Output::Send { message, .. } if message.name() == "handover" => {}
             Output::Send { to, message } => {
                 let promised = match message {
                     Message::Prepare { ballot, .. } | Message::Promise { ballot, .. } => ballot,

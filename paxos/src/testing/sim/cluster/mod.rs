@@ -16,6 +16,7 @@ use self::{
 };
 pub(super) use self::{
     group::group_id,
+    network::Lag,
     node::{Instance, Node, Startup},
     world::{Exposure, Notice, World, index_of},
 };

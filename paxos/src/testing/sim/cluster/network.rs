@@ -27,6 +27,15 @@ pub(super) struct Packet {
 /// The transport has refused a frame, which its sender notices.
 pub(super) struct Refused;
 
+/// A delay that is added to every frame on a link, in microseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lag {
+    pub(crate) fixed: u64,
+    /// The mean of a random part, which is at most five times as much.
+    pub(crate) jitter: u64,
+    pub(crate) until: u64,
+}
+
 /// One direction between two nodes.
 #[derive(Clone, Debug, Default)]
 struct Link {
@@ -39,6 +48,7 @@ struct Link {
     bytes_per_second: u64,
     /// When the limited link has transmitted all frames.
     busy_until: u64,
+    lag: Lag,
     /// The arrival time of the last frame, used to preserve order.
     last: u64,
 }
@@ -91,6 +101,13 @@ impl Network {
         (link.bytes_per_second, link.limited_until) = (bytes_per_second, until);
     }
 
+    /// Delays all frames that a node sends.
+    pub(crate) fn delay(&mut self, from: usize, lag: Lag) {
+        for to in 0..self.nodes {
+            self.link(from, to).lag = lag;
+        }
+    }
+
     pub(crate) fn heal_all(&mut self) {
         self.links.fill(Link::default());
     }
@@ -130,6 +147,9 @@ impl Network {
             let transmission = packet.frame.len() as u64 * SECOND / link.bytes_per_second;
             link.busy_until = (link.busy_until.max(world.now) + transmission).min(link.limited_until);
             at += link.busy_until - world.now;
+        }
+        if world.now < link.lag.until {
+            at += link.lag.fixed + world.random.exponential(link.lag.jitter).min(5 * link.lag.jitter);
         }
         if world.is_calm || !world.has(Fault::Reordering) {
             at = at.max(link.last);

@@ -20,7 +20,7 @@ use crate::types::{
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant: `I1` to `I14` for safety, `L1` and `L2` for liveness, or a word for any other
+    /// The invariant: `I1` to `I14` for safety, `L1` to `L3` for liveness, or a word for any other
     /// guarantee.
     pub oracle: &'static str,
     /// What was observed.

@@ -3,6 +3,7 @@
 mod alteration;
 mod calm;
 mod divergence;
+mod placement;
 mod poison;
 mod recovery;
 mod removal;
@@ -63,6 +64,7 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     for node in 0..sim.cluster.nodes.len() {
         sim.cluster.start(node)?;
     }
+    placement::challenge(sim)?;
     for _ in 0..sim.cluster.world.plan.storms {
         storm(sim)?;
         calm::calm(sim)?;

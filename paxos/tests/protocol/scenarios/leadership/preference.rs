@@ -159,3 +159,76 @@ fn transfers_to_a_preferred_node_that_cannot_take_over_back_off() {
     assert_eq!(rig.leader(), Some(1));
     assert!((3..8).contains(&tries.len()), "{tries:?}");
 }
+
+fn is_signal(packet: &Packet) -> bool {
+    matches!(packet.message.name(), "survey" | "ping" | "pong" | "fitness" | "handover")
+}
+
+#[test]
+fn a_fast_leader_that_is_not_outranked_sends_no_surveys() {
+    let mut rig = led_by_1(3);
+    rig.pass_for_where(&[1, 2, 3], 5_000, |packet| !is_signal(packet));
+    assert_eq!(rig.take(is_signal), []);
+}
+
+#[test]
+fn a_preferred_node_that_reaches_only_the_leader_is_not_asked_to_take_over() {
+    let mut rig = with_priorities(&[0, 0, 0, 0, 1]);
+    rig.elect(1);
+    (2..=4).for_each(|node| rig.cut(5, node));
+    rig.pass_for_where(&[1, 2, 3, 4, 5], 15_000, |packet| !is_take_over(packet));
+    assert_eq!(rig.take(is_take_over), []);
+    rig.heal();
+    rig.pass(3_000);
+    assert_eq!(rig.leader(), Some(5));
+}
+
+#[test]
+fn a_preferred_node_whose_idle_disk_hangs_is_not_asked_to_take_over() {
+    let mut rig = with_priorities(&[0, 0, 1]);
+    rig.elect(1);
+    rig.hold_disk(3);
+    rig.pass_for_where(&[1, 2, 3], 10_000, |packet| !is_take_over(packet));
+    assert_eq!(rig.take(is_take_over), []);
+}
+
+#[test]
+fn a_preferred_node_waits_twice_as_long_after_each_outage() {
+    let mut rig = with_priorities(&[0, 0, 1]);
+    rig.elect(1);
+    let peer = NodeId(3);
+    for input in [Input::PeerAlive, Input::PeerSilent, Input::PeerAlive, Input::PeerSilent, Input::PeerAlive]
+    {
+        rig.step(1, input(peer));
+    }
+    rig.pass(19_000);
+    assert_eq!(rig.leader(), Some(1));
+    rig.pass(3_000);
+    assert_eq!(rig.leader(), Some(3));
+}
+
+#[test]
+fn a_node_of_an_earlier_release_takes_over_only_from_a_stalled_leader() {
+    let mut rig = with_priorities(&[0, 0, 1]);
+    rig.elect(1);
+    rig.pass_for_where(&[1, 2, 3], 10_000, |packet| !is_signal(packet));
+    assert_eq!(rig.leader(), Some(1));
+    rig.hold_disk(1);
+    rig.propose(1, b"stuck");
+    rig.pass_for_where(&[1, 2, 3], 1_200, |packet| !is_signal(packet));
+    assert_eq!(rig.leader(), Some(3));
+}
+
+#[test]
+fn health_outranks_priority() {
+    let mut rig = with_priorities(&[9, 0, 0]);
+    rig.elect(1);
+    rig.hold_disk(1);
+    rig.propose(1, b"stuck");
+    rig.pass(2_000);
+    rig.release_disk(1);
+    rig.pass(8_000);
+    assert_ne!(rig.leader(), Some(1), "a disk that has just recovered may hang again");
+    rig.pass(5_000);
+    assert_eq!(rig.leader(), Some(1));
+}

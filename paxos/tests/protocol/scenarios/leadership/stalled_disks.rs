@@ -67,6 +67,18 @@ fn a_stalled_leader_hands_over_as_soon_as_the_other_disks_recover() {
 }
 
 #[test]
+fn a_stalled_leader_stays_if_the_others_cannot_reach_each_other() {
+    let mut rig = led_by_1(3);
+    rig.cut(2, 3);
+    rig.hold_disk(1);
+    rig.propose(1, b"stuck");
+    rig.pass(3_000);
+    let command = rig.propose(1, b"later");
+    rig.settle();
+    assert!(happened(&rig, command));
+}
+
+#[test]
 fn a_stalled_leader_skips_a_stalled_successor() {
     assert!(matches!(stalled(5, &[1, 5]).leader(), Some(2..=4)));
 }

@@ -76,6 +76,8 @@ pub(crate) struct Hardware {
     /// One per group, or none if the machine is in memory.
     pub(crate) databases: Vec<NodeDatabase>,
     pub(crate) is_disk_slow: bool,
+    /// No sync completes before this time.
+    pub(crate) disk_hangs_until: u64,
     pub(crate) is_disk_full: bool,
     /// One per group.
     pub(crate) startup: Vec<Startup>,
@@ -98,6 +100,7 @@ impl Hardware {
             store: None,
             databases: Vec::new(),
             is_disk_slow: false,
+            disk_hangs_until: 0,
             is_disk_full: false,
             startup: vec![
                 if index_of(id) < world.plan.nodes { Startup::Add } else { Startup::Join };

@@ -220,6 +220,11 @@ impl Process {
 
     fn synced(&mut self, outside: &mut Outside<'_, '_>) -> Check {
         let Outside { world, groups, hardware } = outside;
+        if world.now < hardware.disk_hangs_until {
+            // Poll, because the fault may be ended early.
+            self.event_loop.timers.push(world.now + 20 * MS, Timer::Synced);
+            return Ok(());
+        }
         if world.goes_wrong(world.plan.sync_failure_permille) || hardware.is_disk_full {
             world.coverage.record(if hardware.is_disk_full {
                 Sometimes::FullAtSync
