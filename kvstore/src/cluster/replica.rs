@@ -101,6 +101,10 @@ impl Replica {
         self.group.metrics()
     }
 
+    pub(crate) fn recent_latency(&self) -> Duration {
+        self.group.recent_latency()
+    }
+
     pub(crate) async fn status(&self) -> GroupStatus {
         self.group.status().await
     }
@@ -240,7 +244,7 @@ impl Replica {
         }))
     }
 
-    fn may_read_disk(&self, proposal: &Proposal) -> bool {
+    pub(crate) fn may_read_disk(&self, proposal: &Proposal) -> bool {
         self.value_cache.get().is_some_and(ValueCache::has_unloaded_values)
             && may_read_values(proposal.command())
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, vec::IntoIter};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvstore_engine::{ClusterVersion, ReadBatch};
+use kvstore_engine::{ClusterVersion, ReadBatch, is_light_write};
 use paxos::{Read, ReadError, node::Answers};
 
 use super::{
@@ -12,14 +12,15 @@ use super::{
     steps::Coordinator,
 };
 use crate::{
-    cluster::{Cluster, Proposal},
+    cluster::{Cluster, LOCAL, Proposal},
     platform::Platform,
 };
 
 /// A group stops answering a batch of reads at this size, and continues once those replies are consumed.
 const MAX_READ_REPLY_BYTES: usize = 1 << 20;
 
-/// A read between writes can retain a value that a later write replaces, so their number is limited.
+/// A read between writes can retain a value that a later write replaces, so their number is limited
+/// unless the batch [is light](Batch::is_light).
 const MAX_INTERLEAVED_READS: usize = 128;
 
 /// Reads, or writes, or writes to a single group with reads between them. Each group's results are in the
@@ -28,6 +29,11 @@ const MAX_INTERLEAVED_READS: usize = 128;
 pub(crate) struct Batch {
     lanes: Vec<Lane>,
     mixed: Option<Mixed>,
+    /// Whether the connection's window is backed by the node's budget.
+    is_extended: bool,
+    has_heavy_writes: bool,
+    /// Incremented to expire the confirmations of all lanes.
+    epoch: u64,
 }
 
 /// The reads between the writes of a batch.
@@ -46,14 +52,34 @@ struct Lane {
     read: Read,
     writes: Vec<Proposal>,
     results: IntoIter<Result<Bytes, Failure>>,
+    /// The last epoch in which a write or a linearizable read has succeeded. From then on, the local replica has
+    /// every write that was acknowledged before that epoch began.
+    confirmed_in: Option<u64>,
 }
 
 impl Batch {
     pub(crate) fn new(groups: usize) -> Self {
-        Self { lanes: (0..groups).map(|_| Lane::default()).collect(), mixed: None }
+        let lanes = (0..groups).map(|_| Lane::default()).collect();
+        Self { lanes, mixed: None, is_extended: false, has_heavy_writes: false, epoch: 0 }
     }
 
-    pub(crate) fn push(&mut self, group: usize, request: Request) {
+    /// Must be called after commands are received, and before they are added.
+    pub(crate) const fn begin_window(&mut self, is_extended: bool) {
+        self.is_extended = is_extended;
+        self.expire_confirmations();
+    }
+
+    /// Makes the next read of each group ask its leader.
+    pub(crate) const fn expire_confirmations(&mut self) {
+        self.epoch += 1;
+    }
+
+    /// Whether the batch may grow to the size of its window, because the budget of that covers its memory.
+    pub(crate) const fn is_light(&self) -> bool {
+        self.is_extended && !self.has_heavy_writes
+    }
+
+    pub(crate) fn push(&mut self, cluster: &Cluster, group: usize, request: Request) {
         match request {
             Request::Read(read, query) => {
                 let lane = &mut self.lanes[group];
@@ -63,7 +89,14 @@ impl Batch {
                 }
                 lane.reads.push(query);
             }
-            Request::Write(proposal) => self.lanes[group].writes.push(proposal),
+            Request::Write(proposal) => {
+                if self.is_light() {
+                    self.has_heavy_writes = !is_light_write(proposal.command())
+                        || cluster.version.active() < ClusterVersion::V4
+                        || cluster.replicas[group].may_read_disk(&proposal);
+                }
+                self.lanes[group].writes.push(proposal);
+            }
         }
     }
 
@@ -80,7 +113,7 @@ impl Batch {
     /// because groups are not ordered with respect to each other.
     pub(crate) fn can_interleave(&self, cluster: &Cluster, group: usize) -> bool {
         self.lanes.iter().enumerate().all(|(index, lane)| lane.writes.is_empty() != (index == group))
-            && self.mixed.as_ref().is_none_or(|mixed| mixed.count < MAX_INTERLEAVED_READS)
+            && self.mixed.as_ref().is_none_or(|mixed| mixed.count < MAX_INTERLEAVED_READS || self.is_light())
             && cluster.replicas[group].interleaved_reads().is_some()
             // Cluster version 1 cannot decode the tag.
             && cluster.version.active() > ClusterVersion::FIRST
@@ -89,6 +122,7 @@ impl Batch {
     /// Adds a read for which [`can_interleave`](Self::can_interleave) holds.
     pub(crate) fn interleave(&mut self, cluster: &Cluster, group: usize, query: Bytes) {
         let writes = &mut self.lanes[group].writes;
+        // A window has far fewer than 65,536 commands.
         let position = writes.len().saturating_sub(1) as u16;
         if let Some((write, replica)) = writes.last_mut().zip(cluster.replicas[group].interleaved_reads()) {
             let mixed =
@@ -116,7 +150,12 @@ impl Batch {
 
     /// Ends the batch, once all results are consumed.
     pub(crate) fn finish(&mut self) {
-        self.mixed = None;
+        (self.mixed, self.has_heavy_writes) = (None, false);
+    }
+
+    /// Frees the memory of a batch that has finished.
+    pub(crate) fn release_buffers(&mut self) {
+        self.lanes.fill_with(Lane::default);
     }
 
     /// Submits a batch that consists of one request, without allocating.
@@ -126,12 +165,14 @@ impl Batch {
         group: usize,
     ) -> Result<Bytes, Failure> {
         let lane = &mut self.lanes[group];
-        let request = lane
-            .writes
-            .pop()
-            .map(Request::Write)
-            .or_else(|| Some(Request::Read(lane.read, lane.reads.pop()?)));
-        coordinator.submit(group, request.ok_or_else(missing)?).await
+        let request = match lane.writes.pop() {
+            Some(proposal) => Request::Write(proposal),
+            None => Request::Read(lane.consistency(self.epoch), lane.reads.pop().ok_or_else(missing)?),
+        };
+        let confirms = !matches!(request, Request::Read(Read::Bounded { .. }, _));
+        let reply = coordinator.submit(group, request).await?;
+        lane.confirmed_in = confirms.then_some(self.epoch);
+        Ok(reply)
     }
 
     /// Submits the writes; returns whether any of them may have been executed.
@@ -150,13 +191,16 @@ impl Batch {
         for group in (0..self.lanes.len()).filter(|group| !self.lanes[*group].writes.is_empty()) {
             coordinator.update_limit(group).await;
         }
-        let cluster = &coordinator.cluster;
+        let (cluster, epoch) = (&coordinator.cluster, self.epoch);
         let lanes = self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| !lane.writes.is_empty());
         let submitted = lanes.map(|(lane, replica)| {
             let results = replica.write_batch(std::mem::take(&mut lane.writes));
             async move {
                 let results: Vec<_> =
                     results.await.into_iter().map(|result| result.map_err(Failure::Write)).collect();
+                if results.iter().any(Result::is_ok) {
+                    lane.confirmed_in = Some(epoch);
+                }
                 lane.results = results.into_iter();
                 lane.results
                     .as_slice()
@@ -174,13 +218,15 @@ impl Batch {
             self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| lane.needs_reads())
         {
             let (count, reads) = (lane.reads.len(), std::mem::take(&mut lane.reads));
-            let answers = replica.query_all(lane.read, reads, MAX_READ_REPLY_BYTES);
+            let answers =
+                replica.query_all(lane.consistency(self.epoch), reads, MAX_READ_REPLY_BYTES);
             submitted.push((lane, count, answers));
         }
         for (lane, count, answers) in submitted {
             let results: Vec<_> = match answers.await {
                 Ok(Answers { answers, unanswered }) => {
                     lane.reads = unanswered;
+                    lane.note_read(self.epoch);
                     answers.into_iter().map(Ok).collect()
                 }
                 Err(error) => vec![Err(Failure::Read(error)); count],
@@ -200,6 +246,18 @@ impl Batch {
 }
 
 impl Lane {
+    /// The cheapest way to run a read that still satisfies its consistency level.
+    fn consistency(&self, epoch: u64) -> Read {
+        if self.confirmed_in == Some(epoch) { LOCAL } else { self.read }
+    }
+
+    /// Records that a read has succeeded.
+    const fn note_read(&mut self, epoch: u64) {
+        if !matches!(self.read, Read::Bounded { .. }) {
+            self.confirmed_in = Some(epoch);
+        }
+    }
+
     fn needs_reads(&self) -> bool {
         self.results.len() == 0 && !self.reads.is_empty()
     }

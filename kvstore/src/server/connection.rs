@@ -12,13 +12,14 @@ use tokio::{
 };
 
 use super::{
-    budget::{Budget, Reservation},
+    budget::{Budget, Reservation, Window},
     context::Env,
     pipeline::{Io, Pipeline},
     socket::{Event, MAX_STALL, Socket},
     transaction::Phase,
 };
 use crate::{
+    cluster::Replica,
     net::Duplex,
     resp::{Parser, ProtocolError, write},
     services::clients::{ConnectionState, Disconnect, Endpoints, Session, Usage},
@@ -26,7 +27,9 @@ use crate::{
 
 /// The command budget is spent in portions of this size.
 const COMMANDS_PER_SLICE: usize = 64;
-const MAX_PARSED_COMMANDS: usize = 1024;
+
+/// Commands of this total size suggest that more of their pipeline is on its way.
+const LONG_PIPELINE_BYTES: usize = 4 << 10;
 
 /// A draining connection waits this long for one more command, and closes after its reply. If it closed just
 /// as the client sent a command, the client could not know whether the command was executed.
@@ -41,6 +44,7 @@ pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Box<dyn Duplex>
         session: clients.connect(endpoints),
         socket: Socket::new(stream),
         parser: Parser::new(env.cluster.settings.limits),
+        window: Window::default(),
         next: 0,
         protocol_error: None,
         pipeline: Pipeline::new(env.cluster.replicas.len()),
@@ -85,6 +89,8 @@ struct Connection<'a> {
     socket: Socket,
     /// Keeps the parsed commands until all of them are answered.
     parser: Parser,
+    /// Limits the parsed commands.
+    window: Window<'a>,
     /// The first parsed command that the pipeline has not accepted.
     next: usize,
     /// The error after the last parsed command.
@@ -108,7 +114,20 @@ impl<'a> Connection<'a> {
         let (mut is_drained, mut drain_deadline) = (false, None);
         let (mut reservation, limit) = (Reservation::default(), self.env.cluster.settings.request_timeout);
         loop {
-            let is_done = !self.parse() || reservation.while_executing(limit, pin!(self.execute())).await;
+            if !self.has_work() {
+                self.parse();
+                if self.expects_more() {
+                    Box::pin(self.extend_window()).await;
+                }
+                if self.has_work() {
+                    let now = self.pipeline.begin_window(self.window.is_extended());
+                    self.report_usage(now);
+                }
+            }
+            // Let replies grow only to the size of the input, so that a backlog is kept in its smaller form: as
+            // replies for writes, as unexecuted commands for reads.
+            self.socket.replies.limit = self.socket.input.len();
+            let is_done = !self.has_work() || reservation.while_executing(limit, pin!(self.execute())).await;
             if let Some(shared) = self.pipeline.share_subscriptions(self.env) {
                 shared.await;
             }
@@ -147,25 +166,42 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Parses more input once all parsed commands are answered. Returns whether there is anything to execute.
-    fn parse(&mut self) -> bool {
-        // Let replies grow only to the size of the input, so that a backlog is kept in its smaller form: as
-        // replies for writes, as unexecuted commands for reads.
-        self.socket.replies.limit = self.socket.input.len();
-        if self.parser.is_empty() && self.protocol_error.is_none() {
-            self.protocol_error = self.parser.parse_some(&mut self.socket.input, MAX_PARSED_COMMANDS).err();
-            if self.parser.is_empty() && self.protocol_error.is_none() {
-                return false;
-            }
-            let now = self.pipeline.restart_timer();
-            self.report_usage(now);
+    /// Whether a parsed command, or the protocol error after the last one, is unanswered.
+    fn has_work(&self) -> bool {
+        !self.parser.is_empty() || self.protocol_error.is_some()
+    }
+
+    fn parse(&mut self) {
+        self.protocol_error = self.parser.parse_some(&mut self.socket.input, self.window.commands()).err();
+    }
+
+    /// Whether the parsed commands seem to be only the beginning of a pipeline.
+    fn expects_more(&self) -> bool {
+        let (commands, bytes) = (self.parser.len(), self.parser.consumed());
+        commands > 0 && bytes < self.socket.input.len() || commands > 1 && bytes >= LONG_PIPELINE_BYTES
+    }
+
+    /// Receives and parses more of the pipeline, if the groups are far enough away to make that worthwhile.
+    async fn extend_window(&mut self) {
+        let latency = self.env.cluster.replicas.iter().map(Replica::recent_latency).max();
+        self.window = self.budget.windows.claim(latency.unwrap_or_default());
+        if !self.window.is_extended() {
+            return;
         }
-        true
+        let deadline = Instant::now() + self.window.linger();
+        while self.protocol_error.is_none() {
+            self.parse();
+            let is_complete = self.protocol_error.is_some() || self.parser.len() == self.window.commands();
+            if is_complete || !self.socket.read_ahead(self.window.bytes(), deadline).await {
+                break;
+            }
+        }
+        self.window.shrink_to(self.parser.len(), self.socket.input.len());
     }
 
     /// Executes parsed commands while the reply buffer has capacity; returns whether no input is left.
     async fn execute(&mut self) -> bool {
-        let Self { env, budget, session, socket, parser, next, protocol_error, pipeline, .. } = self;
+        let Self { env, budget, session, socket, parser, window, next, protocol_error, pipeline, .. } = self;
         let Socket { stream, input, replies, .. } = socket;
         let mut io = Io { env: *env, session, parser, input, replies, stream: &**stream };
         while *next < parser.len() && !io.session.is_closed() {
@@ -186,6 +222,9 @@ impl<'a> Connection<'a> {
         }
         socket.consume(parser.consumed());
         parser.clear();
+        if std::mem::take(window).is_extended() {
+            pipeline.release_buffers();
+        }
         *next = 0;
         if let Some(error) = protocol_error.take().filter(|_| !session.is_closed()) {
             write::error(&mut socket.replies.bytes, &format!("ERR {error}"));

@@ -4,6 +4,9 @@
 //! between them. Transactions, `PUBLISH` and [independent](Traits::INDEPENDENT) commands join a batch. Any
 //! other command that this node answers itself first waits for the batch to finish.
 //!
+//! All commands of a [window](super::budget::Window) are received before the first is submitted. Once one of
+//! them has been through a quorum, the local replica is recent enough for the window's remaining reads.
+//!
 //! Groups are not ordered with respect to each other, so a batch covers one group. In a Redis Cluster it
 //! covers several: those clients split a pipeline by hash slot, and rely on no order between slots.
 
@@ -14,6 +17,7 @@ use kvstore_engine::{Flags, Operation, Reply};
 use tokio::time::Instant;
 
 use super::{
+    budget::BASE_COMMANDS,
     checks,
     context::{Context, Env, HandlerResult, Local, Run},
     handlers::{blocking, transaction},
@@ -30,7 +34,6 @@ use crate::{
     },
 };
 
-const MAX_BATCH_COMMANDS: usize = 1024;
 /// The keys that a batch of reads may name, unless a single command names more.
 const MAX_READ_KEYS: usize = 256;
 /// The buffer for handlers' replies is released when it has grown beyond this.
@@ -97,6 +100,8 @@ pub(super) struct Pipeline {
     is_write_batch: bool,
     /// The group of the batch's requests, if the next one must go to the same group.
     only_group: Option<usize>,
+    /// The group of the last request, if requests to different groups are ordered.
+    last_group: Option<usize>,
     /// The number of keys that the reads in the batch name.
     read_keys: usize,
     /// In the order of the commands.
@@ -117,6 +122,7 @@ impl Pipeline {
             batch: Batch::new(groups),
             is_write_batch: false,
             only_group: None,
+            last_group: None,
             read_keys: 0,
             pending: Vec::new(),
             transactions: VecDeque::new(),
@@ -127,10 +133,18 @@ impl Pipeline {
         }
     }
 
-    /// Returns the current time.
-    pub(super) fn restart_timer(&mut self) -> Instant {
+    /// Prepares for newly received commands, and returns the current time.
+    pub(super) fn begin_window(&mut self, is_extended: bool) -> Instant {
+        self.batch.begin_window(is_extended);
         self.started = Instant::now();
         self.started
+    }
+
+    /// Frees the memory that an extended window has used, once all its commands are answered.
+    pub(super) fn release_buffers(&mut self) {
+        self.pending.shrink_to(BASE_COMMANDS);
+        self.transactions.shrink_to(BASE_COMMANDS);
+        self.batch.release_buffers();
     }
 
     /// Ends the pipeline: the client has all replies and has sent nothing more.
@@ -156,7 +170,7 @@ impl Pipeline {
     /// then be pushed again.
     pub(super) async fn push(&mut self, position: usize, io: &mut Io<'_>) -> bool {
         let is_full = self.answered > 0
-            || self.pending.len() >= MAX_BATCH_COMMANDS
+            || self.pending.len() >= BASE_COMMANDS && !self.batch.is_light()
             || matches!(self.pending.last(), Some(Pending::Attempt(..)));
         if !io.replies.has_capacity() || (is_full && !self.flush(io).await) {
             return false;
@@ -294,7 +308,7 @@ impl Pipeline {
     ) -> bool {
         let (env, args, is_write) = (io.env, io.args(call.position), operation.is_write());
         let keys = operation.command.keys;
-        let read_keys = if is_write { 0 } else { keys.of(args).count() };
+        let read_keys = if is_write { 0 } else { keys.of(args).count().max(1) };
         let group = || env.coordinator.route(env.caller(io.session), keys, args, !is_write).ok();
         if !self.try_join(is_write, operation.is_slow(), read_keys, group, io)
             && !self.start_batch(is_write, read_keys, io).await
@@ -387,6 +401,10 @@ impl Pipeline {
         }
         if env.cluster.replicas.len() > 1 && !env.cluster.is_redis_cluster() {
             self.only_group = Some(group);
+            // This replica may be behind what the client has just seen of the other group.
+            if self.last_group.replace(group) != Some(group) {
+                self.batch.expire_confirmations();
+            }
         }
         match request {
             Request::Read(_, query) if self.is_write_batch => {
@@ -394,7 +412,7 @@ impl Pipeline {
                 self.pending.push(Pending::Interleaved(call, group));
             }
             request => {
-                self.batch.push(group, request);
+                self.batch.push(env.cluster, group, request);
                 self.pending.push(pending(call, group));
             }
         }
@@ -404,6 +422,8 @@ impl Pipeline {
     async fn run_handler(&mut self, call: Call, io: &mut Io<'_>) {
         let run = io.env.table.resolve(io.env, call.spec, io.args(call.position));
         let result = self.call_handler(call, run, io).await;
+        // The handler may have blocked, or shown the client a newer state.
+        self.batch.expire_confirmations();
         if !self.local.pushes.is_empty() {
             io.session.write(&mut io.replies.bytes, &std::mem::take(&mut self.local.pushes));
         }
@@ -453,7 +473,7 @@ impl Pipeline {
         };
         if may_block {
             // Time spent blocked is not latency.
-            self.restart_timer();
+            self.started = Instant::now();
         }
         if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
             self.local.retry.record_write();

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::{Instant, timeout_at},
@@ -149,6 +149,23 @@ impl Socket {
                 self.read_bytes = (self.read_bytes * 4).min(MAX_READ_BYTES);
             }
         })
+    }
+
+    /// Reads more input, but not beyond a total of `max_bytes`. Returns false if none has arrived by `deadline`.
+    /// After an error the stream is broken, which the next [`exchange`](Self::exchange) reports.
+    pub(super) async fn read_ahead(&mut self, max_bytes: usize, deadline: Instant) -> bool {
+        let wanted_bytes = max_bytes.saturating_sub(self.input.len()).min(MAX_READ_BYTES);
+        if wanted_bytes == 0 {
+            return false;
+        }
+        self.input.reserve(wanted_bytes);
+        self.allocated = self.allocated.max(self.input.capacity());
+        let mut free = (&mut self.input).limit(wanted_bytes);
+        let Ok(Ok(read @ 1..)) = timeout_at(deadline, self.stream.read_buf(&mut free)).await else {
+            return false;
+        };
+        self.received += read as u64;
+        true
     }
 
     /// Writes the last replies and sends FIN. Further input is read and discarded: closing a socket with

@@ -10,6 +10,7 @@
 //! | `cluster` | starts, stops and asks nodes, as an operator does |
 //! | `disturbances`, `incidents` | the faults: those that pass by themselves, and those that an operator ends |
 //! | `run` | one run, and its final checks |
+//! | `pipelines` | counts the round trips of long pipelines between distant nodes |
 
 mod cluster;
 mod disturbances;
@@ -18,6 +19,7 @@ mod lock;
 mod machine;
 mod network;
 mod pipe;
+mod pipelines;
 mod plan;
 mod run;
 mod supervisor;

@@ -97,7 +97,7 @@ impl Admission {
         let wanted = Weight::of(requests);
         let before = Weight::unpacked(self.open.fetch_add(wanted.packed(), Relaxed));
         // A lower bound on the latency: the estimate from the throughput, capped at the best recent latency.
-        let wait = || self.time_for(before.count).min(Duration::from_nanos(self.fastest_nanos.load(Relaxed)));
+        let wait = || self.time_for(before.count).min(self.fastest());
         if timeout.is_some_and(|timeout| wait() > timeout) {
             self.ended(wanted);
             return (0, Some(Refusal::Deadline));
@@ -155,6 +155,11 @@ impl Admission {
         self.limit.store(limit, Relaxed);
         self.each_nanos.store(nanos(each), Relaxed);
         self.fastest_nanos.store(nanos(fastest), Relaxed);
+    }
+
+    /// The best recent latency.
+    pub(super) fn fastest(&self) -> Duration {
+        Duration::from_nanos(self.fastest_nanos.load(Relaxed))
     }
 
     /// How long this many requests take at the recent throughput.

@@ -475,6 +475,14 @@ impl Group {
         self.0.notify(Event::Host(host::Event::CompareDigests));
     }
 
+    /// How long a request through this node has to wait for other nodes and for disks: the best recent latency
+    /// of commands, or that of quorum reads if it is higher. Zero until a few requests have completed.
+    ///
+    /// A caller that waits for one batch before it submits the next can size its batches by this.
+    pub fn recent_latency(&self) -> Duration {
+        self.0.admissions.commands.fastest().max(self.0.admissions.reads.fastest())
+    }
+
     /// The group's metrics on this node.
     pub fn metrics(&self) -> &Arc<GroupMetrics> {
         &self.0.metrics

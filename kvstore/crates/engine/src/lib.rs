@@ -53,6 +53,7 @@ pub use self::{
     machine::{
         database::{Database, Page},
         interleaved::{InterleavedReads, ReadBatch},
+        light::is_light_write,
         replay::Replay,
         reply_budget::ReplyBudget,
         residency::{Prefetch, may_read_values},

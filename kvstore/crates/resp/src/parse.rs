@@ -55,6 +55,8 @@ impl ProtocolError {
 
 /// Capacity for at most this many arguments is retained between reads.
 const MAX_IDLE_ARGS: usize = 16 << 10;
+/// The same for commands.
+const MAX_IDLE_COMMANDS: usize = 1 << 10;
 
 /// Finds complete commands in a growing buffer.
 ///
@@ -125,6 +127,7 @@ impl Parser {
             span.start -= self.consumed as u32;
         }
         self.ends.clear();
+        self.ends.shrink_to(MAX_IDLE_COMMANDS);
         self.position -= self.consumed;
         self.consumed = 0;
     }

@@ -10,7 +10,7 @@ operations! {
     group = "set";
 
     /// Adds members and returns how many are new.
-    SADD = writes(400, sadd).named("sadd", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    SADD = writes(400, sadd).named("sadd", -3, Keys::ONE).deny_oom().fast().access(key::INSERT).light();
     /// Returns the number of members.
     SCARD = reads(401, scard).named("scard", 2, Keys::ONE).fast().access(key::METADATA);
     /// Returns the difference between the first set and the others.
@@ -39,7 +39,7 @@ operations! {
     /// Returns random members.
     SRANDMEMBER = reads(412, srandmember).named("srandmember", -2, Keys::ONE).loads(Loads::Anywhere);
     /// Removes members.
-    SREM = writes(413, srem).named("srem", -3, Keys::ONE).fast().access(key::DELETE);
+    SREM = writes(413, srem).named("srem", -3, Keys::ONE).fast().access(key::DELETE).light();
     /// Iterates over the members.
     SSCAN = reads(414, sscan).named("sscan", -3, Keys::ONE);
     /// Returns the union of sets.

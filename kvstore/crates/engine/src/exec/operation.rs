@@ -147,6 +147,8 @@ pub struct Operation {
     /// Its result can be much larger than its operands, so it is rolled back if it exceeds the overdraft of the
     /// memory limit.
     pub(crate) is_amplifying: bool,
+    /// Its reply is short, and it allocates little more than its operands and the pages that lead to them.
+    is_light: bool,
     load_hint: LoadHint,
     /// With at least this many operands, it needs a timestamp.
     timed_from: usize,
@@ -212,6 +214,13 @@ impl Operation {
         }
     }
 
+    /// Whether a call with these operands is [light](crate::is_light_write). An option may ask for the old value.
+    pub(crate) fn is_light_with(&self, operands: Operands<'_>) -> bool {
+        let KeyAccess::ByOptions(_, flags) = self.key_access else { return self.is_light };
+        let mut args = std::iter::once(self.command.name.as_bytes()).chain(operands);
+        self.is_light && !flags(&mut args).names.contains(&"access")
+    }
+
     const fn new(code: Opcode, handler: Handler, flags: Flags) -> Self {
         Self {
             code,
@@ -231,6 +240,7 @@ impl Operation {
             is_script: false,
             touches_keys: true,
             is_amplifying: false,
+            is_light: false,
             load_hint: LoadHint::Fixed(Loads::Keys),
             timed_from: usize::MAX,
             read_only_variant: None,
@@ -278,6 +288,10 @@ impl Operation {
 
     pub(crate) const fn amplifying(self) -> Self {
         Self { is_amplifying: true, ..self }
+    }
+
+    pub(crate) const fn light(self) -> Self {
+        Self { is_light: true, ..self }
     }
 
     pub(crate) const fn loads(self, loads: Loads) -> Self {

@@ -22,6 +22,8 @@ use crate::{
 
 /// Once the replies of a batch reach this size, further reads get a clone of the store and run on demand.
 const MAX_EAGER_BYTES: usize = 1 << 20;
+/// Each read of the batch raises that size by this much, which is less than a clone takes.
+const EAGER_BYTES_PER_READ: usize = 1 << 10;
 
 /// A tag is a random batch ID, with the position of the write in its low bits.
 const POSITION_MASK: u64 = u16::MAX as u64;
@@ -62,12 +64,13 @@ impl InterleavedReads {
     pub(super) fn run_after(&self, tag: u64, store: &Store, lookups: &LookupCounters) {
         let Some(reads) = lock(&self.0).get(&(tag & !POSITION_MASK)).cloned() else { return };
         let (Reads { queue, eager_bytes }, position) = (&mut *lock(&reads), tag as u16);
+        let max_eager_bytes = MAX_EAGER_BYTES + queue.len() * EAGER_BYTES_PER_READ;
         let first = queue.partition_point(|(after, _)| *after < position);
         for (_, read) in queue.range_mut(first..).take_while(|(after, _)| *after == position) {
             let Read::Waiting(query) = read else { continue };
             // A read that needs the disk is deferred too, so that it does not delay the following writes.
             let reply = match store.has_unloaded_values() {
-                _ if *eager_bytes >= MAX_EAGER_BYTES => None,
+                _ if *eager_bytes >= max_eager_bytes => None,
                 true => without_waiting(|| answer(store, query, lookups)),
                 false => Some(answer(store, query, lookups)),
             };
@@ -144,7 +147,7 @@ mod tests {
     fn each_read_sees_exactly_the_writes_before_it() {
         let mut machine = Machine::default();
         let batch = machine.interleaved_reads().batch();
-        let values = [b'a', b'b', b'c', b'd'].map(|byte| vec![byte; MAX_EAGER_BYTES / 2]);
+        let values = [b'a', b'b', b'c', b'd'].map(|byte| vec![byte; MAX_EAGER_BYTES * 2 / 3]);
         let mut commands = Vec::new();
         for (position, value) in (0..).zip(&values) {
             let client = Some(batch.push(position, codec::encoded(0, op::GET.code, [&b"k"[..]]).freeze()));

@@ -3,6 +3,7 @@
 pub(crate) mod database;
 pub(crate) mod feed;
 pub(crate) mod interleaved;
+pub(crate) mod light;
 pub(crate) mod memory;
 mod reader;
 pub(crate) mod replay;

@@ -6,17 +6,19 @@ operations! {
     group = "generic";
 
     /// Sets the TTL of a key in seconds.
-    EXPIRE = writes(262, expire).named("expire", -3, Keys::ONE).fast().timed().access(key::UPDATE);
+    EXPIRE = writes(262, expire).named("expire", -3, Keys::ONE).fast().timed().access(key::UPDATE).light();
     /// Sets the expiry time of a key as a Unix timestamp in seconds.
-    EXPIREAT = writes(264, expireat).named("expireat", -3, Keys::ONE).fast().timed().access(key::UPDATE);
+    EXPIREAT = writes(264, expireat).named("expireat", -3, Keys::ONE).fast().timed().access(key::UPDATE)
+        .light();
     /// Returns the expiry time of a key as a Unix timestamp in seconds.
     EXPIRETIME = reads(272, expiretime).named("expiretime", 2, Keys::ONE).fast().timed().no_touch();
     /// Removes the TTL of a key.
-    PERSIST = writes(266, persist).named("persist", 2, Keys::ONE).fast().timed().access(key::UPDATE);
+    PERSIST = writes(266, persist).named("persist", 2, Keys::ONE).fast().timed().access(key::UPDATE).light();
     /// Sets the TTL of a key in milliseconds.
-    PEXPIRE = writes(263, pexpire).named("pexpire", -3, Keys::ONE).fast().timed().access(key::UPDATE);
+    PEXPIRE = writes(263, pexpire).named("pexpire", -3, Keys::ONE).fast().timed().access(key::UPDATE).light();
     /// Sets the expiry time of a key as a Unix timestamp in milliseconds.
-    PEXPIREAT = writes(265, pexpireat).named("pexpireat", -3, Keys::ONE).fast().timed().access(key::UPDATE);
+    PEXPIREAT = writes(265, pexpireat).named("pexpireat", -3, Keys::ONE).fast().timed().access(key::UPDATE)
+        .light();
     /// Returns the expiry time of a key as a Unix timestamp in milliseconds.
     PEXPIRETIME = reads(273, pexpiretime).named("pexpiretime", 2, Keys::ONE).fast().timed().no_touch();
     /// Returns the TTL of a key in milliseconds.

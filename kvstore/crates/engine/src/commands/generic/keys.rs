@@ -9,7 +9,7 @@ operations! {
     COPY = writes(309, copy).named("copy", -3, Keys::TWO).deny_oom().slow()
         .access_first_and_rest(key::READ, key::OVERWRITE).amplifying();
     /// Deletes keys.
-    DEL = writes(9, del).named("del", -2, Keys::ALL).access(key::REMOVE).loads(Loads::Nothing);
+    DEL = writes(9, del).named("del", -2, Keys::ALL).access(key::REMOVE).loads(Loads::Nothing).light();
     /// Counts the keys that exist.
     EXISTS = reads(131, exists).named("exists", -2, Keys::ALL).fast().access(key::METADATA).no_touch();
     /// Moves a key to another database.

@@ -8,7 +8,7 @@ operations! {
     group = "geo";
 
     /// Adds members with their longitudes and latitudes to a geo index.
-    GEOADD = writes(488, geoadd).named("geoadd", -5, Keys::ONE).deny_oom().access(key::UPDATE);
+    GEOADD = writes(488, geoadd).named("geoadd", -5, Keys::ONE).deny_oom().access(key::UPDATE).light();
     /// Returns the distance between two members.
     GEODIST = reads(489, geodist).named("geodist", -4, Keys::ONE);
     /// Returns the geohashes of members.

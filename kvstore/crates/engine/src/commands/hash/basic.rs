@@ -7,7 +7,7 @@ operations! {
     group = "hash";
 
     /// Deletes fields.
-    HDEL = writes(370, hdel).named("hdel", -3, Keys::ONE).fast().access(key::DELETE);
+    HDEL = writes(370, hdel).named("hdel", -3, Keys::ONE).fast().access(key::DELETE).light();
     /// Returns whether a field exists.
     HEXISTS = reads(371, hexists).named("hexists", 3, Keys::ONE).fast().access(key::METADATA);
     /// Returns the value of a field.
@@ -15,7 +15,7 @@ operations! {
     /// Returns all fields and their values.
     HGETALL = reads(373, hgetall).named("hgetall", 2, Keys::ONE);
     /// Increments the integer value of a field.
-    HINCRBY = writes(374, hincrby).named("hincrby", 4, Keys::ONE).deny_oom().fast();
+    HINCRBY = writes(374, hincrby).named("hincrby", 4, Keys::ONE).deny_oom().fast().light();
     /// Increments the floating-point value of a field.
     HINCRBYFLOAT = writes(375, hincrbyfloat).named("hincrbyfloat", 4, Keys::ONE).deny_oom().fast();
     /// Returns all fields.
@@ -25,15 +25,15 @@ operations! {
     /// Returns the values of fields.
     HMGET = reads(378, hmget).named("hmget", -3, Keys::ONE).fast();
     /// Sets fields. The predecessor of HSET.
-    HMSET = writes(379, hmset).named("hmset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    HMSET = writes(379, hmset).named("hmset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE).light();
     /// Returns random fields.
     HRANDFIELD = reads(380, hrandfield).named("hrandfield", -2, Keys::ONE).loads(Loads::Anywhere);
     /// Iterates over fields and their values.
     HSCAN = reads(381, hscan).named("hscan", -3, Keys::ONE);
     /// Sets fields and returns how many are new.
-    HSET = writes(382, hset).named("hset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    HSET = writes(382, hset).named("hset", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE).light();
     /// Sets a field if it does not exist.
-    HSETNX = writes(383, hsetnx).named("hsetnx", 4, Keys::ONE).deny_oom().fast().access(key::INSERT);
+    HSETNX = writes(383, hsetnx).named("hsetnx", 4, Keys::ONE).deny_oom().fast().access(key::INSERT).light();
     /// Returns the length of the value of a field.
     HSTRLEN = reads(384, hstrlen).named("hstrlen", 3, Keys::ONE).fast().access(key::METADATA);
     /// Returns all values.

@@ -36,7 +36,7 @@ operations! {
         .loads_by_operands(|operands| pop_loads(operands, Loads::FIRST));
     /// Prepends elements to a list and returns its length.
     LPUSH = writes(427, lpush).named("lpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT)
-        .loads(Loads::FIRST);
+        .loads(Loads::FIRST).light();
     /// Prepends elements to a list if it exists.
     LPUSHX = writes(428, lpushx).named("lpushx", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
     /// Removes and returns the last elements of a list.
@@ -47,7 +47,7 @@ operations! {
         .access_first_and_rest(key::READ_AND_DELETE, key::INSERT);
     /// Appends elements to a list and returns its length.
     RPUSH = writes(435, rpush).named("rpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT)
-        .loads(Loads::LAST);
+        .loads(Loads::LAST).light();
     /// Appends elements to a list if it exists.
     RPUSHX = writes(436, rpushx).named("rpushx", -3, Keys::ONE).deny_oom().fast().access(key::INSERT);
 }

@@ -8,11 +8,11 @@ operations! {
     group = "sorted-set";
 
     /// Adds members or updates their scores.
-    ZADD = writes(450, zadd).named("zadd", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE);
+    ZADD = writes(450, zadd).named("zadd", -4, Keys::ONE).deny_oom().fast().access(key::UPDATE).light();
     /// Returns the number of members.
     ZCARD = reads(451, zcard).named("zcard", 2, Keys::ONE).fast().access(key::METADATA);
     /// Increments the score of a member.
-    ZINCRBY = writes(452, zincrby).named("zincrby", 4, Keys::ONE).deny_oom().fast();
+    ZINCRBY = writes(452, zincrby).named("zincrby", 4, Keys::ONE).deny_oom().fast().light();
     /// Returns the scores of members.
     ZMSCORE = reads(454, zmscore).named("zmscore", -3, Keys::ONE).fast();
     /// Returns random members.
@@ -20,7 +20,7 @@ operations! {
     /// Returns the rank of a member, by ascending score.
     ZRANK = reads(458, zrank).named("zrank", -3, Keys::ONE).fast();
     /// Removes members.
-    ZREM = writes(459, zrem).named("zrem", -3, Keys::ONE).fast().access(key::DELETE);
+    ZREM = writes(459, zrem).named("zrem", -3, Keys::ONE).fast().access(key::DELETE).light();
     /// Returns the rank of a member, by descending score.
     ZREVRANK = reads(460, zrevrank).named("zrevrank", -3, Keys::ONE).fast();
     /// Iterates over members and their scores.

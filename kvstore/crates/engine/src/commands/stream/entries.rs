@@ -13,7 +13,7 @@ operations! {
 
     /// Appends an entry to a stream and returns its ID.
     XADD = writes(500, xadd).named("xadd", -5, Keys::ONE).deny_oom().fast().timed().access(key::UPDATE)
-        .loads_by_operands(xadd_loads);
+        .loads_by_operands(xadd_loads).light();
     /// Deletes entries and returns how many existed.
     XDEL = writes(501, xdel).named("xdel", -3, Keys::ONE).fast().access(key::DELETE);
     /// Returns the last ID of each stream, for which `$` stands while an `XREAD` blocks.

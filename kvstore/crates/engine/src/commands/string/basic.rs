@@ -15,9 +15,9 @@ operations! {
     /// Sets a key if it has an expected value, and returns whether it did.
     CAS = writes(10, cas).named("cas", 4, Keys::ONE).deny_oom().fast();
     /// Decrements an integer by one.
-    DECR = writes(6, decr).named("decr", 2, Keys::ONE).deny_oom().fast();
+    DECR = writes(6, decr).named("decr", 2, Keys::ONE).deny_oom().fast().light();
     /// Decrements an integer.
-    DECRBY = writes(8, decrby).named("decrby", 3, Keys::ONE).deny_oom().fast();
+    DECRBY = writes(8, decrby).named("decrby", 3, Keys::ONE).deny_oom().fast().light();
     /// Returns the value of a key.
     GET = reads(128, get).named("get", 2, Keys::ONE).fast().loads(Loads::Anywhere);
     /// Returns the value of a key and deletes the key.
@@ -29,31 +29,31 @@ operations! {
     /// Sets a key and returns its old value.
     GETSET = writes(257, getset).named("getset", 3, Keys::ONE).deny_oom().fast();
     /// Increments an integer by one.
-    INCR = writes(5, incr).named("incr", 2, Keys::ONE).deny_oom().fast();
+    INCR = writes(5, incr).named("incr", 2, Keys::ONE).deny_oom().fast().light();
     /// Increments an integer.
-    INCRBY = writes(7, incrby).named("incrby", 3, Keys::ONE).deny_oom().fast();
+    INCRBY = writes(7, incrby).named("incrby", 3, Keys::ONE).deny_oom().fast().light();
     /// Increments a floating-point number.
     INCRBYFLOAT = writes(300, incrbyfloat).named("incrbyfloat", 3, Keys::ONE).deny_oom().fast();
     /// Returns the values of keys.
     MGET = reads(129, mget).named("mget", -2, Keys::ALL).fast();
     /// Sets several keys atomically.
     MSET = writes(3, mset).named("mset", -3, Keys::PAIRS).deny_oom().access(key::OVERWRITE)
-        .loads(Loads::Nothing);
+        .loads(Loads::Nothing).light();
     /// Sets several keys atomically if none of them exists.
     MSETNX = writes(318, msetnx).named("msetnx", -3, Keys::PAIRS).deny_oom().access(key::CREATE)
         .loads(Loads::Nothing);
     /// Sets a key with a TTL in milliseconds.
     PSETEX = writes(268, psetex).named("psetex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE)
-        .loads(Loads::Nothing);
+        .loads(Loads::Nothing).light();
     /// Sets the value of a key, optionally with a condition and a TTL.
     SET = writes(1, set).named("set", -3, Keys::ONE).deny_oom().timed_from(3)
-        .access_by_options(key::VARIABLE, set_key_flags).loads_by_operands(set_loads);
+        .access_by_options(key::VARIABLE, set_key_flags).loads_by_operands(set_loads).light();
     /// Sets a key with a TTL in seconds.
     SETEX = writes(267, setex).named("setex", 4, Keys::ONE).deny_oom().timed().access(key::OVERWRITE)
-        .loads(Loads::Nothing);
+        .loads(Loads::Nothing).light();
     /// Sets a key if it does not exist.
     SETNX = writes(2, setnx).named("setnx", 3, Keys::ONE).deny_oom().fast().access(key::CREATE)
-        .loads(Loads::Nothing);
+        .loads(Loads::Nothing).light();
     /// Overwrites part of a value, starting at an offset.
     SETRANGE = writes(258, setrange).named("setrange", 4, Keys::ONE).deny_oom().access(key::UPDATE);
     /// Returns the length of a value.

@@ -1,0 +1,94 @@
+//! Long pipelines between distant nodes. Virtual time passes only while a node waits, so it counts round trips.
+
+use std::{fmt::Write as _, sync::Arc, time::Duration};
+
+use paxos_transports::in_process::Faults;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::{Instant, sleep},
+};
+
+use super::{cluster::Cluster, network::Port, pipe::End, plan::Plan, world::World};
+
+const ROUND_TRIP: Duration = Duration::from_millis(70);
+
+/// Three nodes that have measured the round trip, and the leader among them.
+async fn distant_cluster() -> (Cluster, u64) {
+    fastrand::seed(1);
+    let plan = Plan {
+        voters: 3,
+        groups: 1,
+        value_caches: [None; 3],
+        snapshot_entries: 10_000,
+        lease_reads: false,
+        evicts: false,
+        upgrades: false,
+        ..Plan::new(0)
+    };
+    let cluster = Cluster::start(Arc::new(World::new(plan)));
+    let delay = ROUND_TRIP / 2..ROUND_TRIP / 2 + Duration::from_nanos(1);
+    cluster.world.network.set_faults(Faults { delay, ..Faults::default() });
+    cluster.wait_until_ready().await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    let leader = cluster.servers.running(1).unwrap().cluster.replicas[0].leader().unwrap().node.0;
+    for _ in 0..4 {
+        exchange(&mut connect(&cluster, leader), "SET key 0\r\n", "+OK\r\n").await;
+    }
+    (cluster, leader)
+}
+
+fn connect(cluster: &Cluster, node: u64) -> End {
+    cluster.world.connect(node, Port::Resp).unwrap()
+}
+
+/// Checks the replies to a pipeline, and returns how many whole round trips it took.
+async fn exchange(client: &mut End, commands: &str, expected: &str) -> u128 {
+    let (began, mut replies) = (Instant::now(), vec![0; expected.len()]);
+    client.write_all(commands.as_bytes()).await.unwrap();
+    client.read_exact(&mut replies).await.unwrap();
+    assert!(replies == expected.as_bytes(), "{}", replies.escape_ascii());
+    began.elapsed().as_millis() / ROUND_TRIP.as_millis()
+}
+
+fn bulk(number: usize) -> String {
+    format!("${}\r\n{number}\r\n", number.to_string().len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn ten_thousand_writes_take_two_round_trips_and_as_many_reads_take_one() {
+    let (cluster, leader) = distant_cluster().await;
+    let (mut client, value) = (connect(&cluster, leader), "v".repeat(100));
+    let writes = format!("SET key {value}\r\n").repeat(10_000);
+    assert_eq!(exchange(&mut client, &writes, &"+OK\r\n".repeat(10_000)).await, 2);
+    let values = format!("$100\r\n{value}\r\n").repeat(10_000);
+    assert_eq!(exchange(&mut client, &"GET key\r\n".repeat(10_000), &values).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn five_thousand_reads_between_writes_take_one_round_trip() {
+    let (cluster, leader) = distant_cluster().await;
+    let (mut commands, mut replies) = (String::new(), String::new());
+    for number in 1..=5_000 {
+        write!(commands, "INCR key\r\nGET key\r\n").unwrap();
+        write!(replies, ":{number}\r\n{}", bulk(number)).unwrap();
+    }
+    assert_eq!(exchange(&mut connect(&cluster, leader), &commands, &replies).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_may_return_large_values_are_committed_in_small_batches() {
+    let (cluster, leader) = distant_cluster().await;
+    let (commands, replies) = ("GETSET key 0\r\n".repeat(2_500), bulk(0).repeat(2_500));
+    assert_eq!(exchange(&mut connect(&cluster, leader), &commands, &replies).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_pipeline_at_a_follower_sees_a_write_that_has_not_reached_it_yet() {
+    let (cluster, leader) = distant_cluster().await;
+    let mut writer = connect(&cluster, leader);
+    let mut readers = [leader % 3 + 1, (leader + 1) % 3 + 1].map(|node| connect(&cluster, node));
+    for number in 1..=4 {
+        exchange(&mut writer, "INCR key\r\n", &format!(":{number}\r\n")).await;
+        exchange(&mut readers[number % 2], &"GET key\r\n".repeat(600), &bulk(number).repeat(600)).await;
+    }
+}
