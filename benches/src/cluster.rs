@@ -62,7 +62,7 @@ impl fmt::Display for Wire {
 
 /// A state machine that only tracks the applied slot, so that it adds no cost to the measurement.
 #[derive(Default)]
-struct Counter(Slot);
+pub(crate) struct Counter(Slot);
 
 impl StateMachine for Counter {
     fn applied(&self) -> Slot {

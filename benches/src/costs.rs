@@ -4,11 +4,11 @@
 //! `cargo test -p paxos-benches --test costs` counts allocations. `.ci/costs` also counts instructions if
 //! `valgrind` is installed, and `.ci/costs --update` rewrites the baseline.
 
-use std::{fmt, hint::black_box, time::Duration};
+use std::{cell::LazyCell, fmt, hint::black_box, time::Duration};
 
 use bytes::Bytes;
 use paxos::{
-    Ballot, ClusterId, Entry, EntryKind, GroupId, Incarnation, NodeId, ProposalId, Slot, StorageId,
+    Ballot, ClusterId, Entry, EntryKind, GroupId, Incarnation, NodeId, ProposalId, Read, Slot, StorageId,
     core::{
         Config, LogHash, Message,
         batch::{self, Command},
@@ -16,13 +16,13 @@ use paxos::{
     wire::{Envelope, Frames, Outgoing},
 };
 
-use crate::lockstep::Lockstep;
+use crate::{lockstep::Lockstep, readers::Readers};
 
 /// A repeatable workload.
 pub struct Work {
     /// The workload's name.
     pub name: &'static str,
-    /// The number of commands or log entries that one run processes.
+    /// The number of commands, reads or log entries that one run processes.
     pub per_run: u64,
     run: Box<dyn FnMut()>,
 }
@@ -48,6 +48,9 @@ pub fn all() -> Vec<Work> {
         commit("commit window 1", 1),
         commit("commit window 64", 64),
         commit("commit window 1000", 1_000),
+        read("read quorum 1", Read::Linearizable, 1),
+        read("read quorum 64", Read::Linearizable, 64),
+        read("read lease 1", Read::Lease, 1),
         encode("encode accept 1", 1, accept(1)),
         encode("encode accept 64", 64, accept(64)),
         encode("encode accepted", 1, accepted()),
@@ -76,6 +79,12 @@ fn commit(name: &'static str, window: usize) -> Work {
             cluster.settle();
         }),
     }
+}
+
+/// Reads through three whole nodes, with `clients` reads at a time.
+fn read(name: &'static str, read: Read, clients: u64) -> Work {
+    let readers = LazyCell::new(Readers::start);
+    Work { name, per_run: clients, run: Box::new(move || readers.read(read, clients)) }
 }
 
 fn encode(name: &'static str, per_run: u64, message: Message) -> Work {

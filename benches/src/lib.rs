@@ -35,6 +35,7 @@ pub mod engines;
 #[cfg(feature = "kv")]
 pub mod kv;
 pub mod lockstep;
+mod readers;
 pub mod storage;
 mod table;
 

@@ -130,6 +130,11 @@ impl Replica {
         self.group.query(read, query)
     }
 
+    /// Runs a short read on this thread, if it has nothing to wait for.
+    pub(crate) fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
+        self.group.try_query(read, query)
+    }
+
     /// Runs queries in order until their replies exceed `max_bytes`; returns the others as unanswered.
     pub(crate) fn query_all(
         &self,

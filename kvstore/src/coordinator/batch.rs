@@ -19,6 +19,9 @@ use crate::{
 /// A group stops answering a batch of reads at this size, and continues once those replies are consumed.
 const MAX_READ_REPLY_BYTES: usize = 1 << 20;
 
+/// Limits the keys or fields of a read that runs in the connection's task.
+const MAX_DIRECT_QUERY_BYTES: usize = 1 << 10;
+
 /// A read between writes can retain a value that a later write replaces, so their number is limited
 /// unless the batch [is light](Batch::is_light).
 const MAX_INTERLEAVED_READS: usize = 128;
@@ -158,6 +161,17 @@ impl Batch {
         self.lanes.fill_with(Lane::default);
     }
 
+    /// Answers a batch that consists of one read, if that is short and has nothing to wait for. The command must
+    /// not walk a collection, because the node sends no heartbeats meanwhile.
+    pub(crate) fn try_read(&mut self, cluster: &Cluster, group: usize) -> Option<Bytes> {
+        let lane = &mut self.lanes[group];
+        let query = lane.reads.first().filter(|query| query.len() <= MAX_DIRECT_QUERY_BYTES)?;
+        let reply = cluster.replicas[group].try_query(lane.consistency(self.epoch), query)?;
+        lane.reads.clear();
+        lane.note_read(self.epoch);
+        Some(reply)
+    }
+
     /// Submits a batch that consists of one request, without allocating.
     pub(crate) async fn submit_single(
         &mut self,
@@ -218,8 +232,7 @@ impl Batch {
             self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| lane.needs_reads())
         {
             let (count, reads) = (lane.reads.len(), std::mem::take(&mut lane.reads));
-            let answers =
-                replica.query_all(lane.consistency(self.epoch), reads, MAX_READ_REPLY_BYTES);
+            let answers = replica.query_all(lane.consistency(self.epoch), reads, MAX_READ_REPLY_BYTES);
             submitted.push((lane, count, answers));
         }
         for (lane, count, answers) in submitted {

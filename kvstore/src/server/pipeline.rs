@@ -493,7 +493,11 @@ impl Pipeline {
             [] => return true,
             _ if self.answered > 0 => {}
             [Pending::Batched(call, group)] => {
-                let result = self.batch.submit_single(env.coordinator, group).await;
+                let is_fast = call.spec.flags.has(Flags::FAST);
+                let result = match is_fast.then(|| self.batch.try_read(env.cluster, group)) {
+                    Some(Some(reply)) => Ok(reply),
+                    _ => self.batch.submit_single(env.coordinator, group).await,
+                };
                 if self.is_write_batch && result.as_ref().err().is_none_or(Failure::may_have_executed) {
                     self.local.retry.record_write();
                 }

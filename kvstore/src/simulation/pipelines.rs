@@ -38,7 +38,7 @@ async fn distant_cluster() -> (Cluster, u64) {
 }
 
 fn connect(cluster: &Cluster, node: u64) -> End {
-    cluster.world.connect(node, Port::Resp).unwrap()
+    cluster.world.network.connect(node, Port::Resp).unwrap()
 }
 
 /// Checks the replies to a pipeline, and returns how many whole round trips it took.

@@ -1,5 +1,4 @@
-//! Budgets for the command path: allocations per command, peak memory for large replies, and system calls per
-//! write.
+//! Budgets for the command path: allocations per command, and peak memory for large replies.
 //!
 //! Allocations are counted from the client's socket through three nodes and back, all on one thread. A lone
 //! command pays for every task that it wakes, while batched commands share that cost.
@@ -183,41 +182,4 @@ async fn ask(stream: &mut TcpStream, commands: &[u8], reply_bytes: usize) {
     stream.write_all(commands).await.unwrap();
     let copied = tokio::io::copy(&mut stream.take(reply_bytes as u64), &mut tokio::io::sink()).await;
     assert_eq!(copied.unwrap(), reply_bytes as u64);
-}
-
-/// Counts only the calls that move data: the number of sleeps and wake-ups depends on the machine.
-#[cfg(feature = "wal")]
-#[test]
-fn a_write_costs_few_system_calls() {
-    use std::{
-        io::{BufRead, BufReader},
-        process::{Command, Stdio},
-    };
-
-    const WRITES: usize = 500;
-    if !kvstore_testkit::has_tool("strace") {
-        return;
-    }
-    let cluster = kvstore_testkit::Cluster::start(1, &["--storage", "wal"]);
-    let (mut client, notes) = (cluster.connect(1), cluster.directory.path().join("calls"));
-    let mut strace = Command::new("strace");
-    strace.args(["-f", "-p", &cluster.pid(1).to_string(), "-o"]).arg(&notes);
-    let mut strace = strace.stderr(Stdio::piped()).spawn().unwrap();
-    let mut stderr = BufReader::new(strace.stderr.take().unwrap()).lines();
-    if !stderr.any(|line| line.unwrap().contains("attached")) {
-        return kvstore_testkit::skip(format_args!(
-            "strace is not permitted to attach: {}",
-            strace.wait().unwrap()
-        ));
-    }
-    (0..WRITES).for_each(|value| redis::cmd("SET").arg("key").arg(value).exec(&mut client).unwrap());
-    kvstore_testkit::signal(strace.id(), "-TERM");
-    strace.wait().unwrap();
-    let notes = std::fs::read_to_string(notes).unwrap();
-    // One `pwrite64` is the log frame, and the other is the commit marker.
-    for (call, each) in [("recvfrom", 1), ("pwrite64", 2), ("fdatasync", 1), ("sendto", 1)] {
-        let calls = notes.matches(&format!(" {call}(")).count();
-        println!("{calls} calls of {call} for {WRITES} writes");
-        assert_eq!((calls + WRITES / 2) / WRITES, each, "{calls} calls of {call} for {WRITES} writes");
-    }
 }

@@ -2,3 +2,4 @@
 
 mod decoding;
 mod hot_path;
+mod system_calls;

@@ -9,6 +9,8 @@ use std::{
     vec::Vec,
 };
 
+use bytes::Bytes;
+
 use super::{
     any_machine::AnyMachine,
     applying::Applying,
@@ -243,6 +245,11 @@ impl<C> Host<C> {
                 self.parts.snapshots.want(cx, token);
             }
         }
+    }
+
+    /// Answers a read between two cycles, if it has nothing to wait for.
+    pub(crate) fn try_read(&mut self, read: Read, query: &Bytes, clock: impl Fn() -> Time) -> Option<Bytes> {
+        self.parts.reads.answer_directly(&self.base, read, query, clock)
     }
 
     /// Fires the timers that are due, and executes the replica's outputs.

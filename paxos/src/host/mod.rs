@@ -14,6 +14,7 @@
 //!    messages. If it reports that work is left, another cycle must follow even without input.
 //!
 //! [`Event::Tick`] is due at [`Host::deadline`]. After an [`End`], only [`Host::stop`] may be called.
+//! [`Host::try_read`] may be called between any two of these calls, and needs no cycle.
 //!
 //! # State ownership
 //!

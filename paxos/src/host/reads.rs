@@ -7,14 +7,15 @@
 //!   the other.
 //! - *Inline*: in the cycle, in all other cases.
 //!
-//! A read stays in [`Waiting`](super::waiting::Waiting) until it is answered.
+//! A read stays in [`Waiting`](super::waiting::Waiting) until it is answered. The exception is a *direct* read,
+//! which has nothing to wait for and runs between two cycles.
 
-use std::{collections::BTreeSet, iter, mem, sync::Arc, vec, vec::Vec};
+use std::{collections::BTreeSet, iter, mem, slice, sync::Arc, vec, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
-    context::{Budget, Context, MAX_READ_TIME},
+    context::{Base, Budget, Context, MAX_READ_TIME},
     freshness::Freshness,
     io::{Answer, Caller, Io},
     job::{Done, Job, JobKind, SerialReads},
@@ -22,12 +23,13 @@ use super::{
     offload::Offload,
     query::{Dispatched, Executed, Failure, Query, Read},
     read_queue::{ParallelRead, ReadQueue, SharedReader},
+    unwind::caught,
     waiting::{OpenRead, Waiter},
 };
 use crate::{
     core::{Input, Rejection, Token},
     planted,
-    types::Time,
+    types::{Slot, Time},
 };
 
 /// The maximum number of reads in one serial batch.
@@ -46,6 +48,9 @@ pub(super) struct Reads {
     dispatched: BTreeSet<Token>,
     /// The running reads whose deadline has passed.
     overdue: BTreeSet<Token>,
+    /// Direct reads may start until this time, which each inline read renews. They therefore cannot postpone the
+    /// next cycle for long, and the replica does not quiesce while they continue.
+    direct_until: Time,
     /// An empty buffer, reused so that a single inline query allocates nothing.
     spare_answers: Vec<Bytes>,
 }
@@ -60,6 +65,7 @@ impl Reads {
             serial: BTreeSet::new(),
             dispatched: BTreeSet::new(),
             overdue: BTreeSet::new(),
+            direct_until: Time::default(),
             spare_answers: Vec::new(),
         }
     }
@@ -93,6 +99,42 @@ impl Reads {
             }
             Read::Stale { at_least } => cx.waiting.note_read_slot(token, at_least, None),
         }
+    }
+
+    /// Runs a direct read. `None` if the read must be [opened](Self::open) instead, which also reports errors.
+    pub(super) fn answer_directly<C>(
+        &mut self,
+        base: &Base<C>,
+        read: Read,
+        query: &Bytes,
+        clock: impl Fn() -> Time,
+    ) -> Option<Bytes> {
+        let (began, queries) = (clock(), slice::from_ref(query));
+        let (slot, lease_ends) = match read {
+            Read::Bounded { max_staleness } if self.freshness.admits(began, max_staleness) => {
+                (Slot::ZERO, None)
+            }
+            Read::Linearizable | Read::Bounded { .. } => return None,
+            Read::Lease => (base.replica.commit_index(), Some(base.replica.lease()?.1)),
+            Read::Stale { at_least } => (at_least, None),
+        };
+        let is_inline = began < self.direct_until
+            && slot <= base.machine.applied()
+            && !base.machine.steps.is_paused
+            && !self.offload.is_on(began)
+            && base.machine.reader_for(queries).is_none()
+            && !base.machine.declares_slow_query(queries);
+        let machine = base.machine.get().filter(|_| is_inline)?;
+        let answer = caught("query panicked", || machine.try_query(query.clone()));
+        let now = clock();
+        self.offload.note(now.since(began), now);
+        let answer = answer.ok()?.ok().filter(|_| lease_ends.is_none_or(|end| now < end))?;
+        match read {
+            Read::Lease => base.group.metrics.lease_reads.increment(),
+            Read::Bounded { .. } => base.group.metrics.bounded_reads.increment(),
+            Read::Linearizable | Read::Stale { .. } => {}
+        }
+        Some(answer)
     }
 
     /// Answers or dispatches the reads whose slot is applied.
@@ -132,7 +174,7 @@ impl Reads {
                 let result = query.run(machine, &mut answers);
                 let now = complete(cx, token, result.map(|()| &mut answers));
                 self.offload.note(now.since(budget.clock), now);
-                budget.clock = now;
+                (budget.clock, self.direct_until) = (now, now.plus(MAX_READ_TIME));
             } else {
                 cx.waiting.dequeue_read(token);
                 self.serial.insert(token);

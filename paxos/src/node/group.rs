@@ -1,6 +1,14 @@
 //! The group handle: the API for commands, reads and administration.
 
-use std::{boxed::Box, fmt, slice, string::String, sync::Arc, time::Duration, vec, vec::Vec};
+use std::{
+    boxed::Box,
+    fmt, slice,
+    string::String,
+    sync::{Arc, Weak},
+    time::Duration,
+    vec,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 use tokio::{
@@ -15,6 +23,7 @@ use super::{
     },
     shared::Shared,
     trace::Trace,
+    worker::Registration,
 };
 use crate::{
     core::Handover,
@@ -36,7 +45,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// After the group or its node has stopped, requests fail with the reason.
 #[derive(Clone)]
-pub struct Group(pub(super) Arc<Shared>);
+pub struct Group(
+    pub(super) Arc<Shared>,
+    /// Owned by the worker, so that dropping the runtime drops the driver and answers all waiting callers.
+    pub(super) Weak<Registration>,
+);
 
 impl Group {
     /// The id of the group.
@@ -159,6 +172,19 @@ impl Group {
     ) -> impl Future<Output = Result<Bytes, ReadError>> + Send + use<> {
         let (reply, answer) = oneshot::channel();
         self.ask(read, Query::One(query), ReadReply::One(reply), answer)
+    }
+
+    /// Runs a short query on the calling thread if it has nothing to wait for, which is several times cheaper
+    /// than [`query`](Self::query). If this returns `None`, call `query`.
+    ///
+    /// A [`Read::Linearizable`] always has to wait. Other reads are answered only within a few milliseconds of a
+    /// call of `query`, so that they cannot starve the group. The group waits while the query runs, and is not
+    /// protected against an undeclared [slow query](crate::docs::service#slow-commands-and-queries).
+    pub fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
+        if read == Read::Linearizable {
+            return None;
+        }
+        self.1.upgrade()?.try_query(read, query)
     }
 
     /// Runs a batch of queries against the same state, for little more than the cost of one.

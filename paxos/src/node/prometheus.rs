@@ -13,7 +13,7 @@ impl Node {
     /// The metrics of the node, its groups and its transport, in the Prometheus text format.
     pub fn prometheus(&self) -> String {
         let registrations: Vec<_> =
-            lock(&self.groups).values().filter_map(|served| served.registration.upgrade()).collect();
+            lock(&self.groups).values().filter_map(|served| served.handle.1.upgrade()).collect();
         registrations.iter().for_each(|registration| registration.refresh());
         let groups = self.groups().iter().map(|group| (group.id(), group.metrics().clone())).collect();
         let mut to = Exposition::default();

@@ -6,7 +6,7 @@ use std::{
     convert::Infallible,
     fmt, format,
     string::String,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
     vec::Vec,
 };
 
@@ -23,7 +23,7 @@ use super::{
     group::Group,
     liveness::{PeerEvent, PeerHealth},
     router::Router,
-    worker::{Registration, Workers},
+    worker::Workers,
 };
 use crate::{
     host::{
@@ -63,8 +63,6 @@ pub struct Node {
 /// A group that was added.
 pub(super) struct Served {
     pub(super) handle: Group,
-    /// Owned by the worker, so that dropping the runtime drops the driver and answers all waiting callers.
-    pub(super) registration: Weak<Registration>,
     /// Closes when the group and its background jobs have ended.
     pub(super) ended: oneshot::Receiver<Infallible>,
 }

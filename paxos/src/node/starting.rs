@@ -593,10 +593,10 @@ impl Node {
         });
         let (has_ended, ended) = oneshot::channel();
         let driver = Driver::new(self.environment.clone(), group.clone(), host, has_ended);
-        let registration = worker.register(group.clone(), driver);
+        let handle = Group(group.clone(), worker.register(group.clone(), driver));
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");
-        lock(&self.groups).insert(id, Served { handle: Group(group.clone()), registration, ended });
-        Group(group)
+        lock(&self.groups).insert(id, Served { handle: handle.clone(), ended });
+        handle
     }
 }

@@ -17,6 +17,7 @@ use std::{
     vec::Vec,
 };
 
+use bytes::Bytes;
 use tokio::{
     runtime::{self, RuntimeFlavor},
     sync::mpsc,
@@ -36,7 +37,7 @@ use super::{
 };
 use crate::{
     host::{
-        self, Budget, End,
+        self, Budget, End, Read,
         unwind::{caught, lock},
     },
     types::{GroupId, Time},
@@ -63,6 +64,11 @@ impl Registration {
         {
             driver.refresh(self.shared.clock.now());
         }
+    }
+
+    /// Answers a read on this thread, unless the worker is running the group right now.
+    pub(super) fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
+        self.driver.try_lock().ok()?.as_mut()?.try_query(read, query)
     }
 }
 
@@ -95,6 +101,7 @@ impl WorkerHandle {
             iteration: Iteration::new(environment.clock.now()),
             environment,
             is_closing: false,
+            has_one_thread: has_one_thread(),
             _alive: alive,
         };
         if let Some(watchdog) = watchdog {
@@ -126,14 +133,13 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn start(environment: &Arc<Environment>) -> Self {
-        let has_one_thread = runtime::Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         let (alive, ended) = mpsc::channel(1);
         let watchdog = environment.config.storage_thread.then(|| Watchdog::start(environment.clone()));
         let watchdog = watchdog.transpose().unwrap_or_else(|error| {
             tracing::error!(%error, "cannot start the watchdog thread; slow commands may cause elections");
             None
         });
-        let shared = has_one_thread
+        let shared = has_one_thread()
             .then(|| WorkerHandle::spawn(environment.clone(), alive.clone(), watchdog.as_ref()));
         Self { shared, alive: Some(alive), ended, watchdog }
     }
@@ -169,6 +175,7 @@ struct Worker {
     iteration: Iteration,
     /// No more groups will be added.
     is_closing: bool,
+    has_one_thread: bool,
     _alive: mpsc::Sender<Infallible>,
 }
 
@@ -179,6 +186,7 @@ impl Worker {
         let mut armed = Time::default();
         while !self.is_closing || !self.groups.is_empty() {
             let mut first_mail = None;
+            let was_idle = self.busy.is_empty() && !self.has_input();
             if self.busy.is_empty() {
                 tokio::select! {
                     biased;
@@ -191,8 +199,13 @@ impl Worker {
                     () = timer.as_mut() => {}
                 }
             }
-            // Let other tasks deliver their input first, so that this iteration includes it.
-            yield_now().await;
+            // Let other tasks deliver their input first, so that this iteration includes it. That costs a system
+            // call. On one thread, the tasks that were ready have run before a worker that was woken, so if they
+            // have brought only one input, there is little to collect.
+            let is_alone = self.has_one_thread && was_idle && !self.has_input() && !timer.is_elapsed();
+            if !is_alone {
+                yield_now().await;
+            }
             self.iteration.activity.toggle();
             self.run_iteration(first_mail);
             self.iteration.activity.toggle();
@@ -203,6 +216,10 @@ impl Worker {
                 sleep(PAUSE_AFTER_STALL).await;
             }
         }
+    }
+
+    fn has_input(&self) -> bool {
+        !self.mail.is_empty() || !self.requests.is_empty()
     }
 
     /// Resets the timer unless it already fires early enough. This way, a deadline that moves with every
@@ -413,6 +430,10 @@ impl Drop for Worker {
             group.refuse_stopped(request);
         }
     }
+}
+
+fn has_one_thread() -> bool {
+    runtime::Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
 /// Takes the next item without waiting. The channel is usually empty, and checking that is cheaper than a

@@ -112,7 +112,7 @@ async fn an_impossible_transfer_reports_the_reason() {
 }
 
 mod leases {
-    use paxos::{Read, core::Lease};
+    use paxos::{Read, Slot, core::Lease};
 
     use super::*;
 
@@ -139,6 +139,38 @@ mod leases {
         tokio::time::sleep(Duration::from_millis(400)).await;
         let late = group.query(Read::Lease, text(""));
         assert!(late.await.is_err(), "no quorum confirms the leadership");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn direct_reads_end_with_the_lease_however_often_the_group_is_queried() {
+        let cluster = leased_cluster().await;
+        let (group, follower) =
+            (cluster.group(cluster.leader().await), cluster.group(cluster.follower().await));
+        group.propose(text("a")).await.unwrap();
+        follower.query(Read::Lease, text("")).await.unwrap();
+        assert_eq!(follower.try_query(Read::Lease, &text("")), None);
+        cluster.network.cut_off(group.node().0);
+        for millis in 0..450 {
+            group.query(Read::Stale { at_least: Slot::ZERO }, text("")).await.unwrap();
+            let answer = group.try_query(Read::Lease, &text(""));
+            assert!(if answer == Some(text("a")) { millis < 400 } else { millis > 200 }, "{millis} ms");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_direct_read_needs_its_slot_and_a_recent_query() {
+        let cluster = leased_cluster().await;
+        let group = cluster.group(cluster.leader().await);
+        group.propose(text("a")).await.unwrap();
+        let applied = group.read_barrier().await.unwrap();
+        let read = |at_least| group.try_query(Read::Stale { at_least }, &text(""));
+        assert_eq!(read(applied), None);
+        group.query(Read::Lease, text("")).await.unwrap();
+        assert_eq!((read(applied), read(applied.next())), (Some(text("a")), None));
+        assert_eq!(group.try_query(Read::Linearizable, &text("")), None);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert_eq!(read(applied), None);
     }
 
     #[tokio::test(start_paused = true)]

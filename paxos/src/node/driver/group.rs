@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::effects::{Executor, Iteration};
 use crate::{
     core::PersistId,
-    host::{self, Budget, End, Host, Request, unwind::lock},
+    host::{self, Budget, End, Host, Read, Request, unwind::lock},
     node::{
         admission::Weight,
         environment::Environment,
@@ -83,6 +83,10 @@ impl Driver {
                 self.host.request(now, io, caller, Request::Read { read, query, deadline });
             }
         }
+    }
+
+    pub(in crate::node) fn try_query(&mut self, read: Read, query: &Bytes) -> Option<Bytes> {
+        self.host.try_read(read, query, || self.executor.shared.clock.now())
     }
 
     /// Reports the writes that have become durable. The storage thread wakes the group only for a write that
