@@ -139,6 +139,8 @@ pub mod record;
 #[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 mod recovery;
+#[cfg(feature = "runtime")]
+mod relay;
 #[cfg(feature = "std")]
 pub mod replay;
 #[cfg(feature = "runtime")]

@@ -84,6 +84,16 @@ pub struct PeerHealth {
     pub round_trip: Option<Duration>,
 }
 
+/// The directions in which the direct link to a peer works.
+#[cfg(feature = "runtime")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Link {
+    TwoWay,
+    /// The peer's heartbeats arrive, but show that it does not receive this node's.
+    Inbound,
+    Silent,
+}
+
 impl From<Change> for Input {
     fn from(change: Change) -> Self {
         match change {
@@ -316,6 +326,23 @@ impl Peers {
             let change = if peer.alive? { Change::Alive } else { Change::Silent };
             Some(change(*node))
         })
+    }
+
+    /// The link to each peer whose liveness is known.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn links(&self) -> BTreeMap<NodeId, Link> {
+        // Unlike the age of an echo, its hold time does not depend on the link's delay.
+        let is_recent = |echo: Echo| {
+            echo.incarnation == self.incarnation && echo.held_micros < whole_micros(self.max_silence)
+        };
+        let link = |peer: &Peer| {
+            Some(match (peer.alive?, peer.last.and_then(|(beat, _)| beat.echo)) {
+                (true, Some(echo)) if is_recent(echo) => Link::TwoWay,
+                (true, _) => Link::Inbound,
+                (false, _) => Link::Silent,
+            })
+        };
+        self.watched.iter().filter_map(|(node, peer)| Some((*node, link(peer)?))).collect()
     }
 
     /// The health of each monitored peer.

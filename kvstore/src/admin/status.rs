@@ -81,6 +81,7 @@ pub(crate) async fn report_without_data_size(
         ));
     }
     alarms.extend(identity_warnings(cluster));
+    alarms.extend(cluster.peers.link_alarms());
     alarms.extend(cluster.directory.tls().alarms());
     alarms.extend(cluster.clock.alarm());
     alarms.extend(services.auth.warning());

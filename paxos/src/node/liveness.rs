@@ -19,12 +19,14 @@ use super::{
     clock::Clock,
     config::Config,
     event::Event,
+    relaying::SharedRelays,
     shared::{Routes, Shared},
 };
 use crate::{
     host::{self, unwind::lock},
     identity::{Contacts, Sighting, Stranger},
     peers::{self, Announcement, Beat, Change, Peers},
+    relay::{self, Arrival},
     transport::Transport,
     types::{Identity, Incarnation, NodeId, StorageId},
     wire::{Frame, Outgoing, Prefix, WireError},
@@ -60,6 +62,9 @@ pub struct PeerHealth {
     pub connected: bool,
     /// Whether the peer's heartbeats are arriving. `None` while it is too early to know.
     pub alive: Option<bool>,
+    /// The node that relays the groups' messages to the peer, because the direct link is broken. All other
+    /// fields describe the direct link, so the peer may not count as [`alive`](Self::alive).
+    pub relay: Option<NodeId>,
     /// The incarnation in the peer's latest heartbeat.
     pub incarnation: Option<Incarnation>,
     /// The time since the peer's latest heartbeat arrived.
@@ -89,6 +94,7 @@ pub(super) struct Liveness {
     /// order.
     peers: Mutex<Peers>,
     contacts: Mutex<Contacts>,
+    relays: Arc<SharedRelays>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
     /// The service's metadata, sent with every beat (node-level heartbeat).
@@ -103,6 +109,7 @@ impl Liveness {
         wall_clock: WallClock,
         incarnation: Incarnation,
         routes: Arc<Routes>,
+        relays: Arc<SharedRelays>,
     ) -> Self {
         let (interval, silence) = (config.replica.heartbeat_interval, config.replica.election_timeout);
         Self {
@@ -111,6 +118,7 @@ impl Liveness {
             routes,
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
+            relays,
             addresses: Mutex::default(),
             connected: Mutex::default(),
             metadata: Mutex::default(),
@@ -164,6 +172,31 @@ impl Liveness {
         Ok(heard.echo)
     }
 
+    /// Handles a frame that is on its way through a relay.
+    pub(super) fn relayed(&self, frame: Frame<'_>) -> Result<Arrival, WireError> {
+        self.relays.receive(frame, self.clock.now())
+    }
+
+    /// Updates the relays and notifies the groups. Returns the probes to send.
+    fn update_relays(&self, node: NodeId, peers: &Peers) -> Vec<(NodeId, Outgoing)> {
+        let (probes, changes) = self.relays.tick(peers.links(), self.clock.now());
+        for change in changes {
+            match change {
+                relay::Change::Relayed { peer, relay } => {
+                    tracing::warn!(%node, %peer, %relay, "the link to a peer is broken; using a relay");
+                    self.routes.notify_all(|| Event::Host(host::Event::Connected(peer)));
+                }
+                relay::Change::Direct(peer) => {
+                    tracing::info!(%node, %peer, "no longer using a relay to a peer");
+                    if !lock(&self.connected).contains(&peer) {
+                        self.routes.notify_all(|| Event::Host(host::Event::Disconnected(peer)));
+                    }
+                }
+            }
+        }
+        probes
+    }
+
     pub(super) fn connected(&self, peer: NodeId) {
         let _in_order = lock(&self.peers);
         lock(&self.connected).insert(peer);
@@ -175,7 +208,9 @@ impl Liveness {
         let mut in_order = lock(&self.peers);
         in_order.disconnected(peer);
         lock(&self.connected).remove(&peer);
-        self.routes.notify_all(|| Event::Host(host::Event::Disconnected(peer)));
+        if !self.relays.routes().contains_key(&peer) {
+            self.routes.notify_all(|| Event::Host(host::Event::Disconnected(peer)));
+        }
         let _ = self.events.send(PeerEvent::Disconnected(peer));
     }
 
@@ -191,6 +226,9 @@ impl Liveness {
         }
         for change in peers.known() {
             group.notify(Event::Host(host::Event::Peer(change)));
+        }
+        for peer in self.relays.routes().into_keys() {
+            group.notify(Event::Host(host::Event::Connected(peer)));
         }
     }
 
@@ -257,6 +295,7 @@ impl Liveness {
             let peers = lock(&self.peers);
             (peers.health(now), peers.announcements(now), peers.wall_clocks(now))
         };
+        let relays = self.relays.routes();
         let (addresses, connected) = (lock(&self.addresses), lock(&self.connected));
         let of_peer = |(node, health): (NodeId, peers::PeerHealth)| {
             let announcement = announcements.remove(&node);
@@ -265,6 +304,7 @@ impl Liveness {
                 address: addresses.get(&node).cloned().unwrap_or_default(),
                 connected: connected.contains(&node),
                 alive: health.alive,
+                relay: relays.get(&node).copied(),
                 incarnation: health.incarnation,
                 heard_before: health.heard_before,
                 round_trip: health.round_trip,
@@ -279,7 +319,7 @@ impl Liveness {
     }
 }
 
-/// Sends this node's beats and detects silent peers. Runs until aborted.
+/// Sends this node's beats, detects silent peers and finds relays to them. Runs until aborted.
 pub(super) async fn monitor(
     liveness: Arc<Liveness>,
     transport: Arc<dyn Transport>,
@@ -294,7 +334,9 @@ pub(super) async fn monitor(
             let mut peers = lock(&liveness.peers);
             let (beats, changes) = peers.tick(liveness.clock.now());
             liveness.notify(changes);
-            liveness.encode(identity, &peers, beats)
+            let mut frames = liveness.encode(identity, &peers, beats);
+            frames.extend(liveness.update_relays(identity.node, &peers));
+            frames
         };
         for (peer, frame) in frames {
             // An unreachable peer misses the beat and notices the silence itself.

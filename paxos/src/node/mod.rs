@@ -48,6 +48,7 @@ mod liveness;
 mod load;
 mod outbox;
 mod prometheus;
+mod relaying;
 mod removing;
 mod request;
 mod router;

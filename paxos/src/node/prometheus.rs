@@ -38,6 +38,9 @@ impl Node {
         family(to, "paxos_peer_alive", Gauge, "1 if heartbeats from the peer are arriving", alive);
         let connected = health.iter().map(|peer| (peer.node, u8::from(peer.connected)));
         family(to, "paxos_peer_connected", Gauge, "1 if the transport can send to the peer", connected);
+        let relayed = health.iter().map(|peer| (peer.node, u8::from(peer.relay.is_some())));
+        let help = "1 if the link to the peer is broken and another node relays its messages";
+        family(to, "paxos_peer_relayed", Gauge, help, relayed);
         let round_trips = health.iter().filter_map(|peer| Some((peer.node, peer.round_trip?.as_secs_f64())));
         let help = "Smoothed round-trip time to the peer";
         family(to, "paxos_peer_rtt_seconds", Gauge, help, round_trips);

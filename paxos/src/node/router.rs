@@ -23,6 +23,7 @@ use super::{
 use crate::{
     host,
     metrics::NodeMetrics,
+    relay::Arrival,
     transport::{Deliver, InboxClosed, Incoming, Transport},
     types::{Identity, NodeId},
     wire::{Frame, Frames, Outgoing, Prefix, WireError},
@@ -100,10 +101,32 @@ impl Router {
         None
     }
 
+    /// Forwards a relayed frame, or returns the frame in it if this node is its target.
+    fn unwrap_relayed(&self, frame: Frame<'_>) -> Option<Frames> {
+        let Prefix { cluster, from, storage, .. } = frame.prefix();
+        if cluster != self.identity.cluster || !self.liveness.is_peer((from, storage)) {
+            self.metrics.stranger_frames.increment();
+            return None;
+        }
+        match self.well_formed(self.liveness.relayed(frame))? {
+            Arrival::Deliver(enclosed) => return Some(enclosed),
+            // A refused frame is lost, and its origin retransmits.
+            Arrival::Forward(to, frame) => _ = self.transport.upgrade()?.send(to, &frame),
+            Arrival::Ignore => {}
+        }
+        None
+    }
+
     /// Dispatches frames that arrived together as one batch.
     async fn frames(&self, frames: Frames) {
         let mut events = Vec::with_capacity(frames.iter().count());
-        for frame in frames.iter() {
+        for mut frame in frames.iter() {
+            let enclosed;
+            if frame.is_relayed() {
+                enclosed = self.unwrap_relayed(frame);
+                let Some(inner) = enclosed.iter().flat_map(Frames::iter).next() else { continue };
+                frame = inner;
+            }
             let Some((group, Prefix { from, storage, .. })) = self.route(frame) else { continue };
             let Some(message) = self.well_formed(frame.message()) else { continue };
             let reserved = if let Some(reserved) = group.inbox.take_now(frame.len()) {

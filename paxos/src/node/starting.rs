@@ -36,6 +36,7 @@ use super::{
     inbox::InboxCapacity,
     liveness::{self, Liveness},
     load::Range,
+    relaying::Relaying,
     request::Caller,
     router::Router,
     running::{Node, Served},
@@ -112,7 +113,8 @@ impl Node {
         }
         let metrics = Arc::new(NodeMetrics::default());
         let halt = Halt { reason: watch::Sender::new(None), metrics: metrics.clone() };
-        let transport: Arc<dyn Transport> = Arc::new(transport);
+        let relaying = Arc::new(Relaying::new(transport));
+        let transport: Arc<dyn Transport> = relaying.clone();
         let sender = Arc::downgrade(&transport);
         let (storage, recovered) =
             storage::start(&config, storage, sender, metrics.clone(), halt.clone()).await?;
@@ -122,8 +124,15 @@ impl Node {
         }
         let clock = Clock { origin: Instant::now() };
         let routes = Arc::new(Routes::default());
-        let liveness =
-            Arc::new(Liveness::new(&config, clock, wall_clock, recovered.incarnation, routes.clone()));
+        let relays = relaying.enable(identity, config.replica.election_timeout);
+        let liveness = Arc::new(Liveness::new(
+            &config,
+            clock,
+            wall_clock,
+            recovered.incarnation,
+            routes.clone(),
+            relays,
+        ));
         let (exchange, skip_messages) = Exchange::new(identity, Arc::downgrade(&transport));
         let router = Arc::new(Router {
             exchange: exchange.clone(),

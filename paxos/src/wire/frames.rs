@@ -174,6 +174,17 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all().map(|super::skip::SkipFrame(group, message)| (group, message))
     }
 
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES) == Some(&super::relay::KIND)
+    }
+
+    /// Decodes a frame for which [`is_relayed`](Self::is_relayed) holds.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn relayed(&self) -> Result<super::relay::Relayed, WireError> {
+        self.from(PREFIX_BYTES).take_all()
+    }
+
     fn beat_frame(&self) -> Result<BeatFrame, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }

@@ -19,6 +19,8 @@ mod frames;
 mod message;
 mod peer_message;
 #[cfg(feature = "runtime")]
+pub(crate) mod relay;
+#[cfg(feature = "runtime")]
 pub(crate) mod skip;
 #[cfg(test)]
 mod tests;

@@ -25,6 +25,7 @@ mod persistent;
 mod poison;
 mod proposals;
 mod queries;
+mod relays;
 mod router;
 mod running;
 #[cfg(unix)]

@@ -96,6 +96,8 @@ pub(super) struct Plan {
     pub(super) max_unapplied_bytes: usize,
     pub(super) small_snapshot_bytes: u64,
     pub(super) are_digests_stable: bool,
+    /// Whether nodes relay frames around broken links. Without that, partial partitions are harsher.
+    pub(super) relays: bool,
 }
 
 impl Plan {
@@ -178,6 +180,7 @@ impl Plan {
             max_unapplied_bytes: random.pick(&[0, 500, 64 << 20]),
             small_snapshot_bytes: random.pick(&[0, 64 << 20]),
             are_digests_stable: random.chance(700),
+            relays: random.chance(400),
         };
         // Drawn last, so that the run is identical with and without this fault until it is injected at the
         // end.

@@ -22,6 +22,8 @@ pub(crate) struct Network(Arc<Mutex<NetworkState>>);
 struct NetworkState {
     inboxes: BTreeMap<NodeId, tokio::sync::mpsc::UnboundedSender<Incoming>>,
     cut: BTreeSet<NodeId>,
+    /// Frames from the first node to the second are lost.
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The nodes whose transport panics on send.
     broken: BTreeSet<NodeId>,
     /// For these pairs, the first node reaches the second only at this address.
@@ -50,6 +52,15 @@ impl Network {
 
     pub(crate) fn reconnect(&self, node: u64) {
         lock(&self.0).cut.remove(&NodeId(node));
+    }
+
+    /// Silently loses all frames from one node to another.
+    pub(crate) fn cut_link(&self, from: u64, to: u64) {
+        lock(&self.0).cut_links.insert((NodeId(from), NodeId(to)));
+    }
+
+    pub(crate) fn restore_links(&self) {
+        lock(&self.0).cut_links.clear();
     }
 
     /// Makes the node's transport panic on every later send.
@@ -107,7 +118,8 @@ impl Port {
         network.messages += u64::from(message.to_frames().iter().all(|frame| !frame.is_beat()));
         let from = lock(&self.node).ok_or(SendError::Closed)?;
         assert!(!network.broken.contains(&from), "injected transport panic");
-        if network.cut.contains(&from) || network.cut.contains(&to) {
+        if network.cut.contains(&from) || network.cut.contains(&to) || network.cut_links.contains(&(from, to))
+        {
             return Ok(());
         }
         if !self.finds(&network, from, to) {

@@ -280,12 +280,11 @@ impl<'w> Cluster<'w> {
                 frames.push(frame);
                 return Ok(());
             }
-            return self.nodes[to].receive(&mut self.world, &self.groups, frame, sent_under);
+            self.nodes[to].receive(&mut self.world, &self.groups, frame, sent_under)?;
+            return self.transmit_all(to);
         };
         let stepped = self.nodes[node].step(&mut self.world, &mut self.groups);
-        for sent in self.nodes[node].process.as_mut().map(Process::take_sent).unwrap_or_default() {
-            self.transmit(node, sent)?;
-        }
+        self.transmit_all(node)?;
         if stepped? == Then::Connect {
             self.connect(node);
         }
@@ -303,14 +302,19 @@ impl<'w> Cluster<'w> {
         self.nodes[node].process.as_ref().is_some_and(|process| process.knows(&self.nodes[other].hardware))
     }
 
-    fn transmit(&mut self, from: usize, Sent { to: receiver, group, frame }: Sent) -> Check {
+    fn transmit_all(&mut self, from: usize) -> Check {
+        let sent = self.nodes[from].process.as_mut().map(Process::take_sent).unwrap_or_default();
+        sent.into_iter().try_for_each(|sent| self.transmit(from, sent))
+    }
+
+    fn transmit(&mut self, from: usize, Sent { to: receiver, hop, group, frame }: Sent) -> Check {
         let sender = self.nodes[from].id();
         ensure!(
             self.node(receiver).is_some(),
             "contract",
             "{sender} sends to {receiver}, which does not exist"
         );
-        let to = index_of(receiver);
+        let to = index_of(hop);
         let is_known = self.knows(from, to);
         let is_down = !self.nodes[to].is_running();
         let sent_under = group.map(|group| self.groups[group].oracle.highest_ballot());

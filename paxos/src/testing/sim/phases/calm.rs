@@ -135,7 +135,7 @@ pub(super) fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Vio
     })
 }
 
-fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
+pub(super) fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
     let mut tokens: Vec<(Token, bool)> = Vec::new();
     for node in sim.cluster.members(group) {
         let command = admissible_command(&mut sim.cluster)?;

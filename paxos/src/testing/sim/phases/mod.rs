@@ -2,6 +2,7 @@
 
 mod alteration;
 mod calm;
+mod cut_link;
 mod divergence;
 mod placement;
 mod poison;
@@ -69,6 +70,7 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
         storm(sim)?;
         calm::calm(sim)?;
     }
+    cut_link::serve_through_relay(sim)?;
     finale(sim)?;
     calm::converge(sim)?;
     // After a skip, nodes that restart would have to exchange the decision again.

@@ -10,6 +10,7 @@ use crate::{
     core::Config,
     identity::Contacts,
     peers::{Beat, Peers},
+    relay::Relays,
     testing::sim::{
         cluster::{group::Group, world::World},
         faults::{Fault, MS},
@@ -17,7 +18,7 @@ use crate::{
         oracle::{Check, Violation},
         timers::Timers,
     },
-    types::{Incarnation, NodeId, StorageId, Time},
+    types::{Identity, Incarnation, NodeId, StorageId, Time},
     wire::{Outgoing, WireError},
 };
 
@@ -35,6 +36,8 @@ pub(super) enum Timer {
 /// A frame that a node has passed to its transport.
 pub(crate) struct Sent {
     pub(crate) to: NodeId,
+    /// The first hop: `to`, or a relay.
+    pub(crate) hop: NodeId,
     /// `None` unless the frame holds a protocol message.
     pub(crate) group: Option<usize>,
     pub(crate) frame: Bytes,
@@ -49,12 +52,13 @@ pub(super) struct EventLoop {
     pub(super) outbox: Vec<Sent>,
     /// The failure detector.
     pub(super) peers: Peers,
+    pub(super) relays: Relays,
     pub(super) contacts: Contacts,
     pub(super) book: AddressBook,
 }
 
 impl EventLoop {
-    pub(super) fn new(config: &Config, incarnation: Incarnation, now: Time) -> Self {
+    pub(super) fn new(config: &Config, own: Identity, incarnation: Incarnation, now: Time) -> Self {
         Self {
             timers: Timers::default(),
             is_round_due: false,
@@ -62,6 +66,7 @@ impl EventLoop {
             blocked_until: 0,
             outbox: Vec::new(),
             peers: Peers::new(incarnation, config.heartbeat_interval, config.election_timeout, now),
+            relays: Relays::new(own, config.election_timeout),
             contacts: Contacts::new(config, incarnation),
             book: AddressBook::default(),
         }
@@ -95,8 +100,12 @@ impl EventLoop {
     ) -> Check {
         let frame =
             frame.map_err(|error| Violation::new("wire", format!("cannot encode a frame: {error}")))?;
-        let frame = frame.to_bytes();
-        self.outbox.extend(to.iter().map(|to| Sent { to: *to, group, frame: frame.clone() }));
+        let direct = frame.to_bytes();
+        for &to in to {
+            let relayed = self.relays.wrap(to, &frame).map(|(relay, frame)| (relay, frame.to_bytes()));
+            let (hop, frame) = relayed.unwrap_or_else(|| (to, direct.clone()));
+            self.outbox.push(Sent { to, hop, group, frame });
+        }
         Ok(())
     }
 }
@@ -134,8 +143,9 @@ impl Context<'_, '_> {
     /// Updates the node's address book, and the set of peers that its failure detector monitors.
     pub(super) fn update_book(&mut self, update: impl FnOnce(&mut AddressBook) -> bool) {
         let (own, now) = (self.hardware.id, self.now());
-        let EventLoop { book, peers, .. } = self.event_loop;
+        let EventLoop { book, peers, relays, .. } = self.event_loop;
         if update(book) {
+            relays.set_addresses(book.reached().iter().map(|(node, address)| (*node, address.as_str())));
             peers.watch(book.members().keys().copied().filter(|other| *other != own), now);
         }
     }

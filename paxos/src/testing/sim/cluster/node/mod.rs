@@ -78,6 +78,10 @@ impl Node {
         self.process.as_ref().is_some_and(|process| process.reports_a_stranger(now))
     }
 
+    pub(crate) fn uses_a_relay(&self) -> bool {
+        self.process.as_ref().is_some_and(Process::uses_a_relay)
+    }
+
     pub(crate) fn leads(&self, group: usize) -> bool {
         self.status(group).is_some_and(|status| status.phase == Phase::Leader)
     }
@@ -170,7 +174,13 @@ impl Node {
         let id = self.id();
         let Some(process) = &mut self.process else { return Ok(()) };
         let malformed = |error| Violation::new("wire", format!("{id} cannot decode a peer's frame: {error}"));
-        for frame in Frames::verify(bytes).map_err(malformed)?.iter() {
+        for mut frame in Frames::verify(bytes).map_err(malformed)?.iter() {
+            let enclosed;
+            if frame.is_relayed() {
+                enclosed = process.unwrap_relayed(frame, self.hardware.clock.read(world.now))?;
+                let Some(inner) = enclosed.iter().flat_map(Frames::iter).next() else { continue };
+                frame = inner;
+            }
             let prefix @ Prefix { cluster, from, storage, group } = frame.prefix();
             ensure!(cluster == CLUSTER && from != id, "wire", "{id} receives a frame with {prefix:?}");
             if frame.is_beat() {

@@ -11,6 +11,7 @@ use crate::{
     core::PersistId,
     host::{Budget, End, Event},
     peers::{Beat, Change},
+    relay::{self, Arrival},
     snapshot::SnapshotStore,
     testing::sim::{
         cluster::{
@@ -23,7 +24,7 @@ use crate::{
         timers::NEVER,
     },
     types::{Incarnation, NodeId, StorageId, Time, WriteOp},
-    wire::Outgoing,
+    wire::{Frame, Frames, Outgoing},
 };
 
 /// What an event has left for the cluster to do.
@@ -62,7 +63,12 @@ impl Process {
     pub(super) fn start(outside: &mut Outside<'_, '_>) -> Result<Self, Violation> {
         let Outside { world, groups, hardware } = outside;
         let incarnation = hardware.open(world.workload)?;
-        let mut event_loop = EventLoop::new(&world.plan.config, incarnation, hardware.clock.read(world.now));
+        let mut event_loop = EventLoop::new(
+            &world.plan.config,
+            hardware.identity(),
+            incarnation,
+            hardware.clock.read(world.now),
+        );
         event_loop.timers.push(world.within(MS), Timer::Watch);
         let instances = groups.iter().map(|_| None).collect();
         let mut process =
@@ -80,7 +86,10 @@ impl Process {
         let mut instance = Instance::start(&mut outside.of(group, &mut self.event_loop), incarnation)?;
         let connected = self.connected.keys().map(|peer| Event::Connected(*peer));
         let reached = self.event_loop.contacts.reached().map(|(peer, storage)| Event::Reached(peer, storage));
-        for event in connected.chain(reached).chain(self.event_loop.peers.known().map(Event::Peer)) {
+        let relayed = self.event_loop.relays.routes().keys().map(|peer| Event::Connected(*peer));
+        for event in
+            connected.chain(reached).chain(self.event_loop.peers.known().map(Event::Peer)).chain(relayed)
+        {
             instance.push(Item::Event(event));
         }
         self.instances[group] = Some(instance);
@@ -253,10 +262,55 @@ impl Process {
                 self.event_loop.send(&[to], None, Outgoing::encode_beat(hardware.identity(), &beat))?;
             }
             self.notify_groups(world, changes);
+            if world.plan.relays {
+                self.update_relays(world, hardware)?;
+            }
         }
         let next = hardware.clock.when(self.event_loop.peers.deadline()).max(world.now + MS);
         self.event_loop.timers.push(next + world.random.below(world.plan.tick_lateness), Timer::Watch);
         Ok(if self.is_paused() { Then::Nothing } else { Then::Connect })
+    }
+
+    fn update_relays(&mut self, world: &mut World<'_>, hardware: &Hardware) -> Check {
+        let (links, now) = (self.event_loop.peers.links(), hardware.clock.read(world.now));
+        let (probes, changes) = self.event_loop.relays.tick(links, now);
+        for change in changes {
+            world.trace(|| format!("n{} {change:?}", hardware.id));
+            for group in 0..self.instances.len() {
+                let event = match change {
+                    relay::Change::Relayed { peer, .. } => Event::Connected(peer),
+                    relay::Change::Direct(peer) if self.connected.contains_key(&peer) => continue,
+                    relay::Change::Direct(peer) => Event::Disconnected(peer),
+                };
+                self.push(world, group, Item::Event(event));
+            }
+        }
+        probes.into_iter().try_for_each(|(to, probe)| self.event_loop.send(&[to], None, Ok(probe)))
+    }
+
+    /// Forwards a relayed frame, or returns the frame in it if this node is its target.
+    pub(super) fn unwrap_relayed(
+        &mut self,
+        frame: Frame<'_>,
+        now: Time,
+    ) -> Result<Option<Frames>, Violation> {
+        match self
+            .event_loop
+            .relays
+            .receive(frame, now)
+            .map_err(|error| Violation::new("wire", format!("{error}")))?
+        {
+            Arrival::Deliver(enclosed) => return Ok(Some(enclosed)),
+            Arrival::Forward(to, frame) if !self.is_paused() => {
+                self.event_loop.send(&[to], None, Ok(frame))?
+            }
+            Arrival::Forward(..) | Arrival::Ignore => {}
+        }
+        Ok(None)
+    }
+
+    pub(super) fn uses_a_relay(&self) -> bool {
+        !self.event_loop.relays.routes().is_empty()
     }
 
     /// Replaces the set of connected peers, and notifies the groups of new connections.
