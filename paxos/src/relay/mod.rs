@@ -23,6 +23,10 @@ use crate::{
     },
 };
 
+/// A link gets this many more silence timeouts to recover. A congested or lossy one usually does, and a relay
+/// would only add load and reordering.
+const GRACE_TIMEOUTS: u32 = 2;
+
 /// What the groups must be told about a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
@@ -53,6 +57,8 @@ pub(crate) struct Relays {
     endpoints: BTreeMap<NodeId, Endpoint>,
     /// As of the last tick.
     links: BTreeMap<NodeId, Link>,
+    /// Since when each link has not worked in both directions.
+    broken_since: BTreeMap<NodeId, Time>,
     /// The relay through which each peer's probes arrive, and when the last one did.
     probed: BTreeMap<NodeId, (NodeId, Time)>,
     /// The relay in use for each peer. Changes only in a tick.
@@ -67,6 +73,7 @@ impl Relays {
             max_silence,
             endpoints: BTreeMap::new(),
             links: BTreeMap::new(),
+            broken_since: BTreeMap::new(),
             probed: BTreeMap::new(),
             routes: BTreeMap::new(),
         }
@@ -92,8 +99,12 @@ impl Relays {
             (mem::replace(&mut self.links, links), mem::take(&mut self.routes));
         let links = &self.links;
         self.probed.retain(|_, (relay, at)| works(links, *relay) && now.since(*at) < self.max_silence);
+        self.broken_since.retain(|peer, _| links.contains_key(peer) && !works(links, *peer));
         let (mut probes, mut changes) = (Vec::new(), Vec::new());
         for (&peer, link) in links.iter().filter(|(_, link)| **link != Link::TwoWay) {
+            if now.since(*self.broken_since.entry(peer).or_insert(now)) < self.max_silence * GRACE_TIMEOUTS {
+                continue;
+            }
             probes.extend(self.probes_for(peer));
             let Some(&(relay, _)) = self.probed.get(&peer) else { continue };
             self.routes.insert(peer, relay);

@@ -43,6 +43,7 @@ impl Network {
         let nodes = (1..=4).map(|node| (node, Relays::new(identity(node), Duration::from_millis(500))));
         let mut network = Self { nodes: nodes.collect(), cuts: vec![[1, 3]], now: Time::default() };
         (1..=4).for_each(|node| network.set_addresses(node, |other| format!("n{other}")));
+        assert_eq!(network.run(10), [], "the link may only be congested");
         assert_eq!(network.run(3), [Change::Relayed { peer: NodeId(3), relay: NodeId(2) }]);
         network
     }

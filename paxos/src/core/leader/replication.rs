@@ -21,6 +21,9 @@ use super::{
 use crate::core::{Base, io::Receivers, message::Message, report::LogHash, serving::Limits};
 use crate::types::{Entry, NodeId, Time};
 
+/// A voter that accepts this much later than the quickest one is further away, and not merely busy.
+const DISTANT: Duration = Duration::from_millis(2);
+
 /// Deadlines for the entries and commit index notifications that the leader is delaying.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Delays {
@@ -75,18 +78,22 @@ impl Leader {
             peer.sending.left_out = !peer.sending.awaits && peer.sending.next < end;
         }
         let is_prompt = |peer: &Progress| peer.contact.is_heard && peer.sending.is_possible();
+        let prompt = members.voting().filter_map(|voter| self.counting_voter(voter));
+        let times = prompt.filter(|peer| is_prompt(peer)).map(|peer| peer.sending.accepts_after(now));
+        let quickest = times.min().unwrap_or_default();
+        // A distant peer gets the entries for its own clients, but they must not wait for its vote.
+        let is_distant = |peer: &Progress| {
+            peer.sending.awaits && peer.sending.accepts_after(now).saturating_sub(quickest) > DISTANT
+        };
         let is_asked = |voter: &&_| {
             // Do not count on a voter whose disk is behind the commit index.
             let of_peer = |peer: &Progress| {
                 let keeps_up = peer.sending.next >= end || peer.holds() >= chosen;
-                is_prompt(peer) && !peer.sending.left_out && keeps_up
+                is_prompt(peer) && !peer.sending.left_out && keeps_up && !is_distant(peer)
             };
             self.voter_satisfies(base, voter, of_peer, self.own_matched >= chosen)
         };
         let asked = members.voting().filter(is_asked).count();
-        let prompt = members.voting().filter_map(|voter| self.counting_voter(voter));
-        let times = prompt.filter(|peer| is_prompt(peer)).map(|peer| peer.sending.accepts_after(now));
-        let quickest = times.min().unwrap_or_default();
         for _ in asked..members.quorum() {
             let others = members.voting().filter_map(|voter| {
                 let peer = self.counting_voter(voter)?;

@@ -8,7 +8,7 @@
 
 use core::time::Duration;
 
-use super::{Leader, progress::Progress};
+use super::Leader;
 use crate::core::{
     Base,
     io::Token,
@@ -112,7 +112,7 @@ impl Leader {
 
     pub(super) fn open_transfer(&mut self, base: &Base, to: NodeId, reason: HandoverReason) {
         let timeout = base.config.election_timeout;
-        // A slow leader needs up to three of its round trips before `TakeOver` even arrives.
+        // A slow leader's messages are late, and so is the news of its successor.
         let round_trip = match reason {
             HandoverReason::Latency { before, .. } => before.min(timeout * 4),
             _ => Duration::ZERO,
@@ -160,7 +160,11 @@ impl Leader {
         if base.now >= transfer.give_up_at {
             return self.give_up_transfer(base);
         }
-        let holds = self.peers.get(transfer.to).map_or(Slot::ZERO, Progress::holds);
+        let holds = self.peers.get(transfer.to).map_or(Slot::ZERO, |peer| match transfer.reason {
+            // Each acknowledgement would cost a slow round trip, and `TakeOver` queues behind the entries anyway.
+            HandoverReason::Latency { .. } => peer.sending.next.previous().max(peer.holds()),
+            _ => peer.holds(),
+        });
         transfer.commands_wait |= holds >= transfer.target_slot;
         let has_all = holds >= self.next.previous();
         // While a membership is pending, it is not known which nodes may lead.

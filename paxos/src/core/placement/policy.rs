@@ -339,9 +339,9 @@ impl Policy {
 
     /// The fastest voter, once there is enough evidence that any is clearly faster than the leader.
     fn fastest(&self, view: &View<'_>) -> Option<Choice> {
-        // If every peer seems to have had an outage, this node's own link is the likely cause.
-        let mut peers = view.voters.iter().filter(|voter| voter.node != view.own);
-        let is_own_fault = peers.all(|peer| view.has(peer, Offense::Outage));
+        // If most voters seem to have had an outage, this node's own link is the likely cause.
+        let outages = view.voters.iter().filter(|it| it.node != view.own && view.has(it, Offense::Outage));
+        let is_own_fault = 2 * outages.count() > view.voters.len();
         let may_lead = |voter: &Voter| {
             voter.priority == view.own_priority()
                 && !view.has(voter, Offense::FailedTakeover)

@@ -20,6 +20,9 @@ const FASTER_HEARTBEATS: u32 = 60;
 /// Evidence counts this many times if the leader has never been as fast: distance is the cause, not noise.
 const DISTANCE_WEIGHT: u32 = 4;
 
+/// An advantage is discarded after this many election timeouts without a report.
+const ADVANTAGE_TIMEOUTS: u32 = 10;
+
 /// The number of consecutive reports that settle a [`Streak`].
 const STREAK: i8 = 16;
 
@@ -104,11 +107,15 @@ impl Rival {
         is_due
     }
 
-    /// Discards the evidence in its favor if it has stopped reporting.
+    /// Discards the evidence in its favor if it has stopped reporting. Its advantage lasts longer, because a
+    /// bad link at the leader delays reports too.
     pub(super) fn expire(&mut self, now: Time, config: &Config) {
         if self.is_mute(now, config) {
-            (self.reaches, self.keeps_up, self.advantage) =
-                (Streak(-STREAK), Streak(-STREAK), Duration::ZERO);
+            (self.reaches, self.keeps_up) = (Streak(-STREAK), Streak(-STREAK));
+        }
+        let limit = config.election_timeout * ADVANTAGE_TIMEOUTS;
+        if self.unanswered_since.is_some_and(|since| now.since(since) >= limit) {
+            self.advantage = Duration::ZERO;
         }
     }
 
@@ -126,8 +133,9 @@ impl Rival {
             // Phase 1 takes two syncs and a round trip, and must end before other voters start an election.
             took.is_some_and(|took| took * 2 <= config.election_timeout + self.latency.unwrap_or_default())
         } else {
-            // The limit keeps a single report from weighing much.
-            self.compare(took, leader, since_last.min(config.heartbeat_interval * 2));
+            // A single report must not weigh much, unless a stall has made reports rare.
+            let stall = leader.current.max(took.unwrap_or_default()).min(config.election_timeout * 2);
+            self.compare(took, leader, since_last.min(stall.max(config.heartbeat_interval * 2)));
             self.advantage = self.advantage.min(config.heartbeat_interval * FASTER_HEARTBEATS * 2);
             took.is_some()
         };

@@ -117,7 +117,7 @@ impl Stream {
             self.in_flight_bytes -= sent.bytes;
             // A peer that asks for another position may have got the data from elsewhere.
             if let Some(in_flight) = sent.in_flight.filter(|_| sent.end == upto) {
-                self.window.on_acknowledged(limits, in_flight, now.since(sent.at));
+                self.window.on_acknowledged(limits, sent.bytes, in_flight, now.since(sent.at));
             }
         }
         self.timeout.on_progress(before - self.in_flight_bytes, now.since(self.progress_at));

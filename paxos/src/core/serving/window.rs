@@ -88,9 +88,15 @@ impl Window {
         self.bytes.min(limits.max_message)
     }
 
-    /// Adapts to a message that took `round_trip`. When it was sent, it brought the bytes in flight to
+    /// Adapts to a message of `bytes` that took `round_trip`. When it was sent, it brought the bytes in flight to
     /// `in_flight`.
-    pub(super) fn on_acknowledged(&mut self, limits: Limits, in_flight: usize, round_trip: Duration) {
+    pub(super) fn on_acknowledged(
+        &mut self,
+        limits: Limits,
+        bytes: usize,
+        in_flight: usize,
+        round_trip: Duration,
+    ) {
         // With the smallest window this stream causes no queue, so the path itself must have become slower.
         if round_trip < self.min_round_trip || self.bytes <= limits.min_window() {
             self.min_round_trip = round_trip;
@@ -101,8 +107,10 @@ impl Window {
             doubled
         } else {
             let scaled = in_flight as u128 * (self.min_round_trip + target).as_nanos();
+            // An entry that is larger than a message should be takes longer even without a queue.
+            let oversize = bytes.saturating_sub(self.message_bytes(limits));
             usize::try_from(scaled / u128::from(nanos(round_trip)))
-                .map_or(doubled, |bytes| bytes.min(doubled))
+                .map_or(doubled, |scaled| scaled.saturating_add(oversize).min(doubled))
         };
         // One late acknowledgement must not empty the pipe.
         let least = self.bytes - self.bytes.div_ceil(MESSAGES_PER_WINDOW);
@@ -120,7 +128,7 @@ mod tests {
         let took = |window: &Window| round_trip.max(window.bytes / bytes_per_milli);
         for _ in 0..200 {
             let round_trip = Duration::from_millis(took(window) as u64);
-            window.on_acknowledged(Limits::of_log(&Config::default()), window.bytes, round_trip);
+            window.on_acknowledged(Limits::of_log(&Config::default()), 0, window.bytes, round_trip);
         }
         (took(window) - round_trip, 100 * window.bytes / (took(window) * bytes_per_milli))
     }

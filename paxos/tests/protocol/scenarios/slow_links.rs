@@ -19,6 +19,10 @@ enum Source {
 
 /// n3 has missed `count` commands of `size` bytes, and returns with links of `mbit`.
 fn lagging(source: Source, mbit: u64, count: usize, size: usize) -> Rig {
+    lagging_by(source, mbit, &vec![size; count])
+}
+
+fn lagging_by(source: Source, mbit: u64, sizes: &[usize]) -> Rig {
     let max_cache_bytes = if source == Source::Cache { 16 * MIB } else { 0 };
     let config = Config {
         snapshots: true,
@@ -30,8 +34,8 @@ fn lagging(source: Source, mbit: u64, count: usize, size: usize) -> Rig {
     let mut rig = Rig::with(3, config);
     rig.elect(1);
     rig.isolate(3);
-    for _ in 0..count {
-        rig.propose(1, &vec![b'x'; size]);
+    for size in sizes {
+        rig.propose(1, &vec![b'x'; *size]);
         rig.settle();
     }
     rig.pass(200);
@@ -80,6 +84,14 @@ fn catch_up_fills_a_slow_link() {
     for source in [Source::Cache, Source::Storage, Source::Snapshot] {
         catches_up(source, 5, 100, 50_000);
     }
+}
+
+#[test]
+fn the_time_to_transmit_large_entries_is_not_mistaken_for_a_queue() {
+    // The small entry shows the path's round-trip time.
+    let sizes = [vec![10], vec![50_000; 200]].concat();
+    let mut rig = lagging_by(Source::Storage, 10, &sizes);
+    within_bounds(&mut rig, 10, sizes.iter().sum(), pass, |rig| rig.status(3).applied == Slot(201));
 }
 
 #[test]
@@ -176,6 +188,22 @@ fn far_apart() -> Rig {
     }
     rig.pass(500);
     rig
+}
+
+#[test]
+fn a_command_of_a_distant_follower_is_chosen_by_the_nearest_quorum() {
+    let mut rig = Rig::with_delayed_copies(3, Config::default());
+    rig.elect(1);
+    for (peer, millis) in [(2, 70), (3, 2)] {
+        rig.shape_link(1, peer, 1_000 * MBIT, Duration::from_millis(millis));
+    }
+    for _ in 0..20 {
+        rig.propose(2, b"measures both voters");
+        rig.pass(100);
+    }
+    let token = rig.propose(2, b"x");
+    rig.pass(70 + 2 + 2);
+    assert!(happened(&rig, token));
 }
 
 #[test]

@@ -73,7 +73,19 @@ pub(crate) fn can_lose_disk(cluster: &Cluster<'_>, victim: usize, group: usize) 
     // again.
     let latest = known.last().map_or(Slot::ZERO, |(at, _)| *at);
     oracle.membership().is_quorum(|voter| knows(voter.node, latest))
+        && can_find_group(cluster, victim, group)
         && !known.iter().any(forgets)
         && has_quorum(oracle.membership())
         && oracle.proposed_memberships().all(|next| has_quorum(&next))
+}
+
+/// Whether the node, once it is empty, still has the address of another member in its initial membership.
+fn can_find_group(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
+    let (id, group) = (cluster.nodes[victim].id(), &cluster.groups[group]);
+    let is_current = |seed: &Member| {
+        let has_seed =
+            |members: &Membership| members.member(seed.node).is_some_and(|it| it.address == seed.address);
+        has_seed(group.oracle.membership()) && group.oracle.proposed_memberships().all(|next| has_seed(&next))
+    };
+    group.first.members.iter().any(|seed| seed.node != id && is_current(seed))
 }

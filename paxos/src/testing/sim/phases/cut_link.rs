@@ -9,9 +9,9 @@ use crate::testing::sim::{
     simulation::Simulation,
 };
 
-/// The election timeouts within which a member must follow its leader again: one to notice the cut, and two for
-/// the probes and a heartbeat, which may be only half as frequent.
-const ELECTIONS_TO_RECOVER: u64 = 4;
+/// The election timeouts within which a member must follow its leader again: three to give up on the link, and
+/// two for the probes and a heartbeat, which may be only half as frequent.
+const ELECTIONS_TO_RECOVER: u64 = 6;
 
 /// Cuts one link of a healthy cluster, in one or both directions, and restores it.
 pub(super) fn serve_through_relay(sim: &mut Simulation<'_>) -> Check {

@@ -31,7 +31,7 @@ pub(crate) const fn group_id(index: usize) -> GroupId {
 pub(crate) struct Group {
     pub(crate) index: usize,
     /// The initial membership.
-    pub(super) first: Membership,
+    pub(crate) first: Membership,
     pub(crate) oracle: Oracle,
     pub(crate) history: History,
     pub(crate) results: Results,
