@@ -280,7 +280,9 @@ mod balance {
         );
         cluster.start_node(3).await;
         add_groups(&cluster, 3).await;
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        tokio::time::sleep(Duration::from_secs(9)).await;
+        assert_eq!(leaders(&cluster), without, "the node may crash again");
+        tokio::time::sleep(Duration::from_secs(6)).await;
         assert_eq!(shares(&leaders(&cluster)), [21, 22, 21]);
     }
 }

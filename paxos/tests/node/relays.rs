@@ -16,6 +16,11 @@ async fn cut_leader_from_follower(cluster: &Cluster, both_ways: bool) -> [u64; 3
     if both_ways {
         cluster.network.cut_link(follower, leader);
     }
+    // A quiesced leader would be replaced before the relay is found.
+    for _ in 0..20 {
+        cluster.list(leader).await;
+        sleep(Duration::from_millis(100)).await;
+    }
     sleep(Duration::from_secs(3)).await;
     [leader, follower, 6 - leader - follower]
 }

@@ -74,6 +74,12 @@ impl View<'_> {
         self.penalties.has(voter.node, offense, self.now)
     }
 
+    /// See [`PROBATION_TIMEOUTS`].
+    fn is_on_probation(&self) -> bool {
+        let probation = self.config.election_timeout * PROBATION_TIMEOUTS;
+        self.relieved_at.is_some_and(|at| self.now.since(at) < probation)
+    }
+
     fn has_failed(&self, voter: &Voter) -> bool {
         self.has(voter, Offense::FailedTakeover) || self.has(voter, Offense::Outage)
     }
@@ -213,14 +219,12 @@ impl Policy {
     fn review_tolerance(&mut self, view: &View<'_>) {
         let timeout = view.config.election_timeout;
         let is_outpaced = self.rivals.values().any(|rival| rival.is_faster(100, view.config));
-        let is_on_probation =
-            view.relieved_at.is_some_and(|at| view.now.since(at) < timeout * PROBATION_TIMEOUTS);
         let has_ended = match &mut self.tolerance {
             Some(Tolerance::Pinned { among, latency }) => {
                 *latency = latency.or(self.pace.average());
                 is_outpaced || !view.priorities().eq(among.iter().copied())
             }
-            _ if is_outpaced && is_on_probation && !planted::is("load_rotates_leaders") => {
+            _ if is_outpaced && view.is_on_probation() && !planted::is("load_rotates_leaders") => {
                 let latency = self.pace.average().unwrap_or_default().max(self.pace.current(view.now));
                 self.tolerance = Some(Tolerance::Overloaded { latency, last_seen: view.now });
                 self.rivals.clear();
@@ -327,7 +331,8 @@ impl Policy {
             if streak.is_refuted() {
                 continue;
             }
-            if view.has_failed(voter) || (is_balance && view.has(voter, Offense::SlowLeader)) {
+            let may_be_slow = view.has(voter, Offense::SlowLeader) || view.is_on_probation();
+            if view.has_failed(voter) || (is_balance && may_be_slow) {
                 self.is_undecided = true;
                 continue;
             }

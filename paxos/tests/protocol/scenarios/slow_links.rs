@@ -202,7 +202,8 @@ fn a_command_of_a_distant_follower_is_chosen_by_the_nearest_quorum() {
         rig.pass(100);
     }
     let token = rig.propose(2, b"x");
-    rig.pass(70 + 2 + 2);
+    // Each of the four hops takes another millisecond in the rig.
+    rig.pass(70 + 2 + 4);
     assert!(happened(&rig, token));
 }
 

@@ -11,6 +11,8 @@ struct Bench {
     priorities: [u8; 3],
     in_flight_bytes: usize,
     relieved_at: Option<Time>,
+    /// Only the surveys of every so many heartbeats are answered.
+    report_every: u64,
 }
 
 /// A handover: its time in milliseconds from the start of the run, its target and its reason.
@@ -26,6 +28,7 @@ impl Bench {
             priorities: [0; 3],
             in_flight_bytes: 0,
             relieved_at: None,
+            report_every: 1,
         }
     }
 
@@ -50,6 +53,7 @@ impl Bench {
 
     /// Runs until the first handover. `millis` draws a quorum latency of the given node.
     fn run_with(&mut self, seconds: u64, mut millis: impl FnMut(u64) -> u64) -> Option<Move> {
+        let mut unanswered = BTreeMap::new();
         for beat in 1..=seconds * 10 {
             self.now = self.now.plus(self.config.heartbeat_interval);
             self.policy.pace.begin(beat, self.now);
@@ -58,7 +62,13 @@ impl Bench {
             if let Some((to, reason)) = decision.handover {
                 return Some((beat * 100, to.0, reason.name()));
             }
-            for (node, trial) in decision.surveys {
+            unanswered.extend(decision.surveys);
+            let answered = if beat % self.report_every == 0 {
+                core::mem::take(&mut unanswered)
+            } else {
+                BTreeMap::new()
+            };
+            for (node, trial) in answered {
                 let took = Some(Duration::from_millis(millis(node.0))).filter(|it| it.as_millis() < 500);
                 self.with(|policy, view| policy.on_report(view, node, (trial, took)));
             }
@@ -162,6 +172,23 @@ fn balance_yields_to_latency() {
         || Bench { config: Config { balance_leaders: true, ..Config::default() }, ..Bench::new() };
     assert_eq!(balancing().run(60, [60, 75, 60]), Some((1_800, 2, "balance")));
     assert_eq!(balancing().run(60, [2, 70, 70]), None);
+}
+
+#[test]
+fn balance_waits_until_a_successor_has_shown_that_it_is_not_just_as_slow() {
+    let config = Config { balance_leaders: true, ..Config::default() };
+    let relieved = || Bench { config: config.clone(), relieved_at: Some(Time::default()), ..Bench::new() };
+    assert!(matches!(relieved().run(60, [1, 1, 1]), Some((30_000.., 2, "balance"))));
+    let mut bench = relieved();
+    assert_eq!((bench.run(1, [1, 1, 1]), bench.run(100, [200, 1, 1])), (None, None));
+}
+
+#[test]
+fn evidence_adds_up_although_a_congested_link_delays_the_reports() {
+    let mut bench = Bench::new();
+    assert_eq!(bench.run(1, [1, 1, 1]), None);
+    bench.report_every = 15;
+    assert!(matches!(bench.run(60, [1_500, 1, 1]), Some((..15_000, _, "latency"))));
 }
 
 #[test]
