@@ -230,7 +230,7 @@ impl<C> Host<C> {
                 cx.step(Input::Propose { token, command });
             }
             Request::Read { read, query, deadline } => {
-                self.parts.reads.open(cx, caller, read, query, deadline)
+                self.parts.reads.open(cx, caller, read, query, deadline);
             }
             Request::ChangeMembership { expected, changes, force, deadline } => {
                 let token = cx.waiting.add(Waiter::of(caller), Some(deadline));

@@ -113,7 +113,7 @@ fn an_entry_that_takes_many_timeouts_is_sent_once() {
 fn a_catch_up_under_load_ends_with_a_voter_that_is_sent_entries_again() {
     let mut rig = lagging(Source::Cache, 10, 100, 50_000);
     let write = |rig: &mut Rig| {
-        rig.propose(1, &[b'y'; 20_000]);
+        rig.propose(1, &vec![b'y'; 20_000]);
         rig.pass(STEP);
     };
     (0..200).for_each(|_| write(&mut rig));

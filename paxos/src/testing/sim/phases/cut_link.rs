@@ -4,6 +4,7 @@ use std::format;
 
 use super::calm;
 use crate::testing::sim::{
+    cluster::Node,
     faults::{Fault, MS},
     oracle::{Check, ensure},
     simulation::Simulation,
@@ -43,11 +44,6 @@ pub(super) fn serve_through_relay(sim: &mut Simulation<'_>) -> Check {
     sim.cluster.network.heal_all();
     sim.run_for_elections(2)?;
     let relaying = sim.cluster.nodes.iter().find(|node| node.uses_a_relay());
-    ensure!(
-        relaying.is_none(),
-        "L3",
-        "{:?} uses a relay although all links work",
-        relaying.map(|node| node.id())
-    );
+    ensure!(relaying.is_none(), "L3", "{:?} uses a relay although all links work", relaying.map(Node::id));
     calm::align(sim)
 }

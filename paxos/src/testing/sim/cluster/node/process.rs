@@ -302,7 +302,7 @@ impl Process {
         {
             Arrival::Deliver(enclosed) => return Ok(Some(enclosed)),
             Arrival::Forward(to, frame) if !self.is_paused() => {
-                self.event_loop.send(&[to], None, Ok(frame))?
+                self.event_loop.send(&[to], None, Ok(frame))?;
             }
             Arrival::Forward(..) | Arrival::Ignore => {}
         }
