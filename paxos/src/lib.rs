@@ -157,7 +157,7 @@ pub mod testing;
 pub mod transport;
 #[cfg(feature = "runtime")]
 pub mod typed;
-#[cfg(feature = "std")]
+#[cfg_attr(not(feature = "std"), allow(dead_code))]
 mod varint;
 #[cfg(feature = "std")]
 pub mod wire;
