@@ -1,4 +1,4 @@
-//! Stock and orders in SQLite, replicated. The manual of `paxos_backends::sql` shows how to run it.
+//! Stock and orders in SQLite, replicated. `paxos/book/library/sqlite.md` shows how to run it.
 
 use std::{io, path::Path, time::Duration};
 

@@ -1,11 +1,10 @@
 //! A replicated key-value store that ordinary Redis clients use unchanged.
 //!
-//! Most users run the `kvstore` program, and need only [the manual](docs). To embed a node in another
-//! program, start with [`node`].
+//! Most users run the `kvstore` program, and need only the manual, which is in `paxos/book/` in the
+//! repository. To embed a node in another program, start with [`node`].
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`docs`] | the manual: [deploying](docs::deploying), [operating](docs::operating), [memory and eviction](docs::memory), [values on disk](docs::tiering), [recovery](docs::recovery), [Redis compatibility](docs::redis), [benchmarks](docs::performance), [comparison](docs::comparison), [FAQ](docs::faq), [architecture](docs::architecture) |
 //! | [`node`], [`settings`] | a node and its configuration |
 //! | [`admin`] | the status reports of nodes, and the results of administrative commands |
 //! | [`engine`] | the replicated state machine: data types, commands, their log encoding, and hash slots |
@@ -47,7 +46,7 @@ mod values;
 #[allow(deprecated, reason = "these are the paths of earlier releases")]
 pub use compat::{bench, client, command, commands, http, machine, shards, tls};
 
-#[deprecated = "the page is `docs::performance`"]
+#[deprecated = "the page is `paxos/book/kvstore/performance.md`"]
 pub use docs::performance;
 #[doc(inline)]
 pub use {kvstore_engine as engine, kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};

@@ -1,6 +1,7 @@
 //! A complete service to copy: replicated named locks with a TTL, served over HTTP. Each process is one node.
 //!
-//! `paxos::docs::service` walks through it. To run three nodes on one machine, each in its own terminal:
+//! `paxos/book/library/service.md` walks through it. To run three nodes on one machine, each in its own
+//! terminal:
 //!
 //! ```text
 //! members=1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103

@@ -51,8 +51,8 @@ pub enum ProposeError {
     /// Not executed: a remote client could not send the command to any node.
     #[error("no node is reachable: {0}")]
     Unreachable(String),
-    /// Not executed: the command was chosen, but an operator has
-    /// [skipped](crate::docs::service#poison-commands) it. Proposing it again would probably halt the group.
+    /// Not executed: the command was chosen, but an operator has skipped it
+    /// (`paxos/book/library/service.md#poison-commands`). Proposing it again would probably halt the group.
     #[error("an operator skipped the command, because the state machine could not apply it")]
     Skipped,
     /// Executed, but a typed service's reply could not be encoded or decoded.

@@ -86,7 +86,8 @@
 //! | [`core`](mod@core) | the protocol as a deterministic `no_std` state machine, without IO, clocks or threads |
 //! | [`peers`], [`address_book`] | the failure detector and peer addresses that the groups of a node share (`no_std`) |
 //! | [`testing`] | conformance suites for the traits and a seeded cluster simulator (feature `testing`) |
-//! | [`docs`] | the manual: [writing a service](docs::service), [architecture](docs::architecture), [protocol](docs::protocol), [testing](docs::testing), [performance](docs::performance) |
+//!
+//! The manual is in `paxos/book/` in the repository. Start with `paxos/book/library/service.md`.
 //!
 //! # Guarantees
 //!
@@ -110,8 +111,6 @@ pub mod core;
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub mod directory;
-#[cfg(all(doc, feature = "runtime"))]
-pub mod docs;
 mod error;
 #[cfg(feature = "runtime")]
 mod host;
@@ -187,3 +186,8 @@ pub use bytes::Bytes as __Bytes;
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 pub struct Readme;
+
+/// Runs the examples in the manual as doctests.
+#[cfg(all(doctest, feature = "testing"))]
+#[doc = include_str!("../book/library/service.md")]
+pub struct Manual;

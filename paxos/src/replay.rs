@@ -33,9 +33,9 @@ pub struct Replayed {
     pub chosen: Slot,
     /// The last slot that the store has an entry for.
     pub last: Slot,
-    /// Why the replay stopped before `last`: an entry is missing or damaged, or holds a
-    /// [poison command](crate::docs::service#poison-commands) that has not been skipped. Later entries cannot
-    /// be applied without it.
+    /// Why the replay stopped before `last`: an entry is missing or damaged, or holds a poison command
+    /// (`paxos/book/library/service.md#poison-commands`) that has not been skipped. Later entries cannot be
+    /// applied without it.
     pub gap: Option<String>,
 }
 

@@ -64,7 +64,7 @@
 //!
 //! A node that cannot decode a command from another version halts the group locally, because skipping the
 //! command would make its replica diverge. Upgrade that node and restart it. To avoid this, propose new
-//! commands only once all nodes support them; [`docs::service`](crate::docs::service) shows how.
+//! commands only once all nodes support them; `paxos/book/library/service.md` shows how.
 
 mod codec;
 mod group;

@@ -4,7 +4,8 @@
 //! stores the applied slot with the data, batches commands into transactions, makes them exactly-once, runs
 //! queries in parallel, and provides checkpoints, snapshots, a digest and schema migrations.
 //!
-#![doc = include_str!("manual.md")]
+//! The manual has a tutorial, the rules for deterministic SQL, and the procedures for backup and repair:
+//! `paxos/book/library/sqlite.md`.
 
 mod database;
 mod digest;
@@ -47,3 +48,8 @@ pub use self::{
     transaction::Transaction,
     value::Value,
 };
+
+/// Runs the examples in the manual as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../paxos/book/library/sqlite.md")]
+pub struct Manual;

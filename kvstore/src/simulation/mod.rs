@@ -1,5 +1,5 @@
 //! Runs whole nodes on one thread and on virtual time, so that a seed determines everything that happens. See
-//! [the manual](crate::docs::architecture#simulation).
+//! `paxos/book/internals/kvstore.md#simulation`.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -4,7 +4,7 @@ use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
 use kvstore_testkit::has_tool;
 
-const PAGE: &str = include_str!("../../src/docs/deploying.md");
+const PAGE: &str = include_str!("../../../paxos/book/kvstore/deploying.md");
 
 /// The script's prelude: exit on the first failure, and stop all background jobs.
 const FRAME: &str = "set -euo pipefail; set -m; trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n";

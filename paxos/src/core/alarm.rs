@@ -52,8 +52,8 @@ pub enum Alarm {
         peer: NodeId,
     },
     /// A voter's disk was rolled back and has lost state that the voter had acknowledged. Its vote no longer
-    /// counts, and it quarantines itself. The exception is a rollback that has already
-    /// [forked the log](crate::docs::protocol#rolled-back-disks): every replica that sees the fork raises this
+    /// counts, and it quarantines itself. The exception is a rollback that has already forked the log
+    /// (`paxos/book/internals/protocol.md#rolled-back-disks`): every replica that sees the fork raises this
     /// alarm, including the voter itself, which continues.
     RolledBack {
         /// The voter whose disk was rolled back.

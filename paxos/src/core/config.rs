@@ -76,7 +76,7 @@ pub struct Config {
     /// Maximum bytes of a snapshot in one message.
     pub snapshot_chunk_bytes: usize,
     /// Whether to spread leadership of the groups over the voters that are equally suited to lead; see
-    /// [leader placement](crate::docs::protocol#leader-placement). Off by default.
+    /// `paxos/book/internals/protocol.md#leader-placement`. Off by default.
     pub balance_leaders: bool,
     /// Enables leader leases, which allow reads without a heartbeat round ([`Input::ReadByLease`]). Off by
     /// default. Leases rely on the clock assumptions described at [`Lease`], and a disconnected leader cannot

@@ -92,8 +92,9 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
         self
     }
 
-    /// Tightens the rules by which an empty replica gets its [identity](crate::docs::protocol#identity). Use it
-    /// if every initial member adds each of its groups at startup.
+    /// Tightens the rules by which an empty replica gets its identity
+    /// (`paxos/book/internals/protocol.md#identity`). Use it if every initial member adds each of its groups
+    /// at startup.
     ///
     /// - After [`add_group`](Node::add_group), the first election waits for every initial member that is
     ///   connected, because it may still be loading the group's data. By default it waits one election timeout.

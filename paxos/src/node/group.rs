@@ -177,9 +177,10 @@ impl Group {
     /// Runs a short query on the calling thread if it has nothing to wait for, which is several times cheaper
     /// than [`query`](Self::query). If this returns `None`, call `query`.
     ///
-    /// A [`Read::Linearizable`] always has to wait. Other reads are answered only within a few milliseconds of a
-    /// call of `query`, so that they cannot starve the group. The group waits while the query runs, and is not
-    /// protected against an undeclared [slow query](crate::docs::service#slow-commands-and-queries).
+    /// A [`Read::Linearizable`] always has to wait. Other reads are answered only within a few milliseconds
+    /// of a call of `query`, so that they cannot starve the group. The group waits while the query runs, and
+    /// is not protected against an undeclared slow query
+    /// (`paxos/book/library/service.md#slow-commands-and-queries`).
     pub fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
         if read == Read::Linearizable {
             return None;
@@ -285,8 +286,9 @@ impl Group {
     /// duplicated or reordered. Writes pause for about two round trips and three disk writes. If `to` does
     /// not take over within an election timeout, the old leader resumes.
     ///
-    /// Afterwards `to` is [pinned](crate::docs::protocol#leader-placement): it stays the leader regardless of
-    /// priorities, distance and balancing, until it fails or becomes much slower than it is now.
+    /// Afterwards `to` is pinned (`paxos/book/internals/protocol.md#leader-placement`): it stays the leader
+    /// regardless of priorities, distance and balancing, until it fails or becomes much slower than it is
+    /// now.
     ///
     /// # Errors
     ///
@@ -370,8 +372,8 @@ impl Group {
         }
     }
 
-    /// The [identity](crate::docs::protocol#identity) of this bootstrap of the group. `None` until this node has
-    /// learned it from the log.
+    /// The identity (`paxos/book/internals/protocol.md#identity`) of this bootstrap of the group. `None`
+    /// until this node has learned it from the log.
     pub fn identity(&self) -> Option<GroupIdentity> {
         *lock(&self.0.identity)
     }
@@ -483,8 +485,8 @@ impl Group {
         }
     }
 
-    /// Watches the [poison command](crate::docs::service#poison-commands) that this node's state machine is
-    /// stuck at, if any. [`skip`](Self::skip) gets the group past it.
+    /// Watches the poison command (`paxos/book/library/service.md#poison-commands`) that this node's state
+    /// machine is stuck at, if any. [`skip`](Self::skip) gets the group past it.
     pub fn poison(&self) -> watch::Receiver<Option<Poison>> {
         self.0.guard.poison()
     }

@@ -5,9 +5,9 @@
 //! event loop. The loop never waits for the store, the network or a caller, so a slow disk does not stop
 //! heartbeats.
 //!
-//! The state machine also runs in the event loop, unless it is
-//! [slow](crate::docs::service#slow-commands-and-queries). On tokio's current-thread runtime all groups share
-//! one worker. On a multi-thread runtime each group has its own.
+//! The state machine also runs in the event loop, unless it is slow
+//! (`paxos/book/library/service.md#slow-commands-and-queries`). On tokio's current-thread runtime all groups
+//! share one worker. On a multi-thread runtime each group has its own.
 //!
 //! # The life of a write
 //!

@@ -48,8 +48,9 @@ pub(crate) fn executing(command: Option<&ApplyCommand>) {
 
 impl ApplyCommand {
     /// Runs `execute`, which applies this command. If it panics, returns an error, crashes the process or
-    /// never returns, the node can then name the [poison command](crate::docs::service#poison-commands).
-    /// Otherwise the node knows only the slot, which may hold many commands.
+    /// never returns, the node can then name the poison command
+    /// (`paxos/book/library/service.md#poison-commands`). Otherwise the node knows only the slot, which may
+    /// hold many commands.
     ///
     /// Call it on the thread of [`StateMachine::apply`](crate::StateMachine::apply). It costs a few nanoseconds. Typed services do this
     /// automatically.

@@ -1,5 +1,5 @@
 //! Routes frames around a broken link, through one node that has working links to both ends. For the design,
-//! see [the protocol](crate::docs::protocol#broken-links).
+//! see `paxos/book/internals/protocol.md#broken-links`.
 //!
 //! Pure, like the [failure detector](crate::peers), whose view of the links it follows. Both ends of a broken
 //! link notice it, and send each other a *probe* through each of their other peers, once per tick. A probe that

@@ -42,8 +42,8 @@
 //! When the reply cache is full, the oldest replies are evicted. Their commands are still never executed
 //! twice: a retry is answered with [`ReplyDropped`](Answer::ReplyDropped).
 //!
-//! A retry of a command that the group has [skipped](crate::docs::service#poison-commands) is not executed
-//! either; see [`Answer::is_skipped`].
+//! A retry of a command that the group has skipped (`paxos/book/library/service.md#poison-commands`) is not
+//! executed either; see [`Answer::is_skipped`].
 //!
 //! # The inner machine
 //!

@@ -200,9 +200,9 @@ impl Answer {
     /// The encoded answer to a retry of a skipped command.
     pub(super) const SKIPPED: &[u8] = &[8];
 
-    /// Whether `bytes` answer the retry of a command that the group has
-    /// [skipped](crate::docs::service#poison-commands). No attempt of that command was executed, or ever will
-    /// be. Check this first: [`decode`](Self::decode) has no variant for it.
+    /// Whether `bytes` answer the retry of a command that the group has skipped
+    /// (`paxos/book/library/service.md#poison-commands`). No attempt of that command was executed, or ever
+    /// will be. Check this first: [`decode`](Self::decode) has no variant for it.
     pub fn is_skipped(bytes: &[u8]) -> bool {
         bytes == Self::SKIPPED
     }

@@ -84,10 +84,10 @@ pub trait SnapshotStore: Send + Sync + 'static {
         None
     }
 
-    /// A store that implements [`MetadataStore`] returns `Some(self)`. With any other store, the node does not
-    /// notice that it died while applying a command, forgets its evidence of
-    /// [rolled-back disks](crate::docs::protocol#rolled-back-disks) when it restarts, and cannot confirm that a
-    /// [poison command](crate::docs::service#poison-commands) may be skipped.
+    /// A store that implements [`MetadataStore`] returns `Some(self)`. With any other store, the node does
+    /// not notice that it died while applying a command, forgets its evidence of rolled-back disks
+    /// (`paxos/book/internals/protocol.md#rolled-back-disks`) when it restarts, and cannot confirm that a
+    /// poison command (`paxos/book/library/service.md#poison-commands`) may be skipped.
     fn metadata(&self) -> Option<&dyn MetadataStore> {
         None
     }
@@ -114,7 +114,7 @@ pub enum Metadata {
     /// The commands that the group has agreed to skip.
     Skips,
     /// What the replica knows of its peers' disks and of recent leaders, to detect
-    /// [rolled-back disks](crate::docs::protocol#rolled-back-disks).
+    /// rolled-back disks (`paxos/book/internals/protocol.md#rolled-back-disks`).
     Evidence,
 }
 

@@ -65,9 +65,9 @@ use crate::{persistent::Persistent, types::Slot};
 /// # Concurrency
 ///
 /// Calls never overlap, but may come from different threads. By default they run in the group's event loop,
-/// and move to a blocking thread for a while after a [slow
-/// one](crate::docs::service#slow-commands-and-queries). A machine that has to block declares that with
-/// [`may_block`](Self::may_block), and a machine with only a few expensive commands identifies them with
+/// and move to a blocking thread for a while after a slow one
+/// (`paxos/book/library/service.md#slow-commands-and-queries`). A machine that has to block declares that
+/// with [`may_block`](Self::may_block), and a machine with only a few expensive commands identifies them with
 /// [`may_be_slow`](Self::may_be_slow). To answer queries in parallel, it provides a [`reader`](Self::reader).
 ///
 /// # Errors
@@ -76,7 +76,7 @@ use crate::{persistent::Persistent, types::Slot};
 /// error or a panic in `apply` means that this replica cannot continue: the group halts on this node, its
 /// status shows the reason, and the machine is not called again. An error or a panic in a query fails only
 /// that read, unless the machine also reports it in [`health`](Self::health). A command that fails on every
-/// replica can be [skipped](crate::docs::service#poison-commands).
+/// replica can be skipped (`paxos/book/library/service.md#poison-commands`).
 ///
 /// # Crash recovery
 ///

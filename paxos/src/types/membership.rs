@@ -47,7 +47,7 @@ pub struct Member {
     #[serde(default)]
     pub first_round: u64,
     /// Leadership moves to a healthy voter with a higher priority, however slow its links are; see
-    /// [leader placement](crate::docs::protocol#leader-placement).
+    /// `paxos/book/internals/protocol.md#leader-placement`.
     #[serde(default)]
     pub priority: u8,
 }

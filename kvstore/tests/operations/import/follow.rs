@@ -176,7 +176,7 @@ fn wait_for_expiry(mut client: redis::Connection, key: &str) {
     });
 }
 
-const PAGE: &str = include_str!("../../../src/docs/migrating.md");
+const PAGE: &str = include_str!("../../../../paxos/book/kvstore/migrating.md");
 
 /// The `sh` code blocks of a part of the page.
 fn commands(text: &str) -> String {
@@ -213,8 +213,8 @@ fn the_migration_guide_works_as_written_under_write_load() {
         assert!(output.status.success(), "{}\n{log}", output_text(&output));
         log
     };
-    let (migration, rollback) = PAGE.split_once("\n# Roll back").expect("a section");
-    let (variables, _) = PAGE.split_once("\n# ").expect("a section");
+    let (migration, rollback) = PAGE.split_once("\n## Roll back").expect("a section");
+    let (variables, _) = PAGE.split_once("\n## ").expect("a section");
 
     let load = Load::start(&redis);
     load.wait_for_writes();

@@ -23,7 +23,7 @@
 //! After a fork, the voter that caused it is named in an alarm, but remains a voter. Its side may have
 //! acknowledged writes too, and excluding it would stop that side without recovering anything.
 //!
-//! For what remains undetectable, see [the protocol](crate::docs::protocol#rolled-back-disks).
+//! For what remains undetectable, see `paxos/book/internals/protocol.md#rolled-back-disks`.
 
 mod lineage;
 mod voters;

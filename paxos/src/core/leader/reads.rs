@@ -4,7 +4,7 @@
 //!
 //! All queued reads share one round, and [rounds may overlap](ReadRounds). A round goes to a quorum of fast
 //! voters, and to all peers if that quorum is slow to reply. A follower's read needs no round if its
-//! [`Endorsement`] completes a quorum. For the safety argument, see [the protocol](crate::docs::protocol#reads).
+//! [`Endorsement`] completes a quorum. For the safety argument, see `paxos/book/internals/protocol.md#reads`.
 
 use alloc::vec::Vec;
 use core::{mem, time::Duration};

@@ -23,7 +23,7 @@ pub struct Handover {
     pub reason: HandoverReason,
 }
 
-/// Why a leader transferred leadership; see [leader placement](crate::docs::protocol#leader-placement).
+/// Why a leader transferred leadership; see `paxos/book/internals/protocol.md#leader-placement`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum HandoverReason {

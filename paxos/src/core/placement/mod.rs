@@ -1,4 +1,4 @@
-//! Decides which voter should lead. The [manual](crate::docs::protocol#leader-placement) states the rules.
+//! Decides which voter should lead. `paxos/book/internals/protocol.md#leader-placement` states the rules.
 //!
 //! An election yields an arbitrary leader. At each heartbeat, that leader asks its [`Policy`] whether another
 //! voter should lead instead. It knows only its own links, so it sends the possible successors a

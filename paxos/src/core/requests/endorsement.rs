@@ -1,4 +1,4 @@
-//! A follower's vote for its own read. See [the protocol](crate::docs::protocol#reads).
+//! A follower's vote for its own read. See `paxos/book/internals/protocol.md#reads`.
 
 use alloc::{vec, vec::Vec};
 

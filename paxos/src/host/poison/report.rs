@@ -5,7 +5,7 @@ use std::{string::String, vec::Vec};
 use crate::{state_machine::ApplyCommand, types::Slot};
 
 /// A command that keeps this node's state machine from making progress. See
-/// [poison commands](crate::docs::service#poison-commands).
+/// `paxos/book/library/service.md#poison-commands`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Poison {

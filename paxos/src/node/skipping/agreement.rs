@@ -53,8 +53,8 @@ fn list(voters: &[(NodeId, String)]) -> String {
 }
 
 impl Group {
-    /// Skips a [poison command](crate::docs::service#poison-commands) on all replicas, present and future.
-    /// Take `command` from the [suspects](crate::node::Poison::suspects) of [`poison`](Self::poison).
+    /// Skips a poison command (`paxos/book/library/service.md#poison-commands`) on all replicas, present and
+    /// future. Take `command` from the [suspects](crate::node::Poison::suspects) of [`poison`](Self::poison).
     ///
     /// Every voter must confirm that it has not applied the command. With `force`, a majority is enough, and
     /// a voter confirms even if it applied the command before its last restart. That can lose a write that

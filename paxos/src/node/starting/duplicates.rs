@@ -14,7 +14,7 @@ impl Node {
     }
 
     /// The nodes of other clusters with the same cluster id that have contacted this one in the last minute.
-    /// They are ignored; see [identity](crate::docs::protocol#identity).
+    /// They are ignored; see `paxos/book/internals/protocol.md#identity`.
     pub fn strangers(&self) -> Vec<Stranger> {
         self.environment.liveness.strangers()
     }

@@ -1,9 +1,10 @@
 //! A deterministic cluster simulator.
 //!
-//! It runs the [same code as a node](crate::docs::testing#the-simulator) on a network that drops, duplicates,
-//! delays and reorders frames, with disks that lose unsynced writes, clocks that drift, jobs that finish late
-//! or never, and nodes that crash or pause. It checks the protocol's invariants after every write, message and
-//! applied run. A seed always gives the same run. Time is virtual, so one CPU second simulates minutes.
+//! It runs the same code as a node (`paxos/book/library/testing.md#the-simulator`) on a network that drops,
+//! duplicates, delays and reorders frames, with disks that lose unsynced writes, clocks that drift, jobs that
+//! finish late or never, and nodes that crash or pause. It checks the protocol's invariants after every
+//! write, message and applied run. A seed always gives the same run. Time is virtual, so one CPU second
+//! simulates minutes.
 //!
 //! ```
 //! use paxos::testing::sim::{Checking, Options, run};
