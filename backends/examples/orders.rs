@@ -2,10 +2,11 @@
 
 use std::{io, path::Path, time::Duration};
 
-use paxos::{Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId, Read, storage::Owner};
+use paxos::service::{Machine, Origin, Replica};
+use paxos::{Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId, storage::Owner};
 use paxos_backends::Wal;
 use paxos_backends::sql::{self, Database, Error, Options, Outcome, SqlService, Transaction, sqlx};
-use paxos_transports::client::{ClientConfig, ServerConfig, TypedClient};
+use paxos_transports::client::{self, ClientConfig, ServerConfig};
 use paxos_transports::{Tcp, TcpConfig};
 
 const CLUSTER: &str = "orders";
@@ -33,6 +34,10 @@ impl SqlService for Orders {
         "CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, count INTEGER NOT NULL)",
         "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, item TEXT NOT NULL, count INTEGER NOT NULL)",
     ];
+
+    fn version_of(_: &Command) -> u32 {
+        0 // the first release of this program, which ran without a `Replica`, had both commands
+    }
 
     async fn apply(tx: &mut Transaction, command: Command) -> Outcome<Self> {
         let (item, change) = match command {
@@ -69,18 +74,15 @@ async fn serve(bootstrap: bool, id: NodeId, address: &str, data: &Path, file: &[
     let server = tcp.accept_clients(ServerConfig::default())?;
     let snapshots = FileSnapshots::open(data.join("snapshots"))?;
     let node = Node::builder(log, tcp).snapshots(snapshots).spawn().await?;
-    let group = if bootstrap {
-        node.bootstrap_group(GROUP, address, machine).await?
-    } else {
-        node.join_group(GROUP, machine).await?
-    };
-    database.migrate(&group).await?;
-    server.serve::<Command>(group.clone());
+    let origin = if bootstrap { Origin::Import { address: address.into() } } else { Origin::Join };
+    let replica = Replica::start(&node, GROUP, origin, Machine::from(machine)).await?;
+    database.migrate(replica.group()).await?;
+    server.serve_replica(&replica);
 
-    let (halted, runtime) = (group.wait_halted(), tokio::runtime::Handle::current());
+    let (halted, runtime) = (replica.group().wait_halted(), tokio::runtime::Handle::current());
     std::thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
-            let result = runtime.block_on(operate(&group, &database, &line));
+            let result = runtime.block_on(operate(replica.group(), &database, &line));
             println!("{}", result.unwrap_or_else(|error| format!("error: {error}")));
         }
     });
@@ -120,9 +122,8 @@ async fn operate(group: &Group, database: &Database<Orders>, line: &str) -> Fall
     Ok("ok".into())
 }
 
-async fn connect(addresses: &str) -> Fallible<TypedClient<Command, Outcome<Orders>, String, i64>> {
-    let config = ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.split(','));
-    Ok(TypedClient::connect(config).await?)
+async fn connect(addresses: &str) -> Fallible<sql::Handle<Orders>> {
+    Ok(client::connect(ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.split(','))).await?)
 }
 
 async fn run(args: &[&str]) -> Fallible<String> {
@@ -134,7 +135,7 @@ async fn run(args: &[&str]) -> Fallible<String> {
             let command = if mode == "order" { Command::Order } else { Command::Restock };
             connect(nodes).await?.call(&command(item.into(), count.parse()?)).await??.to_string()
         }
-        ["stock", at, item] => connect(at).await?.query(Read::Linearizable, &item.into()).await?.to_string(),
+        ["stock", at, item] => connect(at).await?.query(&item.into()).await?.to_string(),
         _ => Err(format!("usage: {USAGE}"))?,
     })
 }

@@ -8,86 +8,38 @@
 //! provides in-memory, write-ahead log, LevelDB and SQLite storage, and `paxos-transports` provides
 //! in-process and TCP transports. The conformance suites in [`testing`] check your own implementations.
 //!
-//! ```toml
-//! [dependencies]
-//! # `paxos` on crates.io is another project: depend on this repository, by path or by git URL.
-//! paxos = { path = "../paxos/paxos" }
-//! paxos-backends = { path = "../paxos/backends", features = ["wal"] }
-//! paxos-transports = { path = "../paxos/transports", features = ["tcp"] }
-//! serde = { version = "1", features = ["derive"] }
-//! tokio = { version = "1", features = ["full"] }
-//! ```
+//! The manual is in `paxos/book/` in the repository, beginning with `paxos/book/library/service.md`. The crate named
+//! `paxos` on crates.io is another project, so depend on this one by path or by git URL.
 //!
-//! # Example: three nodes
+//! # For authors of services
 //!
-//! ```
-//! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId, Read, node, storage::Owner};
-//! use paxos::typed::{Typed, TypedGroup, TypedStateMachine};
-//! use paxos_backends::Memory;
-//! use paxos_transports::Network;
-//!
-//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-//! struct Counter(i64);
-//!
-//! impl TypedStateMachine for Counter {
-//!     type Command = i64;
-//!     type Reply = i64;
-//!     type Query = ();
-//!     type Answer = i64;
-//!
-//!     fn apply(&mut self, add: i64) -> i64 {
-//!         self.0 += add;
-//!         self.0
-//!     }
-//!
-//!     fn query(&self, (): ()) -> i64 {
-//!         self.0
-//!     }
-//! }
-//!
-//! # #[tokio::main]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let cluster = ClusterId::from_name("example");
-//! let members = Membership::new([1, 2, 3].map(|id| Member::voter(NodeId(id), "in this process")));
-//! let network = Network::new();
-//! let (mut nodes, mut counters) = (Vec::new(), Vec::new());
-//! for id in [1, 2, 3].map(NodeId) {
-//!     let storage = Memory::volatile(Owner { cluster, node: id });
-//!     let node = Node::spawn(node::Config::default(), storage, network.transport(id)).await?;
-//!     let group = node.add_group(GroupId(1), members.clone(), Typed::new(Counter::default())).await?;
-//!     counters.push(TypedGroup::<Counter>::new(group));
-//!     nodes.push(node);
-//! }
-//! assert_eq!(counters[0].propose(&5).await?, 5); // any node forwards to the leader
-//! assert_eq!(counters[1].propose(&2).await?, 7);
-//! network.isolate(NodeId(1)); // one of three nodes may fail
-//! assert_eq!(counters[2].propose(&1).await?, 8);
-//! assert_eq!(counters[1].query(Read::Linearizable, &()).await?, 8); // sees every acknowledged write
-//! for node in nodes {
-//!     node.shutdown().await?;
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Modules
+//! Start with [`service`], which has an example.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`node`] | the tokio driver: [`Node`], [`Group`], proposals, reads, status (default feature `runtime`) |
-//! | [`typed`] | typed commands and replies instead of bytes |
-//! | [`sessions`] | exactly-once semantics: clients can retry a command on any node after any failure |
-//! | [`router`] | several state machines in one group, addressed by machine id |
+//! | [`service`] | one handle with exactly-once commands, the time in `apply`, and rolling upgrades |
+//! | [`typed`] | the traits of a service with typed commands |
+//! | [`node`] | [`Node`] and [`Group`]: membership, leadership, status, and requests as bytes |
+//! | [`StateMachine`], [`sessions`], [`router`] | the lower level: your own formats, exactly-once retries, and several machines in one group |
+//! | [`snapshot`], [`replay`] | snapshot stores, and offline recovery from one node's storage |
 //! | [`metrics`] | counters, gauges and histograms in the Prometheus text format |
-//! | [`storage`], [`transport`], [`StateMachine`] | the pluggable traits and their contracts |
-//! | [`snapshot`] | the snapshot format and snapshot stores |
-//! | [`replay`] | offline recovery of the state from one node's storage after a loss of quorum |
-//! | [`wire`], [`record`] | the network frame format and the on-disk record format |
-//! | [`core`](mod@core) | the protocol as a deterministic `no_std` state machine, without IO, clocks or threads |
-//! | [`peers`], [`address_book`] | the failure detector and peer addresses that the groups of a node share (`no_std`) |
-//! | [`testing`] | conformance suites for the traits and a seeded cluster simulator (feature `testing`) |
 //!
-//! The manual is in `paxos/book/` in the repository. Start with `paxos/book/library/service.md`.
+//! # For authors of plug-ins
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`storage`], [`transport`] | the traits and their contracts |
+//! | [`record`], [`wire`] | ready-made formats for log records and network frames |
+//! | [`testing`] | conformance suites for the traits, and a seeded cluster simulator (feature `testing`) |
+//!
+//! # Internals
+//!
+//! These are `no_std`, and public so that you can write a driver for another runtime.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`core`](mod@core) | the protocol as a deterministic state machine, without IO, clocks or threads |
+//! | [`peers`], [`address_book`] | the failure detector and the peer addresses that the groups of a node share |
 //!
 //! # Guarantees
 //!
@@ -144,6 +96,8 @@ mod relay;
 pub mod replay;
 #[cfg(feature = "runtime")]
 pub mod router;
+#[cfg(feature = "runtime")]
+pub mod service;
 #[cfg(feature = "std")]
 pub mod sessions;
 #[cfg(feature = "std")]
@@ -181,13 +135,3 @@ pub use self::{
 #[cfg(feature = "std")]
 #[doc(hidden)]
 pub use bytes::Bytes as __Bytes;
-
-/// Runs the examples in the README as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-pub struct Readme;
-
-/// Runs the examples in the manual as doctests.
-#[cfg(all(doctest, feature = "testing"))]
-#[doc = include_str!("../book/library/service.md")]
-pub struct Manual;

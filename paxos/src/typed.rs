@@ -63,10 +63,12 @@
 //! # Upgrading a service
 //!
 //! A node that cannot decode a command from another version halts the group locally, because skipping the
-//! command would make its replica diverge. Upgrade that node and restart it. To avoid this, propose new
-//! commands only once all nodes support them; `paxos/book/library/service.md` shows how.
+//! command would make its replica diverge. Upgrade that node and restart it. A
+//! [`Replica`](crate::service::Replica) prevents this if the service declares its [`VERSION`](Service::VERSION);
+//! `paxos/book/library/service.md` shows how.
 
 mod codec;
+pub(crate) mod context;
 mod group;
 mod service;
 
@@ -114,6 +116,15 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned;
+
+    /// See [`Service::VERSION`].
+    const VERSION: u32 = 1;
+
+    /// See [`Service::version_of`].
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
 
     /// Applies one command. A rejected command gets a reply too.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;

@@ -25,9 +25,10 @@ pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
     directory::create(parent(database))?;
     let lock = directory::private().append(true).create(true).open(with_suffix(database, "-lock"))?;
     let lock = directory::Lock::acquire(lock).map_err(|error| match error {
-        TryLockError::WouldBlock => {
-            io::Error::other("another replica has it open; each needs a file of its own")
-        }
+        TryLockError::WouldBlock => io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            "another replica has it open; each needs a file of its own",
+        ),
         TryLockError::Error(error) => error,
     })?;
     ignore_missing(fs::remove_dir_all(with_suffix(database, "-tmp")))?;

@@ -31,6 +31,9 @@ use super::{
     writer::{State, Unreplicated, Writer},
 };
 
+/// The [handle](paxos::service::Handle) of the service `S`.
+pub type Handle<S> = paxos::service::Handle<SqlMachine<S>>;
+
 /// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside
 /// [`Sessions`](paxos::sessions::Sessions).
 ///
@@ -55,6 +58,12 @@ impl<S: SqlService> Service for SqlMachine<S> {
     type Reply = Outcome<S>;
     type Query = S::Query;
     type Answer = S::Answer;
+
+    const VERSION: u32 = S::VERSION;
+
+    fn version_of(command: &S::Command) -> u32 {
+        S::version_of(command)
+    }
 }
 
 impl<S: SqlService> SqlMachine<S> {

@@ -41,7 +41,7 @@ pub use self::{
     error::Error,
     extensions::Extensions,
     fingerprint::Fingerprint,
-    machine::SqlMachine,
+    machine::{Handle, SqlMachine},
     migration::MigrationError,
     options::Options,
     service::{Outcome, SqlService},

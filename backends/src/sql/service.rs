@@ -27,6 +27,15 @@ pub trait SqlService: 'static {
     /// Whether foreign keys are enforced. Must be the same on all replicas.
     const FOREIGN_KEYS: bool = true;
 
+    /// See [`Service::VERSION`](paxos::typed::Service::VERSION).
+    const VERSION: u32 = 1;
+
+    /// See [`Service::version_of`](paxos::typed::Service::version_of).
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
     /// Adds the service's own SQL functions and collations.
     fn extend(extensions: &mut Extensions) {
         let _ = extensions;

@@ -53,8 +53,8 @@ impl Transaction {
     }
 
     /// Sets what `CURRENT_TIMESTAMP` and `'now'` evaluate to for the rest of this command, in milliseconds
-    /// since the Unix epoch. Take the value from the command. Without this call, a statement that reads the
-    /// clock fails.
+    /// since the Unix epoch. Take the value from the command. In a [`Replica`](paxos::service::Replica) it
+    /// defaults to the [command's time](paxos::service::now). Otherwise a statement that reads the clock fails.
     pub fn set_time(&mut self, unix_ms: i64) {
         self.connection.hooks().now_ms = Some(unix_ms);
     }

@@ -1,9 +1,9 @@
 //! The write connection, and the adapter's own tables.
 
-use std::{fmt::Write, fs::File, io, path::Path, sync::Arc};
+use std::{fmt::Write, fs::File, io, path::Path, sync::Arc, time::UNIX_EPOCH};
 
 use futures_executor::block_on;
-use paxos::{Provenance, Slot, directory};
+use paxos::{Provenance, Slot, directory, service::Context};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 
 use super::{
@@ -151,6 +151,9 @@ impl Writer {
     ) -> sqlx::Result<Outcome<S>> {
         self.in_savepoint(|this| {
             this.transaction.enter(Caller::Command)?;
+            if let Some(since) = Context::current().and_then(|it| it.time.duration_since(UNIX_EPOCH).ok()) {
+                this.transaction.set_time(since.as_millis().try_into().unwrap_or(i64::MAX));
+            }
             let outcome = watch.command(S::apply(&mut this.transaction, command))?;
             let outcome = block_on(this.transaction.leave())?.map_or(outcome, Err);
             if outcome.is_ok() && S::FOREIGN_KEYS && this.may_defer && this.is_violation_count_negative()? {

@@ -86,7 +86,7 @@ pub struct PeerHealth {
 
 pub(super) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 
-pub(super) struct Liveness {
+pub(crate) struct Liveness {
     clock: Clock,
     wall_clock: WallClock,
     routes: Arc<Routes>,
@@ -256,10 +256,8 @@ impl Liveness {
 
     /// This node's current wall clock and metadata.
     fn announcement(&self) -> Announcement {
-        // A clock before 1970 is wrong anyway, so report zero.
-        let clock = (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let clock_millis = clock.as_millis().try_into().unwrap_or(u64::MAX);
-        Announcement { clock_millis, facts: lock(&self.metadata).clone() }
+        let clock_millis = self.wall_clock().as_millis().try_into().unwrap_or(u64::MAX);
+        Announcement { clock_millis, facts: self.metadata() }
     }
 
     /// The beats to send while this node's runtime is stalled. No peer is declared silent here, since
@@ -289,7 +287,17 @@ impl Liveness {
         beats.into_iter().filter_map(encode).collect()
     }
 
-    pub(super) fn health(&self) -> Vec<PeerHealth> {
+    /// What this node announces.
+    pub(crate) fn metadata(&self) -> Bytes {
+        lock(&self.metadata).clone()
+    }
+
+    /// The time since the Unix epoch. A clock before that is wrong anyway, and reads as zero.
+    pub(crate) fn wall_clock(&self) -> Duration {
+        (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default()
+    }
+
+    pub(crate) fn health(&self) -> Vec<PeerHealth> {
         let now = self.clock.now();
         let (health, mut announcements, mut wall_clocks) = {
             let peers = lock(&self.peers);

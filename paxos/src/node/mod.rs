@@ -44,6 +44,7 @@ mod exchange;
 mod group;
 mod halt;
 mod inbox;
+mod leading;
 mod liveness;
 mod load;
 mod outbox;
@@ -64,6 +65,7 @@ mod trace;
 mod watchdog;
 mod worker;
 
+pub(crate) use self::liveness::Liveness;
 pub use self::{
     builder::NodeBuilder,
     config::Config,

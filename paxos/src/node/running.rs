@@ -21,7 +21,7 @@ use super::{
     environment::Environment,
     error::NodeError,
     group::Group,
-    liveness::{PeerEvent, PeerHealth},
+    liveness::{Liveness, PeerEvent, PeerHealth},
     router::Router,
     worker::Workers,
 };
@@ -97,6 +97,10 @@ impl Node {
     /// [`heartbeat_interval`](crate::core::Config::heartbeat_interval), regardless of the number of groups.
     pub fn peers(&self) -> Vec<PeerHealth> {
         self.environment.liveness.health()
+    }
+
+    pub(crate) fn liveness(&self) -> Arc<Liveness> {
+        self.environment.liveness.clone()
     }
 
     /// Advertises service metadata to all peers, such as the release version or a disk space warning.

@@ -153,6 +153,12 @@ impl Node {
             node = %identity.node, cluster = %identity.cluster, storage = %identity.storage,
             incarnation = recovered.incarnation.0, "node started"
         );
+        if snapshots.is_none() {
+            tracing::warn!(
+                node = %identity.node,
+                "this node has no snapshot store, so its log grows without bound; see `NodeBuilder::snapshots`"
+            );
+        }
         let monitor = liveness::monitor(
             liveness.clone(),
             transport.clone(),

@@ -1,6 +1,7 @@
 //! Conformance suites for the plug-in traits, a deterministic cluster simulator, and a linearizability
 //! checker.
 
+mod contexts;
 pub mod database;
 pub mod linearizability;
 pub mod sim;

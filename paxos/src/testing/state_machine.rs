@@ -142,7 +142,7 @@ impl<M: StateMachine> Check<'_, M> {
         let chosen = Chosen { upto: last.slot, commands: &commands };
         let earlier = Bytes::from_static(b"replies of an earlier run");
         let mut replies = std::vec![earlier.clone()];
-        caught("apply", || machine.apply(chosen, &mut replies))?.map_err(|error| {
+        caught("apply", || super::contexts::apply(machine, chosen, &mut replies))?.map_err(|error| {
             format!(
                 "apply failed in the run up to slot {}: {error}; an error halts the replica permanently, so a rejected or \
                  undecodable command must produce a reply instead",

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt, format, marker::PhantomData, string::ToStr
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Outcome, TypedStateMachine, codec, read_command};
+use super::{Outcome, TypedStateMachine, codec, context, read_command};
 use crate::{
     state_machine::{ApplyCommand, MachineError},
     types::Slot,
@@ -31,6 +31,20 @@ pub trait Service: 'static {
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned;
+
+    /// The version of the service, at least 1. Increase it with each release that adds a command, or a field of
+    /// one. A [`Replica`](crate::service::Replica) announces it to the other nodes.
+    const VERSION: u32 = 1;
+
+    /// The first [version](Self::VERSION) that can apply `command`. The command is rejected until all members
+    /// run that version.
+    ///
+    /// Version 0 is for a service that used to run without a `Replica`. It marks the commands that those nodes can
+    /// apply, which must not use [`now`](crate::service::now) or [`seed`](crate::service::seed).
+    fn version_of(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
 }
 
 #[diagnostic::do_not_recommend]
@@ -39,6 +53,12 @@ impl<M: TypedStateMachine> Service for M {
     type Reply = M::Reply;
     type Query = M::Query;
     type Answer = M::Answer;
+
+    const VERSION: u32 = <M as TypedStateMachine>::VERSION;
+
+    fn version_of(command: &Self::Command) -> u32 {
+        <M as TypedStateMachine>::version_of(command)
+    }
 }
 
 /// Decodes the commands and queries of a [`Service`] and encodes their results, inside a hand-written
@@ -102,7 +122,7 @@ impl<S: Service> Dispatcher<S> {
         command: &ApplyCommand,
         execute: impl FnOnce(S::Command) -> Result<S::Reply, MachineError>,
     ) -> Result<Bytes, MachineError> {
-        command.track(|| self.dispatch(command, execute))
+        command.track(|| context::with_command(command.id, || self.dispatch(command, execute)))
     }
 
     fn dispatch(

@@ -2,11 +2,14 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     NodeId, ProposeError, Read, ReadError,
+    service::{self, Endpoint, Handle},
     sessions::{Proposer, SessionClient, SessionError},
     transport::Peer,
+    typed::Service,
 };
 use tokio::{
     sync::watch,
@@ -37,6 +40,12 @@ impl fmt::Display for ConnectError {
 }
 
 impl std::error::Error for ConnectError {}
+
+/// Connects to a service that its nodes offer with [`Server::serve_replica`](super::Server::serve_replica). See
+/// [`Client::connect`].
+pub async fn connect<S: Service>(config: ClientConfig) -> Result<Handle<S>, ConnectError> {
+    Client::connect(config).await.map(Handle::new)
+}
 
 /// A client of one group, for commands and queries as bytes. See the [module documentation](super).
 ///
@@ -124,6 +133,17 @@ impl Client {
     /// The latest known members of the group. Their addresses are good seeds for the next start.
     pub fn members(&self) -> Vec<Peer> {
         self.remote.0.borrow().members.iter().cloned().map(|(node, address)| Peer { node, address }).collect()
+    }
+}
+
+#[async_trait]
+impl Endpoint for Client {
+    async fn call(&self, command: Bytes) -> Result<Bytes, service::Error> {
+        Ok(Self::call(self, command).await?)
+    }
+
+    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, service::Error> {
+        Ok(Self::query(self, read, query).await?)
     }
 }
 

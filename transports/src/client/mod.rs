@@ -1,12 +1,15 @@
 //! A client for processes outside the cluster, and the [`Server`] that answers it on each node.
 //!
 //! The client connects to the nodes' ordinary [`Tcp`](crate::Tcp) addresses. It finds the leader, follows
-//! membership changes, and retries through failovers. Every command takes effect exactly once, so the group
-//! must run a machine with [sessions](paxos::sessions).
+//! membership changes, and retries through failovers. Every command takes effect exactly once.
+//!
+//! [`connect`] returns the usual [`Handle`](paxos::service::Handle) of a service. [`Client`] and [`TypedClient`]
+//! are the lower level, for any group that runs a machine with [sessions](paxos::sessions).
 //!
 //! ```
-//! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId, Read, sessions::Sessions, typed::Typed};
-//! use paxos_transports::client::{ClientConfig, ServerConfig, TypedClient};
+//! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId};
+//! use paxos::service::{Machine, Origin, Replica};
+//! use paxos_transports::client::{self, ClientConfig, ServerConfig};
 //! use paxos_transports::{Tcp, TcpConfig};
 //! # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 //! # struct Counter(i64);
@@ -26,14 +29,14 @@
 //! let server = tcp.accept_clients(ServerConfig::default())?;
 //! let node = Node::builder(storage, tcp).spawn().await?;
 //! let members = Membership::new([Member::voter(NodeId(1), &address)]);
-//! let machine = Sessions::new(Typed::new(Counter::default()));
-//! server.serve::<i64>(node.add_group(GroupId(1), members, machine).await?);
+//! let machine = Machine::new(Counter::default());
+//! server.serve_replica(&Replica::start(&node, GroupId(1), Origin::Members(members), machine).await?);
 //!
 //! // In the client process:
 //! let config = ClientConfig::new(cluster, GroupId(1), [address]);
-//! let counter = TypedClient::<i64, i64, (), i64>::connect(config).await?;
+//! let counter = client::connect::<Counter>(config).await?;
 //! assert_eq!(counter.call(&5).await?, 5);
-//! assert_eq!(counter.query(Read::Linearizable, &()).await?, 5);
+//! assert_eq!(counter.query(&()).await?, 5);
 //! # Ok(node.shutdown().await?)
 //! # }
 //! ```
@@ -59,7 +62,7 @@ mod typed;
 pub(crate) use self::server::{Accepted, is_client};
 pub use self::{
     config::{ClientConfig, ServerConfig},
-    handle::{Client, ConnectError},
+    handle::{Client, ConnectError, connect},
     server::Server,
     typed::TypedClient,
 };

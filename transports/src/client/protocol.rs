@@ -145,6 +145,7 @@ macro_rules! convert {
 convert!(ProposeError => Failure {
     ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
     ProposeError::Leaving => Self::Leaving,
+    ProposeError::Invalid(why) => Self::Rejected(why),
     other if other.is_definite() => Self::Stopped(other.to_string()),
     _ => Self::Unknown,
 });

@@ -3,16 +3,18 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    io,
+    fmt, io,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
 use paxos::{
-    ClusterId, Group, GroupId, Read,
-    sessions::{Answer, Command},
-    typed::{TypedError, decode_command},
+    ClusterId, Group, GroupId, ProposeError, Read,
+    service::Replica,
+    sessions::{Answer, Command, Proposer},
+    typed::{self, TypedError, decode_command},
 };
 use serde::de::DeserializeOwned;
 use serde_bytes::ByteBuf;
@@ -58,25 +60,44 @@ struct Inner {
     services: Mutex<BTreeMap<GroupId, Service>>,
 }
 
-#[derive(Clone, Debug)]
+/// Checks a client's command, and proposes it within a timeout.
+type Propose = dyn Fn(Bytes, Duration) -> BoxFuture<'static, Result<Bytes, ProposeError>> + Send + Sync;
+
+#[derive(Clone)]
 struct Service {
     group: Group,
-    validate: fn(&[u8]) -> Result<(), TypedError>,
+    propose: Arc<Propose>,
+}
+
+impl fmt::Debug for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.group.fmt(f)
+    }
 }
 
 impl Server {
+    /// Offers a service to the handles of other processes; see [`connect`](super::connect).
+    pub fn serve_replica<S: typed::Service>(&self, replica: &Replica<S>) {
+        let (group, replica) = (replica.group().clone(), Arc::new(replica.clone()));
+        let propose = move |command, timeout| {
+            let replica = replica.clone();
+            async move { replica.propose(command, timeout).await }.boxed()
+        };
+        self.add(Service { group, propose: Arc::new(propose) });
+    }
+
     /// Offers a group that runs a typed machine with sessions, whose command type is `C`.
     ///
     /// A command that does not decode as `C` is rejected before it reaches the log, where it would halt the
     /// group on every node.
     pub fn serve<C: DeserializeOwned>(&self, group: Group) {
-        self.add(Service { group, validate: |command| decode_command::<C>(command).map(drop) });
+        self.add(Service::validating(group, |command| decode_command::<C>(command).map(drop)));
     }
 
     /// Offers a group that runs a machine with sessions, without checking commands. The machine must
     /// tolerate arbitrary bytes.
     pub fn serve_untyped(&self, group: Group) {
-        self.add(Service { group, validate: |_| Ok(()) });
+        self.add(Service::validating(group, |_| Ok(())));
     }
 
     /// The number of connected clients.
@@ -194,6 +215,21 @@ impl Accepted {
 }
 
 impl Service {
+    /// A group whose commands are proposed as they are, if `validate` accepts their payload.
+    fn validating(group: Group, validate: fn(&[u8]) -> Result<(), TypedError>) -> Self {
+        let check = move |command: &Bytes| match Command::decode(command) {
+            Some(Command::Call(_, payload)) => validate(&payload).map_err(|error| error.to_string()),
+            Some(Command::Open { .. } | Command::Close { .. }) => Ok(()),
+            Some(Command::Bare(_)) | None => Err("remote commands must belong to a session".into()),
+        };
+        let target = group.clone();
+        let propose = move |command, timeout| {
+            let proposal = check(&command).map(|()| target.propose_within(command, timeout));
+            async { proposal.map_err(ProposeError::Invalid)?.await }.boxed()
+        };
+        Self { group, propose: Arc::new(propose) }
+    }
+
     async fn read_requests(
         &self,
         mut reader: Reader,
@@ -249,8 +285,7 @@ impl Service {
     async fn execute(&self, operation: Operation, payload: Bytes, max: usize) -> Result<Bytes, Failure> {
         let read = match operation {
             Operation::Propose { timeout } => {
-                self.check_command(&payload).map_err(Failure::Rejected)?;
-                let reply = self.group.propose_within(payload, timeout.min(MAX_PROPOSAL_TIMEOUT)).await?;
+                let reply = (self.propose)(payload, timeout.min(MAX_PROPOSAL_TIMEOUT)).await?;
                 // The command was executed, so an oversized reply must not be reported as a failure.
                 return Ok(if reply.len() > max { Answer::ReplyDropped.encode() } else { reply });
             }
@@ -260,14 +295,6 @@ impl Service {
         };
         let answer = self.group.query(read, payload).await?;
         if answer.len() > max { Err(Failure::TooLarge { bytes: answer.len(), max }) } else { Ok(answer) }
-    }
-
-    fn check_command(&self, command: &Bytes) -> Result<(), String> {
-        match Command::decode(command) {
-            Some(Command::Call(_, payload)) => (self.validate)(&payload).map_err(|error| error.to_string()),
-            Some(Command::Open { .. } | Command::Close { .. }) => Ok(()),
-            Some(Command::Bare(_)) | None => Err("remote commands must belong to a session".into()),
-        }
     }
 
     fn check_running(&self) -> Result<(), String> {

@@ -17,12 +17,20 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ClusterId, GroupId, ProposeError, Read,
+    ClusterId, FileSnapshots, GroupId, Node, NodeId, ProposeError, Read,
+    service::Machine,
     sessions::SessionError,
+    storage::Owner,
     testing::linearizability::{Model, Operation, check},
 };
-use paxos_backends::sql::Error;
-use paxos_transports::client::{Client, ClientConfig, TypedClient};
+use paxos_backends::{
+    Wal,
+    sql::{self, Error, Outcome, SqlService, Transaction, sqlx},
+};
+use paxos_transports::{
+    Network,
+    client::{Client, ClientConfig, TypedClient},
+};
 
 use super::{
     processes::{Cluster, eventually},
@@ -140,13 +148,55 @@ pub(super) fn released(name: &str) -> Cluster {
     cluster
 }
 
+/// The service of release 0.2.1.
+struct Released;
+
+impl SqlService for Released {
+    type Command = Request;
+    type Reply = i64;
+    type Rejection = String;
+    type Query = ();
+    type Answer = ();
+
+    async fn apply(tx: &mut Transaction, request: Request) -> Outcome<Self> {
+        let (item, change) = match request {
+            Request::Restock(item, count) => (item, i64::from(count)),
+            Request::Order(item, count) => {
+                let insert = sqlx::query("INSERT INTO orders (item, count) VALUES (?, ?)");
+                insert.bind(&item).bind(count).execute(&mut *tx).await?;
+                (item, -i64::from(count))
+            }
+        };
+        let update =
+            "INSERT INTO stock VALUES (?1, ?2) ON CONFLICT DO UPDATE SET count = count + ?2 RETURNING count";
+        let stock = sqlx::query_scalar(update).bind(&item).bind(change).fetch_one(tx).await?;
+        if stock < 0 { Err(Error::Rejected(format!("not enough {item} in stock"))) } else { Ok(stock) }
+    }
+
+    async fn query(_: &mut sqlx::SqliteConnection, (): ()) -> sqlx::Result<()> {
+        Ok(())
+    }
+}
+
+/// The example would raise its version at once, which changes the digest.
+#[tokio::test]
+async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
+    let cluster = released("shop");
+    let (data, owner) = (cluster.path(1), Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) });
+    let (sessions, _) = sql::open::<Released>(data.join("orders.db"), sql::Options::default()).unwrap();
+    let builder =
+        Node::builder(Wal::open(data.join("log"), owner).unwrap(), Network::new().transport(NodeId(1)));
+    let node = builder.snapshots(FileSnapshots::open(data.join("snapshots")).unwrap()).spawn().await.unwrap();
+    let group = node.join_group(GroupId(1), Machine::from(sessions)).await.unwrap();
+    group.read_barrier().await.unwrap();
+    assert_eq!(group.status().await.digest, Some(0x9526_99e0_8916_4403));
+}
+
 #[test]
-fn a_directory_of_release_0_2_1_replays_to_the_same_rows_and_digest() {
+fn the_example_opens_a_directory_of_release_0_2_1() {
     let mut cluster = released("shop");
     cluster.start("serve", 1);
     cluster.operate("checkpoint", "ok");
-    let status = cluster.processes.get_mut(&1).unwrap().console("status");
-    assert!(status.ends_with("Some(952699e089164403)"), "{status}");
     let rows = "SELECT item || count FROM stock ORDER BY item; SELECT id || item || count FROM orders";
     assert_eq!(sqlite(&cluster.path(1).join("orders.db"), rows), "glue1 nails3 screws6 1nails2 2screws4");
 }

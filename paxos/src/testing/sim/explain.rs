@@ -203,7 +203,8 @@ impl Search<'_> {
 fn apply(machine: &mut Machine, command: &ApplyCommand, slot: Slot) -> Option<Bytes> {
     let mut replies = Vec::new();
     let commands = [ApplyCommand { slot, ..command.clone() }];
-    machine.apply(Chosen { upto: slot, commands: &commands }, &mut replies).ok()?;
+    crate::testing::contexts::apply(machine, Chosen { upto: slot, commands: &commands }, &mut replies)
+        .ok()?;
     replies.pop()
 }
 

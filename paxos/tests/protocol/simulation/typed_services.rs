@@ -1,10 +1,17 @@
 //! The simulator never blames a correct service, whatever its commands and its state look like.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::SystemTime,
+};
 
 use paxos::{
-    testing::sim::{Fault, FaultSet, MachineEvent, OfTyped, Options, Random, TypedWorkload, Workload, run},
-    typed::TypedStateMachine,
+    service,
+    testing::{
+        sim::{Fault, FaultSet, MachineEvent, OfTyped, Options, Random, TypedWorkload, Workload, run},
+        state_machine::check,
+    },
+    typed::{Typed, TypedStateMachine, encode_command, encode_query},
 };
 use serde::{Deserialize, Serialize};
 
@@ -163,4 +170,46 @@ fn large_commands_and_large_snapshots_do_not_fail_the_liveness_checks() {
 fn an_occasional_oversized_command_does_not_fail_the_liveness_checks() {
     let jobs = Jobs { job_bytes: |random| if random.chance(20) { 3_000 } else { 0 } };
     passing_runs(seeds(20), &Options { faults: FaultSet::NONE, ..short_runs() }, &OfTyped(jobs));
+}
+
+/// Its state is the time of its last command, and a hash of all seeds.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Dice(Option<SystemTime>, u64);
+
+impl TypedStateMachine for Dice {
+    type Command = u64;
+    type Reply = u64;
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(&mut self, _: u64) -> u64 {
+        assert!(self.0.replace(service::now()) <= self.0);
+        self.1 = self.1.rotate_left(1) ^ service::seed();
+        self.1
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.1
+    }
+}
+
+impl TypedWorkload for Dice {
+    type Service = Self;
+
+    fn service(&self) -> Self {
+        Self::default()
+    }
+
+    fn command(&self, _: &mut Random, unique: u64) -> u64 {
+        unique
+    }
+
+    fn query(&self, _: &mut Random) {}
+}
+
+#[test]
+fn a_service_may_use_the_time_and_the_seed_of_its_commands() {
+    let commands: Vec<_> = (0..50_u64).map(|unique| encode_command(&unique).unwrap()).collect();
+    check(|| Typed::new(Dice::default()), &commands, &[encode_query(&()).unwrap()]).unwrap();
+    passing_runs(seeds(20), &short_runs(), &OfTyped(Dice::default()));
 }

@@ -169,7 +169,7 @@ impl StateMachine for Probed {
         if chosen.commands.iter().any(|command| command.slot == poison) {
             return Err(MachineError::new("a simulated poison command"));
         }
-        call_machine(self.node, || self.machine.apply(chosen, replies))
+        call_machine(self.node, || crate::testing::contexts::apply(&mut self.machine, chosen, replies))
             // The failing command is the first one without a reply.
             .map_err(|violation| self.probe.fail(violation, chosen.commands.get(replies.len()).cloned()))?;
         self.probe.applied.store(chosen.upto.0, Relaxed);

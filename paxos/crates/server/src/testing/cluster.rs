@@ -1,0 +1,255 @@
+//! Starts, kills and partitions the nodes of a test cluster.
+
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    fmt, fs, io,
+    path::{Path, PathBuf},
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use paxos::{
+    ClusterId, GroupId, Member, Membership, MemorySnapshots, Node, NodeId,
+    node::Config,
+    service::{Handle, Machine, Origin, Replica},
+    storage::Owner,
+    typed::{Service, TypedStateMachine},
+};
+use paxos_backends::{Memory, MemoryDisk};
+use paxos_transports::Network;
+use tempfile::TempDir;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+use super::failover::{Failover, Target, Targets};
+
+const NODES: [u64; 3] = [1, 2, 3];
+
+/// Anything that takes longer fails the test.
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+type Open<S> = dyn Fn(&Path) -> io::Result<Machine<S>> + Send + Sync;
+type Task<S> = dyn Fn(Replica<S>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
+
+/// Nodes 1, 2 and 3 of the service `S`; see the [module](super). Dropping it kills them.
+///
+/// All methods panic if they fail, or if there is no such node.
+pub struct Cluster<S> {
+    open: Arc<Open<S>>,
+    tasks: Vec<Box<Task<S>>>,
+    network: Network,
+    processes: BTreeMap<u64, Process>,
+    targets: watch::Sender<BTreeMap<u64, Target>>,
+    disks: BTreeMap<u64, (MemoryDisk, MemorySnapshots)>,
+    directory: TempDir,
+}
+
+/// What a kill ends.
+struct Process {
+    tasks: JoinSet<()>,
+    node: Node,
+    /// A `Replica` of the version that the node runs.
+    replica: Box<dyn Any + Send + Sync>,
+}
+
+impl<S: TypedStateMachine> Cluster<S> {
+    /// Starts a service in memory with this initial state.
+    pub async fn start(state: S) -> Self {
+        let state = std::sync::Mutex::new(state);
+        Self::start_with(move |_| Ok(Machine::new(state.lock().expect("`clone` does not panic").clone())))
+            .await
+    }
+}
+
+#[cfg(feature = "sql")]
+impl<S: paxos_backends::sql::SqlService> Cluster<paxos_backends::sql::SqlMachine<S>> {
+    /// Starts a SQLite service on empty files, and runs its migrations.
+    pub async fn start_sql() -> Self {
+        use paxos_backends::sql;
+
+        let first = Arc::new(std::sync::OnceLock::new());
+        let opened = first.clone();
+        let cluster = Self::start_with(move |directory| {
+            let (sessions, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
+            opened.get_or_init(|| database);
+            Ok(Machine::from(sessions))
+        });
+        let cluster = cluster.await;
+        let database = first.get().expect("node 1 has opened its file");
+        database.migrate(cluster.replica(1).group()).await.expect("the migrations succeed");
+        cluster
+    }
+}
+
+impl<S: Service> Cluster<S> {
+    /// Starts any service. `open` is called at every start of a node, with a directory that belongs to that node.
+    ///
+    /// Returns once there is a leader, and the service's version is active.
+    pub async fn start_with(open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static) -> Self {
+        let mut cluster = Self {
+            open: Arc::new(open),
+            tasks: Vec::new(),
+            network: Network::new(),
+            processes: BTreeMap::new(),
+            targets: watch::Sender::default(),
+            disks: NODES.map(|node| (node, (MemoryDisk::default(), MemorySnapshots::new()))).into(),
+            directory: TempDir::new().expect("a temporary directory can be created"),
+        };
+        for node in NODES {
+            cluster.restart(node).await;
+        }
+        for node in NODES {
+            let mut version = cluster.replica(node).version();
+            let is_active = timeout(TIMEOUT, version.wait_for(|version| *version == S::VERSION)).await;
+            assert!(is_active.is_ok_and(|active| active.is_ok()), "node {node} does not start serving");
+        }
+        cluster
+    }
+
+    /// A client outside the cluster. It reaches every running node, also across a partition.
+    pub fn handle(&self) -> Handle<S> {
+        Handle::new(Failover::new(Targets(self.targets.subscribe())))
+    }
+
+    /// A running node's replica, whose [handle](Replica::handle) uses only that node.
+    pub fn replica(&self, node: u64) -> Replica<S> {
+        let process = self.processes.get(&node).unwrap_or_else(|| panic!("node {node} is not running"));
+        let replica = process.replica.downcast_ref::<Replica<S>>();
+        replica.unwrap_or_else(|| panic!("node {node} runs another version of the service")).clone()
+    }
+
+    /// Waits until a node leads, and returns it. A leader that was cut off counts until it notices that.
+    pub async fn leader(&self) -> u64 {
+        let leader = timeout(TIMEOUT, Targets(self.targets.subscribe()).wait_for_leader()).await;
+        leader.expect("the cluster elects a leader").group.node().0
+    }
+
+    /// Runs `task` in every node, as a program's `main` would: now and after each restart, until the node is killed.
+    pub fn spawn<F>(&mut self, task: impl Fn(Replica<S>) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let task: Box<Task<S>> = Box::new(move |replica| {
+            let task = task(replica);
+            Box::pin(async { drop(task.await) })
+        });
+        for process in self.processes.values_mut() {
+            if let Some(replica) = process.replica.downcast_ref::<Replica<S>>() {
+                process.tasks.spawn(task(replica.clone()));
+            }
+        }
+        self.tasks.push(task);
+    }
+
+    /// Stops a node abruptly, if it is running. Its log loses the writes that were not synced.
+    pub async fn kill(&mut self, node: u64) {
+        let (disk, _) = self.disk(node);
+        let Some(Process { mut tasks, node: process, .. }) = self.processes.remove(&node) else { return };
+        self.targets.send_modify(|targets| drop(targets.remove(&node)));
+        tasks.abort_all();
+        let groups = process.groups();
+        drop(process);
+        disk.crash(0);
+        for group in groups {
+            group.wait_halted().await;
+        }
+        while let Some(ended) = tasks.join_next().await {
+            if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
+                std::panic::resume_unwind(panic);
+            }
+        }
+    }
+
+    /// Starts a node from its disk, after killing it if it is running.
+    pub async fn restart(&mut self, node: u64) {
+        let open = self.open.clone();
+        let replica = self.restart_with(node, |directory| open(directory)).await;
+        if let Some(process) = self.processes.get_mut(&node) {
+            self.tasks.iter().for_each(|task| drop(process.tasks.spawn(task(replica.clone()))));
+        }
+    }
+
+    /// Like [`restart`](Self::restart), with another version of the service, to test an upgrade. The node runs no
+    /// [tasks](Self::spawn).
+    pub async fn restart_with<V: Service>(
+        &mut self,
+        node: u64,
+        open: impl Fn(&Path) -> io::Result<Machine<V>>,
+    ) -> Replica<V> {
+        self.kill(node).await;
+        let machine = open_released(&self.directory(node), open).await;
+        let (id, (disk, snapshots)) = (NodeId(node), self.disk(node));
+        let log = Memory::open(&disk, Owner { cluster: ClusterId::from_name("test"), node: id });
+        let builder = Node::builder(log.expect("the disk belongs to this node"), self.network.transport(id));
+        let process = builder.config(config()).snapshots(snapshots).spawn().await.expect("the node starts");
+        let members = Membership::new(NODES.map(|node| Member::voter(NodeId(node), format!("node-{node}"))));
+        let replica = Replica::start(&process, GroupId(1), Origin::Members(members), machine).await;
+        let replica = replica.unwrap_or_else(|error| panic!("node {node} does not start: {error}"));
+        self.targets.send_modify(|targets| drop(targets.insert(node, Target::new(replica.clone()))));
+        let process = Process { tasks: JoinSet::new(), node: process, replica: Box::new(replica.clone()) };
+        self.processes.insert(node, process);
+        replica
+    }
+
+    /// Cuts all links between a node and the other two, until [`heal`](Self::heal).
+    pub fn partition(&self, node: u64) {
+        self.disk(node);
+        for other in NODES.into_iter().filter(|other| *other != node) {
+            self.network.cut(NodeId(node), NodeId(other));
+        }
+    }
+
+    /// Restores all links.
+    pub fn heal(&self) {
+        self.network.heal();
+    }
+
+    /// The network, for other faults such as loss and delay.
+    pub const fn network(&self) -> &Network {
+        &self.network
+    }
+
+    fn disk(&self, node: u64) -> (MemoryDisk, MemorySnapshots) {
+        self.disks.get(&node).unwrap_or_else(|| panic!("there is no node {node}; use 1, 2 or 3")).clone()
+    }
+
+    fn directory(&self, node: u64) -> PathBuf {
+        let directory = self.directory.path().join(node.to_string());
+        fs::create_dir_all(&directory).expect("a node's directory can be created");
+        directory
+    }
+}
+
+/// Retries `open` while the threads of a killed node still hold its files.
+async fn open_released<S>(directory: &Path, open: impl Fn(&Path) -> io::Result<Machine<S>>) -> Machine<S> {
+    let began = Instant::now();
+    loop {
+        match open(directory) {
+            Ok(machine) => return machine,
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && began.elapsed() < TIMEOUT => {
+                sleep(Duration::from_millis(10)).await;
+            }
+            Err(error) => panic!("cannot open the service in {}: {error}", directory.display()),
+        }
+    }
+}
+
+fn config() -> Config {
+    let mut config = Config::default();
+    (config.replica.snapshot_entries, config.replica.keep_entries) = (16, 4);
+    config.replica.max_laggard_entries = 0;
+    // With threads, a paused clock would advance while they work.
+    config.storage_thread = false;
+    config
+}
+
+impl<S> fmt::Debug for Cluster<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster").field("running", &self.processes.keys()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,35 @@
+//! A cluster of three nodes for a service's tests.
+//!
+//! ```
+//! use paxos_server::testing::Cluster;
+//! # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! # struct Counter(i64);
+//! # impl paxos::typed::TypedStateMachine for Counter {
+//! #     type Command = i64; type Reply = i64; type Query = (); type Answer = i64;
+//! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
+//! #     fn query(&self, (): ()) -> i64 { self.0 }
+//! # }
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> Result<(), paxos::service::Error> {
+//!
+//! let mut cluster = Cluster::start(Counter::default()).await;
+//! let counter = cluster.handle();
+//! assert_eq!(counter.call(&5).await?, 5);
+//!
+//! let leader = cluster.leader().await;
+//! cluster.kill(leader).await;
+//! assert_eq!(counter.call(&2).await?, 7);
+//! cluster.restart(leader).await;
+//! assert_eq!(cluster.replica(leader).handle().query(&()).await?, 7);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The nodes run the production code with the default timeouts, on disks and a network in memory. They take
+//! snapshots every few commands, so that a restart or a partition exercises those too. For a service in memory,
+//! use `#[tokio::test(start_paused = true)]`: elections then take no real time.
+
+mod cluster;
+mod failover;
+
+pub use self::cluster::Cluster;

@@ -1,0 +1,68 @@
+use std::time::Duration;
+
+use paxos::service::{Error, Machine, Replica};
+use paxos_server::testing::Cluster;
+use tokio::time::sleep;
+
+use crate::tally::{Command, Command2, Tally, Tally2};
+
+async fn upgrade(cluster: &mut Cluster<Tally>, node: u64) -> Replica<Tally2> {
+    let replica = cluster.restart_with(node, |_| Ok(Machine::new(Tally2::default()))).await;
+    sleep(Duration::from_secs(2)).await;
+    replica
+}
+
+async fn rejection(replica: &Replica<Tally2>) -> String {
+    match replica.handle().call(&Command2::Double).await {
+        Err(Error::Rejected(why)) => why,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_command_is_rejected_until_all_members_are_upgraded() {
+    let mut cluster = Cluster::start(Tally::default()).await;
+    let first = upgrade(&mut cluster, 1).await;
+    assert_eq!(first.handle().call(&Command2::Add(3)).await, Ok(3));
+    assert!(rejection(&first).await.contains("node 2 runs version 1, and node 3 runs version 1"));
+
+    upgrade(&mut cluster, 2).await;
+    cluster.kill(3).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(rejection(&first).await.contains("but node 3 is unreachable"));
+    assert_eq!(cluster.handle().call(&Command::Add(1)).await, Ok(4));
+
+    upgrade(&mut cluster, 3).await;
+    assert_eq!(first.handle().call(&Command2::Double).await, Ok(8));
+    assert_eq!(cluster.handle().call(&Command::Add(1)).await, Ok(9), "old clients still work");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_group_remembers_its_version_while_a_member_is_down() {
+    let mut cluster = Cluster::start(Tally::default()).await;
+    for node in 1..=3 {
+        upgrade(&mut cluster, node).await;
+    }
+    for _ in 0..40 {
+        cluster.handle().call(&Command::Add(1)).await.unwrap();
+    }
+    cluster.kill(3).await;
+    let restarted = cluster.restart_with(1, |_| Ok(Machine::new(Tally2::default()))).await;
+    assert_eq!(restarted.handle().call(&Command2::Double).await, Ok(80));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_can_be_rolled_back_only_until_the_last_one_is_upgraded() {
+    let mut cluster = Cluster::start(Tally::default()).await;
+    upgrade(&mut cluster, 1).await;
+    upgrade(&mut cluster, 2).await;
+    cluster.restart(1).await;
+    assert_eq!(cluster.replica(1).handle().call(&Command::Add(1)).await, Ok(1));
+
+    upgrade(&mut cluster, 1).await;
+    upgrade(&mut cluster, 3).await;
+    cluster.restart(1).await;
+    let why = cluster.replica(1).group().wait_halted().await;
+    assert!(why.contains("this node runs version 1: upgrade it"), "{why}");
+    assert_eq!(upgrade(&mut cluster, 1).await.handle().call(&Command2::Double).await, Ok(2));
+}

@@ -1,0 +1,276 @@
+//! Adds a clock and a version to a state machine with sessions.
+//!
+//! ```text
+//! snapshot or checkpoint = ["PSVC" version u32, time u64,] that of the sessions        little-endian
+//! ```
+//!
+//! At version 0 the prefix is omitted, and the machine is indistinguishable from its sessions. Nodes that run only
+//! those can therefore share a group with it.
+
+use std::{
+    boxed::Box,
+    fmt, format,
+    io::{self, Read as _, Write},
+    marker::PhantomData,
+    time::{Duration, UNIX_EPOCH},
+    vec::Vec,
+};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::envelope::Envelope;
+use crate::{
+    forward_state_machine,
+    persistent::{Persistent, Provenance},
+    poison::scope,
+    sessions::{Command, Sessions},
+    state_machine::{ApplyCommand, Chosen, DigestSource, MachineError, SnapshotSource, StateMachine},
+    typed::{
+        Service, Typed, TypedStateMachine,
+        context::{self, Context},
+    },
+    types::Slot,
+};
+
+const MAGIC: [u8; 4] = *b"PSVC";
+
+/// The end of the year 9999, which every platform's `SystemTime` can hold.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+
+/// The state of the service `S` on one node, for [`Replica::start`](super::Replica::start).
+///
+/// It also opens the log and the snapshots of a group that has so far run `S` in [`Sessions`].
+pub struct Machine<S> {
+    sessions: Box<dyn StateMachine>,
+    state: State,
+    pub(super) version: watch::Sender<u32>,
+    pub(super) applied: watch::Sender<Slot>,
+    service: PhantomData<fn(S)>,
+}
+
+/// The replicated state in addition to that of the sessions. At version 0 it is the default.
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    version: u32,
+    /// The time of the latest command.
+    time_ms: u64,
+}
+
+impl<S: TypedStateMachine> Machine<S> {
+    /// A service in memory with this initial state, which must be the same on every node.
+    pub fn new(state: S) -> Self {
+        Self::of(Sessions::new(Typed::new(state)))
+    }
+}
+
+/// A service whose machine decodes its commands with a [`Dispatcher`](crate::typed::Dispatcher), such as the
+/// result of `paxos_backends::sql::open`.
+impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
+    fn from(sessions: Sessions<S>) -> Self {
+        Self::of(sessions)
+    }
+}
+
+impl<S: Service> Machine<S> {
+    pub(super) fn of(sessions: Sessions<impl StateMachine>) -> Self {
+        Self {
+            applied: watch::Sender::new(sessions.applied()),
+            sessions: Box::new(sessions),
+            state: State::default(),
+            version: watch::Sender::new(0),
+            service: PhantomData,
+        }
+    }
+
+    #[cfg(all(test, feature = "testing"))]
+    pub(super) const fn assume_version(&mut self, version: u32) {
+        self.state.version = version;
+    }
+
+    /// Applies a command's envelope to `state`, and returns the command's context.
+    fn open(state: &mut State, command: &ApplyCommand) -> Result<Option<Context>, MachineError> {
+        let (time_ms, seed) = match Envelope::decode(&command.payload) {
+            Envelope::Raise { version, time_ms } => {
+                state.version = state.version.max(Self::supported(version)?);
+                (time_ms, 0)
+            }
+            Envelope::Stamped { time_ms, seed, .. } if state.version > 0 => (time_ms, seed),
+            _ if state.version == 0 && Command::decode(&command.payload).is_none() => {
+                return Err(MachineError(format!(
+                    "slot {} holds a command without a session: a `service::Machine` can only take over a group \
+                     that has always run in `Sessions`",
+                    command.slot
+                )));
+            }
+            _ => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
+        };
+        if state.version == 0 {
+            return Ok(None);
+        }
+        state.time_ms = state.time_ms.max(time_ms.min(MAX_TIME_MS));
+        Ok(Some(Context::new(UNIX_EPOCH + Duration::from_millis(state.time_ms), seed)))
+    }
+
+    fn supported(version: u32) -> Result<u32, MachineError> {
+        if version > S::VERSION {
+            return Err(MachineError(format!(
+                "the group has moved on to version {version} of the service, and this node runs version {}: \
+                 upgrade it",
+                S::VERSION
+            )));
+        }
+        Ok(version)
+    }
+
+    /// Reads the prefix of a snapshot or checkpoint. Also returns the rest.
+    fn read_state(from: &mut dyn io::Read) -> Result<(State, impl io::Read), MachineError> {
+        let mut read = |bytes: &mut [u8]| {
+            from.read_exact(bytes).map_err(|error| MachineError(format!("cannot read the snapshot: {error}")))
+        };
+        let (mut magic, mut version, mut time) = ([0; 4], [0; 4], [0; 8]);
+        read(&mut magic)?;
+        if magic != MAGIC {
+            return Ok((State::default(), io::Cursor::new(magic.to_vec()).chain(from)));
+        }
+        read(&mut version)?;
+        read(&mut time)?;
+        let version = Self::supported(u32::from_le_bytes(version))?;
+        let state = State { version, time_ms: u64::from_le_bytes(time).min(MAX_TIME_MS) };
+        Ok((state, io::Cursor::new(Vec::new()).chain(from)))
+    }
+
+    fn install(&mut self, state: State) {
+        self.state = state;
+        self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
+        self.applied.send_replace(self.sessions.applied());
+    }
+
+    fn database(&mut self) -> Result<&mut dyn Persistent, MachineError> {
+        self.sessions.persistent().ok_or_else(|| MachineError::new("the service's machine is not persistent"))
+    }
+}
+
+/// The command as the sessions see it.
+fn unwrapped(command: &ApplyCommand) -> ApplyCommand {
+    let payload = command.payload.slice_ref(Envelope::decode(&command.payload).session_command());
+    ApplyCommand { payload, ..*command }
+}
+
+impl<S: Service> StateMachine for Machine<S> {
+    forward_state_machine!(self.sessions, except apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest);
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        // The state changes only with the sessions, because a run that has failed may be applied again.
+        let (mut state, mut contexts) = (self.state, Vec::with_capacity(chosen.commands.len()));
+        for command in chosen.commands {
+            contexts.extend(
+                command.track(|| Self::open(&mut state, command))?.map(|context| (command.id, context)),
+            );
+        }
+        let commands: Vec<_> = chosen.commands.iter().map(unwrapped).collect();
+        let apply = || self.sessions.apply(Chosen { upto: chosen.upto, commands: &commands }, replies);
+        let skipped = scope::skipped().iter().map(unwrapped).collect();
+        scope::with_skipped(skipped, || context::with_run(contexts, apply))?;
+        if !commands.is_empty() {
+            self.install(state);
+        }
+        Ok(())
+    }
+
+    fn may_be_slow(&self, command: &[u8]) -> bool {
+        self.sessions.may_be_slow(Envelope::decode(command).session_command())
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(Frozen(self.state, self.sessions.snapshot()?)))
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        let (state, mut rest) = Self::read_state(from)?;
+        self.sessions.restore(upto, &mut rest)?;
+        self.install(state);
+        Ok(())
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.sessions.persistent()?;
+        Some(self)
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(self.sessions.digest()? ^ self.state.digest())
+    }
+
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        Some(Box::new(Frozen(self.state, self.sessions.freeze_digest()?)))
+    }
+}
+
+/// The state is saved and replayed together with the session table.
+impl<S: Service> Persistent for Machine<S> {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.sessions.persistent()?.provenance()
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.database()?.set_provenance(provenance)
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(Frozen(self.state, self.database()?.checkpoint()?)))
+    }
+
+    fn checkpoint_bytes(&mut self) -> u64 {
+        self.sessions.persistent().map_or(0, Persistent::checkpoint_bytes)
+    }
+
+    fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        let (state, mut rest) = Self::read_state(from)?;
+        self.database()?.reopen(upto, &mut rest)?;
+        // The sessions ignore a checkpoint that is ahead of the database.
+        if self.sessions.applied() == upto {
+            self.install(state);
+        }
+        Ok(())
+    }
+}
+
+impl<S> fmt::Debug for Machine<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Machine").field("state", &self.state).finish_non_exhaustive()
+    }
+}
+
+impl State {
+    /// Zero for the default.
+    const fn digest(self) -> u64 {
+        mix(mix(self.time_ms) ^ self.version as u64)
+    }
+}
+
+/// The finalizer of SplitMix64. It maps zero to zero.
+const fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ bits >> 31
+}
+
+/// The state, and the sessions' snapshot or digest at the same slot.
+struct Frozen<T>(State, T);
+
+impl SnapshotSource for Frozen<Box<dyn SnapshotSource>> {
+    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
+        let Self(State { version, time_ms }, sessions) = *self;
+        if version > 0 {
+            to.write_all(&[&MAGIC[..], &version.to_le_bytes(), &time_ms.to_le_bytes()].concat())?;
+        }
+        sessions.write_to(to)
+    }
+}
+
+impl DigestSource for Frozen<Box<dyn DigestSource>> {
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(self.1.compute(cancelled)? ^ self.0.digest())
+    }
+}

@@ -1,0 +1,163 @@
+//! A service on one node.
+
+use std::{boxed::Box, fmt, format, string::String, time::Duration, vec::Vec};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::{
+    error::Error,
+    gate::Gate,
+    handle::{Endpoint, Handle},
+    machine::Machine,
+    versions,
+};
+use crate::{
+    error::ProposeError,
+    node::{Group, Node, NodeError, Read},
+    sessions::{ClientOptions, Proposer, SessionClient},
+    typed::{Service, decode_command},
+    types::{GroupId, Membership, NodeId, Slot},
+};
+
+/// How a replica gets its first membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin {
+    /// The group has these initial members; see [`Node::add_group`].
+    Members(Membership),
+    /// The group exists, and adds this node or has added it; see [`Node::join_group`].
+    Join,
+    /// A new group starts from this node's existing data; see [`Node::bootstrap_group`].
+    Import {
+        /// This node's address.
+        address: String,
+    },
+}
+
+/// The service `S` on one node. Clones are cheap. It runs until its group stops, also without any clone.
+pub struct Replica<S> {
+    gate: Gate,
+    handle: Handle<S>,
+    applied: watch::Receiver<Slot>,
+}
+
+impl<S: Service> Replica<S> {
+    /// Starts `machine` as a group of `node`.
+    ///
+    /// This [announces](Node::announce) the service's [version](Service::VERSION), so all services of a node must
+    /// have the same one, and the program must announce nothing else.
+    ///
+    /// # Errors
+    ///
+    /// The node already announces something else, the version is 0, or the group cannot be started.
+    pub async fn start(
+        node: &Node,
+        group: GroupId,
+        origin: Origin,
+        machine: Machine<S>,
+    ) -> Result<Self, NodeError> {
+        let (liveness, announcement) = (node.liveness(), versions::announcement(S::VERSION));
+        if S::VERSION == 0 {
+            return Err(NodeError::Configuration(
+                "the service's `VERSION` is 0; it must be at least 1".into(),
+            ));
+        }
+        if ![Bytes::new(), announcement.clone()].contains(&liveness.metadata()) {
+            return Err(NodeError::Configuration(
+                "the node already announces other metadata; give all its services the same `VERSION`, and do not \
+                 call `Node::announce`"
+                    .into(),
+            ));
+        }
+        node.announce(announcement)?;
+        let (active_version, applied) = (machine.version.subscribe(), machine.applied.subscribe());
+        let group = match origin {
+            Origin::Members(members) => node.add_group(group, members, machine).await,
+            Origin::Join => node.join_group(group, machine).await,
+            Origin::Import { address } => node.bootstrap_group(group, address, machine).await,
+        }?;
+        let gate =
+            Gate { group, liveness, active_version, own_version: S::VERSION, version_of: version_of::<S> };
+        tokio::spawn(gate.clone().raise_version());
+        let session = SessionClient::new([gate.clone()], ClientOptions::default());
+        Ok(Self { handle: Handle::new(Local { session, group: gate.group.clone() }), gate, applied })
+    }
+
+    /// A handle that sends its requests through this node.
+    pub fn handle(&self) -> Handle<S> {
+        self.handle.clone()
+    }
+
+    /// The group, for administration and for [tasks on the leader](Group::while_leader).
+    pub const fn group(&self) -> &Group {
+        &self.gate.group
+    }
+
+    /// Notifies whenever this replica has applied commands or a snapshot, and holds the slot of the last one.
+    ///
+    /// Notifications are merged if the receiver is slow, so query the state after each. That query sees the
+    /// commands even if it is [stale](Read::Stale). The channel closes when the group stops.
+    pub fn applied(&self) -> watch::Receiver<Slot> {
+        let mut applied = self.applied.clone();
+        applied.mark_unchanged();
+        applied
+    }
+
+    /// Watches the *active* [version](Service::VERSION) of the service, as far as this replica has applied the
+    /// log. It rises soon after all members have announced a newer one. From then on, an older node halts.
+    pub fn version(&self) -> watch::Receiver<u32> {
+        self.gate.active_version.clone()
+    }
+}
+
+/// Accepts the commands of sessions in other processes. It rejects those that this node cannot decode, and those
+/// that need a version that is not active.
+impl<S: Service> Proposer for Replica<S> {
+    fn propose_all(
+        &self,
+        commands: Vec<Bytes>,
+        timeout: Duration,
+    ) -> impl Future<Output = Vec<Result<Bytes, ProposeError>>> + Send {
+        self.gate.propose_all(commands, timeout)
+    }
+
+    fn node(&self) -> Option<NodeId> {
+        self.gate.node()
+    }
+}
+
+impl<S> Clone for Replica<S> {
+    fn clone(&self) -> Self {
+        Self { gate: self.gate.clone(), handle: self.handle.clone(), applied: self.applied.clone() }
+    }
+}
+
+impl<S> fmt::Debug for Replica<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Replica").field(&self.gate.group).finish()
+    }
+}
+
+fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {
+    let command = decode_command(command);
+    let command = command.map_err(|error| format!("{error}; this node runs version {}", S::VERSION))?;
+    Ok(S::version_of(&command))
+}
+
+struct Local {
+    session: SessionClient<Gate>,
+    group: Group,
+}
+
+#[async_trait]
+impl Endpoint for Local {
+    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        Ok(self.session.call(command).await?)
+    }
+
+    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
+        Ok(self.group.query(read, query).await?)
+    }
+}

@@ -1,0 +1,192 @@
+use std::{
+    time::{Duration, SystemTime, UNIX_EPOCH},
+    vec,
+    vec::Vec,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{envelope::Envelope, *};
+use crate::{
+    poison::scope,
+    sessions::{Answer, Call, Command, SessionId, Sessions},
+    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    testing::state_machine::{check, check_wrapper},
+    typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query},
+    types::{Ballot, Incarnation, NodeId, ProposalId, Slot},
+};
+
+/// Records the context of each command.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Diary<const VERSION: u32>(Vec<Option<(u64, u64)>>);
+
+impl<const VERSION: u32> TypedStateMachine for Diary<VERSION> {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = Vec<Option<(u64, u64)>>;
+
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, (): ()) {
+        let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+        self.0.push(Context::current().map(|context| (millis(context.time), context.seed)));
+    }
+
+    fn query(&self, (): ()) -> Self::Answer {
+        self.0.clone()
+    }
+}
+
+fn machine<const VERSION: u32>() -> Machine<Diary<VERSION>> {
+    Machine::new(Diary::default())
+}
+
+/// The machine of a node that runs no `Replica`.
+fn sessions() -> Sessions<Typed<Diary<1>>> {
+    Sessions::new(Typed::new(Diary::default()))
+}
+
+fn bare() -> Bytes {
+    Command::Bare(encode_command(&()).unwrap()).encode()
+}
+
+fn stamped(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
+    Envelope::Stamped { time_ms, seed, command }.encode()
+}
+
+fn raise(version: u32) -> Bytes {
+    Envelope::Raise { version, time_ms: 5 }.encode()
+}
+
+fn command(slot: Slot, sequence: u64, payload: &Bytes) -> ApplyCommand {
+    let id = ProposalId { node: NodeId(1), incarnation: Incarnation(slot.0), sequence };
+    ApplyCommand { slot, ballot: Ballot::ZERO, id, payload: payload.clone() }
+}
+
+/// Applies the commands as the next slot.
+fn apply(machine: &mut impl StateMachine, commands: &[Bytes]) -> Result<Vec<Bytes>, MachineError> {
+    let (upto, mut replies) = (machine.applied().next(), Vec::new());
+    let commands: Vec<_> =
+        (0..).zip(commands).map(|(index, payload)| command(upto, index, payload)).collect();
+    machine.apply(Chosen { upto, commands: &commands }, &mut replies).map(|()| replies)
+}
+
+fn diary(machine: &impl StateMachine) -> Vec<Option<(u64, u64)>> {
+    decode_reply(&machine.query(encode_query(&()).unwrap())).unwrap()
+}
+
+fn snapshot(machine: &impl StateMachine) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    machine.snapshot().unwrap().write_to(&mut bytes).unwrap();
+    bytes
+}
+
+/// Opens a session, and returns its first call.
+fn first_call(machine: &mut impl StateMachine) -> Bytes {
+    let opened = apply(machine, &[Command::Open { ttl_ms: 1_000, stamp_ms: 0 }.encode()]).unwrap();
+    let Some(Answer::Opened(session)) = Answer::decode(&opened[0]) else { panic!("{opened:?}") };
+    Call { session, sequence: 1, acked: 0, stamp_ms: 0 }.encode(&encode_command(&()).unwrap())
+}
+
+#[test]
+fn it_is_a_state_machine_that_keeps_every_capability_of_the_one_inside() {
+    let raised = || {
+        let mut machine = machine::<2>();
+        machine.assume_version(1);
+        machine
+    };
+    let commands =
+        (0..40).flat_map(|n| [stamped(n * 37 % 101, n, &bare()), bare(), raise(1 + n as u32 / 30)]);
+    check(raised, &commands.collect::<Vec<_>>(), &[encode_query(&()).unwrap()]).unwrap();
+    check_wrapper(|inner| Machine::<Diary<1>>::of(Sessions::new(inner)), &bare(), b"query").unwrap();
+}
+
+#[test]
+fn each_command_gets_its_own_seed_and_a_time_that_never_decreases() {
+    let mut machine = machine::<1>();
+    let call = first_call(&mut machine);
+    let [first, retry] = [stamped(20, 1, &call), stamped(30, 2, &call)];
+    apply(&mut machine, &[bare(), raise(1), first, retry, stamped(10, 3, &bare()), bare()]).unwrap();
+    let diary = diary(&machine);
+    assert_eq!(diary[..3], [None, Some((20, 1)), Some((30, 3))]);
+    assert!(
+        matches!(diary[3..], [Some((30, 4..))]),
+        "a command without a stamp has a context too: {diary:?}"
+    );
+    assert_eq!(Context::current(), None);
+}
+
+#[test]
+fn an_absurd_time_is_limited() {
+    let mut machine = machine::<1>();
+    apply(&mut machine, &[raise(1), stamped(u64::MAX, 0, &bare())]).unwrap();
+    assert_eq!(diary(&machine), [Some((253_402_300_799_999, 0))]);
+}
+
+#[test]
+fn until_the_first_raise_it_is_interchangeable_with_its_sessions() {
+    let (mut old, mut new) = (sessions(), machine::<1>());
+    let commands = [first_call(&mut old), first_call(&mut new), bare()];
+    assert_eq!(apply(&mut old, &commands), apply(&mut new, &commands));
+    assert_eq!((snapshot(&old), old.digest()), (snapshot(&new), new.digest()));
+
+    apply(&mut new, &[raise(1)]).unwrap();
+    assert!(apply(&mut old, &[raise(1)]).unwrap_err().0.contains("start a version that can"));
+    assert!(sessions().restore(new.applied(), &mut &snapshot(&new)[..]).is_err());
+}
+
+#[test]
+fn an_older_version_halts_at_the_raise_and_rejects_later_snapshots() {
+    let mut new = machine::<2>();
+    apply(&mut new, &[raise(2)]).unwrap();
+    let by_log = apply(&mut machine::<1>(), &[raise(2)]).unwrap_err();
+    let by_snapshot = machine::<1>().restore(Slot(1), &mut &snapshot(&new)[..]).unwrap_err();
+    assert_eq!(by_log, by_snapshot);
+    assert!(by_log.0.contains("version 2 of the service, and this node runs version 1"), "{by_log}");
+}
+
+#[test]
+fn the_log_of_a_service_without_sessions_is_not_silently_dropped() {
+    let (mut machine, foreign) = (machine::<1>(), encode_command(&()).unwrap());
+    assert!(apply(&mut machine, std::slice::from_ref(&foreign)).unwrap_err().0.contains("without a session"));
+    assert_eq!(apply(&mut machine, &[raise(1), foreign]).unwrap()[1], Answer::Malformed.encode());
+}
+
+#[test]
+fn the_retry_of_a_skipped_command_is_not_executed() {
+    let mut machine = machine::<1>();
+    let call = first_call(&mut machine);
+    apply(&mut machine, &[raise(1)]).unwrap();
+    let skipped = vec![command(Slot(3), 0, &stamped(1, 1, &call))];
+    scope::with_skipped(skipped, || apply(&mut machine, &[])).unwrap();
+    assert!(Answer::is_skipped(&apply(&mut machine, &[stamped(2, 2, &call)]).unwrap()[0]));
+    assert_eq!(diary(&machine), []);
+}
+
+#[test]
+fn a_truncated_snapshot_is_an_error() {
+    let mut raised = machine::<1>();
+    apply(&mut raised, &[raise(1)]).unwrap();
+    let bytes = snapshot(&raised);
+    for length in 0..bytes.len() {
+        assert!(machine::<1>().restore(Slot(1), &mut &bytes[..length]).is_err(), "{length}");
+    }
+}
+
+#[test]
+fn the_stored_forms_are_stable() {
+    let call = Call { session: SessionId(1), sequence: 1, acked: 1, stamp_ms: 0 }.encode(b"");
+    assert_eq!(stamped(1, 2, &call)[..18], *b"\x04\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0");
+    assert_eq!(raise(2)[..], *b"\x03\x83\xf1\x1a\0\0\0\x02\x1b\0\0\0\0\0\0\0\x05");
+    let mut machine = machine::<2>();
+    apply(&mut machine, &[raise(2)]).unwrap();
+    assert_eq!(snapshot(&machine)[..20], *b"PSVC\x02\0\0\0\x05\0\0\0\0\0\0\0PSES");
+}
+
+#[test]
+fn a_unit_test_can_supply_the_context() {
+    let time = UNIX_EPOCH + Duration::from_secs(7);
+    assert_eq!(Context::new(time, 9).scope(|| (now(), seed())), (time, 9));
+}

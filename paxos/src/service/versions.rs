@@ -1,0 +1,66 @@
+//! What the members have announced about their versions of the service.
+
+use std::{collections::BTreeMap, format, string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use crate::{
+    node::PeerHealth,
+    types::{Membership, NodeId},
+};
+
+const MAGIC: &[u8] = b"PSVC";
+
+pub(super) fn announcement(version: u32) -> Bytes {
+    [MAGIC, &version.to_le_bytes()].concat().into()
+}
+
+/// Later releases may append fields.
+fn announced(metadata: &[u8]) -> Option<u32> {
+    metadata.strip_prefix(MAGIC)?.first_chunk().copied().map(u32::from_le_bytes)
+}
+
+/// The version of each member that must support a new one. `None` if it has not announced any.
+#[derive(Debug)]
+pub(super) struct Versions(BTreeMap<NodeId, Option<u32>>);
+
+impl Versions {
+    pub(super) fn of((own, own_version): (NodeId, u32), members: &Membership, peers: &[PeerHealth]) -> Self {
+        // An initial member that is never started must not block a new group.
+        let are_disks_recorded = members.members.iter().any(|member| member.storage.is_some());
+        let counted = members.members.iter().filter(|member| member.node != own).filter_map(|member| {
+            let peer = peers.iter().find(|peer| peer.node == member.node);
+            let version = peer.and_then(|peer| announced(peer.announced.as_ref()?));
+            let has_never_joined = are_disks_recorded && member.storage.is_none();
+            (version.is_some() || !has_never_joined).then_some((member.node, version))
+        });
+        // Until it knows the members, a node must assume that they are older.
+        let own_version = (!members.members.is_empty()).then_some(own_version);
+        Self(counted.chain([(own, own_version)]).collect())
+    }
+
+    /// The newest version that all members are known to support.
+    pub(super) fn common(&self) -> u32 {
+        self.0.values().map(|version| version.unwrap_or(0)).min().unwrap_or(0)
+    }
+
+    /// Whether a member has announced a version below `needed`.
+    pub(super) fn rule_out(&self, needed: u32) -> bool {
+        self.0.values().flatten().any(|version| *version < needed)
+    }
+
+    /// Names the members that prevent version `needed`.
+    pub(super) fn explain(&self, needed: u32) -> String {
+        let obstacle = |(node, version): (&NodeId, &Option<u32>)| match version {
+            Some(version) if *version >= needed => None,
+            Some(version) => Some(format!("node {node} runs version {version}")),
+            None => Some(format!("node {node} is unreachable or announces no version")),
+        };
+        let obstacles: Vec<String> = self.0.iter().filter_map(obstacle).collect();
+        format!(
+            "the command needs version {needed} of the service on all members, but {}; upgrade or remove such \
+             nodes",
+            obstacles.join(", and ")
+        )
+    }
+}
