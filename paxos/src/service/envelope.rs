@@ -1,64 +1,70 @@
-//! The log commands of a [`Machine`](super::Machine).
+//! The log commands that a [`Machine`](super::Machine) adds to those of its [sessions](crate::sessions).
 //!
 //! ```text
-//! command = 4 time u64, seed u64, session command       little-endian; only from version 1 on
-//!         | 3 0x83 0xF1 0x1A version u32 0x1B time u64   big-endian; raises the version
-//!         | session command
+//! stamped = session header, 0x84 0xF2 0x1B time u64 0x1B seed u64 command
+//! raise   = 3,              0x83 0xF1 0x1A version u32 0x1B time u64
 //! ```
 //!
-//! Times are milliseconds since the Unix epoch. To a node that runs only [`Sessions`](crate::sessions), the second
-//! form is a command without a session, whose payload is a CBOR array that no typed service can decode. Such a
-//! node therefore halts there, before it could ignore a command of the first form.
+//! Numbers are big-endian, and times are milliseconds since the Unix epoch. Both are valid session commands whose
+//! payload is a CBOR array that no typed service can decode. A node that runs only the sessions therefore halts at
+//! the first one that it has to execute, instead of ignoring it.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
 
-const STAMPED: u8 = 4;
+use crate::sessions;
+
+const STAMP: &[u8] = b"\x84\xf2";
 const RAISE: &[u8] = b"\x03\x83\xf1\x1a";
-const RAISE_TIME: u8 = 0x1b;
+/// Precedes a `u64` in CBOR.
+const WORD: u8 = 0x1b;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Envelope<'a> {
-    Stamped { time_ms: u64, seed: u64, command: &'a [u8] },
+    Stamped { time_ms: u64, seed: u64, header: &'a [u8], payload: &'a [u8] },
     Raise { version: u32, time_ms: u64 },
-    Plain(&'a [u8]),
+    Plain,
 }
 
-impl<'a> Envelope<'a> {
-    pub(super) fn encode(self) -> Bytes {
-        match self {
-            Self::Stamped { time_ms, seed, command } => {
-                [&[STAMPED][..], &time_ms.to_le_bytes(), &seed.to_le_bytes(), command].concat().into()
-            }
-            Self::Raise { version, time_ms } => {
-                [RAISE, &version.to_be_bytes(), &[RAISE_TIME], &time_ms.to_be_bytes()].concat().into()
-            }
-            Self::Plain(command) => Bytes::copy_from_slice(command),
-        }
-    }
+/// Adds a time and a seed to a session command that has a payload.
+pub(super) fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
+    let (header, payload) = split(command);
+    [header, STAMP, &[WORD], &time_ms.to_be_bytes(), &[WORD], &seed.to_be_bytes(), payload].concat().into()
+}
 
-    pub(super) fn decode(bytes: &'a [u8]) -> Self {
-        let stamped = || {
-            let (time, rest) = bytes.strip_prefix(&[STAMPED])?.split_first_chunk()?;
-            let (seed, command) = rest.split_first_chunk()?;
-            Some(Self::Stamped {
-                time_ms: u64::from_le_bytes(*time),
-                seed: u64::from_le_bytes(*seed),
-                command,
-            })
-        };
-        let raise = || {
-            let (version, rest) = bytes.strip_prefix(RAISE)?.split_first_chunk()?;
-            let time = rest.strip_prefix(&[RAISE_TIME])?.try_into().ok()?;
-            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms: u64::from_be_bytes(time) })
-        };
-        stamped().or_else(raise).unwrap_or(Self::Plain(bytes))
-    }
+pub(super) fn raise(version: u32, time_ms: u64) -> Bytes {
+    [RAISE, &version.to_be_bytes(), &[WORD], &time_ms.to_be_bytes()].concat().into()
+}
 
-    /// What the sessions are given. It is empty for a raise, which they answer as malformed.
-    pub(super) const fn session_command(self) -> &'a [u8] {
-        match self {
-            Self::Stamped { command, .. } | Self::Plain(command) => command,
-            Self::Raise { .. } => &[],
-        }
+pub(super) fn decode(command: &[u8]) -> Envelope<'_> {
+    let stamped = || {
+        let (header, payload) = split(command);
+        let (time_ms, rest) = word(payload.strip_prefix(STAMP)?)?;
+        word(rest).map(|(seed, payload)| Envelope::Stamped { time_ms, seed, header, payload })
+    };
+    let raise = || {
+        let (version, rest) = command.strip_prefix(RAISE)?.split_first_chunk()?;
+        word(rest).map(|(time_ms, _)| Envelope::Raise { version: u32::from_be_bytes(*version), time_ms })
+    };
+    stamped().or_else(raise).unwrap_or(Envelope::Plain)
+}
+
+/// What the sessions are given. It is empty for a raise, which they answer as malformed.
+pub(super) fn session_command(command: &[u8]) -> Cow<'_, [u8]> {
+    match decode(command) {
+        Envelope::Stamped { header, payload, .. } => [header, payload].concat().into(),
+        Envelope::Raise { .. } => Cow::Borrowed(&[]),
+        Envelope::Plain => command.into(),
     }
+}
+
+/// The header and the payload of a session command.
+fn split(command: &[u8]) -> (&[u8], &[u8]) {
+    command.split_at(command.len() - sessions::payload(command).map_or(0, <[u8]>::len))
+}
+
+fn word(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (word, rest) = bytes.strip_prefix(&[WORD])?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*word), rest))
 }

@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{clock, envelope::Envelope, versions::Versions};
+use super::{clock, envelope, versions::Versions};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Liveness},
@@ -47,11 +47,7 @@ impl Gate {
                 && let version = self.versions().common()
                 && !self.is_active(version)
                 && let Some(time_ms) = self.time_ms()
-                && self
-                    .group
-                    .propose_within(Envelope::Raise { version, time_ms }.encode(), RAISE_TIMEOUT)
-                    .await
-                    .is_ok()
+                && self.group.propose_within(envelope::raise(version, time_ms), RAISE_TIMEOUT).await.is_ok()
             {
                 let group = self.group.id();
                 tracing::info!(%group, version, "raised the service's version: older nodes can no longer join");
@@ -89,7 +85,7 @@ impl Gate {
         }
         loop {
             if let Some(time_ms) = self.time_ms() {
-                return Ok(Envelope::Stamped { time_ms, seed: fastrand::u64(..), command: &command }.encode());
+                return Ok(envelope::stamp(time_ms, fastrand::u64(..), &command));
             }
             self.pause().await?;
         }

@@ -8,6 +8,7 @@
 //! those can therefore share a group with it.
 
 use std::{
+    borrow::Cow,
     boxed::Box,
     fmt, format,
     io::{self, Read as _, Write},
@@ -19,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::envelope::Envelope;
+use super::envelope::{self, Envelope};
 use crate::{
     forward_state_machine,
     persistent::{Persistent, Provenance},
@@ -90,20 +91,26 @@ impl<S: Service> Machine<S> {
 
     /// Applies a command's envelope to `state`, and returns the command's context.
     fn open(state: &mut State, command: &ApplyCommand) -> Result<Option<Context>, MachineError> {
-        let (time_ms, seed) = match Envelope::decode(&command.payload) {
+        let (time_ms, seed) = match envelope::decode(&command.payload) {
             Envelope::Raise { version, time_ms } => {
                 state.version = state.version.max(Self::supported(version)?);
                 (time_ms, 0)
             }
             Envelope::Stamped { time_ms, seed, .. } if state.version > 0 => (time_ms, seed),
-            _ if state.version == 0 && Command::decode(&command.payload).is_none() => {
+            Envelope::Stamped { .. } => {
+                return Err(MachineError::new(
+                    "an older program has saved this node's state, which now lacks the service's version: rebuild \
+                     the node from its peers",
+                ));
+            }
+            Envelope::Plain if state.version == 0 && Command::decode(&command.payload).is_none() => {
                 return Err(MachineError(format!(
                     "slot {} holds a command without a session: a `service::Machine` can only take over a group \
                      that has always run in `Sessions`",
                     command.slot
                 )));
             }
-            _ => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
+            Envelope::Plain => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
         };
         if state.version == 0 {
             return Ok(None);
@@ -153,7 +160,10 @@ impl<S: Service> Machine<S> {
 
 /// The command as the sessions see it.
 fn unwrapped(command: &ApplyCommand) -> ApplyCommand {
-    let payload = command.payload.slice_ref(Envelope::decode(&command.payload).session_command());
+    let payload = match envelope::session_command(&command.payload) {
+        Cow::Borrowed(part) => command.payload.slice_ref(part),
+        Cow::Owned(copy) => copy.into(),
+    };
     ApplyCommand { payload, ..*command }
 }
 
@@ -179,7 +189,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
-        self.sessions.may_be_slow(Envelope::decode(command).session_command())
+        self.sessions.may_be_slow(&envelope::session_command(command))
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

@@ -7,10 +7,10 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{envelope::Envelope, *};
+use super::{envelope::stamp, *};
 use crate::{
     poison::scope,
-    sessions::{Answer, Call, Command, SessionId, Sessions},
+    sessions::{Answer, Call, Command, Sessions},
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
     testing::state_machine::{check, check_wrapper},
     typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query},
@@ -52,12 +52,8 @@ fn bare() -> Bytes {
     Command::Bare(encode_command(&()).unwrap()).encode()
 }
 
-fn stamped(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
-    Envelope::Stamped { time_ms, seed, command }.encode()
-}
-
 fn raise(version: u32) -> Bytes {
-    Envelope::Raise { version, time_ms: 5 }.encode()
+    envelope::raise(version, 5)
 }
 
 fn command(slot: Slot, sequence: u64, payload: &Bytes) -> ApplyCommand {
@@ -97,8 +93,7 @@ fn it_is_a_state_machine_that_keeps_every_capability_of_the_one_inside() {
         machine.assume_version(1);
         machine
     };
-    let commands =
-        (0..40).flat_map(|n| [stamped(n * 37 % 101, n, &bare()), bare(), raise(1 + n as u32 / 30)]);
+    let commands = (0..40).flat_map(|n| [stamp(n * 37 % 101, n, &bare()), bare(), raise(1 + n as u32 / 30)]);
     check(raised, &commands.collect::<Vec<_>>(), &[encode_query(&()).unwrap()]).unwrap();
     check_wrapper(|inner| Machine::<Diary<1>>::of(Sessions::new(inner)), &bare(), b"query").unwrap();
 }
@@ -107,8 +102,8 @@ fn it_is_a_state_machine_that_keeps_every_capability_of_the_one_inside() {
 fn each_command_gets_its_own_seed_and_a_time_that_never_decreases() {
     let mut machine = machine::<1>();
     let call = first_call(&mut machine);
-    let [first, retry] = [stamped(20, 1, &call), stamped(30, 2, &call)];
-    apply(&mut machine, &[bare(), raise(1), first, retry, stamped(10, 3, &bare()), bare()]).unwrap();
+    let [first, retry] = [stamp(20, 1, &call), stamp(30, 2, &call)];
+    apply(&mut machine, &[bare(), raise(1), first, retry, stamp(10, 3, &bare()), bare()]).unwrap();
     let diary = diary(&machine);
     assert_eq!(diary[..3], [None, Some((20, 1)), Some((30, 3))]);
     assert!(
@@ -121,7 +116,7 @@ fn each_command_gets_its_own_seed_and_a_time_that_never_decreases() {
 #[test]
 fn an_absurd_time_is_limited() {
     let mut machine = machine::<1>();
-    apply(&mut machine, &[raise(1), stamped(u64::MAX, 0, &bare())]).unwrap();
+    apply(&mut machine, &[raise(1), stamp(u64::MAX, 0, &bare())]).unwrap();
     assert_eq!(diary(&machine), [Some((253_402_300_799_999, 0))]);
 }
 
@@ -135,6 +130,17 @@ fn until_the_first_raise_it_is_interchangeable_with_its_sessions() {
     apply(&mut new, &[raise(1)]).unwrap();
     assert!(apply(&mut old, &[raise(1)]).unwrap_err().0.contains("start a version that can"));
     assert!(sessions().restore(new.applied(), &mut &snapshot(&new)[..]).is_err());
+}
+
+/// A database that is ahead of its checkpoint replays the raise without executing it.
+#[test]
+fn a_node_that_has_missed_the_raise_halts_at_the_next_command() {
+    let (mut old, mut upgraded) = (sessions(), machine::<1>());
+    let call = stamp(1, 1, &first_call(&mut old));
+    upgraded.restore(old.applied(), &mut &snapshot(&old)[..]).unwrap();
+    let commands = [call];
+    assert!(apply(&mut old, &commands).unwrap_err().0.contains("start a version that can"));
+    assert!(apply(&mut upgraded, &commands).unwrap_err().0.contains("rebuild the node"));
 }
 
 #[test]
@@ -159,9 +165,9 @@ fn the_retry_of_a_skipped_command_is_not_executed() {
     let mut machine = machine::<1>();
     let call = first_call(&mut machine);
     apply(&mut machine, &[raise(1)]).unwrap();
-    let skipped = vec![command(Slot(3), 0, &stamped(1, 1, &call))];
+    let skipped = vec![command(Slot(3), 0, &stamp(1, 1, &call))];
     scope::with_skipped(skipped, || apply(&mut machine, &[])).unwrap();
-    assert!(Answer::is_skipped(&apply(&mut machine, &[stamped(2, 2, &call)]).unwrap()[0]));
+    assert!(Answer::is_skipped(&apply(&mut machine, &[stamp(2, 2, &call)]).unwrap()[0]));
     assert_eq!(diary(&machine), []);
 }
 
@@ -177,8 +183,7 @@ fn a_truncated_snapshot_is_an_error() {
 
 #[test]
 fn the_stored_forms_are_stable() {
-    let call = Call { session: SessionId(1), sequence: 1, acked: 1, stamp_ms: 0 }.encode(b"");
-    assert_eq!(stamped(1, 2, &call)[..18], *b"\x04\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0");
+    assert_eq!(stamp(1, 2, &bare())[..], *b"\x03\x84\xf2\x1b\0\0\0\0\0\0\0\x01\x1b\0\0\0\0\0\0\0\x02\xf6");
     assert_eq!(raise(2)[..], *b"\x03\x83\xf1\x1a\0\0\0\x02\x1b\0\0\0\0\0\0\0\x05");
     let mut machine = machine::<2>();
     apply(&mut machine, &[raise(2)]).unwrap();

@@ -75,6 +75,8 @@ mod typed;
 mod wire;
 
 #[cfg(feature = "runtime")]
+pub(crate) use self::wire::payload;
+#[cfg(feature = "runtime")]
 pub use self::{
     client::{ClientOptions, SessionClient, SessionError},
     proposer::Proposer,

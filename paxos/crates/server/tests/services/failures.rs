@@ -29,9 +29,9 @@ async fn commands_execute_once_with_the_same_time_and_seed_everywhere_through_ki
         sleep(Duration::from_millis(400)).await;
         let leader = cluster.leader().await;
         if round % 2 == 0 {
-            cluster.kill(leader).await
+            cluster.kill(leader).await;
         } else {
-            cluster.partition(leader)
+            cluster.partition(leader);
         }
         sleep(Duration::from_millis(1_300)).await;
         cluster.heal();

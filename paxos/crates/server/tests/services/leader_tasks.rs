@@ -68,9 +68,9 @@ async fn every_side_effect_happens_at_least_once_through_failovers() {
         sleep(Duration::from_millis(100)).await;
         let leader = cluster.leader().await;
         if round % 2 == 0 {
-            cluster.kill(leader).await
+            cluster.kill(leader).await;
         } else {
-            cluster.partition(leader)
+            cluster.partition(leader);
         }
         sleep(Duration::from_secs(4)).await;
         cluster.heal();
