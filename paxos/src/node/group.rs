@@ -464,24 +464,6 @@ impl Group {
         self.0.leads()
     }
 
-    /// Runs `task` whenever this node becomes the leader, and drops it when that leadership ends. Returns why the
-    /// group has stopped. Spawn the returned future, or await it beside your server.
-    ///
-    /// The task starts once this replica has applied all earlier commands. If it returns an error, that is logged,
-    /// and it starts again after a second. If it succeeds, it starts again with the next leadership.
-    ///
-    /// A leader that is cut off notices that only after an election timeout, and a paused process even later, so
-    /// two nodes may briefly run the task. Its argument is a *fencing token*, which is greater for every later
-    /// leader. A system that must obey only one task has to reject tokens below the greatest that it has seen.
-    pub fn while_leader<T, F, E>(&self, task: T) -> impl Future<Output = String> + use<T, F, E>
-    where
-        T: FnMut(Ballot) -> F,
-        F: Future<Output = Result<(), E>>,
-        E: fmt::Display,
-    {
-        super::leading::run(self.clone(), task)
-    }
-
     /// Why the group stopped or halted, if it did.
     pub fn halted(&self) -> Option<String> {
         self.0.stopped.get().cloned()

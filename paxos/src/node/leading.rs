@@ -10,7 +10,27 @@ use crate::types::Ballot;
 /// The pause before a task that has failed is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn run<F, E>(group: Group, mut task: impl FnMut(Ballot) -> F) -> String
+impl Group {
+    /// Runs `task` whenever this node becomes the leader, and drops it when that leadership ends. Returns why the
+    /// group has stopped. Spawn the returned future, or await it beside your server.
+    ///
+    /// The task starts once this replica has applied all earlier commands. If it returns an error, that is logged,
+    /// and it starts again after a second. If it succeeds, it starts again with the next leadership.
+    ///
+    /// A leader that is cut off notices that only after an election timeout, and a paused process even later, so
+    /// two nodes may briefly run the task. Its argument is a *fencing token*, which is greater for every later
+    /// leader. A system that must obey only one task has to reject tokens below the greatest that it has seen.
+    pub fn while_leader<T, F, E>(&self, task: T) -> impl Future<Output = String> + use<T, F, E>
+    where
+        T: FnMut(Ballot) -> F,
+        F: Future<Output = Result<(), E>>,
+        E: Display,
+    {
+        run(self.clone(), task)
+    }
+}
+
+async fn run<F, E>(group: Group, mut task: impl FnMut(Ballot) -> F) -> String
 where
     F: Future<Output = Result<(), E>>,
     E: Display,
