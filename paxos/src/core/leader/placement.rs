@@ -84,6 +84,11 @@ impl Leader {
             penalties: &base.penalties,
             disk: self.disk(base),
             in_flight_bytes: self.in_flight_bytes,
+            lateness: if self.is_quiesced() {
+                Duration::ZERO
+            } else {
+                base.now.since(self.heartbeats.next_at)
+            },
             relieved_at: relief.map(|(_, at)| *at),
         }
     }

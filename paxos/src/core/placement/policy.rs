@@ -57,6 +57,8 @@ pub(crate) struct View<'a> {
     pub(crate) penalties: &'a Penalties,
     pub(crate) disk: Disk,
     pub(crate) in_flight_bytes: usize,
+    /// For how long the next heartbeat has been due.
+    pub(crate) lateness: Duration,
     /// When this leadership began, if its predecessor handed over for latency.
     pub(crate) relieved_at: Option<Time>,
 }
@@ -209,7 +211,7 @@ impl Policy {
             tolerated.map_or(Duration::ZERO, |latency| latency.saturating_mul(2).saturating_add(slack));
         let excused = Duration::from_nanos((view.in_flight_bytes as u64).saturating_mul(NANOS_PER_BYTE));
         Benchmark {
-            current: self.pace.current(view.now).saturating_sub(excused),
+            current: self.pace.current(view.now).max(view.lateness).saturating_sub(excused),
             best: self.pace.best(),
             floor,
         }

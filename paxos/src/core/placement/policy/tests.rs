@@ -46,6 +46,7 @@ impl Bench {
             penalties: &self.penalties,
             disk: Disk::Working,
             in_flight_bytes: self.in_flight_bytes,
+            lateness: Duration::ZERO,
             relieved_at: self.relieved_at,
         };
         act(&mut self.policy, &view)

@@ -108,6 +108,8 @@ pub(crate) struct World<'w> {
     pub(crate) is_calm: bool,
     /// The nodes whose disks were altered or rolled back. The oracles ignore them.
     pub(crate) altered: BTreeSet<NodeId>,
+    /// Acknowledged writes were lost with an excuse, so there is no single history any more.
+    pub(crate) is_forked: bool,
     pub(crate) notices: VecDeque<Notice>,
     pub(crate) coverage: Coverage,
     fingerprint: u64,
@@ -129,6 +131,7 @@ impl<'w> World<'w> {
             events: 0,
             is_calm: false,
             altered: BTreeSet::new(),
+            is_forked: false,
             notices: VecDeque::new(),
             coverage: Coverage::default(),
             fingerprint: 0,

@@ -104,7 +104,7 @@ impl Nemesis {
         cluster.network.heal_all();
         for node in 0..cluster.nodes.len() {
             let hardware = &mut cluster.nodes[node].hardware;
-            (hardware.is_disk_slow, hardware.is_disk_full) = (false, false);
+            (hardware.is_disk_slow, hardware.is_disk_full, hardware.disk_hangs_until) = (false, false, 0);
             if cluster.nodes[node].needs_restart() {
                 cluster.crash(node)?;
             }

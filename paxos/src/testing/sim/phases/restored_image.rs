@@ -86,6 +86,7 @@ fn fork(sim: &mut Simulation<'_>, side: &[usize], holders: &[usize]) -> Check {
     let cluster = &mut sim.cluster;
     cluster.world.coverage.record_machine(MachineEvent::LossExcused);
     cluster.world.altered.extend(cluster.nodes.iter().map(Node::id));
+    cluster.world.is_forked = true;
     let logs = |cluster: &Cluster<'_>| -> Vec<_> {
         holders
             .iter()

@@ -137,7 +137,7 @@ impl Group {
     }
 
     fn follow_log(&mut self, world: &mut World<'_>) -> Check {
-        while let Some(entry) = self.oracle.decided(self.history.upto().next()) {
+        while let Some(entry) = self.oracle.decided(self.history.upto().next()).filter(|_| !world.is_forked) {
             let duplicates = self.history.duplicates();
             self.history.decided(entry)?;
             let slot = self.history.upto();
