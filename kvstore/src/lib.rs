@@ -28,12 +28,12 @@ mod cluster;
 mod compat;
 mod coordinator;
 pub mod docs;
-mod input;
 pub mod net;
 pub mod node;
 pub mod output;
 mod planted;
 mod platform;
+mod program;
 #[doc(hidden)]
 pub mod server;
 mod services;
@@ -41,6 +41,8 @@ pub mod settings;
 #[cfg(all(test, feature = "wal", feature = "fjall"))]
 mod simulation;
 mod values;
+
+use paxos_server::common::cli::input;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "these are the paths of earlier releases")]

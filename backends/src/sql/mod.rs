@@ -48,8 +48,3 @@ pub use self::{
     transaction::Transaction,
     value::Value,
 };
-
-/// Runs the examples in the manual as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../paxos/book/library/sqlite.md")]
-pub struct Manual;

@@ -1,22 +1,19 @@
 //! What operators see and do: status reports, health, metrics, and changes of leaders and members.
 
-mod address_check;
 mod health;
-pub(crate) mod leadership;
-pub(crate) mod membership;
-mod outcome;
+mod local;
 pub(crate) mod poison;
 mod prometheus;
-mod report;
+pub(crate) mod protocol;
 pub(crate) mod status;
-mod warnings;
 
-pub use self::{
-    health::{Health, Verdict},
-    outcome::{Outcome, Reason},
-    report::{BallotReport, FetchReport, GroupReport, HashReport, MemberReport, Report},
+pub use paxos_server::common::admin::{
+    BallotReport, FetchReport, GroupReport, HashReport, Health, LeaderChange, MemberReport, Outcome, Reason,
+    Report, Second,
 };
+
+pub use self::health::Verdict;
 pub(crate) use self::{
-    outcome::Listing, prometheus::prometheus, report::FullReport, warnings::log_identity_warnings,
+    local::{local_node, log_identity_warnings},
+    prometheus::prometheus,
 };
-pub use crate::{cluster::LeaderChange, services::metrics::Second};

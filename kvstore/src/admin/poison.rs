@@ -1,53 +1,14 @@
-//! Describes poison commands, and skips them. The JSON field names of `KV.SKIP` are a stable interface.
+//! Describes poison commands.
 
 use kvstore_engine::{codec, op};
-use paxos::{
-    ApplyCommand, Slot,
-    node::{Group, Poison, PoisonState, SkipError},
-    sessions::Command,
-};
-use serde::{Deserialize, Serialize};
-
-use super::outcome::{Outcome, Reason};
-use crate::cluster::Replica;
+use paxos::{ApplyCommand, Group, sessions::Command};
 
 /// How many of a command's arguments are shown, and how many bytes of each.
 const SHOWN_ARGUMENTS: usize = 4;
 const SHOWN_BYTES: usize = 48;
 
-/// Where one group is stuck on this node.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct PoisonReport {
-    pub(crate) group: u32,
-    pub(crate) slot: u64,
-    /// `stalled`, `failed` or `paused`.
-    pub(crate) state: String,
-    pub(crate) description: String,
-    pub(crate) suspects: Vec<SuspectReport>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SuspectReport {
-    pub(crate) slot: u64,
-    pub(crate) id: String,
-    /// The command's name and the start of its arguments.
-    pub(crate) command: String,
-}
-
-pub(crate) fn report(replica: &Replica) -> Option<PoisonReport> {
-    let Poison { state, slot, suspects, description, .. } = replica.poison()?;
-    let state = match state {
-        PoisonState::Stalled => "stalled",
-        PoisonState::Paused => "paused",
-        _ => "failed",
-    };
-    let suspect = |it: &ApplyCommand| SuspectReport {
-        slot: it.slot.0,
-        id: it.id.to_string(),
-        command: summary(it, SHOWN_ARGUMENTS),
-    };
-    let suspects = suspects.iter().map(suspect).collect();
-    Some(PoisonReport { group: replica.id().0, slot: slot.0, state: state.into(), description, suspects })
+pub(super) fn describe(command: &ApplyCommand) -> String {
+    summary(command, SHOWN_ARGUMENTS)
 }
 
 /// The name of a logged command, followed by up to `count` arguments as escaped text.
@@ -83,30 +44,9 @@ pub(crate) async fn log_suspects(group: Group) {
     }
 }
 
-/// Skips the suspect in `slot`, which `id` selects if there are several. `None` if the group is not stuck
-/// there.
-pub(crate) async fn skip(replica: &Replica, slot: Slot, id: Option<&str>, force: bool) -> Option<Outcome> {
-    let poison = replica.poison()?;
-    let refused = |why: String| Some(Outcome::failure(replica, Reason::Refused, why));
-    if poison.state == PoisonState::Stalled && poison.slot == slot {
-        return refused(poison.description);
-    }
-    let is_selected = |it: &&ApplyCommand| it.slot == slot && id.is_none_or(|id| id == it.id.to_string());
-    let command = match poison.suspects.iter().filter(is_selected).collect::<Vec<_>>()[..] {
-        [] => return None,
-        [command] => command,
-        _ => return refused(format!("slot {slot} holds several suspects; select one with --command")),
-    };
-    Some(match replica.skip(command, force).await {
-        Ok(()) => Outcome { changed: Some(true), ..Outcome::success(replica) },
-        Err(error @ SkipError::Unknown) => Outcome::failure(replica, Reason::Unknown, error.to_string()),
-        Err(error) => Outcome::failure(replica, Reason::Refused, error.to_string()),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use paxos::{Ballot, ProposalId};
+    use paxos::{Ballot, ProposalId, Slot};
 
     use super::*;
 

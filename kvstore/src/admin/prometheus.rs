@@ -115,7 +115,9 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
         store.expose(&mut to);
     }
     cluster.directory.tls().expose(&mut to);
-    resources(&mut to);
+    to.family("kvstore_cgroup_memory_limit_bytes", Kind::Gauge, "Memory limit of the container; 0 if none");
+    to.value(&[], cgroup::memory_limit().unwrap_or_default());
+    process::expose(&mut to);
     to.into_text()
 }
 
@@ -133,21 +135,4 @@ fn commands(to: &mut Exposition, metrics: &Metrics) {
         "Time from reading a command to its reply",
     );
     used().for_each(|command| to.histogram(&[("cmd", &command.name)], &command.duration.snapshot()));
-}
-
-fn resources(to: &mut Exposition) {
-    if let Some((open, limit)) = process::open_files() {
-        to.family("process_open_fds", Kind::Gauge, "Open file descriptors");
-        to.value(&[], open);
-        to.family("process_max_fds", Kind::Gauge, "Limit on open file descriptors");
-        to.value(&[], limit);
-    }
-    to.family("kvstore_cgroup_memory_limit_bytes", Kind::Gauge, "Memory limit of the container; 0 if none");
-    to.value(&[], cgroup::memory_limit().unwrap_or_default());
-    if let Some((cpu_seconds, resident_bytes)) = process::cpu_seconds().zip(process::resident_bytes()) {
-        to.family("process_cpu_seconds_total", Kind::Counter, "CPU time used");
-        to.value(&[], cpu_seconds);
-        to.family("process_resident_memory_bytes", Kind::Gauge, "Resident memory");
-        to.value(&[], resident_bytes);
-    }
 }

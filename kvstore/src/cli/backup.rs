@@ -2,56 +2,27 @@
 
 use std::{
     io::{self, Write},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use anyhow::Context as _;
-use clap::{Args, Subcommand};
+pub(super) use paxos_server::common::cli::backup::BackupCommand;
+use paxos_server::common::cli::backup::InspectOptions;
 use serde_json::json;
 
 use super::{
-    failure::{Exit, Failure, Result, explain},
-    new_file::{NewFile, is_standard_output, parent},
+    failure::{Exit, Failure, Result},
+    new_file::{NewFile, is_standard_output, scratch_directory},
     options::{ClientOptions, OutputFormat},
     runtime::unless_interrupted,
-    terminal::{Table, eprint_line, print, print_line, progress_bar},
+    terminal::{Table, eprint_line, print, print_line, progress_bar, utc},
 };
 use crate::{
     backup::{FileError, Header, Reader, save_directory},
-    net::{CallError, Client, ErrorCode, from_json, redact},
+    net::{CallError, Client, ErrorCode, explain, from_json, redact},
     node::{backup_source, open_backup},
     resp::Value,
 };
-
-#[derive(Clone, Debug, Subcommand)]
-pub(super) enum BackupCommand {
-    /// Save all keys of a running cluster, or of a stopped node
-    #[command(mut_arg("timeout", |timeout| timeout.default_value("1m")))]
-    Save {
-        /// The output file; - for standard output. An existing file is replaced once the new one is complete
-        file: PathBuf,
-        /// Read this data directory of a stopped node, or a copy of it, instead of a running cluster. Use it
-        /// when a majority is permanently lost. The directory is not modified, but a temporary copy is made
-        /// next to the output file
-        #[arg(long, value_name = "DIR")]
-        data_dir: Option<PathBuf>,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
-    /// Read a whole backup and check that it is complete and intact
-    Verify(InspectOptions),
-    /// Show a backup's header, without reading the rest
-    Show(InspectOptions),
-}
-
-#[derive(Clone, Debug, Args)]
-pub(super) struct InspectOptions {
-    /// The backup
-    file: PathBuf,
-    /// The output format
-    #[arg(short, long, env = "KVSTORE_OUTPUT", value_enum, default_value_t)]
-    output: OutputFormat,
-}
 
 pub(super) async fn run(command: &BackupCommand) -> Result {
     let (header, output, text) = match command {
@@ -91,7 +62,7 @@ pub(super) async fn run(command: &BackupCommand) -> Result {
 async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> Result<Header> {
     let (output, writer) = NewFile::create(file)?;
     let header = if let Some(data_dir) = data_dir {
-        let copy_in = if is_standard_output(file) { std::env::temp_dir() } else { parent(file).to_owned() };
+        let copy_in = scratch_directory(file);
         let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
         let saved = save_directory(&backup_source(data_dir)?, &copy_in, writer).await;
         saved.with_context(|| format!("cannot back up {}", data_dir.display()))?
@@ -187,30 +158,4 @@ fn to_json(header: &Header) -> serde_json::Value {
     object["keys"] = json!(header.keys());
     object["bytes"] = json!(header.bytes());
     object
-}
-
-/// Formats a Unix time in milliseconds, as in `2026-12-20 03:15:23 UTC`.
-fn utc(milliseconds: u64) -> String {
-    let Ok(time) = time::UtcDateTime::from_unix_timestamp((milliseconds / 1_000) as i64) else {
-        return "an invalid time".into();
-    };
-    format!("{} {:02}:{:02}:{:02} UTC", time.date(), time.hour(), time.minute(), time.second())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_formatted_in_utc() {
-        for (seconds, expected) in [
-            (0, "1970-01-01 00:00:00 UTC"),
-            (951_782_399, "2000-02-28 23:59:59 UTC"),
-            (951_782_400, "2000-02-29 00:00:00 UTC"),
-            (1_767_225_599, "2025-12-31 23:59:59 UTC"),
-            (1_797_736_523, "2026-12-20 03:15:23 UTC"),
-        ] {
-            assert_eq!(utc(seconds * 1_000 + 999), expected);
-        }
-    }
 }

@@ -3,41 +3,18 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use paxos_server::common::cli::credentials::{CertificateOptions, read_password};
 
 use super::failure::{Failure, Result};
-use crate::net::{self, Certificates, Login, PeerTls, Secret, TlsConfig};
+use crate::net::{self, Login, PeerTls, Secret, TlsConfig};
 
 /// The variable that holds the password itself. There is no flag for it, which would be visible in `ps`.
 pub(super) const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
 
-/// The certificate files of a client or a node.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Certificates and login")]
-pub struct CertificateOptions {
-    /// The certificate to present, in PEM, including intermediate certificates. A node reloads it when the
-    /// file changes
-    #[arg(id = "tls-cert", long, env = "KVSTORE_TLS_CERT", value_name = "FILE", global = true)]
-    pub certificate: Option<PathBuf>,
-    /// The private key of --tls-cert, in PEM
-    #[arg(id = "tls-key", long, env = "KVSTORE_TLS_KEY", value_name = "FILE", global = true)]
-    pub key: Option<PathBuf>,
-    /// The certificate authorities (CAs) to trust, in PEM
-    #[arg(id = "tls-ca", long, env = "KVSTORE_TLS_CA", value_name = "FILE", global = true)]
-    pub authorities: Option<PathBuf>,
-}
-
-impl CertificateOptions {
-    /// Loads the certificates, if any are given, and installs them process-wide.
-    pub(crate) fn install(&self) -> Result<()> {
-        let pair = match (&self.certificate, &self.key) {
-            (None, None) if self.authorities.is_none() => return Ok(()),
-            (Some(_), None) => return Err(Failure::usage("--tls-cert needs --tls-key, its private key")),
-            (None, Some(_)) => return Err(Failure::usage("--tls-key needs --tls-cert, its certificate")),
-            _ => self.certificate.clone().zip(self.key.clone()),
-        };
-        let certificates = Certificates::from_files(pair, self.authorities.clone());
-        certificates.map(net::install_certificates).map_err(Failure::usage)
-    }
+/// Loads the certificates, if any are given, and installs them process-wide.
+pub(crate) fn install_certificates(options: &CertificateOptions) -> Result<()> {
+    options.load()?.into_iter().for_each(net::install_certificates);
+    Ok(())
 }
 
 /// The login of a client. A node uses it to log in to other nodes.
@@ -67,10 +44,6 @@ impl LoginOptions {
         }
         Ok(())
     }
-}
-
-pub(super) fn read_password(file: &std::path::Path) -> Result<Secret> {
-    Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")))
 }
 
 /// The TLS flags of `serve`.

@@ -1,397 +1,72 @@
-//! `kvstore demo`: a local cluster of child processes that exit with this one.
+//! `kvstore demo`: a local cluster to experiment with.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs::File,
-    io::{BufRead as _, Read as _, Seek as _, SeekFrom},
-    net::TcpListener,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-    process::Stdio,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
 use clap::{Args, FromArgMatches as _};
 use kvstore_engine::Shards;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::{
-    process::{Child, Command},
-    sync::mpsc,
-};
+use paxos_server::common::cli::demo::{self, DemoProgram};
 
 use super::{
-    admin::{GroupOptions, exit_status},
     bench::{generator, options::BenchOptions, target::Target},
-    failure::{Exit, Failure, Result},
-    options::{ClientOptions, OutputFormat},
-    runtime::Signals,
-    status,
-    terminal::{print, print_line, stop_blocking},
+    failure::Result,
+    terminal::print_line,
 };
-use crate::{admin::Report, node::storage_engine};
+use crate::admin::protocol;
 
 /// The flags of `demo`.
 #[derive(Clone, Debug, Args)]
+#[group(skip)]
 pub(super) struct DemoOptions {
-    /// The number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
-    nodes: u16,
-    /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
-    #[arg(long)]
-    storage: Option<String>,
-    /// Keep the data in this directory [default: a temporary directory]
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
-    /// The first node's port for Redis clients. Its peer port is 100 higher and its HTTP port 200 higher; the
-    /// other nodes use the following ports
-    #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_000))]
-    base_port: u16,
+    #[command(flatten)]
+    cluster: demo::DemoOptions,
     /// The number of groups that the keys are sharded over
     #[arg(long, default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
     groups: u16,
 }
 
-impl DemoOptions {
-    fn resp(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.base_port + node - 1)
-    }
-
-    fn peer(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.base_port + node + 99)
-    }
-
-    fn http(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.base_port + node + 199)
-    }
-}
-
-/// How often the nodes are polled for their status.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a node may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the first election may take before the demo gives up.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How many input lines may be queued.
-const MAX_LINES: usize = 16;
-/// How many bytes are read from the end of a log to find its last line.
-const MAX_LAST_LINE: u64 = 4 << 10;
-
-const KEYS: &str = "keys: k 2 kill node 2, s 2 start it, p 1 pause node 1 (s 1 resumes it),\n      \
-                    t 3 make node 3 the leader, b benchmark, Enter status, q quit";
-
-struct Demo {
-    options: DemoOptions,
-    directory: PathBuf,
-    children: BTreeMap<u16, Child>,
-    paused: BTreeSet<u16>,
-    started: Instant,
-    /// When a leader was last seen.
-    leader_seen_at: Instant,
-    leader: Option<(u64, u64)>,
-}
-
 pub(super) async fn run(options: DemoOptions) -> Result {
-    // The cluster must keep running even if nobody reads the output.
-    stop_blocking();
-    let mut signals = Signals::new()?;
-    // Validate here: otherwise each node would report the error, and only in its own log.
-    storage_engine(options.storage.as_deref())?;
-    check_ports(&options)?;
-    let mut temporary = None;
-    let directory = if let Some(directory) = &options.data_dir {
-        std::fs::create_dir_all(directory).map(|()| directory.clone())
-    } else {
-        let (mut builder, prefix) =
-            (tempfile::Builder::new(), format!("kvstore-demo-{}-", std::process::id()));
-        let created = builder.prefix(&prefix).permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
-        created.map(|created| temporary.insert(created).path().to_owned())
-    };
-    let directory = directory.context("cannot create the data directory; choose another --data-dir")?;
-    let mut demo = Demo {
-        options,
-        directory: directory.clone(),
-        children: BTreeMap::new(),
-        paused: BTreeSet::new(),
-        started: Instant::now(),
-        leader_seen_at: Instant::now(),
-        leader: None,
-    };
-    let outcome = tokio::select! {
-        _ = signals.next() => Ok(Exit::Ok),
-        outcome = demo.run() => outcome,
-    };
-    demo.stop_all().await;
-    if temporary.is_none() {
-        print_line!("the data is kept in {}", directory.display());
-    }
-    outcome
+    demo::run(options.cluster, Store { groups: options.groups }, protocol::system()).await
 }
 
-/// Reports a port that is in use before any node is started.
-fn check_ports(options: &DemoOptions) -> Result<()> {
-    let addresses = |node| [options.resp(node), options.peer(node), options.http(node)];
-    for address in (1..=options.nodes).flat_map(addresses) {
-        let advice = "stop what uses it or choose another --base-port";
-        TcpListener::bind(&address).map_err(|error| anyhow!("cannot use {address}: {error}; {advice}"))?;
-    }
-    Ok(())
+struct Store {
+    groups: u16,
 }
 
-fn log_path(directory: &Path, node: u16) -> PathBuf {
-    directory.join(format!("node-{node}.log"))
-}
+impl DemoProgram for Store {
+    const KEYS: &str = "b benchmark, ";
 
-impl Demo {
-    async fn run(&mut self) -> Result {
-        let mut lines = read_lines();
-        for node in 1..=self.options.nodes {
-            self.start(node)?;
-        }
-        let mut poll = tokio::time::interval(POLL_INTERVAL);
-        poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut has_started = false;
-        loop {
-            tokio::select! {
-                Some(line) = lines.recv() => if self.execute(&line).await {
-                    return Ok(Exit::Ok);
-                },
-                _ = poll.tick() => {
-                    self.report_exits();
-                    self.report_leader().await;
-                    if !has_started && self.leader.is_some() && self.has_settled().await {
-                        has_started = true;
-                        self.print_banner().await;
-                    }
-                    if !has_started && (self.children.is_empty() || self.started.elapsed() > STARTUP_TIMEOUT) {
-                        return Err(self.explain_failure());
-                    }
-                }
-            }
-        }
+    fn flags(&self, options: &demo::DemoOptions, node: u16) -> Vec<String> {
+        vec!["--resp".into(), options.clients(node), "--groups".into(), self.groups.to_string()]
     }
 
-    fn start(&mut self, node: u16) -> Result<()> {
-        let program = std::env::current_exe().context("cannot find this program")?;
-        let log = log_path(&self.directory, node);
-        let log = File::options().create(true).append(true).open(&log).context(log.display().to_string())?;
-        let members: Vec<String> =
-            (1..=self.options.nodes).map(|node| format!("{node}={}", self.options.peer(node))).collect();
-        let mut command = Command::new(&program);
-        for (name, _) in std::env::vars_os() {
-            // The flags below configure the node fully. Ignore variables meant for another cluster.
-            if name.to_string_lossy().starts_with("KVSTORE_") && name != "KVSTORE_LOG" {
-                command.env_remove(name);
-            }
-        }
-        command
-            .args(["serve", "--exit-with-stdin", "--id", &node.to_string(), "--cluster", &members.join(",")])
-            .args(["--resp", &self.options.resp(node), "--http", &self.options.http(node)])
-            .args(["--groups", &self.options.groups.to_string()])
-            .args(self.options.storage.iter().flat_map(|storage| ["--storage", storage]))
-            .arg("--data-dir")
-            .arg(self.directory.join(format!("node-{node}")))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(log)
-            // Ctrl-C must reach only this process, which then stops the nodes.
-            .process_group(0)
-            .kill_on_drop(true);
-        self.children.insert(node, command.spawn().context(program.display().to_string())?);
-        Ok(())
+    fn endpoint(&self, options: &demo::DemoOptions, node: u16) -> String {
+        options.clients(node)
     }
 
-    /// Executes one line of input, and returns whether to quit.
-    async fn execute(&mut self, line: &str) -> bool {
-        let mut words = line.split_ascii_whitespace();
-        let key = words.next().unwrap_or_default();
-        let node = words.next().and_then(|node| node.parse().ok());
-        match (key, node.filter(|node| (1..=self.options.nodes).contains(node))) {
-            ("q", _) => return true,
-            ("b", _) => self.bench().await,
-            ("", _) => self.show_status().await,
-            ("k", Some(node)) => match self.children.remove(&node) {
-                Some(mut child) => {
-                    let _ = child.kill().await;
-                    self.paused.remove(&node);
-                    print_line!("node {node} is killed");
-                }
-                None => print_line!("node {node} is not running"),
-            },
-            ("s", Some(node)) if self.paused.remove(&node) => {
-                self.signal(node, Signal::CONT);
-                print_line!("node {node} is resumed");
-            }
-            ("s", Some(node)) if self.children.contains_key(&node) => print_line!("node {node} is running"),
-            ("s", Some(node)) => match self.start(node) {
-                Ok(()) => {
-                    let pid = self.children.get(&node).and_then(Child::id).unwrap_or_default();
-                    print_line!("node {node} is started (pid {pid})");
-                }
-                Err(failure) => print_line!("node {node} cannot be started: {failure}"),
-            },
-            ("p", Some(node)) if self.children.contains_key(&node) && self.paused.insert(node) => {
-                self.signal(node, Signal::STOP);
-                print_line!("node {node} is paused");
-            }
-            ("p", Some(node)) => print_line!("node {node} is not running"),
-            ("t", Some(node)) => self.transfer(node).await,
-            _ => print_line!("{KEYS}"),
-        }
-        false
-    }
-
-    /// Transfers the leadership of all groups to `node`.
-    async fn transfer(&self, node: u16) {
-        let (endpoints, timeout) = (self.awake(), Duration::from_secs(5));
-        let all = GroupOptions {
-            group: None,
-            client: ClientOptions { endpoints, output: OutputFormat::Table, timeout },
-        };
-        let outcomes = all.execute(&["KV.LEADER", "TRANSFER", &node.to_string()]).await;
-        // `report_leader` prints the new leader.
-        if let Err(failure) = outcomes.and_then(|outcomes| exit_status(&outcomes)) {
-            print_line!("cannot make node {node} the leader: {failure}");
-        }
-    }
-
-    fn signal(&self, node: u16, signal: Signal) {
-        let id = self.children.get(&node).and_then(Child::id).and_then(|id| i32::try_from(id).ok());
-        if let Some(pid) = id.and_then(Pid::from_raw) {
-            let _ = kill_process(pid, signal);
-        }
-    }
-
-    /// The endpoints of the nodes that are running and not paused.
-    fn awake(&self) -> Vec<String> {
-        let awake = self.children.keys().filter(|node| !self.paused.contains(node));
-        awake.map(|node| self.options.resp(*node)).collect()
-    }
-
-    fn report_exits(&mut self) {
-        self.children.retain(|node, child| {
-            let Ok(Some(status)) = child.try_wait() else { return true };
-            print_line!("node {node} exited unexpectedly ({status}): {}", last_line(&self.directory, *node));
-            false
-        });
-    }
-
-    /// Prints a line when the first group's leader changes.
-    async fn report_leader(&mut self) {
-        let answers = status::ask_all(&self.awake(), POLL_INTERVAL * 5).await;
-        let leads = |report: &Report| {
-            let group = report.groups.first()?;
-            group.is_leader.then_some((group.ballot.round, group.ballot.node))
-        };
-        let leader = status::reports(&answers).filter_map(leads).max();
-        let (at, gap) = (self.started.elapsed().as_secs_f64(), self.leader_seen_at.elapsed().as_millis());
-        match leader {
-            _ if leader == self.leader => {}
-            Some((round, node)) => print_line!(
-                "{at:7.1} s  node {node} leads (ballot {round}.{node}), at most {gap} ms without a leader"
-            ),
-            None => print_line!("{at:7.1} s  there is no leader"),
-        }
-        self.leader = leader;
-        if leader.is_some() {
-            self.leader_seen_at = Instant::now();
-        }
-    }
-
-    /// Whether the first status is worth showing: nodes become ready shortly after the first election.
-    async fn has_settled(&self) -> bool {
-        let answers = status::ask_all(&self.awake(), POLL_INTERVAL * 5).await;
-        answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(|full| full.report.ready))
-            || self.started.elapsed() > STARTUP_TIMEOUT / 2
-    }
-
-    async fn show_status(&self) {
-        let endpoints: Vec<_> = (1..=self.options.nodes).map(|node| self.options.resp(node)).collect();
-        let answers = status::ask_all(&endpoints, POLL_INTERVAL * 5).await;
-        print(status::tables(&answers, false));
-    }
-
-    async fn print_banner(&self) {
-        print_line!("");
-        self.show_status().await;
-        let port = |node: u16| self.options.base_port + node.min(self.options.nodes) - 1;
-        let http = self.options.http(1);
-        print_line!("\nweb     http://{http}/");
-        print_line!("status  http://{http}/status    metrics  http://{http}/metrics");
-        print_line!("data    {}", self.directory.display());
-        let pids = self.children.iter().filter_map(|(node, child)| Some((node, child.id()?)));
-        let pids: Vec<String> = pids.map(|(node, pid)| format!("node {node}: {pid}")).collect();
-        print_line!("pids    {}", pids.join(", "));
+    fn print_examples(&self, options: &demo::DemoOptions) {
+        let port = |node: u16| options.base_port + node.min(options.nodes) - 1;
         print_line!("\ntry     redis-cli -p {} set greeting hello", port(1));
         print_line!("        redis-cli -p {} get greeting", port(2));
         print_line!("        redis-benchmark -p {} -t set,get -n 100000 -c 50 -P 16 -q", port(3));
-        print_line!("\n{KEYS}");
     }
 
-    async fn bench(&self) {
-        let flags = BenchOptions::augment_args(clap::Command::new("bench"));
-        let flags = flags.get_matches_from(["bench", "--duration=5s", "--warm-up=500ms"]);
-        let options = BenchOptions::from_arg_matches(&flags).expect("the flags are valid");
-        print_line!("64 clients, one write of 256 bytes at a time each, for 5 s ...");
-        let targets: Vec<_> = self.awake().iter().map(|address| Target::any(address)).collect();
-        match generator::run(&options, &targets, Duration::from_secs(5), |_| {}).await {
-            Ok(summary) => print_line!("{summary}"),
-            Err(error) => print_line!("cannot generate the load: {error}"),
+    async fn on_key(&self, key: &str, endpoints: &[String]) -> bool {
+        if key == "b" {
+            bench(endpoints).await;
         }
-    }
-
-    /// The startup error, with the last line of each node's log.
-    fn explain_failure(&self) -> Failure {
-        let last_lines: Vec<String> = (1..=self.options.nodes)
-            .map(|node| format!("node {node}: {}", last_line(&self.directory, node)))
-            .collect();
-        Failure::error(format!("the cluster did not start ({})", last_lines.join("; ")))
-    }
-
-    /// Stops all nodes, and kills those that take too long.
-    async fn stop_all(&mut self) {
-        for node in self.children.keys() {
-            self.signal(*node, Signal::CONT);
-            self.signal(*node, Signal::TERM);
-        }
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        for (_, mut child) in std::mem::take(&mut self.children) {
-            if tokio::time::timeout_at(deadline.into(), child.wait()).await.is_err() {
-                let _ = child.kill().await;
-            }
-        }
+        key == "b"
     }
 }
 
-fn last_line(directory: &Path, node: u16) -> String {
-    let mut end = Vec::new();
-    let _ = File::open(log_path(directory, node)).and_then(|mut file| {
-        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(MAX_LAST_LINE)))?;
-        file.take(MAX_LAST_LINE).read_to_end(&mut end)
-    });
-    String::from_utf8_lossy(&end).lines().last().unwrap_or("its log is empty").to_owned()
-}
-
-/// Reads lines from standard input until it is closed.
-fn read_lines() -> mpsc::Receiver<String> {
-    let (lines, receiver) = mpsc::channel(MAX_LINES);
-    std::thread::spawn(move || -> Option<()> {
-        let mut input = std::io::stdin().lock().split(b'\n');
-        loop {
-            while is_in_background() {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            let line = input.next()?.ok()?;
-            lines.blocking_send(String::from_utf8_lossy(&line).into_owned()).ok()?;
-        }
-    });
-    receiver
-}
-
-/// Whether this is a background job (`kvstore demo &`), which reading the terminal would suspend.
-fn is_in_background() -> bool {
-    let owner = rustix::termios::tcgetpgrp(std::io::stdin());
-    owner.is_ok_and(|owner| owner != rustix::process::getpgrp())
+async fn bench(endpoints: &[String]) {
+    let flags = BenchOptions::augment_args(clap::Command::new("bench"));
+    let flags = flags.get_matches_from(["bench", "--duration=5s", "--warm-up=500ms"]);
+    let options = BenchOptions::from_arg_matches(&flags).expect("the flags are valid");
+    print_line!("64 clients, one write of 256 bytes at a time each, for 5 s ...");
+    let targets: Vec<_> = endpoints.iter().map(|address| Target::any(address)).collect();
+    match generator::run(&options, &targets, Duration::from_secs(5), |_| {}).await {
+        Ok(summary) => print_line!("{summary}"),
+        Err(error) => print_line!("cannot generate the load: {error}"),
+    }
 }

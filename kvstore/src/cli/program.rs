@@ -1,32 +1,39 @@
 //! Parses the command line and runs a subcommand.
 
-use std::{process::ExitCode, time::Duration};
+use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
-use paxos_backends::Backend;
+use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+#[cfg(feature = "tls")]
+use paxos_server::common::cli::certs;
+use paxos_server::common::cli::{
+    AboutCommand, AdminCommand, command_line, config::resolve, credentials::CertificateOptions,
+};
+
+use super::{
+    backup, bench, config,
+    credentials::{LoginOptions, install_certificates},
+    demo, export,
+    failure::{Failure, Result},
+    import, keys,
+    runtime::{block_on, unless_interrupted},
+    serve, values,
+};
+use crate::{admin::protocol, program::KVSTORE};
+
+const ENDPOINTS_HELP: &str = "The Redis addresses of one or more nodes: host:port, redis://user:password@host:port, \
+    or rediss://host:port for TLS (with --tls-ca)";
 
 #[cfg(feature = "tls")]
-use super::certs;
-use super::{
-    admin, backup, bench, config,
-    credentials::{CertificateOptions, LoginOptions},
-    demo, export,
-    failure::{Exit, Failure, Result, in_one_line},
-    import, keys, member,
-    options::ClientOptions,
-    runtime::{block_on, unless_interrupted},
-    serve, skip, status,
-    terminal::{self, eprint_line},
-    values,
-};
-use crate::output;
+const TLS_CLIENTS: &str = "  redis-cli --tls --cacert DIR/ca.crt -h HOST -p PORT
+  kvstore get KEY --endpoints rediss://HOST:PORT --tls-ca DIR/ca.crt
+With --tls-client-auth, clients also need client.crt and client.key.";
 
 /// A replicated key-value store that ordinary Redis clients use unchanged.
 #[derive(Debug, Parser)]
 #[command(name = "kvstore", version, arg_required_else_help = true)]
 #[command(mut_args(|flag| flag.hide_short_help(true)))]
 #[command(mut_arg("password_file", |flag| flag.hide_short_help(false)))]
-pub(super) struct CommandLine {
+struct CommandLine {
     #[command(flatten)]
     certificates: CertificateOptions,
     #[command(flatten)]
@@ -43,25 +50,8 @@ enum Action {
     Demo(demo::DemoOptions),
     #[command(flatten)]
     Key(keys::KeyCommand),
-    /// Show the health of a cluster and the state of each node
-    Status {
-        /// Refresh every second until interrupted
-        #[arg(long)]
-        watch: bool,
-        /// Also show each replica's log range, log hash and state digest
-        #[arg(long)]
-        wide: bool,
-        #[command(flatten)]
-        client: ClientOptions,
-    },
-    /// List or change the members of the cluster
-    #[command(subcommand)]
-    Member(Box<member::MemberCommand>),
-    /// Take snapshots
-    #[command(subcommand)]
-    Snapshot(admin::SnapshotCommand),
-    /// List or skip a command that crashes or halts every node
-    Skip(skip::SkipOptions),
+    #[command(flatten)]
+    Admin(AdminCommand),
     /// Save, verify or inspect a backup, which 'serve --restore' turns into a new cluster
     #[command(subcommand)]
     Backup(Box<backup::BackupCommand>),
@@ -72,98 +62,56 @@ enum Action {
     /// Manage the value store of a stopped node
     #[command(subcommand)]
     Values(values::ValuesCommand),
-    /// Show the leader, or transfer leadership
-    Leader(admin::LeaderOptions),
     /// Benchmark a running cluster or a Redis server
     #[command(args_conflicts_with_subcommands = true)]
     Bench(Box<bench::BenchCommand>),
     /// Write, check, show and convert configuration files
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Print a shell completion script; for bash: source <(kvstore completions bash)
-    Completions {
-        /// The shell
-        shell: clap_complete::Shell,
-    },
-    /// Write a man page for each command
-    Man {
-        /// The output directory
-        #[arg(default_value = ".")]
-        directory: std::path::PathBuf,
-    },
     /// Create a CA and certificates for testing TLS
     #[cfg(feature = "tls")]
     Certs(certs::CertsOptions),
-    /// Print the version and the built-in storage engines
-    Version,
+    #[command(flatten)]
+    About(AboutCommand),
 }
 
-/// How long the program waits at exit for its output to be written.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) fn command() -> Command {
+    command_line::adapt(CommandLine::command(), KVSTORE, &|flag: Arg| match flag.get_long() {
+        Some("endpoints") => {
+            flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
+        }
+        _ => flag,
+    })
+}
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
-    output::report_panics();
-    let mut outcome = parse_and_run();
-    if let Some(error) = terminal::finish(FLUSH_TIMEOUT) {
-        outcome = outcome.and(Err(Failure::error(format!("cannot write the result: {error}"))));
-    }
-    let exit = outcome.unwrap_or_else(|failure| {
-        eprint_line!("kvstore: {failure}");
-        failure.exit
-    });
-    output::errors().flush(FLUSH_TIMEOUT);
-    exit.into()
+    command_line::main(KVSTORE, || {
+        let command = command();
+        let resolved = resolve(&config::Rules, &command, std::env::args_os().collect())?;
+        command_line::parse(command, resolved.arguments, |matches| {
+            run(CommandLine::from_arg_matches(&matches).map_err(Failure::usage)?, &resolved.warnings)
+        })
+    })
 }
 
-fn parse_and_run() -> Result {
-    let resolved = config::resolve(&CommandLine::command(), std::env::args_os().collect())?;
-    let CommandLine { certificates, login, action } = match CommandLine::try_parse_from(resolved.arguments) {
-        Ok(command_line) => command_line,
-        Err(help)
-            if !help.use_stderr() || help.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand =>
-        {
-            let _ = help.print();
-            return Ok(if help.use_stderr() { Exit::Usage } else { Exit::Ok });
-        }
-        Err(error) => return Err(Failure::usage(in_one_line(&error) + " (see 'kvstore --help')")),
-    };
-    certificates.install()?;
+fn run(CommandLine { certificates, login, action }: CommandLine, warnings: &[String]) -> Result {
+    install_certificates(&certificates)?;
     login.install()?;
     match action {
-        Action::Serve(options) => serve::run(&options, &resolved.warnings),
+        Action::Serve(options) => serve::run(&options, warnings),
         Action::Demo(options) => block_on(demo::run(options)),
         Action::Key(command) => block_on(keys::run(&command)),
-        Action::Status { watch, wide, client } => block_on(status::run(&client, watch, wide)),
-        Action::Member(action) => block_on(member::run(&action)),
-        Action::Snapshot(action) => block_on(admin::snapshot(&action)),
-        Action::Skip(options) => block_on(skip::run(&options)),
+        Action::Admin(action) => action.run(protocol::system()),
         Action::Backup(action) => block_on(backup::run(&action)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options)),
         Action::Values(action) => values::run(&action),
-        Action::Leader(options) => block_on(admin::leader(&options)),
         Action::Bench(command) => block_on(bench::run(*command)),
-        Action::Config(action) => config::run(&action, &CommandLine::command()),
-        Action::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut CommandLine::command(), "kvstore", &mut script);
-            terminal::print_bytes(&script);
-            Ok(Exit::Ok)
-        }
-        Action::Man { directory } => {
-            let written = clap_mangen::generate_to(CommandLine::command(), &directory);
-            written.map_err(|error| Failure::error(format!("{}: {error}", directory.display())))?;
-            terminal::print_line!("wrote the man pages to {}", directory.display());
-            Ok(Exit::Ok)
-        }
+        Action::Config(action) => config::run(&action, &command()),
         #[cfg(feature = "tls")]
-        Action::Certs(options) => certs::run(&options),
-        Action::Version => {
-            let built_in: Vec<_> = Backend::built_in().map(Backend::name).collect();
-            terminal::print_line!("kvstore {} (storage: {})", env!("CARGO_PKG_VERSION"), built_in.join(", "));
-            Ok(Exit::Ok)
-        }
+        Action::Certs(options) => certs::run(&options, KVSTORE, "--tls-resp HOST:PORT", TLS_CLIENTS),
+        Action::About(action) => action.run(command()),
     }
 }
 
@@ -173,14 +121,14 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        CommandLine::command().debug_assert();
+        command().debug_assert();
     }
 
     #[test]
     fn a_usage_error_is_one_line() {
         let message = |line: &str| {
-            let parsed = CommandLine::command().try_get_matches_from(line.split(' '));
-            in_one_line(&parsed.expect_err("a mistake"))
+            let parsed = command().try_get_matches_from(line.split(' '));
+            command_line::in_one_line(&parsed.expect_err("a mistake"))
         };
         assert_eq!(
             message("kvstore serve --idd 1"),

@@ -1,71 +1,32 @@
 //! Sends one command to a cluster, with failover between endpoints and redirects.
 
-use std::{
-    io,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 use kvstore_engine::Flags;
+use paxos_server::common::admin::failover::{self, Effect};
 
-use super::{
-    failure::{Exit, Failure, Result, explain},
-    options::ClientOptions,
-};
+use super::{failure::Result, options::ClientOptions};
 use crate::{
+    admin::protocol,
     net::{CallError, Client, ClientError, ErrorCode, with_host},
     resp::Value,
     server::TABLE,
 };
 
-/// The limit on connecting, even if `--timeout` is longer.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REDIRECTS: usize = 5;
 
 /// Tries the endpoints in turn until one executes the command or the timeout elapses. A write whose outcome
 /// is unknown is never retried. Reads, and writes that certainly did not happen, move on to the next
 /// endpoint.
 pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Value> {
-    let writes = may_write(args);
-    let deadline = Instant::now() + options.timeout;
-    let mut no_quorum = None;
-    let mut failures = Vec::new();
-    let mut is_slow = false;
-    for (at, endpoint) in options.endpoints.iter().enumerate() {
-        let started = Instant::now();
-        let remaining = deadline.saturating_duration_since(started);
-        let is_last = at + 1 == options.endpoints.len();
-        let share = if is_last { remaining } else { remaining / 2 };
-        // A write cannot fail over once it is sent, so it may use all the remaining time.
-        let reply_timeout = if writes { remaining } else { share };
-        match attempt(endpoint, args, share.min(CONNECT_TIMEOUT), reply_timeout).await {
-            Ok(Value::Error(error)) if ErrorCode::of(&error) == ErrorCode::Unavailable => {
-                no_quorum = Some(error);
-            }
-            Ok(Value::Error(error)) => return Err(Failure::error(explain(&CallError::Reply(error)))),
-            Ok(value) => return Ok(value),
-            Err(error @ ClientError::NoReply { .. }) if writes => {
-                return Err(Failure::error(format!("{error}; the command may have been executed")));
-            }
-            Err(ClientError::NoReply { address, cause }) if cause.kind() == io::ErrorKind::TimedOut => {
-                is_slow = true;
-                failures.push(format!("{address} did not answer within {reply_timeout:.1?}"));
-            }
-            Err(error) => failures.push(explain(&error.into())),
+    let effect = if may_write(args) { Effect::Write } else { Effect::Idempotent };
+    let send = |endpoint, connect_timeout, reply_timeout| async move {
+        match attempt(endpoint, args, connect_timeout, reply_timeout).await.map_err(CallError::from)? {
+            Value::Error(error) => Err(CallError::Reply(error).into()),
+            value => Ok(value),
         }
-        if writes && deadline.saturating_duration_since(Instant::now()) < started.elapsed() {
-            // Too little time is left for the next endpoint to give a definite answer.
-            break;
-        }
-    }
-    if let Some(error) = no_quorum {
-        return Err(Failure::new(Exit::NoQuorum, error));
-    }
-    let failures = failures.join("; ");
-    Err(Failure::error(if is_slow {
-        format!("{failures}; the command may still be running; to wait longer, raise --timeout")
-    } else {
-        format!("no endpoint answers ({failures}); is the cluster running? see --endpoints")
-    }))
+    };
+    failover::call(&*protocol::system(), &options.endpoints, options.timeout, effect, send).await
 }
 
 fn may_write(args: &[&[u8]]) -> bool {

@@ -19,7 +19,6 @@ mod version;
 mod view;
 mod writer;
 
-pub use self::view::LeaderChange;
 pub(crate) use self::{
     announcement::Announcement,
     availability::Availability,

@@ -31,29 +31,13 @@ impl Peers {
         let _ = self.node.set(node);
     }
 
+    pub(crate) fn weak_node(&self) -> Weak<Node> {
+        self.node.get().cloned().unwrap_or_default()
+    }
+
     /// The Paxos node, while it runs. Holding it delays its shutdown.
     pub(crate) fn node(&self) -> Option<Arc<Node>> {
         self.node.get().and_then(Weak::upgrade)
-    }
-
-    /// Whether a node is heard from, directly or through a relay; `None` right after startup.
-    pub(crate) fn is_alive(&self, node: NodeId) -> Option<bool> {
-        if node == self.own {
-            return Some(true);
-        }
-        let peer = self.node()?.peers().into_iter().find(|peer| peer.node == node)?;
-        peer.alive.map(|is_alive| is_alive || peer.relay.is_some())
-    }
-
-    /// An alarm for each peer that is reached only through another node.
-    pub(crate) fn link_alarms(&self) -> impl Iterator<Item = String> {
-        self.node().into_iter().flat_map(|node| node.peers()).filter_map(|peer| {
-            Some(format!(
-                "its link to node {} is broken, so node {} relays for them: check the network between this node \
-                 and {}",
-                peer.node, peer.relay?, peer.address
-            ))
-        })
     }
 
     /// The nodes whose heartbeats have timed out.

@@ -9,11 +9,9 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, may_read_values};
 use paxos::{
-    ApplyCommand, Ballot, Change, ChangeError, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError,
-    TransferError,
-    core::Handover,
+    Ballot, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
     metrics::GroupMetrics,
-    node::{Answers, Group, GroupStatus, Poison, Read, SkipError},
+    node::{Answers, Group, GroupStatus, Poison, Read},
     sessions::Sessions,
 };
 use tokio::sync::watch;
@@ -57,20 +55,16 @@ impl Replica {
         }
     }
 
+    pub(crate) const fn group(&self) -> &Group {
+        &self.group
+    }
+
     pub(crate) fn id(&self) -> GroupId {
         self.group.id()
     }
 
     pub(crate) fn leader(&self) -> Option<Ballot> {
         *self.leader.borrow()
-    }
-
-    pub(crate) fn last_handover(&self) -> Option<Handover> {
-        self.group.last_handover()
-    }
-
-    pub(crate) fn is_disk_stalled(&self) -> bool {
-        self.group.is_disk_stalled()
     }
 
     pub(crate) fn identity(&self) -> Option<paxos::GroupIdentity> {
@@ -115,10 +109,6 @@ impl Replica {
 
     pub(crate) fn poison(&self) -> Option<Poison> {
         self.group.poison().borrow().clone()
-    }
-
-    pub(crate) async fn skip(&self, command: &ApplyCommand, force: bool) -> Result<(), SkipError> {
-        self.group.skip(command, force).await
     }
 
     /// Runs an encoded read command. Like all reads, it is submitted at the call and not when first polled.
@@ -275,15 +265,5 @@ impl Replica {
 
     pub(crate) async fn transfer_leadership(&self, to: NodeId) -> Result<NodeId, TransferError> {
         self.group.transfer_leadership(to).await
-    }
-
-    /// Applies `change` if the membership is still at `version`.
-    pub(crate) async fn change_membership(
-        &self,
-        version: u64,
-        change: Change,
-        force: bool,
-    ) -> Result<Membership, ChangeError> {
-        self.group.change_membership(version, vec![change], force).await
     }
 }

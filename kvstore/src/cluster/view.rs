@@ -11,24 +11,13 @@ use std::{
 
 use futures_util::future::join_all;
 use paxos::{Ballot, NodeId, core::Standing};
-use serde::{Deserialize, Serialize};
+use paxos_server::admin::LeaderChange;
 use tokio::sync::{Notify, futures::Notified, watch};
 
 use super::replica::Replica;
 use crate::platform::Platform;
 
 const MAX_LEADER_CHANGES: usize = 20;
-
-/// A group got a new leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderChange {
-    /// Unix time in seconds.
-    pub at: u64,
-    /// The group.
-    pub group: u32,
-    /// The new leader.
-    pub leader: u64,
-}
 
 #[derive(Debug)]
 pub(crate) struct View {

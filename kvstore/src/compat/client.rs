@@ -1,5 +1,3 @@
-use std::path::Path;
-
 pub use crate::{
     cli::credentials::LoginOptions,
     net::{
@@ -13,11 +11,4 @@ pub use crate::{
 #[deprecated = "use `kvstore::net`"]
 pub fn install(options: &LoginOptions) -> Result<(), String> {
     options.install().map_err(|error| error.to_string())
-}
-
-#[doc(hidden)]
-impl crate::net::Secret {
-    pub fn read(file: &Path) -> Result<Self, String> {
-        Self::from_file(file).map_err(|error| error.to_string())
-    }
 }

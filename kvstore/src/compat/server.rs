@@ -9,14 +9,15 @@ use std::{
 
 use kvstore_engine::{CommandError, events::Feed};
 use paxos::{Ballot, GroupId, Node, NodeId, metrics::Exposition, node::Group};
+use paxos_server::common::{node::consensus::fit_to_disk, platform::Platform as _};
 use tokio::sync::watch;
 
 use crate::{
     admin::{self, status},
-    coordinator::{Quota, fit_log_to_disk},
+    coordinator::Quota,
     machine::{Copies, Level, NodeAddresses, operations::Operation},
     net::{ListenerKind, ListenerSet, Listeners, NodeTls},
-    platform::{Platform as _, Startup, System},
+    platform::{Startup, System},
     server::{Ports, Server, serve_clients},
     services::clients::Clients,
     shards::Shards,
@@ -193,9 +194,15 @@ pub(super) async fn serve_http(
     stop: watch::Receiver<bool>,
 ) {
     shared.server.cluster.peers.attach(node);
-    let site = crate::server::http::Site::starting(Arc::new(Startup::new()));
-    site.attach(&shared.server);
-    crate::server::http::serve(site, ListenerSet::of(doors), stopped(stop)).await;
+    let site = crate::server::http::Site::starting(Arc::new(Startup::default()));
+    crate::server::http::attach(&site, &shared.server);
+    crate::server::http::serve(
+        site,
+        ListenerSet::of(doors),
+        crate::server::http::Limits::OPERATORS,
+        stopped(stop),
+    )
+    .await;
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
@@ -206,7 +213,9 @@ impl RoomLimits {
     #[deprecated = "`node::Node` does this itself"]
     #[doc(hidden)]
     pub fn fit_to_disk(config: &mut paxos::core::Config, data_dir: &Path, groups: u16) {
-        fit_log_to_disk(config, System.disk_space(data_dir), groups);
+        if let Some(disk) = System.disk_space(data_dir) {
+            fit_to_disk(config, disk.total, groups);
+        }
     }
 }
 

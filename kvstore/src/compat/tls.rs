@@ -1,29 +1,46 @@
 use std::{io, net::SocketAddr, path::PathBuf};
 
-use paxos_transports::tcp::{Security, Stream};
+use clap::Args;
+use paxos_server::common::cli::credentials;
+pub use paxos_server::common::net::ListenerKind as Door;
+use paxos_transports::tcp::Security;
 
 pub use crate::{
-    cli::credentials::{CertificateOptions, TlsOptions},
+    cli::credentials::TlsOptions,
     net::{
         Certificates, PeerTls as Peers, address::TLS_SCHEME as SCHEME, node_tls::NodeTls,
-        socket::ListenerKind as Door, tls::certificates as own,
+        tls::certificates as own,
     },
 };
 
-pub type Doors = crate::net::listener::Listeners;
-pub type Guest = crate::net::listener::Incoming;
+pub type Doors = crate::net::Listeners;
+pub type Guest = paxos_server::common::net::Incoming;
 
 #[deprecated = "use `kvstore::net`"]
 pub fn install(options: &CertificateOptions) -> Result<(), String> {
-    options.install().map_err(|error| error.to_string())
+    let CertificateOptions { certificate, key, authorities } = options.clone();
+    crate::cli::credentials::install_certificates(&credentials::CertificateOptions {
+        certificate,
+        key,
+        authorities,
+    })
+    .map_err(|error| error.to_string())
 }
 
-#[doc(hidden)]
-impl Certificates {
-    #[deprecated = "use `from_files`"]
-    pub fn load(pair: Option<(PathBuf, PathBuf)>, authorities: Option<PathBuf>) -> Result<Self, String> {
-        Self::from_files(pair, authorities).map_err(|error| error.to_string())
-    }
+/// The certificate files of a client or a node.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Certificates and login")]
+pub struct CertificateOptions {
+    /// The certificate to present, in PEM, including intermediate certificates. A node reloads it when the
+    /// file changes
+    #[arg(id = "tls-cert", long, env = "KVSTORE_TLS_CERT", value_name = "FILE", global = true)]
+    pub certificate: Option<PathBuf>,
+    /// The private key of --tls-cert, in PEM
+    #[arg(id = "tls-key", long, env = "KVSTORE_TLS_KEY", value_name = "FILE", global = true)]
+    pub key: Option<PathBuf>,
+    /// The certificate authorities (CAs) to trust, in PEM
+    #[arg(id = "tls-ca", long, env = "KVSTORE_TLS_CA", value_name = "FILE", global = true)]
+    pub authorities: Option<PathBuf>,
 }
 
 #[doc(hidden)]
@@ -31,21 +48,6 @@ impl TlsOptions {
     #[deprecated = "set `node::Config::tls`"]
     pub fn security(&self) -> Result<Security, String> {
         self.config().security().map_err(|error| error.to_string())
-    }
-}
-
-#[doc(hidden)]
-impl Guest {
-    pub fn door(&self) -> Door {
-        self.kind()
-    }
-
-    pub fn turn_away(&self, why: &[u8]) {
-        self.reject(why);
-    }
-
-    pub async fn enter(self) -> io::Result<Stream> {
-        self.handshake().await
     }
 }
 

@@ -10,7 +10,7 @@ mod steps;
 pub(crate) use self::{
     batch::Batch,
     error::{RequestError, invalid},
-    quota::{HISTORY_REQUEST, Quota, export_accesses, fit_log_to_disk, monitor_quota, receive_accesses},
+    quota::{HISTORY_REQUEST, Quota, export_accesses, monitor_quota, receive_accesses},
     request::{Caller, Failure, Request},
     steps::Coordinator,
 };

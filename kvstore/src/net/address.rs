@@ -1,37 +1,9 @@
 //! Addresses: `host:port`, optionally as a URL such as `rediss://user:password@host:port`.
 
-use std::net::IpAddr;
-
 use super::login::split_login;
 
 /// The URL scheme of a server that speaks TLS.
 pub const TLS_SCHEME: &str = "rediss://";
-
-/// Whether `text` has the form `host:port`.
-pub(crate) fn is_address(text: &str) -> bool {
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && is_port(port))
-}
-
-/// `address` without its port. An IPv6 address keeps its brackets.
-pub(crate) fn host(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
-}
-
-fn ip(address: &str) -> Option<IpAddr> {
-    let ip = host(address).trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    ip.ok().map(|ip| ip.to_canonical())
-}
-
-/// Whether the host is `0.0.0.0` or `[::]`: valid for listening, but not for connecting.
-pub(crate) fn is_wildcard(address: &str) -> bool {
-    ip(address).is_some_and(|ip| ip.is_unspecified())
-}
-
-/// Whether the host is a loopback address or `localhost`. Names are not resolved.
-pub(crate) fn is_loopback(address: &str) -> bool {
-    ip(address).map_or(host(address) == "localhost", |ip| ip.is_loopback())
-}
 
 /// `address` without its user and password, for display.
 pub fn redact(address: &str) -> String {

@@ -4,6 +4,10 @@ use std::{io, time::Duration};
 
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
+use paxos_server::common::{
+    admin::{CallFailure, FailureKind},
+    net::{Duplex, host},
+};
 use paxos_transports::tcp::Stream;
 use serde::de::DeserializeOwned;
 use tokio::{
@@ -13,10 +17,9 @@ use tokio::{
 use tokio_util::codec::{Decoder, FramedRead};
 
 use super::{
-    address::{TLS_SCHEME, host, redact},
+    address::{TLS_SCHEME, redact},
     error_code::ErrorCode,
     login::{Login, default_login, split_login},
-    socket::Duplex,
     tls,
 };
 use crate::resp::{Value, write::command};
@@ -69,6 +72,35 @@ impl CallError {
             Self::Reply(error) => Some(ErrorCode::of(error)),
             Self::Json(_) => Some(ErrorCode::Other),
         }
+    }
+}
+
+/// The message of `error`, with advice if it concerns the login.
+pub(crate) fn explain(error: &CallError) -> String {
+    let advice = match error.code() {
+        Some(ErrorCode::NoAuth) => "set --password-file FILE or KVSTORE_PASSWORD, and --user if needed",
+        Some(ErrorCode::WrongPass) => "check --user, and --password-file or KVSTORE_PASSWORD",
+        _ => return error.to_string(),
+    };
+    format!("{}: {advice}", error.to_string().trim_end_matches('.'))
+}
+
+impl From<CallError> for CallFailure {
+    fn from(error: CallError) -> Self {
+        let kind = match (&error, error.code()) {
+            (CallError::Client(ClientError::NoReply { cause, .. }), _) => match cause.kind() {
+                io::ErrorKind::TimedOut => FailureKind::TimedOut,
+                _ => FailureKind::Disconnected,
+            },
+            (_, Some(ErrorCode::NoAuth)) => FailureKind::PasswordRequired,
+            (_, Some(ErrorCode::WrongPass)) => FailureKind::WrongPassword,
+            (_, Some(ErrorCode::NoPerm)) => FailureKind::PermissionDenied,
+            (_, Some(ErrorCode::Unavailable)) => FailureKind::Unavailable,
+            // This includes other errors during the login, which another node may accept.
+            (CallError::Client(_), _) => FailureKind::Unreachable,
+            _ => FailureKind::Rejected,
+        };
+        Self::new(kind, explain(&error))
     }
 }
 
@@ -225,4 +257,18 @@ impl Decoder for ReplyDecoder {
 
 async fn within<T>(limit: Duration, io: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(limit, io).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_errors_name_the_flags_to_check() {
+        let explain_reply = |reply: &str| explain(&CallError::Reply(reply.into()));
+        let text = explain_reply("NOAUTH Authentication required.");
+        assert!(text.starts_with("NOAUTH Authentication required: set --password-file FILE"), "{text}");
+        assert!(explain_reply("WRONGPASS invalid.").contains("check --user"));
+        assert_eq!(explain_reply("ERR no such key NOAUTH ."), "ERR no such key NOAUTH .");
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use super::secret::Secret;
+use paxos_server::Secret;
 
 /// A user and its password.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,33 +1,12 @@
 //! The TLS state of a running node: certificate reloading, alarms and metrics.
 
-use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, SystemTime},
-};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use paxos::metrics::{Exposition, Kind};
+use paxos_server::common::net::Reloader;
 use paxos_transports::tcp::Security;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    task::spawn_blocking,
-    time::sleep,
-};
 
-use super::{
-    address::TLS_SCHEME,
-    certificates::{CertificateError, Certificates},
-    tls::certificates,
-};
-
-/// How often the certificate files are checked for changes.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// A certificate that expires within this time raises an alarm.
-const MIN_VALIDITY: Duration = Duration::from_hours(7 * 24);
-/// The alarm for a CA comes earlier, because every client must get the new CA before it can be used.
-const MIN_CA_VALIDITY: Duration = Duration::from_hours(30 * 24);
+use super::{address::TLS_SCHEME, tls::certificates};
 
 /// The TLS settings and counters of a node.
 #[derive(Debug, Default)]
@@ -40,8 +19,7 @@ pub struct NodeTls {
     pub clients: Option<String>,
     /// Whether that listener requires client certificates.
     pub(crate) client_auth: bool,
-    /// Why the last reload failed.
-    reload_error: Mutex<Option<String>>,
+    reloader: Reloader,
     failed_handshakes: AtomicU64,
 }
 
@@ -67,87 +45,32 @@ impl NodeTls {
 
     /// Problems that need an operator's attention.
     pub fn alarms(&self) -> Vec<String> {
-        let reload_error = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let reload_error =
-            reload_error.map(|error| format!("the new TLS certificate is not in use: {error}"));
-        reload_error.into_iter().chain(expiry_alarms()).collect()
+        self.reloader.alarms(certificates())
     }
 
     /// Appends the TLS metrics.
     pub fn expose(&self, to: &mut Exposition) {
-        let mut metric = |name, kind, help, value: Option<u64>| {
-            to.family(name, kind, help);
-            value.into_iter().for_each(|value| to.value(&[], value));
-        };
-        let seconds = |expiry: fn(&Certificates) -> Option<SystemTime>| {
-            Some(expiry(certificates()?)?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
-        };
-        let help = "Expiry time of the TLS certificate, in seconds since the Unix epoch";
-        metric("kvstore_tls_certificate_expiry_seconds", Kind::Gauge, help, seconds(Certificates::expiry));
-        let help = "Expiry time of the CA certificate, in seconds since the Unix epoch";
-        metric("kvstore_tls_ca_expiry_seconds", Kind::Gauge, help, seconds(Certificates::authority_expiry));
-        let has_failed = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-        let help = "1 while a changed TLS certificate cannot be loaded";
-        metric("kvstore_tls_certificate_refused", Kind::Gauge, help, Some(has_failed.into()));
-        let plaintext = self.security.plaintext_connections() as u64;
-        let help = "Open plaintext connections with other nodes";
-        metric("kvstore_tls_peers_in_the_clear", Kind::Gauge, help, Some(plaintext));
-        let (help, failed) = ("Failed TLS handshakes of incoming connections", &self.failed_handshakes);
-        metric("kvstore_tls_turned_away_total", Kind::Counter, help, Some(failed.load(Relaxed)));
-    }
-
-    fn record_reload(&self, reloaded: Result<bool, CertificateError>) {
-        let mut reload_error = self.reload_error.lock().unwrap_or_else(PoisonError::into_inner);
-        match reloaded.map_err(|error| error.to_string()) {
-            Ok(is_new) => {
-                if is_new {
-                    tracing::info!("new TLS certificates are in use");
-                }
-                *reload_error = None;
-            }
-            Err(error) if reload_error.as_ref() == Some(&error) => {}
-            Err(error) => {
-                tracing::warn!("the new TLS certificate is not in use, keeping the old one: {error}");
-                *reload_error = Some(error);
-            }
-        }
+        let names = [
+            "kvstore_tls_certificate_expiry_seconds",
+            "kvstore_tls_ca_expiry_seconds",
+            "kvstore_tls_certificate_refused",
+        ];
+        self.reloader.expose(to, certificates(), names);
+        to.family(
+            "kvstore_tls_peers_in_the_clear",
+            Kind::Gauge,
+            "Open plaintext connections with other nodes",
+        );
+        to.value(&[], self.security.plaintext_connections());
+        to.family(
+            "kvstore_tls_turned_away_total",
+            Kind::Counter,
+            "Failed TLS handshakes of incoming connections",
+        );
+        to.value(&[], self.failed_handshakes.load(Relaxed));
     }
 }
 
-fn expiry_alarms() -> Vec<String> {
-    let Some(certificates) = certificates() else { return Vec::new() };
-    let alarm = |name: &str, expiry: Option<SystemTime>, min_validity| {
-        let Ok(left) = expiry?.duration_since(SystemTime::now()) else {
-            return Some(format!("{name} has expired"));
-        };
-        (left < min_validity).then(|| match left.as_secs() / 3600 {
-            hours @ 0..48 => format!("{name} expires in {hours} hours"),
-            hours => format!("{name} expires in {} days", hours / 24),
-        })
-    };
-    let own = alarm("the TLS certificate", certificates.expiry(), MIN_VALIDITY);
-    let authority = alarm("the CA certificate in --tls-ca", certificates.authority_expiry(), MIN_CA_VALIDITY);
-    own.into_iter().chain(authority).collect()
-}
-
-/// Reloads the certificates when their files change, and immediately on `SIGHUP`, and logs when they are
-/// about to expire. Runs until it is dropped.
 pub(crate) async fn reload_certificates(node: &NodeTls) {
-    let Some(certificates) = certificates() else { return };
-    let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
-    let mut logged = Vec::new();
-    loop {
-        let alarms = expiry_alarms();
-        for alarm in alarms.iter().filter(|alarm| !logged.contains(*alarm)) {
-            tracing::warn!("{alarm}");
-        }
-        logged = alarms;
-        tokio::select! {
-            () = sleep(RELOAD_INTERVAL) => {}
-            _ = hangup.recv() => {}
-        }
-        if let Ok(reloaded) = spawn_blocking(move || certificates.reload()).await {
-            node.record_reload(reloaded);
-        }
-    }
+    node.reloader.run(certificates()).await;
 }

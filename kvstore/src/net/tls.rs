@@ -2,9 +2,8 @@
 
 use std::sync::OnceLock;
 
+use paxos_server::{CertificateError, Certificates, PeerTls};
 use paxos_transports::tcp::Security;
-
-use super::certificates::{CertificateError, Certificates};
 
 static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
 
@@ -37,18 +36,6 @@ pub struct TlsConfig {
     pub peers: PeerTls,
     /// A name that every node's certificate must be valid for.
     pub peer_name: Option<String>,
-}
-
-/// Whether nodes use TLS with each other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum PeerTls {
-    /// Plaintext only.
-    #[default]
-    Off,
-    /// TLS if the other node supports it.
-    Prefer,
-    /// TLS only.
-    Require,
 }
 
 /// A [`TlsConfig`] that is inconsistent, or that needs certificates which are not installed.

@@ -1,18 +1,20 @@
 //! The settings of a node, and their validation.
 
-use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos_backends::Backend;
+use paxos_server::common::node::{ConfigError, NodeConfig, check_advertised, check_count, check_listener};
 
 use super::{
     ValueStorage,
-    error::{ConfigError, Error},
+    error::{Cause, Error},
 };
 use crate::{
-    net::{self, PeerTls, TlsConfig, is_address, is_wildcard},
+    net::{self, PeerTls, TlsConfig, is_wildcard},
     platform::{Platform, System},
+    program::KVSTORE,
     settings::{Options, Route, Shutdown},
     values::ValueDirectory,
 };
@@ -104,23 +106,28 @@ impl Config {
     /// The defaults of `kvstore serve`. A new node also needs [`cluster`](Self::cluster) or
     /// [`join`](Self::join).
     pub fn new(id: u64, data_dir: impl Into<PathBuf>) -> Self {
+        Self::with_node(NodeConfig::new(id, data_dir))
+    }
+
+    /// The defaults of all other settings.
+    pub(crate) fn with_node(node: NodeConfig) -> Self {
         Self {
-            id,
-            data_dir: data_dir.into(),
-            storage: default_engine(),
+            id: node.id,
+            data_dir: node.data_dir,
+            storage: node.storage,
             value_cache: 0,
             value_storage: None,
-            cluster: None,
-            join: Vec::new(),
-            restore: None,
-            cluster_name: None,
+            cluster: node.cluster,
+            join: node.join,
+            restore: node.restore,
+            cluster_name: node.cluster_name,
             groups: None,
-            peer: None,
+            peer: node.peer,
             resp: Some("127.0.0.1:6379".into()),
             http: Some("127.0.0.1:7201".into()),
             sentinel: None,
             tls: TlsConfig::default(),
-            advertise_peer: None,
+            advertise_peer: node.advertise_peer,
             advertise_resp: None,
             advertise_tls_resp: None,
             advertise_sentinel: None,
@@ -131,46 +138,60 @@ impl Config {
             server: Options::default(),
             max_memory_policy: EvictionPolicy::default(),
             derives_max_memory: false,
-            election_timeout: Duration::from_millis(500),
-            heartbeat_interval: Duration::from_millis(100),
+            election_timeout: node.election_timeout,
+            heartbeat_interval: node.heartbeat_interval,
             quorum_loss_timeout: None,
-            lease_reads: false,
+            lease_reads: node.lease_reads,
             balance_leaders: true,
-            snapshot_entries: None,
-            snapshot_bytes: None,
-            snapshot_tail: None,
-            snapshot_keep: 2,
-            scrub_bytes_per_second: 1 << 20,
-            scrub_interval: Duration::from_hours(1),
+            snapshot_entries: node.snapshot_entries,
+            snapshot_bytes: node.snapshot_bytes,
+            snapshot_tail: node.snapshot_tail,
+            snapshot_keep: node.snapshot_keep,
+            scrub_bytes_per_second: node.scrub_bytes_per_second,
+            scrub_interval: node.scrub_interval,
             platform: Arc::new(System),
         }
+    }
+
+    /// The settings that are not specific to `kvstore`.
+    pub(super) fn node(&self) -> NodeConfig {
+        let mut node = NodeConfig::new(self.id, &self.data_dir);
+        node.storage = self.storage;
+        node.cluster.clone_from(&self.cluster);
+        node.join.clone_from(&self.join);
+        node.restore.clone_from(&self.restore);
+        node.cluster_name.clone_from(&self.cluster_name);
+        node.peer.clone_from(&self.peer);
+        node.advertise_peer.clone_from(&self.advertise_peer);
+        node.election_timeout = self.election_timeout;
+        node.heartbeat_interval = self.heartbeat_interval;
+        node.lease_reads = self.lease_reads;
+        node.snapshot_entries = self.snapshot_entries;
+        node.snapshot_bytes = self.snapshot_bytes;
+        node.snapshot_tail = self.snapshot_tail;
+        node.snapshot_keep = self.snapshot_keep;
+        node.scrub_bytes_per_second = self.scrub_bytes_per_second;
+        node.scrub_interval = self.scrub_interval;
+        node
     }
 
     /// Validates the settings without opening a port or the data directory.
     /// [`Node::start`](super::Node::start) does this first.
     pub fn check(&self) -> Result<(), Error> {
-        if let Some(members) = self.cluster.as_ref().filter(|members| !members.contains_key(&self.id)) {
-            return Err(ConfigError::NotAMember(self.id, members.keys().copied().collect()).into());
-        }
-        if !self.join.is_empty() && (self.cluster.is_some() || self.restore.is_some()) {
-            return Err(ConfigError::JoinAndBootstrap.into());
-        }
+        self.node().check(KVSTORE)?;
         self.check_addresses()?;
         self.check_ranges()?;
-        if !self.storage.is_built_in() {
-            return Err(ConfigError::MissingEngine(self.storage.name()).into());
-        }
         self.value_engine()?;
-        self.tls.security().map_err(ConfigError::Tls)?;
+        self.tls.security().map_err(Cause::Tls)?;
         Ok(self.check_listeners()?)
     }
 
     /// The engine that the node is to use; `None` without `--value-cache`.
-    pub(super) fn value_engine(&self) -> Result<Option<ValueStorage>, ConfigError> {
+    pub(super) fn value_engine(&self) -> Result<Option<ValueStorage>, Error> {
         if self.storage == Backend::Memory {
             return match self.value_cache {
                 0 => Ok(None),
-                _ => Err(ConfigError::Requires("--value-cache", "a --storage other than memory")),
+                _ => Err(ConfigError::Requires("--value-cache", "a --storage other than memory").into()),
             };
         }
         let existing = ValueDirectory::new(&self.data_dir).engine();
@@ -179,7 +200,7 @@ impl Config {
         let wanted = (self.value_cache > 0).then_some(wanted);
         match [(wanted, "--value-cache"), (existing, "the data directory")] {
             [(Some(engine), user), _] | [_, (Some(engine), user)] if !engine.is_built_in() => {
-                Err(ConfigError::MissingValueEngine(user, engine))
+                Err(Cause::MissingValueEngine(user, engine).into())
             }
             _ => Ok(wanted),
         }
@@ -214,30 +235,16 @@ impl Config {
     fn host(&self) -> &str {
         let member = self.cluster.as_ref().and_then(|members| members.get(&self.id));
         let clients = [&self.advertise_tls_resp, &self.advertise_resp, &self.tls.resp];
-        let mut addresses = clients.into_iter().flatten().chain(self.advertised_peer()).chain(member);
+        let mut addresses =
+            clients.into_iter().flatten().chain(&self.advertise_peer).chain(&self.peer).chain(member);
         addresses.find(|address| !is_wildcard(address)).map_or("HOST", |address| net::host(address))
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
-        let single = [
-            ("--peer", &self.peer),
-            ("--advertise-peer", &self.advertise_peer),
-            ("--advertise-resp", &self.advertise_resp),
-            ("--advertise-tls-resp", &self.advertise_tls_resp),
-            ("--advertise-sentinel", &self.advertise_sentinel),
-            ("--advertise-http", &self.advertise_http),
-        ];
-        let single = single.into_iter().filter_map(|(flag, address)| Some((flag, address.as_ref()?)));
-        let members = self.cluster.iter().flat_map(BTreeMap::values).map(|address| ("--cluster", address));
-        for (flag, address) in single.chain(members).chain(self.join.iter().map(|seed| ("--join", seed))) {
-            if !is_address(address) {
-                return Err(ConfigError::Address(flag, address.clone()));
-            }
-            if !matches!(flag, "--peer" | "--cluster") && is_wildcard(address) {
-                return Err(ConfigError::Wildcard(flag, address.clone()));
-            }
-        }
-        Ok(())
+        check_advertised("--advertise-resp", self.advertise_resp.as_ref())?;
+        check_advertised("--advertise-tls-resp", self.advertise_tls_resp.as_ref())?;
+        check_advertised("--advertise-sentinel", self.advertise_sentinel.as_ref())?;
+        check_advertised("--advertise-http", self.advertise_http.as_ref())
     }
 
     fn check_listeners(&self) -> Result<(), ConfigError> {
@@ -249,8 +256,6 @@ impl Config {
             ("--advertise-sentinel", "--sentinel host:port, the address to listen on")
         } else if self.advertise_tls_resp.is_some() && (self.resp.is_none() || self.tls.resp.is_none()) {
             ("--advertise-tls-resp", "both --tls-resp and --resp; with only one, use --advertise-resp")
-        } else if !self.join.is_empty() && self.peer.is_some() && self.advertised_peer().is_none() {
-            ("a wildcard --peer", "--advertise-peer host:port, the address that other nodes connect to")
         } else {
             let listeners = [
                 ("--resp", &self.resp),
@@ -259,69 +264,21 @@ impl Config {
                 ("--http", &self.http),
                 ("--tls-http", &self.tls.http),
             ];
-            return listeners.into_iter().try_for_each(|(flag, address)| {
-                let Some(address) = address else { return Ok(()) };
-                let resolved = address.to_socket_addrs();
-                resolved.map(drop).map_err(|error| ConfigError::Unresolved(flag, address.clone(), error))
-            });
+            return listeners
+                .into_iter()
+                .try_for_each(|(flag, address)| check_listener(flag, address.as_ref()));
         };
         Err(ConfigError::Requires(flag, needs))
     }
 
     fn check_ranges(&self) -> Result<(), ConfigError> {
-        for (flag, value, max) in [
-            ("--id", self.id, u64::MAX),
-            ("--groups", self.groups.unwrap_or(1).into(), Shards::MAX_GROUPS.into()),
-            ("--max-clients", self.max_clients as u64, 1_000_000),
-            ("--snapshot-keep", self.snapshot_keep.into(), 64),
-        ] {
-            if !(1..=max).contains(&value) {
-                return Err(ConfigError::Number(flag, max));
-            }
-        }
-        let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout);
+        check_count("--groups", self.groups.unwrap_or(1).into(), Shards::MAX_GROUPS.into())?;
+        check_count("--max-clients", self.max_clients as u64, 1_000_000)?;
         let quorum_loss = self.quorum_loss_timeout.unwrap_or_default();
-        let (flag, given, expected) = if heartbeat < Duration::from_millis(1) {
-            ("--heartbeat-interval", heartbeat, "at least 1ms")
-        } else if heartbeat > Duration::from_mins(1) {
-            ("--heartbeat-interval", heartbeat, "at most 1m")
-        } else if election > Duration::from_mins(10) {
-            ("--election-timeout", election, "at most 10m")
-        } else if election < heartbeat * 2 {
-            ("--election-timeout", election, "at least twice --heartbeat-interval, preferably five times")
-        } else if !quorum_loss.is_zero() && quorum_loss < election {
-            ("--quorum-loss-timeout", quorum_loss, "at least --election-timeout, or 0 for never")
-        } else if self.scrub_interval.is_zero() {
-            ("--scrub-interval", Duration::ZERO, "positive (--scrub-bytes-per-second 0 disables the scrub)")
-        } else {
-            return Ok(());
-        };
-        Err(ConfigError::Duration(flag, given, expected))
+        if !quorum_loss.is_zero() && quorum_loss < self.election_timeout {
+            let expected = "at least --election-timeout, or 0 for never";
+            return Err(ConfigError::Duration("--quorum-loss-timeout", quorum_loss, expected));
+        }
+        Ok(())
     }
-
-    /// The peer address that other nodes connect to, if a setting other than `cluster` specifies it.
-    pub(super) fn advertised_peer(&self) -> Option<&String> {
-        self.advertise_peer.as_ref().or(self.peer.as_ref().filter(|peer| !is_wildcard(peer)))
-    }
-
-    /// The address of the peer listener, if it differs from the advertised one.
-    pub(super) fn peer_listener(&self) -> Option<String> {
-        self.peer.clone().filter(|peer| Some(peer) != self.advertised_peer())
-    }
-
-    /// How long a command may wait for a leader and for its outcome: two elections and a second.
-    pub(super) fn request_timeout(&self) -> Duration {
-        2 * self.election_timeout + Duration::from_secs(1)
-    }
-}
-
-fn default_engine() -> Backend {
-    let durable = [Backend::Wal, Backend::LevelDb, Backend::Sqlite];
-    durable.into_iter().find(|engine| engine.is_built_in()).unwrap_or(Backend::Memory)
-}
-
-/// The built-in storage engine called `name`, or the default one.
-pub(crate) fn storage_engine(name: Option<&str>) -> Result<Backend, Error> {
-    let engine = name.map_or(Ok(default_engine()), str::parse).map_err(ConfigError::UnknownEngine)?;
-    if engine.is_built_in() { Ok(engine) } else { Err(ConfigError::MissingEngine(engine.name()).into()) }
 }

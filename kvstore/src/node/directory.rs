@@ -1,115 +1,43 @@
-//! The data directory: checks its manifest against the configuration on every start.
+//! The data directory, whose manifest `paxos-server` reads and checks.
 
-use std::{fmt::Display, path::Path};
+use std::path::Path;
 
-use paxos_backends::Backend;
+use kvstore_engine::Shards;
+use paxos_server::common::node::{MAX_GROUPS, Manifest, Setup, check_data_directory, storage_engine};
 
 use super::{
-    bootstrap::{self, Origin},
-    config::{Config, storage_engine},
-    error::{Cause, Error, Mismatch},
-    manifest::{FILE, Manifest},
-    restore::open_backup,
+    config::Config,
+    error::{Cause, Error},
+    restore,
 };
-use crate::backup::Source;
+use crate::{backup::Source, platform::Prober, program::KVSTORE};
 
-/// The stored manifest, if the directory has one. Fails if it contradicts `config`.
-pub(super) fn load(config: &Config) -> Result<Option<Manifest>, Error> {
-    if config.storage == Backend::Memory {
-        return Ok(None);
-    }
-    let Some(stored) = Manifest::read(&config.data_dir)? else { return Ok(None) };
-    let mismatch = |mismatch| Cause::Mismatch(config.data_dir.clone(), mismatch);
-    check_settings(config, &stored).map_err(mismatch)?;
-    // Existing data is never overwritten. `--restore` may stay set after the restore, even without the file.
-    match (&config.restore, &stored.backup) {
-        (None, _) => {}
-        (Some(_), None) => return Err(mismatch(Mismatch::NotRestored).into()),
-        (Some(file), Some(_)) if !stored.must_load_backup() && !file.exists() => {}
-        (Some(file), Some(backup)) if open_backup(file)?.header().id == backup.id => {}
-        (Some(_), Some(_)) => return Err(mismatch(Mismatch::OtherBackup).into()),
-    }
-    check_members(config, &stored).map_err(mismatch)?;
-    Ok(Some(stored))
+// The number of groups in a manifest or from a peer is checked only against `MAX_GROUPS`.
+const _: () = assert!(MAX_GROUPS == Shards::MAX_GROUPS);
+
+pub(super) fn setup(config: &Config) -> Result<Setup, Error> {
+    let prober =
+        Prober { platform: config.platform.clone(), security: config.tls.security().map_err(Cause::Tls)? };
+    Ok(Setup {
+        program: KVSTORE,
+        config: config.node(),
+        groups: config.groups,
+        prober,
+        restore_flag: "--restore",
+        identify_backup: restore::identify,
+    })
 }
 
-/// Runs those startup checks of the data directory that write nothing and contact no other node.
 pub(crate) fn check(config: &Config) -> Result<(), Error> {
-    if load(config)?.is_none()
-        && let Origin::Restore(_, file) = Origin::of(config)?
-    {
-        open_backup(file)?;
-    }
-    Ok(())
-}
-
-fn check_settings(config: &Config, stored: &Manifest) -> Result<(), Mismatch> {
-    let differs = |flag, stored: &dyn Display, given: &dyn Display| {
-        Err(Mismatch::Setting { flag, stored: stored.to_string(), given: given.to_string() })
-    };
-    if stored.storage != config.storage.name() {
-        return differs("--storage", &stored.storage, &config.storage.name());
-    }
-    if stored.node != config.id {
-        return differs("--id", &stored.node, &config.id);
-    }
-    if let Some(groups) = config.groups.filter(|groups| *groups != stored.groups) {
-        return differs("--groups", &stored.groups, &groups);
-    }
-    if let Some(name) = config.cluster_name.as_ref().filter(|name| stored.name.as_ref() != Some(name)) {
-        return differs("--cluster-id", &stored.name.as_deref().unwrap_or("(none)"), name);
-    }
-    Ok(())
-}
-
-fn check_members(config: &Config, stored: &Manifest) -> Result<(), Mismatch> {
-    let Some(members) = &config.cluster else { return Ok(()) };
-    if stored.members.is_empty() {
-        return Err(Mismatch::Joined);
-    }
-    if !members.keys().eq(stored.members.keys()) {
-        let [stored, given] = [&stored.members, members].map(|members| members.keys().copied().collect());
-        return Err(Mismatch::Members(stored, given));
-    }
-    let is_same_cluster = match stored.backup {
-        // A restored cluster has a random id.
-        Some(_) => stored.name.is_some() || *members == stored.members,
-        None => bootstrap::cluster_id(stored.name.as_deref(), members, stored.groups) == stored.cluster,
-    };
-    if is_same_cluster { Ok(()) } else { Err(Mismatch::Addresses(stored.cluster)) }
-}
-
-/// `stored`, with the addresses that `config` changes.
-pub(super) fn with_new_addresses(config: &Config, stored: &Manifest) -> Manifest {
-    let mut manifest = stored.clone();
-    // The addresses of an unnamed cluster are its identity, so `--cluster` cannot change them.
-    let members = config.cluster.as_ref().filter(|_| stored.name.is_some());
-    if let Some(peer) = config.advertised_peer().or(members.and_then(|members| members.get(&config.id))) {
-        manifest.peer.clone_from(peer);
-    }
-    if config.peer.is_some() || config.advertise_peer.is_some() {
-        manifest.listen = config.peer_listener();
-    }
-    if !config.join.is_empty() {
-        manifest.join.clone_from(&config.join);
-    } else if has_cluster_moved(config, stored) {
-        let others = members.into_iter().flatten().filter(|(id, _)| **id != config.id);
-        manifest.join = others.map(|(_, address)| address.clone()).collect();
-    }
-    manifest
-}
-
-/// Whether `--cluster` lists other addresses for a named cluster than those it was bootstrapped with.
-pub(super) fn has_cluster_moved(config: &Config, stored: &Manifest) -> bool {
-    stored.name.is_some() && config.cluster.as_ref().is_some_and(|members| *members != stored.members)
+    Ok(check_data_directory(&setup(config)?)?)
 }
 
 /// Describes the data directory of a stopped node, for an offline backup.
 pub(crate) fn backup_source(directory: &Path) -> Result<Source, Error> {
-    let manifest = Manifest::read(directory)?.ok_or_else(|| Cause::NoManifest(directory.join(FILE)))?;
+    let manifest = Manifest::read_existing(KVSTORE, directory)?;
     Ok(Source {
         directory: directory.to_owned(),
-        backend: storage_engine(Some(&manifest.storage))?,
+        backend: storage_engine(KVSTORE, Some(&manifest.storage))?,
         owner: manifest.owner(),
         cluster: manifest.cluster_label(),
         groups: manifest.groups,

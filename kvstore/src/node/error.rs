@@ -1,12 +1,15 @@
 //! Why a node cannot start, or has stopped.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{io, path::PathBuf};
 
-use kvstore_engine::Shards;
-use paxos::{GroupId, NodeError, SnapshotError, StorageError, TransportError};
+use paxos::{GroupId, SnapshotError, StorageError};
+use paxos_server::{
+    Exit, Failure,
+    common::node::{ConfigError, StartError},
+};
 
 use super::{ValueStorage, values::Restart};
-use crate::{backup::FileError, net::TlsConfigError};
+use crate::net::TlsConfigError;
 
 /// Why a node cannot start, or has stopped. The message says what to do, and names settings by the flags of
 /// `kvstore serve`.
@@ -17,7 +20,7 @@ pub struct Error(Box<Cause>);
 impl Error {
     /// Whether the configuration is invalid, so that starting again with it cannot succeed.
     pub fn is_invalid_config(&self) -> bool {
-        matches!(*self.0, Cause::Config(_))
+        matches!(*self.0, Cause::Start(StartError::Config(_)) | Cause::MissingValueEngine(..) | Cause::Tls(_))
     }
 
     /// Whether the node has stopped in order to repair itself. Shut it down and start it again with the same
@@ -35,43 +38,26 @@ impl From<Cause> for Error {
 
 impl From<ConfigError> for Error {
     fn from(error: ConfigError) -> Self {
-        Cause::Config(error).into()
+        StartError::Config(error).into()
     }
 }
 
-/// Settings that are invalid by themselves, or for the cluster that the node is to join.
+impl From<StartError> for Error {
+    fn from(error: StartError) -> Self {
+        Cause::Start(error).into()
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::new(if error.is_invalid_config() { Exit::Usage } else { Exit::Error }, error)
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConfigError {
-    #[error(
-        "--id {} is not in --cluster, which has {}; use one of those ids, or add this node to a running \
-         cluster with --join and --peer instead of --cluster", .0, list(.1)
-    )]
-    NotAMember(u64, Vec<u64>),
-    #[error("{0} {1} is not a valid address; write host:port, as in 127.0.0.1:7101")]
-    Address(&'static str, String),
-    #[error("{0} {1} is not a valid address ({2}); write host:port, as in 127.0.0.1:7001")]
-    Unresolved(&'static str, String, io::Error),
-    #[error("{0} {1} is a wildcard address, which nobody can connect to; name one host")]
-    Wildcard(&'static str, String),
-    #[error(
-        "--cluster {0}={1} is a wildcard address, which other nodes cannot connect to; name the host, and \
-         listen on all interfaces with --peer {1}"
-    )]
-    WildcardMember(u64, String),
-    #[error("--join cannot be combined with --cluster or --restore")]
-    JoinAndBootstrap,
-    #[error("{0} needs {1}")]
-    Requires(&'static str, &'static str),
-    #[error("{0} {1:?} is out of range; it must be {2}")]
-    Duration(&'static str, Duration, &'static str),
-    #[error("{0} is out of range; it must be in 1..={1}")]
-    Number(&'static str, u64),
-    #[error("--storage: {0}")]
-    UnknownEngine(<paxos_backends::Backend as std::str::FromStr>::Err),
-    #[error(
-        "--storage {0} is not built into this program; build it with: cargo build -p kvstore --features {0}"
-    )]
-    MissingEngine(&'static str),
+pub(super) enum Cause {
+    #[error(transparent)]
+    Start(StartError),
     #[error(
         "{0} needs the engine {1}, which is not built into this program; build it with: cargo build -p kvstore \
          --features {1}"
@@ -80,86 +66,17 @@ pub(super) enum ConfigError {
     #[error(transparent)]
     Tls(TlsConfigError),
     #[error(
-        "the data directory {0} is new: pass --cluster 1=host:port,... to bootstrap a cluster, or --join \
-         host:port to join a running one"
-    )]
-    NoCluster(PathBuf),
-    #[error("{flag} {given} does not match the cluster, which has {actual}; omit the flag")]
-    ClusterDiffers { flag: &'static str, given: String, actual: String },
-    #[error(
-        "node {0} at {1} is in a cluster that was already restored from this backup; to rejoin it, pass \
-         --join {1} and --peer instead of --cluster and --restore"
-    )]
-    AlreadyRestored(u64, String),
-    #[error(
-        "node {0} at {1} is already in a cluster that was started with another --cluster, --cluster-id, \
-         --groups or --restore. To add this node to it, pass --join {1} and --peer instead of --cluster; for a \
-         new cluster, give all its nodes the same settings"
-    )]
-    ClusterExists(u64, String),
-    #[error("the restore into the data directory {0} was interrupted; pass --restore FILE again")]
-    RestoreInterrupted(PathBuf),
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Cause {
-    #[error(transparent)]
-    Config(ConfigError),
-    #[error("cannot listen on {0} {1}: {2}; stop what uses it or choose another address")]
-    Listen(&'static str, String, io::Error),
-    #[error("{0}; stop what uses this node's peer address, or change it in --cluster or --peer")]
-    Transport(TransportError),
-    #[error(
         "at most {limit} files may be open, but the node needs {reserved} before it serves any client; raise \
          the limit (ulimit -n, or LimitNOFILE= in systemd)"
     )]
     OpenFiles { limit: u64, reserved: u64 },
-    #[error("cannot {0} the data directory {1}: {2}; choose a --data-dir that this user may write to")]
-    DirectoryIo(&'static str, PathBuf, io::Error),
-    #[error("{0} does not exist; pass the --data-dir of a node, or a copy of it")]
-    NoManifest(PathBuf),
-    #[error("{0} cannot be read: {1}; was it written by another version?")]
-    Manifest(PathBuf, serde_json::Error),
-    #[error(
-        "the data directory {0} is damaged: {1}; restore kvstore.json from a copy, or let the node join again \
-         with another --data-dir"
-    )]
-    Damaged(PathBuf, GroupCountError),
-    #[error("the data directory {0} {1}, or choose another --data-dir")]
-    Mismatch(PathBuf, Mismatch),
-    #[error("{0}; choose a --data-dir that this user may write to")]
-    StorageIo(StorageError),
-    #[error(transparent)]
-    Storage(StorageError),
-    #[error(transparent)]
-    Snapshots(SnapshotError),
-    #[error(transparent)]
-    Consensus(NodeError),
     #[error("the value store in {0} {1}")]
     Values(PathBuf, ValueError),
-    #[error("group {0} cannot start: {1}")]
-    Group(u32, NodeError),
     #[error(
         "the value store was damaged and is now in {store}, but group {group} cannot be rebuilt; if this node \
          is the only member, restore a backup, or retry the store with 'kvstore values put-back' ({error})"
     )]
     Unrepairable { group: u32, store: PathBuf, error: StorageError },
-    #[error(
-        "--join: no node of the cluster answers ({0}); pass the peer address of one of them, as in \
-         127.0.0.1:7101"
-    )]
-    Join(SeedErrors),
-    #[error("node {0} at {1}: {2}")]
-    Peer(u64, String, PeerError),
-    #[error("the backup {0} cannot be used: {1}")]
-    Backup(PathBuf, FileError),
-    #[error(
-        "node {0} at {1} belongs to a cluster that was not restored from this backup; start this node with \
-         the same file as node {0}, or restart node {0} with this file and an empty --data-dir"
-    )]
-    OtherBackup(u64, String),
-    #[error("the startup was interrupted: {0}")]
-    StartupAborted(tokio::task::JoinError),
     #[error("node {0} must restart {1}")]
     Restart(u64, Restart),
     #[error("node {0} cannot continue: {1}")]
@@ -198,70 +115,4 @@ pub(super) enum ValueError {
          --value-cache settings, wait until the node is ready, and run 'kvstore snapshot save'"
     )]
     Incomplete,
-}
-
-/// How an existing data directory contradicts the configuration.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Mismatch {
-    #[error("has format {0}, which this version cannot read; run the version that created it")]
-    Format(u32),
-    #[error("was created with {flag} {stored}, not {given}; start with {flag} {stored}")]
-    Setting { flag: &'static str, stored: String, given: String },
-    #[error("belongs to a node that joined a running cluster; omit --cluster")]
-    Joined,
-    #[error("was created for a cluster of the nodes {}, not {}; omit --cluster (new nodes use --join)", list(.0), list(.1))]
-    Members(Vec<u64>, Vec<u64>),
-    #[error(
-        "belongs to cluster {0}, which was bootstrapped with other addresses than those in --cluster; omit \
-         --cluster (and pass --peer if this node has moved)"
-    )]
-    Addresses(paxos::ClusterId),
-    #[error("already holds a node whose cluster was not restored from a backup; omit --restore to start it")]
-    NotRestored,
-    #[error(
-        "already holds a node whose cluster was restored from another backup; omit --restore to start it"
-    )]
-    OtherBackup,
-}
-
-/// A number of groups, from a file or from another node, that no cluster can have.
-#[derive(Debug, thiserror::Error)]
-#[error("the cluster supposedly has {0} groups, but only 1 to {max} are possible", max = Shards::MAX_GROUPS)]
-pub(super) struct GroupCountError(u16);
-
-impl GroupCountError {
-    pub(super) fn check(groups: u16) -> Result<(), Self> {
-        if (1..=Shards::MAX_GROUPS).contains(&groups) { Ok(()) } else { Err(Self(groups)) }
-    }
-}
-
-/// Why the node at a peer address cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PeerError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("it runs another program, or an incompatible version")]
-    Incompatible,
-    #[error(transparent)]
-    Groups(#[from] GroupCountError),
-    #[error("it is node {0} itself")]
-    Itself(u64),
-    #[error(
-        "it belongs to cluster {theirs}, but this node to {ours}; pass --join an address in that cluster"
-    )]
-    OtherCluster { theirs: paxos::ClusterId, ours: paxos::ClusterId },
-    #[error(
-        "it serves clients only on its loopback address {0}; start it with a --resp that other machines can \
-         reach, or pass --join another node"
-    )]
-    Loopback(String),
-}
-
-/// The error of each seed address that was tried.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", .0.iter().map(|(seed, error)| format!("{seed}: {error}")).collect::<Vec<_>>().join("; "))]
-pub(super) struct SeedErrors(pub(super) Vec<(String, PeerError)>);
-
-fn list(ids: &[u64]) -> String {
-    ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }

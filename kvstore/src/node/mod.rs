@@ -23,28 +23,22 @@
 //! if any are installed. Certificates, and the login with which a node calls other nodes, are process-wide:
 //! see [`net`](crate::net).
 
-mod bootstrap;
 mod config;
 mod directory;
-mod discovery;
 mod error;
 mod lifecycle;
 mod listeners;
-mod manifest;
-mod membership;
 mod open_files;
 mod restore;
 mod server;
 mod store;
 mod stranded;
-mod tasks;
 mod values;
 
 pub use kvstore_blobs::Engine as ValueStorage;
 
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};
 pub(crate) use self::{
-    config::storage_engine,
     directory::{backup_source, check as check_data_directory},
     restore::open_backup,
 };

@@ -1,12 +1,11 @@
 //! The budget of file descriptors: the node reserves what it needs, and clients get the rest.
 
-use rustix::process::{Resource, getrlimit, setrlimit};
+use paxos_server::common::{node::MAX_PEER_CONNECTIONS, process};
+use rustix::process::{Resource, getrlimit};
 
 use super::{config::Config, error::Cause};
 use crate::server::http;
 
-/// The limit on incoming peer connections: two per node, plus those that are closing.
-pub(super) const MAX_PEER_CONNECTIONS: usize = 64;
 /// Standard streams, listeners, the runtime, and snapshots that are being written, read or sent.
 const OTHER_FILES: usize = 64;
 /// The limit on open files is not raised for more clients than this.
@@ -17,14 +16,7 @@ const MAX_CLIENTS: u64 = 1_000_000;
 pub(super) fn reserve(config: &Config) -> Result<usize, Cause> {
     let (wanted, useful) = (config.max_clients, reserved(config) + MAX_CLIENTS);
     let needed = reserved(config) + wanted as u64;
-    let mut limit = getrlimit(Resource::Nofile);
-    // The kernel may reject a value that the hard limit allows.
-    for target in [useful, needed] {
-        if getrlimit(Resource::Nofile).current.is_some_and(|current| current < target) {
-            limit.current = Some(limit.maximum.map_or(target, |maximum| maximum.min(target)));
-            let _ = setrlimit(Resource::Nofile, limit);
-        }
-    }
+    process::raise_open_files([useful, needed]);
     let open_files = getrlimit(Resource::Nofile).current.unwrap_or(needed);
     let max_clients = capacity(config)?.min(wanted);
     if max_clients < wanted {

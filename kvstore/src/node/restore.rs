@@ -1,8 +1,4 @@
-//! Bootstraps a cluster from a backup.
-//!
-//! All initial members may be started with the same settings. The one with the lowest id loads the backup and
-//! starts alone, under a new random cluster id. The others join it and become voters once they have caught
-//! up. Their copies of the file therefore cannot cause divergence, and nodes of the old cluster are rejected.
+//! Loads a backup into the first member of a new cluster.
 
 use std::{fs::File, io::BufReader, path::Path, time::Duration};
 
@@ -10,74 +6,35 @@ use kvstore_engine::{
     Machine, Shards, Store, ValueCache,
     eviction::{EvictionPolicy, EvictionSettings, UsageTracker},
 };
-use paxos::{ClusterId, Member, NodeId, Slot, SnapshotStore};
-
-use super::{
-    config::Config,
-    discovery::{Introduction, RETRY_DELAY, probe},
-    error::{Cause, ConfigError, Error, PeerError},
-    manifest::{Manifest, RestoreState},
+use paxos::{Member, NodeId, Slot, SnapshotStore};
+use paxos_server::common::{
+    Program,
+    node::{BackupIdentity, ConfigError, Manifest, StartError},
 };
+
+use super::{config::Config, error::Error};
 use crate::{
     backup::{self, FileError, Reader},
-    platform::Prober,
     settings::size::Size,
 };
 
-pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {
+fn open(file: &Path) -> Result<Reader<BufReader<File>>, String> {
     let opened = File::open(file).map_err(FileError::Io);
-    let reader = opened.and_then(|opened| Reader::open(BufReader::with_capacity(256 << 10, opened)));
-    Ok(reader.map_err(|error| Cause::Backup(file.into(), error))?)
+    opened
+        .and_then(|opened| Reader::open(BufReader::with_capacity(256 << 10, opened)))
+        .map_err(|error| error.to_string())
 }
 
-/// Adapts the manifest of an initial member to a cluster that is restored from `file`.
-pub(super) async fn new_manifest(
-    config: &Config,
-    prober: &Prober,
-    file: &Path,
-    mut manifest: Manifest,
-) -> Result<Manifest, Error> {
-    let header = open_backup(file)?.header().clone();
-    if let Some((first, address)) = manifest.members.first_key_value().filter(|(id, _)| **id != config.id) {
-        let (cluster, introduction) = wait_for_first_member(prober, *first, address).await?;
-        if introduction.backup.as_ref() != Some(&header.id) {
-            return Err(Cause::OtherBackup(*first, address.clone()).into());
-        }
-        introduction.check_groups(config.groups)?;
-        (manifest.cluster, manifest.groups, manifest.join) =
-            (cluster, introduction.groups, vec![address.clone()]);
-    } else {
-        // A first member that has lost its disk must not restore the old backup again and serve it alone.
-        for (node, address) in manifest.members.iter().skip(1) {
-            let answer = probe(prober, address).await;
-            if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&header.id)) {
-                return Err(ConfigError::AlreadyRestored(*node, address.clone()).into());
-            }
-        }
-        let groups = header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16;
-        (manifest.cluster, manifest.groups) =
-            (ClusterId(fastrand::u64(1..)), config.groups.unwrap_or(groups));
-    }
-    Ok(Manifest { backup: Some(RestoreState { id: header.id, done: false }), ..manifest })
+pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {
+    Ok(open(file).map_err(|why| StartError::Backup(file.into(), why))?)
 }
 
-async fn wait_for_first_member(
-    prober: &Prober,
-    node: u64,
-    address: &str,
-) -> Result<(ClusterId, Introduction), Error> {
-    let mut logged = None;
-    loop {
-        match probe(prober, address).await {
-            Ok((owner, introduction)) => return Ok((owner.cluster, introduction)),
-            Err(PeerError::Io(error)) if logged.replace(error.kind()) != Some(error.kind()) => {
-                tracing::info!(why = %error, "waiting for node {node}, which restores the backup");
-            }
-            Err(PeerError::Io(_)) => {}
-            Err(error) => return Err(Cause::Peer(node, address.into(), error).into()),
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
+pub(super) fn identify(_: Program, file: &Path) -> Result<BackupIdentity, String> {
+    let header = open(file)?.header().clone();
+    Ok(BackupIdentity {
+        id: header.id,
+        groups: header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16,
+    })
 }
 
 /// Loads the backup into the first member's snapshot store, through `cache` if values are kept on disk.
@@ -94,11 +51,11 @@ pub(super) fn load(
     let keys = reader.header().keys();
     tracing::info!(keys, taken_at = reader.header().taken_at, "restoring {}", file.display());
     let mut states = backup::read_states_through(cache, reader, Shards::new(manifest.groups))
-        .map_err(|error| Cause::DirectoryIo("write to", config.data_dir.clone(), error))?
-        .map_err(|error| Cause::Backup(file.clone(), error))?;
+        .map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?
+        .map_err(|error| StartError::Backup(file.clone(), error.to_string()))?;
     prevent_eviction(config, &mut states);
     let voter = Member::voter(NodeId(manifest.node), manifest.peer.clone());
-    backup::save_initial_snapshots(store, &voter, states).map_err(Cause::Snapshots)?;
+    backup::save_initial_snapshots(store, &voter, states).map_err(StartError::Snapshots)?;
     tracing::info!(keys, "restored the backup");
     Ok(())
 }

@@ -7,18 +7,15 @@ use std::{
 };
 
 use kvstore_engine::{NodeAddresses, ReplyBudget, events::Feed, session_limits};
-use paxos::{
-    GroupId, Member, Membership, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions,
-};
+use paxos::{GroupId, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions};
+use paxos_server::common::node::{self, Manifest, StartError, Tasks};
 use tokio::{sync::SetOnce, time::sleep};
 
 use super::{
     config::Config,
     error::{Cause, Error, Stranded},
     listeners::{Addresses, Ports},
-    manifest::Manifest,
     open_files, stranded,
-    tasks::Tasks,
     values::{Machines, Maintenance, Restart},
 };
 use crate::{
@@ -61,17 +58,14 @@ impl Groups {
         consensus: &paxos::Node,
         Machines { by_group, feed, values }: Machines,
     ) -> Result<Self, Cause> {
-        let voters = manifest.initial_voters().into_iter();
-        let membership = Membership::new(voters.map(|(id, address)| Member::voter(NodeId(id), address)));
         let mut groups = Vec::new();
         for (id, machine) in (0..).zip(by_group) {
             let machine = machine.with_reply_budget(reply_budget(config));
             // Sessions make the server's retries idempotent.
             let machine = Sessions::with_limits(machine, session_limits());
-            let group = if membership.members.is_empty() {
-                consensus.join_group(GroupId(id), machine).await
-            } else {
-                consensus.add_group(GroupId(id), membership.clone(), machine).await
+            let group = match manifest.initial_membership() {
+                Some(membership) => consensus.add_group(GroupId(id), membership, machine).await,
+                None => consensus.join_group(GroupId(id), machine).await,
             };
             groups.push(group.map_err(|error| group_error(config, id, error))?);
         }
@@ -90,10 +84,15 @@ pub(super) struct Starting {
 impl Starting {
     /// Starts serving the HTTP probes.
     pub(super) fn new(mut ports: Ports) -> Self {
-        let (progress, http) = (Arc::new(Startup::new()), Tasks::default());
+        let (progress, http) = (Arc::new(Startup::default()), Tasks::default());
         let site = http::Site::starting(Arc::clone(&progress));
         let listeners = std::mem::take(&mut ports.http.listeners);
-        http.spawn(http::serve(Arc::clone(&site), listeners, http.drain_token().cancelled_owned()));
+        http.spawn(http::serve(
+            Arc::clone(&site),
+            listeners,
+            http::Limits::OPERATORS,
+            http.drain_token().cancelled_owned(),
+        ));
         Self { ports, progress, site, http }
     }
 
@@ -134,7 +133,7 @@ impl Servers {
             route: config.route,
             max_clients: config.max_clients,
             shutdown: config.shutdown_command,
-            request_timeout: config.request_timeout(),
+            request_timeout: config.node().request_timeout(),
             read: if config.lease_reads { Read::Lease } else { Read::Linearizable },
             limits: Limits::default(),
         };
@@ -176,7 +175,7 @@ impl Servers {
             timeout,
             resp.drain_token().cancelled_owned(),
         ));
-        site.attach(&server);
+        http::attach(&site, &server);
         let (running, data_dir) = (server.clone(), config.data_dir.clone());
         background.spawn(async move {
             let certificates = net::reload_certificates(running.cluster.directory.tls());
@@ -217,10 +216,10 @@ impl Servers {
 /// The server's part in making an initial member of a restored cluster a voter.
 pub(super) struct Promotion(Arc<Server>);
 
-impl Promotion {
+impl node::Promotion for Promotion {
     /// Waits until this node has the restored keys, and they fit its memory limit. A voter's limit applies to
     /// the whole cluster, so a lower one would evict them.
-    pub(super) async fn wait_until_safe(&self) {
+    async fn wait_until_safe(&self) {
         let Server { cluster, services, .. } = &*self.0;
         while !cluster.replicas.iter().all(Replica::has_caught_up) || !services.tuning.is_loaded() {
             sleep(POLL_INTERVAL).await;
@@ -239,7 +238,7 @@ impl Promotion {
         }
     }
 
-    pub(super) fn finish(&self) {
+    fn finish(&self) {
         self.0.cluster.availability.awaits_promotion.store(false, Relaxed);
     }
 }
@@ -257,6 +256,6 @@ fn group_error(config: &Config, group: u32, error: NodeError) -> Cause {
         (Some(store), NodeError::Storage(error @ StorageError::Corrupt(_))) => {
             Cause::Unrepairable { group, store, error }
         }
-        (_, error) => Cause::Group(group, error),
+        (_, error) => Cause::Start(StartError::Group(group, error)),
     }
 }

@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use paxos_server::common::node::Manifest;
 use tokio::time::{Instant, sleep};
 
-use super::{error::Stranded, manifest::Manifest};
+use super::error::Stranded;
 use crate::cluster::Cluster;
 
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -14,6 +14,7 @@ use paxos::{
     NodeId, Transport, TransportError,
     transport::{Inbox, Outgoing, Peer, SendError},
 };
+use paxos_server::common::net::Listener;
 use paxos_transports::{
     in_process::{self, Faults, InProcess},
     tcp::Introduction,
@@ -25,7 +26,7 @@ use super::{
     pipe::{Connection, End},
     trace::Trace,
 };
-use crate::net::{Accepted, Listener};
+use crate::net::Accepted;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Port {

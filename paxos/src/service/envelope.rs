@@ -59,6 +59,15 @@ pub(super) fn session_command(command: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
+/// The service's own command within a log command, if it has one.
+pub fn payload(command: &[u8]) -> Option<&[u8]> {
+    match decode(command) {
+        Envelope::Stamped { payload, .. } => Some(payload),
+        Envelope::Raise { .. } => None,
+        Envelope::Plain => sessions::payload(command),
+    }
+}
+
 /// The header and the payload of a session command.
 fn split(command: &[u8]) -> (&[u8], &[u8]) {
     command.split_at(command.len() - sessions::payload(command).map_or(0, <[u8]>::len))

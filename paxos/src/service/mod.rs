@@ -56,6 +56,8 @@ mod replica;
 mod tests;
 mod versions;
 
+#[doc(hidden)]
+pub use self::envelope::payload;
 pub use self::{
     error::Error,
     handle::{Endpoint, Handle},

@@ -29,7 +29,6 @@ mod relays;
 mod router;
 mod running;
 #[cfg(unix)]
-mod service_example;
 #[cfg(feature = "testing")]
 mod session_client;
 #[cfg(feature = "testing")]

@@ -1,5 +1,7 @@
 //! Settings of clients and of the nodes that serve them.
 
+use std::sync::OnceLock;
+
 use paxos::{ClusterId, GroupId, sessions::ClientOptions};
 
 use crate::tls::MutualTls;
@@ -17,6 +19,8 @@ pub struct ClientConfig {
     /// bounds each connection attempt, and how long the client stays with a node that knows no leader.
     pub options: ClientOptions,
     pub(super) cluster: ClusterId,
+    /// The real id of the first cluster that a running client has reached.
+    pub(super) reached: OnceLock<ClusterId>,
     pub(super) group: GroupId,
     pub(super) seeds: Vec<String>,
     pub(super) tls: Option<MutualTls>,
@@ -31,7 +35,7 @@ impl ClientConfig {
         seeds: impl IntoIterator<Item = impl Into<String>>,
     ) -> Self {
         let seeds = seeds.into_iter().map(Into::into).collect();
-        Self { options: ClientOptions::default(), cluster, group, seeds, tls: None }
+        Self { options: ClientOptions::default(), cluster, reached: OnceLock::new(), group, seeds, tls: None }
     }
 
     /// Connects with mutual TLS, and never falls back to plaintext. `credentials` hold the client's
@@ -63,6 +67,11 @@ pub struct ServerConfig {
     /// The maximum number of unanswered requests per connection. Further requests wait in the client. Default
     /// 256.
     pub max_requests_in_flight: usize,
+    /// Other ids under which clients may ask for this cluster, such as a name that survives a restore. Default
+    /// none.
+    ///
+    /// A client stays with the cluster that it reaches first, because its session means nothing in another.
+    pub aliases: Vec<ClusterId>,
     pub(super) tls: Option<MutualTls>,
 }
 
@@ -73,6 +82,7 @@ impl Default for ServerConfig {
             max_request_bytes: 4 << 20,
             max_response_bytes: 16 << 20,
             max_requests_in_flight: 256,
+            aliases: Vec::new(),
             tls: None,
         }
     }

@@ -122,6 +122,12 @@ async fn handshake_with(
     let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
     writer.send(&Hello { cluster: config.cluster, group: config.group }).await?;
     match reader.receive::<Result<Welcome, String>>(0).await? {
+        Ok(Welcome { cluster: Some(id), .. }) if *config.reached.get_or_init(|| id) != id => {
+            Err(HandshakeError::Refused(
+                "the node belongs to another cluster than before; after a restore, create a new client"
+                    .into(),
+            ))
+        }
         Ok(welcome) => Ok((reader, writer, welcome)),
         Err(why) => Err(HandshakeError::Refused(format!("the node refused: {why}"))),
     }

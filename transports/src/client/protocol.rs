@@ -43,6 +43,9 @@ pub(super) struct Welcome {
     pub(super) max_response_bytes: usize,
     pub(super) max_requests_in_flight: usize,
     pub(super) view: View,
+    /// The real id, which differs from that in [`Hello`] if the client used an alias. Release 0.2.1 omits it.
+    #[serde(default)]
+    pub(super) cluster: Option<ClusterId>,
 }
 
 /// What `node` knows about the group. Sent whenever it changes, and as the node's heartbeat.

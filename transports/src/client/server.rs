@@ -134,7 +134,7 @@ impl Server {
     }
 
     fn admit(&self, hello: &Hello, cluster: ClusterId) -> Result<(Service, OwnedSemaphorePermit), String> {
-        if hello.cluster != cluster {
+        if hello.cluster != cluster && !self.0.config.aliases.contains(&hello.cluster) {
             return Err(format!("the client wants cluster {}, this is cluster {cluster}", hello.cluster));
         }
         let service = locked(&self.0.services).get(&hello.group).cloned();
@@ -194,8 +194,13 @@ impl Accepted {
         };
         let ServerConfig { max_request_bytes, max_response_bytes, max_requests_in_flight, .. } =
             server.0.config;
-        let welcome =
-            Welcome { max_request_bytes, max_response_bytes, max_requests_in_flight, view: service.view() };
+        let welcome = Welcome {
+            max_request_bytes,
+            max_response_bytes,
+            max_requests_in_flight,
+            view: service.view(),
+            cluster: Some(cluster),
+        };
         writer.send(&Ok::<_, String>(welcome)).await?;
         Ok(Self { server: server.clone(), service, reader, writer, _slot: slot })
     }

@@ -1,4 +1,4 @@
-//! Runs the `orders` example as a cluster of three processes.
+//! Runs `sql_console` as a cluster of three processes.
 //!
 //! `PAXOS_CHAOS_ROUNDS` sets how many times each fault is injected (default 1). `PAXOS_CHAOS_SEED` determines
 //! the order of the faults and the nodes that they hit.
@@ -41,8 +41,8 @@ const ITEMS: [&str; 2] = ["nails", "screws"];
 const INITIAL_STOCK: i64 = 5;
 
 pub(super) fn program(args: &[&str]) -> Command {
-    let path = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/orders");
-    assert!(path.exists(), "run `cargo build -p paxos-backends --all-features --example orders` first");
+    let path = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/sql_console");
+    assert!(path.exists(), "run `cargo build -p paxos-backends --all-features --example sql_console` first");
     let mut command = Command::new(path);
     command.args(args);
     command
@@ -73,11 +73,6 @@ async fn propose_migration(nodes: &str, script: &str) -> Result<Bytes, SessionEr
 }
 
 #[test]
-fn the_example_has_fewer_than_150_lines() {
-    assert!(include_str!("../../../examples/orders.rs").lines().count() < 150);
-}
-
-#[test]
 fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     let (second, first) = (cluster.ports[&1].address.clone(), cluster.ports[&2].address.clone());
@@ -104,7 +99,7 @@ fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
 }
 
 #[test]
-fn an_existing_file_is_replicated_backed_up_and_restored_as_the_manual_says() {
+fn an_existing_file_is_replicated_backed_up_and_restored() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     let nodes = cluster.address_list();
     assert_eq!(orders(&["order", &nodes, "nails", "2"]).as_deref(), Ok("3"));
@@ -178,7 +173,7 @@ impl SqlService for Released {
     }
 }
 
-/// The example would raise its version at once, which changes the digest.
+/// `sql_console` would raise its version at once, which changes the digest.
 #[tokio::test]
 async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
     let cluster = released("shop");
@@ -193,7 +188,7 @@ async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
 }
 
 #[test]
-fn the_example_opens_a_directory_of_release_0_2_1() {
+fn the_service_opens_a_directory_of_release_0_2_1() {
     let mut cluster = released("shop");
     cluster.start("serve", 1);
     cluster.operate("checkpoint", "ok");
@@ -252,7 +247,7 @@ impl Cluster {
     }
 }
 
-/// The commands of the example, as another program would declare them.
+/// The commands of `sql_console`, as another program would declare them.
 #[derive(serde::Serialize, serde::Deserialize)]
 enum Request {
     Restock(String, u32),
@@ -319,7 +314,7 @@ async fn client(nodes: String, item: &str, load: Arc<Load>) -> Vec<Operation<i64
 }
 
 #[test]
-fn the_example_survives_kills_pauses_wiped_disks_and_member_replacement() {
+fn the_service_survives_kills_pauses_wiped_disks_and_member_replacement() {
     let variable = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     let seed = variable("PAXOS_CHAOS_SEED").unwrap_or_else(|| fastrand::u64(..));
     let mut random = fastrand::Rng::with_seed(seed);

@@ -1,4 +1,4 @@
-//! A cluster of child processes that have the command line and the console of the `orders` example.
+//! A cluster of child processes that have the command line and the console of `sql_console`.
 
 use std::{
     collections::BTreeMap,

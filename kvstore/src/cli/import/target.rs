@@ -11,10 +11,10 @@ use bytes::BytesMut;
 use super::info::Info;
 use crate::{
     cli::{
-        failure::{Failure, Result, explain},
+        failure::{Failure, Result},
         options::ClientOptions,
     },
-    net::{CallError, Client, ClientError, ErrorCode, with_host},
+    net::{CallError, Client, ClientError, ErrorCode, explain, with_host},
     resp::{Value, write},
 };
 

@@ -1,7 +1,5 @@
-use clap::CommandFactory as _;
-
 use super::{Format, command::inline, conversion::Conversion, parse::Source};
-use crate::cli::program::CommandLine;
+use crate::cli::program::command;
 
 /// Converts the first of `files`. The error has the directory removed.
 fn convert_files(files: &[(&str, &[u8])]) -> Result<Conversion, String> {
@@ -9,7 +7,7 @@ fn convert_files(files: &[(&str, &[u8])]) -> Result<Conversion, String> {
     for (name, bytes) in files {
         std::fs::write(directory.path().join(name), bytes).unwrap();
     }
-    let command = CommandLine::command();
+    let command = command();
     let source = Source::read(&directory.path().join(files[0].0));
     let conversion =
         source.and_then(|source| Conversion::new(&source, command.find_subcommand("serve").unwrap()));

@@ -11,7 +11,6 @@ mod state;
 
 pub(crate) use self::{
     accesses::{HISTORY_REQUEST, export_accesses, receive_accesses},
-    disk::fit_log_to_disk,
     monitor::monitor_quota,
     state::Quota,
 };

@@ -5,20 +5,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::future::join_all;
 use kvstore_engine::{CommandError::Syntax, Flags};
-use paxos::{ClusterId, NodeId, Slot};
+use paxos::{ClusterId, NodeId};
+use paxos_server::common::admin::{Action, Goal, Request};
 
 use crate::{
-    admin::{
-        leadership,
-        membership::{self, Goal},
-        poison, status,
-    },
+    admin::{local_node, status},
     backup::Header,
-    cluster::Replica,
     coordinator::{Failure, RequestError, invalid},
-    net::is_address,
+    net::{ListenerKind, is_address},
+    planted::{self, Bug},
     resp::{Args, is, number, write},
     server::context::{ALWAYS, Context, HandlerResult, Row, run_async},
     services::{
@@ -82,13 +78,9 @@ async fn report(cx: &mut Context<'_>) -> HandlerResult {
 /// `KV.LEADER [GROUP n]`, `KV.LEADER TRANSFER id [GROUP n]`
 async fn leader(cx: &mut Context<'_>) -> HandlerResult {
     if !is(cx.args.get(1), "TRANSFER") {
-        let (replicas, _) = options(cx, 1)?;
-        return cx.json(&replicas.iter().map(leadership::leader).collect::<Vec<_>>());
+        return execute(cx, Action::Leader, 1).await;
     }
-    let (to, (replicas, _)) = (node_id(cx.args.get(2))?, options(cx, 3)?);
-    let timeout = cx.env.cluster.settings.request_timeout;
-    let outcomes = join_all(replicas.iter().map(|replica| leadership::transfer(replica, to, timeout))).await;
-    cx.json(&outcomes)
+    execute(cx, Action::Transfer { to: node_id(cx.args.get(2))? }, 3).await
 }
 
 /// `KV.SNAPSHOT SAVE [GROUP n]`
@@ -96,38 +88,30 @@ async fn snapshot(cx: &mut Context<'_>) -> HandlerResult {
     if !is(cx.args.get(1), "SAVE") {
         return Err(invalid!("unknown subcommand. Try KV.SNAPSHOT SAVE."));
     }
-    let outcomes = join_all(options(cx, 2)?.0.iter().map(leadership::save_snapshot)).await;
-    cx.json(&outcomes)
+    execute(cx, Action::Snapshot, 2).await
 }
 
 /// `KV.SKIP`, `KV.SKIP slot [COMMAND id] [GROUP n] [FORCE]`
 async fn skip(cx: &mut Context<'_>) -> HandlerResult {
     if cx.args.len() == 1 {
-        return cx.json(&cx.env.cluster.replicas.iter().filter_map(poison::report).collect::<Vec<_>>());
+        return execute(cx, Action::Poison, 1).await;
     }
     let slot = number::integer(cx.args.get(1)).and_then(|slot| u64::try_from(slot).ok());
-    let slot =
-        slot.map(Slot).ok_or_else(|| invalid!("invalid slot: expected a number that KV.SKIP lists"))?;
-    let id = is(cx.args.get(2), "COMMAND").then(|| String::from_utf8_lossy(cx.args.get(3)));
-    let (replicas, force) = options(cx, if id.is_some() { 4 } else { 2 })?;
-    let [replica] = replicas else { return Err(invalid!("this cluster has several groups; add GROUP n")) };
-    let outcome = poison::skip(replica, slot, id.as_deref(), force).await;
-    cx.json(&[outcome.ok_or_else(|| invalid!("this node is not stuck at such a command; see KV.SKIP"))?])
+    let slot = slot.ok_or_else(|| invalid!("invalid slot: expected a number that KV.SKIP lists"))?;
+    let command = is(cx.args.get(2), "COMMAND").then(|| String::from_utf8_lossy(cx.args.get(3)).into_owned());
+    let options_at = if command.is_some() { 4 } else { 2 };
+    execute(cx, Action::Skip { slot, command }, options_at).await
 }
 
 /// `KV.MEMBER subcommand ... [GROUP n] [FORCE]`
 async fn member(cx: &mut Context<'_>) -> HandlerResult {
     let cluster = cx.env.cluster;
     if cx.subcommand == "list" {
-        let listings =
-            join_all(options(cx, 2)?.0.iter().map(|replica| membership::list(cluster, replica))).await;
-        return cx.json(&listings);
+        return execute(cx, Action::Members, 2).await;
     }
     let node = node_id(cx.args.get(2))?;
     let (goal, options_at) = goal(cx.subcommand, cx.args, cluster.settings.cluster_id)?;
-    let (replicas, force) = options(cx, options_at)?;
-    let outcomes = membership::change(cluster, replicas, node, &goal, force).await;
-    cx.json(&outcomes)
+    execute(cx, Action::Change { node, goal }, options_at).await
 }
 
 /// The goal of a `KV.MEMBER` subcommand, and the position of its options.
@@ -168,26 +152,24 @@ fn node_id(arg: &[u8]) -> Result<NodeId, RequestError> {
     id.map(NodeId).ok_or_else(|| invalid!("invalid node ID: expected a number above 0"))
 }
 
-/// Parses `[GROUP n] [FORCE]` from `position` on; returns the selected replicas, and whether to force.
-fn options<'a>(cx: &Context<'a>, position: usize) -> Result<(&'a [Replica], bool), RequestError> {
-    let all = &cx.env.cluster.replicas[..];
-    let (mut selected, mut force) = (all, false);
+/// Executes `action` with the options `[GROUP n] [FORCE]`, which begin at `position`.
+async fn execute(cx: &mut Context<'_>, action: Action, position: usize) -> HandlerResult {
+    let force =
+        planted::is(Bug::EarlyPromotion) && matches!(action, Action::Change { goal: Goal::Voter, .. });
+    let mut request = Request { action, group: None, force };
     let mut rest = cx.args.from(position);
     while let Some(option) = rest.next() {
         if is(option, "GROUP") {
-            let group = rest.next().and_then(number::integer).and_then(|group| usize::try_from(group).ok());
-            let group = group.ok_or_else(|| invalid!("GROUP needs a group number, starting at 0"))?;
-            let last = all.len().saturating_sub(1);
-            selected = all
-                .get(group..=group)
-                .ok_or_else(|| invalid!("no such group; the groups are 0 to {last}"))?;
+            let group = rest.next().and_then(number::integer).and_then(|group| u32::try_from(group).ok());
+            request.group = Some(group.ok_or_else(|| invalid!("GROUP needs a group number, starting at 0"))?);
         } else if is(option, "FORCE") {
-            force = true;
+            request.force = true;
         } else {
             return Err(Syntax.into());
         }
     }
-    Ok((selected, force))
+    let reply = request.execute(&local_node(cx.env.cluster, ListenerKind::Plain)).await;
+    cx.json(&reply.map_err(|why| invalid!("{why}"))?)
 }
 
 async fn backup(cx: &mut Context<'_>) -> HandlerResult {

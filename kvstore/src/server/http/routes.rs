@@ -1,31 +1,41 @@
 //! The HTTP routes.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Json, Router,
     extract::{RawQuery, Request, State},
-    http::{StatusCode, header},
+    http::StatusCode,
     middleware::{self, Next},
-    response::{Html, IntoResponse, Response},
+    response::{IntoResponse, Response},
     routing::get,
 };
+use paxos_server::common::http::{self, PoolEvent, Site, credentials};
 
-use super::{login::credentials, overview, slow_log};
+use super::{overview, slow_log};
 use crate::{
     admin::{self, status},
     net::ListenerKind,
     planted::{self, Bug},
+    program::KVSTORE,
     server::instance::Server,
 };
 
-pub(super) fn router(server: &Arc<Server>) -> Router {
+pub(crate) fn attach(site: &Site, server: &Arc<Server>) {
+    let metrics = Arc::clone(&server.services.metrics);
+    site.attach(router(server), move |event| match event {
+        PoolEvent::Open(count) => metrics.http_connections.set(count as u64),
+        PoolEvent::Evicted => metrics.http_evicted.increment(),
+    });
+}
+
+fn router(server: &Arc<Server>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
         .route("/status", get(report))
         .route("/cluster", get(overview::cluster))
         .route("/slowlog", get(slow_log::slow_log))
-        .route("/", get(Html(include_str!("page.html"))))
+        .route("/", get(http::page(KVSTORE, include_str!("page.js"))))
         .route_layer(middleware::from_fn_with_state(Arc::clone(server), authenticate))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -37,11 +47,7 @@ async fn authenticate(State(server): State<Arc<Server>>, request: Request, next:
     let given = given.as_ref().map(|(name, password)| (&name[..], &password[..]));
     match server.services.auth.allows_http(given).await {
         Some(true) => next.run(request).await,
-        Some(false) => {
-            let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="kvstore", charset="UTF-8""#)];
-            (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n")
-                .into_response()
-        }
+        Some(false) => http::challenge(KVSTORE, "log in as a user that is allowed to run INFO\n"),
         None => {
             let reason = "this node has no users yet and reaches no node that has; see /readyz?verbose\n";
             (StatusCode::SERVICE_UNAVAILABLE, reason).into_response()
@@ -53,38 +59,22 @@ async fn report(State(server): State<Arc<Server>>) -> Response {
     Json(status::full_report(&server.cluster, &server.services, ListenerKind::Plain).await).into_response()
 }
 
-/// 503 if a group has halted, which a restart usually fixes. It depends on no other node and never waits.
 async fn livez(State(server): State<Arc<Server>>) -> (StatusCode, String) {
-    let mut text = String::new();
-    for (group, reason) in status::halted_groups(&server.cluster, &server.services.metrics) {
-        let _ = writeln!(text, "group {group} has halted: {reason}");
-    }
-    if text.is_empty() { (StatusCode::OK, "ok\n".into()) } else { (StatusCode::SERVICE_UNAVAILABLE, text) }
+    http::livez(status::halted_groups(&server.cluster, &server.services.metrics))
 }
 
-/// 200 if every group has a leader and keeps up, otherwise 503. `?verbose` adds the reasons.
 async fn readyz(State(server): State<Arc<Server>>, RawQuery(query): RawQuery) -> (StatusCode, String) {
     let mut report =
         status::report_without_data_size(&server.cluster, &server.services, ListenerKind::Plain).await;
     report.ready |=
         planted::is(Bug::ReadyBeforeAdmission) && report.groups.iter().all(|it| it.leader.is_some());
-    let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
-    if query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose"))) {
-        for group in &report.groups {
-            let leader = group.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
-            let _ = writeln!(text, "group {}: leader {leader}, {} slots to apply", group.group, group.lag);
-        }
-        for problem in report.problems() {
-            let _ = writeln!(text, "obstacle: {problem}");
-        }
-    }
-    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)
+    http::readyz(&report, query)
 }
 
 async fn metrics(State(server): State<Arc<Server>>) -> Response {
     let paxos = server.cluster.peers.node().map(|node| node.prometheus()).unwrap_or_default();
     let text = paxos + &admin::prometheus(&server.cluster, &server.services).await;
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+    http::metrics(text)
 }
 
 #[cfg(test)]

@@ -3,20 +3,23 @@
 //! Unlike the other routes, this one returns keys and values, so it must not serve anyone who could not run
 //! `SLOWLOG GET`.
 
-use std::{cmp::Reverse, collections::BTreeSet, fmt::Write as _, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse, collections::BTreeSet, fmt::Write as _, net::IpAddr, net::SocketAddr, sync::Arc,
+    time::Duration,
+};
 
 use axum::{
-    Extension, Json,
-    extract::State,
+    Json,
+    extract::{ConnectInfo, State},
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 use futures_util::future::join_all;
 use paxos::NodeId;
+use paxos_server::common::http::credentials;
 use serde::Serialize;
 use serde_json::json;
 
-use super::login::{Peer, credentials};
 use crate::{
     net::{CallError, Client, Login, Secret, is_loopback},
     resp::Value,
@@ -41,7 +44,7 @@ struct Entry {
 
 pub(super) async fn slow_log(
     State(server): State<Arc<Server>>,
-    Extension(Peer(peer)): Extension<Peer>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
 ) -> Response {
     let (user, password) = credentials(&headers).unwrap_or_else(|| (DEFAULT_USER.into(), String::new()));

@@ -1,9 +1,10 @@
 //! Counters, recent traffic, and the resource usage of the process.
 
 mod counters;
-pub(crate) mod process;
 mod stats;
 mod traffic;
 
-pub use self::{counters::Metrics, traffic::Second};
+pub use self::counters::Metrics;
 pub(crate) use self::{stats::Stats, traffic::Traffic};
+
+pub(crate) use paxos_server::common::process;

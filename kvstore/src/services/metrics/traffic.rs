@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_engine::Flags;
 use paxos::metrics::HistogramSnapshot;
-use serde::{Deserialize, Serialize};
+use paxos_server::admin::Second;
 use tokio::time::Instant;
 
 use super::counters::CommandMetrics;
@@ -18,19 +18,6 @@ use crate::{
 };
 
 const SECONDS_KEPT: usize = 60;
-
-/// The traffic of one node during one second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Second {
-    /// Read commands per second.
-    pub reads: f64,
-    /// Write commands per second.
-    pub writes: f64,
-    /// The median latency of the most frequent command, in milliseconds.
-    pub p50_ms: f64,
-    /// Its 99th percentile.
-    pub p99_ms: f64,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Mutex<VecDeque<Sample>>);

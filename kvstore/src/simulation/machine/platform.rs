@@ -16,6 +16,10 @@ use paxos::{
     storage::Owner,
 };
 use paxos_backends::{Backend, Memory};
+use paxos_server::common::{
+    net::Listener,
+    platform::{self, Answer},
+};
 use paxos_transports::tcp::{Introduction, Security, TcpConfig};
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -24,8 +28,8 @@ use super::{
     stores::{Blobs, Log, Snapshots},
 };
 use crate::{
-    net::{Acceptor, Client, ClientError, Listener},
-    platform::{Answer, Platform, Startup},
+    net::{Acceptor, Client, ClientError},
+    platform::{Platform, Startup},
     simulation::{network::Port, world::pause},
     values::ValueStore,
 };
@@ -43,7 +47,7 @@ impl Process {
     }
 }
 
-impl Platform for Process {
+impl platform::Platform for Process {
     fn wall_clock(&self) -> SystemTime {
         UNIX_EPOCH + self.machine.unix_time()
     }
@@ -64,14 +68,6 @@ impl Platform for Process {
         config.max_snapshot_bytes_per_second = 256 << 10;
     }
 
-    fn memory_limit(&self) -> io::Result<Option<u64>> {
-        Ok(None)
-    }
-
-    fn resident_bytes(&self) -> Option<u64> {
-        None
-    }
-
     fn disk_space(&self, _: &Path) -> Option<DiskSpace> {
         Some(self.disk.space())
     }
@@ -89,36 +85,9 @@ impl Platform for Process {
         Ok(Box::new(Snapshots(self.clone())))
     }
 
-    /// The capacity is the plan's, because `--value-cache` cannot be as small as a simulation's data.
-    fn open_values(&self, engine: Engine, directory: &Path, _: u64) -> io::Result<ValueStore> {
-        let blobs = Blobs::new(self.clone(), self.disk.open_blobs(directory)?);
-        let capacity = self.machine.world.plan.value_cache(self.machine.node).unwrap_or_default();
-        let cache = ValueCache::without_threads(blobs.clone(), capacity);
-        let maintained = cache.clone();
-        tokio::spawn(self.ended.clone().run_until_cancelled_owned(async move {
-            loop {
-                pause(if matches!(maintained.maintain(), Ok(true)) { 1..5 } else { 10..250 }).await;
-            }
-        }));
-        Ok(ValueStore::new(engine, blobs, cache))
-    }
-
     fn listen(&self, address: &str, _: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)> {
         let local = address.parse().map_err(io::Error::other)?;
         Ok((self.machine.world.network.listen(self.machine.node, address), local))
-    }
-
-    fn connect<'a>(
-        &'a self,
-        address: &'a str,
-        timeout: Duration,
-    ) -> BoxFuture<'a, Result<Client, ClientError>> {
-        Box::pin(async move {
-            let node = self.reach(Port::Resp, address, timeout).await;
-            let end = node.and_then(|node| self.machine.world.network.connect(node, Port::Resp));
-            let end = end.map_err(|cause| ClientError::Connect { address: address.to_owned(), cause })?;
-            Ok(Client::over(Box::new(end), address, timeout))
-        })
     }
 
     fn bind_peers(
@@ -140,6 +109,43 @@ impl Platform for Process {
             let node = self.reach(Port::Peer, address, timeout).await?;
             let introduction = self.machine.world.network.introduction(node);
             Ok(Answer { introduction: introduction.ok_or(io::ErrorKind::ConnectionRefused)?, run: None })
+        })
+    }
+}
+
+impl Platform for Process {
+    fn memory_limit(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
+
+    fn resident_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// The capacity is the plan's, because `--value-cache` cannot be as small as a simulation's data.
+    fn open_values(&self, engine: Engine, directory: &Path, _: u64) -> io::Result<ValueStore> {
+        let blobs = Blobs::new(self.clone(), self.disk.open_blobs(directory)?);
+        let capacity = self.machine.world.plan.value_cache(self.machine.node).unwrap_or_default();
+        let cache = ValueCache::without_threads(blobs.clone(), capacity);
+        let maintained = cache.clone();
+        tokio::spawn(self.ended.clone().run_until_cancelled_owned(async move {
+            loop {
+                pause(if matches!(maintained.maintain(), Ok(true)) { 1..5 } else { 10..250 }).await;
+            }
+        }));
+        Ok(ValueStore::new(engine, blobs, cache))
+    }
+
+    fn connect<'a>(
+        &'a self,
+        address: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Client, ClientError>> {
+        Box::pin(async move {
+            let node = self.reach(Port::Resp, address, timeout).await;
+            let end = node.and_then(|node| self.machine.world.network.connect(node, Port::Resp));
+            let end = end.map_err(|cause| ClientError::Connect { address: address.to_owned(), cause })?;
+            Ok(Client::over(Box::new(end), address, timeout))
         })
     }
 }

@@ -1,14 +1,59 @@
-//! Runs a [service](paxos::service) on the storage backends and transports of this project.
+//! Turns a replicated [service](paxos::service) into a production server, with configuration, TLS, membership
+//! changes, backups, metrics and a web page.
 //!
-//! | feature | enables |
+//! ```no_run
+//! # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! # struct Counter(i64);
+//! # impl paxos::typed::TypedStateMachine for Counter {
+//! #     type Command = i64; type Reply = i64; type Query = (); type Answer = i64;
+//! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
+//! #     fn query(&self, (): ()) -> i64 { self.0 }
+//! # }
+//! fn main() -> std::process::ExitCode {
+//!     paxos_server::Server::in_memory("counter", Counter::default()).main()
+//! }
+//! ```
+//!
+//! | start with | to |
 //! |---|---|
-//! | `testing` | [`testing::Cluster`], three nodes in one process |
-//! | `sql` | services whose state is a SQLite database |
+//! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
+//! | [`Server::start`] | run a [`Node`] inside a program that has its own `main` |
+//! | [`Admin`] | administer a cluster from Rust |
+//! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
+//!
+//! The manual describes the program in `paxos/book/library/server.md`, and its operation in
+//! `paxos/book/library/operating.md`.
 
 #![forbid(unsafe_code)]
 
+pub mod admin;
+mod backup;
+mod cli;
+#[doc(hidden)]
+pub mod common;
+mod config;
+mod data_dir;
+mod definition;
+mod http_error;
+mod node;
+mod server;
+#[cfg(feature = "sql")]
+pub mod sql;
+mod state;
 #[cfg(feature = "testing")]
 pub mod testing;
+
+pub use {axum, clap, paxos_backends::Backend};
+
+#[doc(inline)]
+pub use self::common::{
+    failure::{Exit, Failure},
+    net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
+    node::NodeConfig,
+};
+pub use self::{
+    admin::Admin, config::Config, http_error::HttpError, node::Node, server::Server, state::GROUP,
+};
 
 /// Runs the examples in the README as doctests.
 #[cfg(doctest)]
@@ -19,3 +64,11 @@ pub struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/service.md")]
 pub struct Manual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/server.md")]
+pub struct ServerManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/sqlite.md")]
+pub struct SqliteManual;

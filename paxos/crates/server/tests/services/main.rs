@@ -1,7 +1,11 @@
 //! Services that run in a `Replica`, as their authors would test them.
 
+mod command_line;
+mod embedding;
 mod failures;
 mod leader_tasks;
+mod operations;
+mod processes;
 mod remote;
 mod sqlite;
 mod tally;

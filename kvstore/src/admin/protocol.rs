@@ -1,0 +1,107 @@
+//! Administrative requests as `KV.*` commands.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use paxos_server::common::{
+    Program,
+    admin::{Action, CallFailure, FullReport, Goal, Protocol, Request, failover::CONNECT_TIMEOUT},
+};
+
+use crate::{
+    net::{CallError, Client, Login, from_json, redact, with_host, without_default_login},
+    platform::{Platform, System},
+    program::KVSTORE,
+    resp::Value,
+};
+
+#[derive(Debug)]
+pub(crate) struct Resp(pub(crate) Arc<dyn Platform>);
+
+/// The protocol on the real network.
+pub(crate) fn system() -> Arc<dyn Protocol> {
+    Arc::new(Resp(Arc::new(System)))
+}
+
+#[async_trait]
+impl Protocol for Resp {
+    fn program(&self) -> Program {
+        KVSTORE
+    }
+
+    async fn send(&self, endpoint: &str, request: &Request, timeout: Duration) -> Result<Bytes, CallFailure> {
+        let mut client =
+            self.0.connect(endpoint, timeout.min(CONNECT_TIMEOUT)).await.map_err(CallError::from)?;
+        client.set_timeout(timeout);
+        let words = command(request);
+        match client
+            .call(&words.iter().map(String::as_bytes).collect::<Vec<_>>())
+            .await
+            .map_err(CallError::from)?
+        {
+            Value::Bulk(json) => Ok(json),
+            other => Err(CallError::Reply(other.to_text()).into()),
+        }
+    }
+
+    async fn status(&self, endpoint: &str, timeout: Duration) -> Result<FullReport, CallFailure> {
+        Ok(fetch_report(endpoint, None, timeout).await?)
+    }
+
+    fn redact(&self, endpoint: &str) -> String {
+        redact(endpoint)
+    }
+
+    fn with_address(&self, known: &str, address: &str) -> String {
+        with_host(known, address)
+    }
+}
+
+/// `login` takes precedence over any other login.
+pub(crate) async fn fetch_report(
+    address: &str,
+    login: Option<&Login>,
+    timeout: Duration,
+) -> Result<FullReport, CallError> {
+    match fetch_as(address, login, timeout).await {
+        // Before 0.2.2, a node that started without a majority reports only without a login.
+        Err(error) => {
+            fetch_as(&without_default_login(&redact(address)), None, timeout / 5).await.or(Err(error))
+        }
+        report => report,
+    }
+}
+
+async fn fetch_as(address: &str, login: Option<&Login>, timeout: Duration) -> Result<FullReport, CallError> {
+    from_json(Client::connect_as(address, login, timeout).await?.call(&[b"KV.STATUS"]).await?)
+}
+
+fn command(request: &Request) -> Vec<String> {
+    macro_rules! words {
+        ($($word:expr),*) => { vec![$($word.to_string()),*] };
+    }
+    let mut words = match &request.action {
+        Action::Leader => words!["KV.LEADER"],
+        Action::Transfer { to } => words!["KV.LEADER", "TRANSFER", to],
+        Action::Snapshot => words!["KV.SNAPSHOT", "SAVE"],
+        Action::Members => words!["KV.MEMBER", "LIST"],
+        Action::Enrol { node, address, cluster } => words!["KV.MEMBER", "ENROL", node, address, cluster],
+        Action::Change { node, goal } => match goal {
+            Goal::Added(address) | Goal::Enrolled(address) => words!["KV.MEMBER", "ADD", node, address],
+            Goal::Voter => words!["KV.MEMBER", "PROMOTE", node],
+            Goal::Learner => words!["KV.MEMBER", "DEMOTE", node],
+            Goal::Removed => words!["KV.MEMBER", "REMOVE", node],
+            Goal::Replaced(by, address) => words!["KV.MEMBER", "REPLACE", node, by, address],
+            Goal::Moved(address) => words!["KV.MEMBER", "UPDATE", node, address],
+            Goal::Priority(priority) => words!["KV.MEMBER", "PRIORITY", node, priority],
+        },
+        // This form has no options.
+        Action::Poison => return words!["KV.SKIP"],
+        Action::Skip { slot, command: None } => words!["KV.SKIP", slot],
+        Action::Skip { slot, command: Some(id) } => words!["KV.SKIP", slot, "COMMAND", id],
+    };
+    words.extend(request.force.then(|| "FORCE".into()));
+    words.extend(request.group.iter().flat_map(|group| words!["GROUP", group]));
+    words
+}

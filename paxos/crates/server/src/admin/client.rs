@@ -1,0 +1,215 @@
+//! The administrative client.
+
+use std::{io::Write, path::Path, sync::Arc, time::Duration};
+
+use axum::http::Method;
+use paxos::{ClusterId, NodeId, service::Handle, typed::Service};
+use paxos_transports::client::{self, ClientConfig};
+
+use super::http::Http;
+use crate::{
+    backup::{self, BackupHeader},
+    common::{
+        Program,
+        admin::{
+            Action, Goal, MemberReport, Outcome, PoisonReport, Protocol as _, Report,
+            client::{Client, exit_status},
+            failover::{self, Effect},
+            skipping,
+        },
+        cli::new_file::NewFile,
+        failure::Failure,
+        net::{Certificates, Secret},
+    },
+    state::GROUP,
+};
+
+type Result<T = (), E = Failure> = std::result::Result<T, E>;
+
+/// Administers a cluster, as the subcommands of the same names do. It connects for each request, and fails over
+/// between its endpoints. Every change is idempotent: after an error, repeat it.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Admin {
+    pub(crate) http: Http,
+    endpoints: Vec<String>,
+    timeout: Duration,
+    force: bool,
+}
+
+impl Admin {
+    /// A client of the program `name`. `endpoints` are the `--http` or `--tls-http` addresses of some nodes.
+    pub fn new(name: &'static str, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let http = Http { program: Program::service(name), password: None, certificates: None };
+        Self::over(http, endpoints.into_iter().map(Into::into).collect())
+    }
+
+    pub(crate) const fn over(http: Http, endpoints: Vec<String>) -> Self {
+        Self { http, endpoints, timeout: Duration::from_secs(20), force: false }
+    }
+
+    /// Logs in with the administrator's password.
+    pub fn with_password(mut self, password: Secret) -> Self {
+        self.http.password = Some(password);
+        self
+    }
+
+    /// Uses TLS for every endpoint that does not start with `http://`.
+    pub fn with_tls(mut self, certificates: Certificates) -> Self {
+        self.http.certificates = Some(certificates);
+        self
+    }
+
+    /// Sets the timeout of each request. The default is 20 s.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Skips the safety checks of membership changes and of [`skip`](Self::skip), as `--force` does.
+    pub fn with_force(self) -> Self {
+        Self { force: true, ..self }
+    }
+
+    /// The report of each endpoint, and of each other member that they know.
+    pub async fn status(&self) -> Vec<(String, Result<Report>)> {
+        let answers = self.client().ask_cluster().await.into_iter();
+        answers
+            .map(|(endpoint, answer)| (endpoint, answer.map(|it| it.report).map_err(Failure::error)))
+            .collect()
+    }
+
+    /// The current members.
+    pub async fn members(&self) -> Result<Vec<MemberReport>> {
+        Ok(only(self.client().execute(Action::Members).await?)?.members)
+    }
+
+    /// The id of the leader.
+    pub async fn leader(&self) -> Result<u64> {
+        only(self.client().execute(Action::Leader).await?)?
+            .leader
+            .ok_or_else(|| Failure::error("no leader is known"))
+    }
+
+    /// Makes `node` the leader.
+    pub async fn transfer_leadership(&self, node: u64) -> Result {
+        only(self.client().execute(Action::Transfer { to: NodeId(node) }).await?).map(drop)
+    }
+
+    /// Adds a node with this peer address as a learner.
+    pub async fn add(&self, node: u64, address: &str) -> Result {
+        self.change(node, Goal::Added(address.into())).await
+    }
+
+    /// Makes a learner a voter, once it has caught up `within` this time.
+    pub async fn promote(&self, node: u64, within: Duration) -> Result {
+        only(self.client().change_within(node, Goal::Voter, within).await?).map(drop)
+    }
+
+    /// Makes a voter a learner.
+    pub async fn demote(&self, node: u64) -> Result {
+        self.change(node, Goal::Learner).await
+    }
+
+    /// Removes a node, which can then be shut down.
+    pub async fn remove(&self, node: u64) -> Result {
+        self.change(node, Goal::Removed).await
+    }
+
+    /// Adds `new`, and swaps it with `old` once it has caught up `within` this time.
+    pub async fn replace(&self, old: u64, new: u64, address: &str, within: Duration) -> Result {
+        only(self.client().replace(old, new, address, within).await?).map(drop)
+    }
+
+    /// Changes the peer address of a node that has been restarted there.
+    pub async fn update(&self, node: u64, address: &str) -> Result {
+        self.change(node, Goal::Moved(address.into())).await
+    }
+
+    /// Sets a node's priority for leadership.
+    pub async fn set_priority(&self, node: u64, priority: u8) -> Result {
+        self.change(node, Goal::Priority(priority)).await
+    }
+
+    /// Takes a snapshot and trims the log at every endpoint.
+    pub async fn snapshot(&self) -> Result {
+        for (_, node) in self.client().each_node() {
+            only(node.execute(Action::Snapshot).await?)?;
+        }
+        Ok(())
+    }
+
+    /// The poison command that each endpoint is stuck at, if any.
+    pub async fn poison(&self) -> Vec<(String, Result<Option<PoisonReport>>)> {
+        let reports = skipping::survey(&self.client()).await.into_iter();
+        reports.map(|((endpoint, _), reports)| (endpoint, reports.map(|mut it| it.pop()))).collect()
+    }
+
+    /// Skips the poison command in `slot`, which `id` selects if there are several suspects. Returns the
+    /// endpoints whose nodes have halted, and need a restart.
+    pub async fn skip(&self, slot: u64, id: Option<&str>) -> Result<Vec<String>> {
+        let (outcomes, halted) = skipping::skip(&self.client(), slot, id.map(Into::into)).await?;
+        only(outcomes).map(|_| halted)
+    }
+
+    /// Saves a backup that includes every acknowledged command. `file` is replaced once the backup is complete,
+    /// verified and durable.
+    pub async fn backup(&self, file: impl AsRef<Path>) -> Result<BackupHeader> {
+        let (file, writer) = NewFile::create(file.as_ref())?;
+        let header = self.download(writer).await?;
+        tokio::task::spawn_blocking(|| file.finish()).await.map_err(Failure::error)??;
+        Ok(header)
+    }
+
+    /// A handle of the service, which connects to the nodes' peer ports. It uses TLS if the
+    /// [certificates](Self::with_tls) include one to present.
+    pub async fn connect<S: Service>(&self) -> Result<Handle<S>> {
+        let (endpoints, ask) =
+            (self.client().endpoints, |endpoint, _, timeout| self.http.status(endpoint, timeout));
+        let report =
+            failover::call(&self.http, &endpoints, self.timeout, Effect::Idempotent, ask).await?.report;
+        let seeds = report.groups.iter().flat_map(|group| &group.members).map(|member| &member.address);
+        let config = ClientConfig::new(ClusterId::from_name(&report.cluster_id), GROUP, seeds);
+        let (config, advice) = match &self.http.certificates {
+            Some(own) if own.can_serve() => (own.secure_client(config).map_err(Failure::usage)?, ""),
+            Some(_) => (config, "; with TLS, a client needs --tls-cert and --tls-key"),
+            None => (config, ""),
+        };
+        client::connect(config).await.map_err(|error| Failure::error(format!("{error}{advice}")))
+    }
+
+    pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {
+        let (program, endpoints, path) =
+            (self.http.program, self.client().endpoints, self.http.path("backup"));
+        let begin =
+            |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
+        let body = failover::call(&self.http, &endpoints, self.timeout, Effect::Idempotent, begin)
+            .await
+            .map_err(|it| {
+                let advice = format!(
+                    "if a majority is permanently lost, run: {program} backup save FILE --data-dir DIR"
+                );
+                Failure::new(it.exit, format!("no endpoint can provide a backup ({it}); {advice}"))
+            })?;
+        let received = backup::receive(body, to).await;
+        received.map_err(|why| {
+            Failure::error(format!("the backup was interrupted: {why}; see the node's log, and try again"))
+        })
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        Client {
+            force: self.force,
+            ..Client::new(Arc::new(self.http.clone()), self.endpoints.clone(), self.timeout)
+        }
+    }
+
+    async fn change(&self, node: u64, goal: Goal) -> Result {
+        only(self.client().change(node, goal).await?).map(drop)
+    }
+}
+
+/// The outcome of the service's one group, if it succeeded.
+fn only(mut outcomes: Vec<Outcome>) -> Result<Outcome> {
+    exit_status(&outcomes)?;
+    outcomes.pop().ok_or_else(|| Failure::error("the node runs no group"))
+}

@@ -1,0 +1,97 @@
+//! A backup as the body of an HTTP response, in bounded memory.
+
+use std::{
+    io::{self, Read, Write},
+    time::Duration,
+};
+
+use axum::body::{Body, BodyDataStream};
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream};
+use paxos::SnapshotSource;
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, mpsc},
+    task::spawn_blocking,
+    time::timeout,
+};
+
+use super::format::{self, BackupHeader, Reader};
+
+const QUEUED_WRITES: usize = 8;
+/// A receiver that reads nothing for this long no longer holds a copy of the node's state.
+const SEND_TIMEOUT: Duration = Duration::from_mins(1);
+/// A sender may copy and verify a large database before it sends any of it.
+const RECEIVE_TIMEOUT: Duration = Duration::from_hours(1);
+
+/// After a failure the body lacks the final block, which the receiver detects. `permit` is held until `state`
+/// has been released.
+pub(crate) fn send(
+    header: BackupHeader,
+    state: Box<dyn SnapshotSource>,
+    permit: OwnedSemaphorePermit,
+) -> Body {
+    let (sender, mut chunks) = mpsc::channel(QUEUED_WRITES);
+    spawn_blocking(move || {
+        match format::write(Upload(&sender), &header, state) {
+            Ok(()) => tracing::info!(slot = header.slot, "sent a backup"),
+            Err(error) => tracing::warn!(%error, "a backup has failed"),
+        }
+        drop(permit);
+    });
+    Body::from_stream(stream::poll_fn(move |context| chunks.poll_recv(context)).map(io::Result::Ok))
+}
+
+struct Upload<'a>(&'a mpsc::Sender<Bytes>);
+
+impl Write for Upload<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent =
+            Handle::current().block_on(self.0.send_timeout(Bytes::copy_from_slice(bytes), SEND_TIMEOUT));
+        sent.map(|()| bytes.len()).map_err(|_| io::Error::other("the receiver has stopped reading"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Copies a backup to `to` while verifying it, and flushes `to`.
+pub(crate) async fn receive(body: Body, to: impl Write + Send + 'static) -> io::Result<BackupHeader> {
+    let (sender, chunks) = mpsc::channel(QUEUED_WRITES);
+    let verified = spawn_blocking(move || {
+        let mut download = Download { chunks, current: Bytes::new(), to };
+        let (header, reader) = Reader::open(&mut download)?;
+        reader.finish()?;
+        download.to.flush().map(|()| header)
+    });
+    forward(body.into_data_stream(), sender).await?;
+    verified.await?
+}
+
+async fn forward(mut body: BodyDataStream, to: mpsc::Sender<Bytes>) -> io::Result<()> {
+    while let Some(chunk) = timeout(RECEIVE_TIMEOUT, body.next()).await? {
+        if to.send(chunk.map_err(io::Error::other)?).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+struct Download<W> {
+    chunks: mpsc::Receiver<Bytes>,
+    current: Bytes,
+    to: W,
+}
+
+impl<W: Write> Read for Download<W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty()
+            && let Some(chunk) = self.chunks.blocking_recv()
+        {
+            self.to.write_all(&chunk)?;
+            self.current = chunk;
+        }
+        (&mut self.current).reader().read(buffer)
+    }
+}

@@ -1,0 +1,13 @@
+//! The command line of a service.
+
+mod backup;
+mod credentials;
+mod demo;
+mod extensions;
+mod program;
+mod serve;
+
+pub(crate) use self::{
+    extensions::{Extensions, Flags, Subcommands},
+    program::main,
+};

@@ -1,0 +1,34 @@
+//! What operators see and do: status reports, health, and changes of leaders and members.
+
+mod address_check;
+pub(crate) mod client;
+pub mod failover;
+mod health;
+mod leadership;
+mod local;
+mod membership;
+mod outcome;
+mod poison;
+mod protocol;
+mod report;
+mod request;
+pub(crate) mod skipping;
+mod status;
+mod warnings;
+
+pub(crate) use self::protocol::from_json;
+pub use self::{
+    health::{Health, Verdict},
+    local::LocalNode,
+    membership::Goal,
+    outcome::{Listing, Outcome, Reason},
+    poison::{PoisonReport, SuspectReport},
+    protocol::{CallFailure, FailureKind, Protocol},
+    report::{
+        BallotReport, FetchReport, FullReport, GroupReport, HandoverReport, HashReport, LeaderChange,
+        MemberReport, Report, Second,
+    },
+    request::{Action, Reply, Request},
+    status::{groups_and_alarms, handover_report},
+    warnings::log_identity_warnings,
+};

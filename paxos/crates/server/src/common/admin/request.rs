@@ -1,0 +1,121 @@
+//! Administrative requests, and their execution on a node.
+
+use futures_util::future::join_all;
+use paxos::{ClusterId, Group, NodeId, Slot};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    leadership,
+    local::LocalNode,
+    membership::{self, Goal},
+    outcome::{Listing, Outcome},
+    poison::{self, PoisonReport},
+};
+use crate::common::net::is_address;
+
+/// Every request is idempotent. Services send it as JSON, also to nodes of other releases.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    pub action: Action,
+    /// `None` for all groups.
+    pub group: Option<u32>,
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Leader,
+    Transfer {
+        to: NodeId,
+    },
+    Snapshot,
+    Members,
+    Change {
+        node: NodeId,
+        goal: Goal,
+    },
+    /// Sent by a node that wants to join `cluster`.
+    Enrol {
+        node: NodeId,
+        address: String,
+        cluster: ClusterId,
+    },
+    Poison,
+    Skip {
+        slot: u64,
+        command: Option<String>,
+    },
+}
+
+/// Serializes as a list with one element per group.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum Reply {
+    Outcomes(Vec<Outcome>),
+    Members(Vec<Listing>),
+    Poison(Vec<PoisonReport>),
+}
+
+impl From<Action> for Request {
+    fn from(action: Action) -> Self {
+        Self { action, group: None, force: false }
+    }
+}
+
+impl Request {
+    /// Acts on the selected groups in parallel. The error says why the request is invalid.
+    pub async fn execute(&self, local: &LocalNode<'_>) -> Result<Reply, String> {
+        let groups = self.select(&local.groups)?;
+        let each = groups.iter();
+        Ok(Reply::Outcomes(match &self.action {
+            Action::Members => {
+                return Ok(Reply::Members(join_all(each.map(|it| membership::list(local, it))).await));
+            }
+            Action::Poison => {
+                return Ok(Reply::Poison(each.filter_map(|it| poison::report(local, it)).collect()));
+            }
+            Action::Leader => each.map(leadership::leader).collect(),
+            Action::Transfer { to } => join_all(each.map(|it| leadership::transfer(local, it, *to))).await,
+            Action::Snapshot => join_all(each.map(leadership::save_snapshot)).await,
+            Action::Change { node, goal } => {
+                check_goal(*node, goal)?;
+                membership::change(local, groups, *node, goal, self.force).await
+            }
+            Action::Enrol { cluster, .. } if *cluster != local.cluster => {
+                return Err(format!("this node belongs to cluster {}, not {cluster}", local.cluster));
+            }
+            Action::Enrol { node, address, .. } => {
+                let goal = Goal::Enrolled(address.clone());
+                check_goal(*node, &goal)?;
+                membership::change(local, groups, *node, &goal, self.force).await
+            }
+            Action::Skip { slot, command } => {
+                let [group] = groups else {
+                    return Err("this cluster has several groups; add GROUP n".into());
+                };
+                let outcome = poison::skip(group, Slot(*slot), command.as_deref(), self.force).await;
+                let not_stuck =
+                    || format!("this node is not stuck at such a command; see '{} skip'", local.program);
+                vec![outcome.ok_or_else(not_stuck)?]
+            }
+        }))
+    }
+
+    fn select<'a>(&self, all: &'a [Group]) -> Result<&'a [Group], String> {
+        let Some(wanted) = self.group else { return Ok(all) };
+        all.iter().find(|group| group.id().0 == wanted).map(std::slice::from_ref).ok_or_else(|| {
+            let [first, last] = [all.first(), all.last()].map(|group| group.map_or(0, |group| group.id().0));
+            format!("no such group; the groups are {first} to {last}")
+        })
+    }
+}
+
+fn check_goal(node: NodeId, goal: &Goal) -> Result<(), &'static str> {
+    match goal.address(node) {
+        Some((NodeId(0), _)) => Err("invalid node ID: expected a number above 0"),
+        Some((_, address)) if !is_address(address) => Err("invalid peer address: expected host:port"),
+        _ => Ok(()),
+    }
+}

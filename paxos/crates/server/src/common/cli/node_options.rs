@@ -1,0 +1,192 @@
+//! The flags of `serve` that make up a [`NodeConfig`].
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use clap::{Args, value_parser};
+
+use super::input::duration;
+use crate::common::{
+    Program,
+    failure::{Failure, Result},
+    net::is_address,
+    node::{NodeConfig, storage_engine},
+};
+
+#[derive(Clone, Debug, Args)]
+pub struct NodeOptions {
+    /// A configuration file; see '{program} config init'
+    ///
+    /// Flags and environment variables override the file.
+    #[arg(long, env = "PROGRAM_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// This node's id in the cluster
+    #[arg(long, env = "PROGRAM_ID", value_parser = value_parser!(u64).range(1..))]
+    id: u64,
+    /// Bootstrap a cluster with these peer addresses: 1=host:port,2=host:port,...
+    ///
+    /// Must be the same on all initial members, and is optional after the first start. Passing other
+    /// addresses later moves the whole cluster, which requires --cluster-id. To bring back a removed node,
+    /// use --join
+    #[arg(long, env = "PROGRAM_CLUSTER", value_name = "MEMBERS")]
+    cluster: Option<String>,
+    /// The cluster's name, the same on every node
+    ///
+    /// Without a name, the addresses in --cluster identify the cluster and must never change
+    #[arg(long, env = "PROGRAM_CLUSTER_ID", value_name = "NAME")]
+    cluster_id: Option<String>,
+    /// Join a running cluster through these peer addresses: host:port,...
+    ///
+    /// A name may resolve to many nodes. Optional after the first start. On an existing member, it sets where
+    /// to look for the other nodes if all of them have moved
+    #[arg(long, env = "PROGRAM_JOIN", value_delimiter = ',', conflicts_with = "cluster")]
+    join: Vec<String>,
+    /// The listener for other nodes; required with --join [default: this node's address in --cluster]
+    #[arg(long, env = "PROGRAM_PEER", value_name = "HOST:PORT")]
+    peer: Option<String>,
+    /// The data directory
+    #[arg(long, env = "PROGRAM_DATA_DIR", value_name = "DIR", default_value = "{program}-data")]
+    data_dir: PathBuf,
+    /// The address that other nodes connect to, if it is not the listener's, as behind NAT or in a container
+    /// [default: --peer, or this node's address in --cluster]
+    #[arg(id = "advertise-peer", long, env = "PROGRAM_ADVERTISE_PEER", value_name = "HOST:PORT")]
+    #[arg(help_heading = "Advertised addresses")]
+    advertise_peer: Option<String>,
+    #[command(flatten, next_help_heading = "Replication")]
+    replication: TimingOptions,
+    #[command(flatten, next_help_heading = "Storage")]
+    storage: StorageOptions,
+}
+
+#[derive(Clone, Debug, Args)]
+struct TimingOptions {
+    /// How long a follower waits for a heartbeat before it starts an election
+    #[arg(long, env = "PROGRAM_ELECTION_TIMEOUT", value_parser = duration, default_value = "500ms")]
+    election_timeout: Duration,
+    /// How often the leader sends heartbeats
+    #[arg(long, env = "PROGRAM_HEARTBEAT_INTERVAL", value_parser = duration, default_value = "100ms")]
+    heartbeat_interval: Duration,
+    /// Let the leader serve reads without a round trip while it holds a lease of --election-timeout
+    ///
+    /// This is safe only if no node's monotonic clock drifts by more than 1% or stops. It must be the same on
+    /// every node. To turn it off, stop all nodes for at least --election-timeout
+    #[arg(long, env = "PROGRAM_LEASE_READS")]
+    lease_reads: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+struct StorageOptions {
+    /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
+    #[arg(long = "storage", env = "PROGRAM_STORAGE")]
+    engine: Option<String>,
+    /// Bootstrap the cluster from this backup; see '{program} backup'. Start every node in --cluster with the
+    /// same file: the one with the lowest id loads it, and the others replicate from that node
+    #[arg(long, env = "PROGRAM_RESTORE", value_name = "FILE", conflicts_with = "join")]
+    restore: Option<PathBuf>,
+    /// Take a snapshot of a group and trim its log after this many entries; 0: no limit [default: 100000
+    /// divided by the number of groups, at least 10000]
+    #[arg(long, env = "PROGRAM_SNAPSHOT_ENTRIES")]
+    snapshot_entries: Option<u64>,
+    /// Take a snapshot of a group after this many bytes of log; 0: no limit. If the last snapshot exceeds 64
+    /// MiB, the log must also grow by half its size [default: 256 MiB divided by the number of groups, at
+    /// least 16 MiB]
+    #[arg(long, env = "PROGRAM_SNAPSHOT_BYTES")]
+    snapshot_bytes: Option<u64>,
+    /// How many log entries a group retains before its snapshot, for nodes that were briefly down [default:
+    /// 10000 divided by the number of groups, at least 1000]
+    #[arg(long, env = "PROGRAM_SNAPSHOT_TAIL")]
+    snapshot_tail: Option<u64>,
+    /// How many snapshots to keep per group
+    #[arg(long, env = "PROGRAM_SNAPSHOT_KEEP", default_value_t = 2)]
+    snapshot_keep: u16,
+    /// The read rate of the background scrub, which finds corrupt log entries and repairs them from other
+    /// nodes; 0: no scrub
+    #[arg(long, env = "PROGRAM_SCRUB_BYTES_PER_SECOND", default_value_t = 1 << 20)]
+    scrub_bytes_per_second: u64,
+    /// How often the scrub reads all logs
+    #[arg(long, env = "PROGRAM_SCRUB_INTERVAL", value_parser = duration, default_value = "1h")]
+    scrub_interval: Duration,
+}
+
+impl NodeOptions {
+    /// Not validated yet.
+    pub fn config(&self, program: Program) -> Result<NodeConfig> {
+        let Self {
+            id, cluster, cluster_id, join, peer, data_dir, advertise_peer, replication, storage, ..
+        } = self.clone();
+        Ok(NodeConfig {
+            id,
+            data_dir,
+            cluster: cluster.as_deref().map(parse_members).transpose()?,
+            storage: storage_engine(program, storage.engine.as_deref())?,
+            join,
+            restore: storage.restore,
+            cluster_name: cluster_id,
+            peer,
+            advertise_peer,
+            election_timeout: replication.election_timeout,
+            heartbeat_interval: replication.heartbeat_interval,
+            lease_reads: replication.lease_reads,
+            snapshot_entries: storage.snapshot_entries,
+            snapshot_bytes: storage.snapshot_bytes,
+            snapshot_tail: storage.snapshot_tail,
+            snapshot_keep: storage.snapshot_keep,
+            scrub_bytes_per_second: storage.scrub_bytes_per_second,
+            scrub_interval: storage.scrub_interval,
+        })
+    }
+}
+
+/// The address of a listener, unless it is turned off.
+pub fn listener(address: &str) -> Option<String> {
+    (!matches!(address, "" | "off")).then(|| address.to_owned())
+}
+
+/// Parses `1=host:port,2=host:port`.
+fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>> {
+    let mut members = BTreeMap::new();
+    for member in cluster.split(',').map(str::trim) {
+        let invalid = |why: &str| {
+            Failure::usage(format!("--cluster: '{member}' {why}; write 1=host:port,2=host:port,..."))
+        };
+        let (id, address) = member.split_once('=').ok_or_else(|| invalid("has no id"))?;
+        let id: u64 = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| invalid("needs a positive id"))?;
+        if !is_address(address) {
+            let why = if address.contains(':') { "has an invalid address" } else { "has no port" };
+            return Err(invalid(why));
+        }
+        if members.values().any(|other| other == address) {
+            return Err(invalid("has the address of another node"));
+        }
+        if members.insert(id, address.to_owned()).is_some() {
+            return Err(invalid("has the id of another node"));
+        }
+    }
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::failure::Exit;
+
+    #[test]
+    fn members_are_parsed_as_ids_and_addresses() {
+        let members = parse_members("2=b:2, 1=[::1]:1").unwrap();
+        assert_eq!(members, [(1, "[::1]:1".to_owned()), (2, "b:2".to_owned())].into());
+        for (cluster, why) in [
+            ("", "has no id"),
+            ("host:1", "has no id"),
+            ("x=host:1", "positive id"),
+            ("0=host:1", "positive id"),
+            ("1=host", "has no port"),
+            ("1=host:0", "invalid address"),
+            ("1=:1", "invalid address"),
+            ("1=a:1,1=b:1", "id of another"),
+            ("1=a:1,2=a:1", "address of another"),
+        ] {
+            let failure = parse_members(cluster).unwrap_err();
+            assert_eq!(failure.exit, Exit::Usage);
+            assert!(failure.text.contains(why) && failure.text.contains("write 1="), "{cluster}: {failure}");
+        }
+    }
+}

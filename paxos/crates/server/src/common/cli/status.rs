@@ -1,0 +1,172 @@
+//! `status`: the health of a cluster and the state of each node.
+
+use std::{cmp::Reverse, io::IsTerminal, sync::Arc, time::Duration};
+
+use serde_json::json;
+
+use super::{
+    options::{ClientOptions, OutputFormat},
+    terminal::{Table, print, reader_is_gone, stop_blocking, wrap},
+};
+use crate::common::{
+    admin::{
+        CallFailure, FailureKind, GroupReport, Protocol, Verdict,
+        client::{Answer, Client, reports},
+    },
+    failure::{Exit, Failure, Result},
+};
+
+/// The width to which sentences are wrapped. The default tables fit into it too.
+const WIDTH: usize = 100;
+
+/// The `STATE` of an endpoint that sent no report.
+fn error_state(error: &CallFailure) -> &'static str {
+    match error.kind {
+        FailureKind::PasswordRequired => "password required",
+        FailureKind::WrongPassword => "wrong password",
+        FailureKind::PermissionDenied => "permission denied",
+        _ if error.is_reply() => "error",
+        _ => "unreachable",
+    }
+}
+
+/// A line for each group's last handover that any node knows of. Only `wide` shows routine balancing.
+fn handovers(answers: &[Answer], wide: bool) -> impl Iterator<Item = String> {
+    let known = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).flat_map(|full| &full.handovers);
+    let mut known: Vec<_> = known.collect();
+    known.sort_by_key(|it| (it.group, Reverse((it.to.round, it.to.node))));
+    known.dedup_by_key(|it| it.group);
+    let shown = known.into_iter().filter(move |it| wide || it.reason != "balance");
+    shown.map(|it| format!("group {}, ballot {}.{}: {}", it.group, it.to.round, it.to.node, it.description))
+}
+
+/// If no endpoint sent a report, the most informative error: a reply rather than a failed connection.
+fn failure(answers: &[Answer]) -> Option<String> {
+    let errors: Option<Vec<&CallFailure>> = answers.iter().map(|(_, report)| report.as_ref().err()).collect();
+    let error = errors?.into_iter().min_by_key(|error| !error.is_reply())?;
+    Some(if error.is_reply() {
+        format!("{}: {error}", error_state(error))
+    } else {
+        format!("no node can be reached ({error}); see --endpoints")
+    })
+}
+
+/// A table of nodes, a table of their replicas, and a line for each problem and handover.
+pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
+    let mut nodes = Table::new(&["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME"]);
+    let titles = [
+        "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
+        "LOG", "HASH", "DIGEST",
+    ];
+    let columns = if wide { titles.len() } else { titles.len() - 3 };
+    let mut replicas = Table::new(&titles[..columns]);
+    let mut notes = Vec::new();
+    for (endpoint, report) in answers {
+        let report = match report {
+            Ok(full) => &full.report,
+            Err(error) => {
+                nodes.row(["-", endpoint, error_state(error)]);
+                continue;
+            }
+        };
+        let (node, uptime) = (report.node_id.to_string(), format!("{} s", report.uptime_seconds));
+        let state = match (report.stopping, report.ready) {
+            (true, _) => "stopping",
+            (false, true) => "ready",
+            (false, false) => "not ready",
+        };
+        nodes.row([&node, endpoint, state, &report.version, &report.storage, &uptime]);
+        let obstacle = report.level_obstacle.iter();
+        notes.extend(obstacle.map(|why| format!("node {node}: new commands are not enabled yet: {why}")));
+        for group in &report.groups {
+            replicas.row(replica_row(&node, group).into_iter().take(columns));
+            let id = group.group;
+            notes.extend(group.out_of_sync.iter().map(|why| format!("node {node}, group {id}: {why}")));
+        }
+        notes.extend(report.alarms.iter().map(|alarm| format!("alarm: node {node}: {alarm}")));
+    }
+    if reports(answers).next().is_none() {
+        return nodes.to_string();
+    }
+    notes.extend(handovers(answers, wide));
+    let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
+    format!("{nodes}\n{replicas}{notes}")
+}
+
+fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
+    let role = match group.standing.as_str() {
+        _ if group.halted => "halted",
+        "voter" if group.is_leader => "leader",
+        "voter" => "follower",
+        other => other,
+    };
+    let snapshot = match group.fetch {
+        Some(fetch) if fetch.total_bytes > 0 => {
+            format!("fetching {}%", fetch.done_bytes * 100 / fetch.total_bytes)
+        }
+        Some(_) => "fetching".to_owned(),
+        None if group.snapshot == 0 => "-".to_owned(),
+        None => group.snapshot.to_string(),
+    };
+    [
+        node.to_owned(),
+        group.group.to_string(),
+        role.to_owned(),
+        group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
+        format!("{}.{}", group.ballot.round, group.ballot.node),
+        group.chosen.to_string(),
+        group.applied.to_string(),
+        group.lag.to_string(),
+        snapshot,
+        if group.in_sync { "yes" } else { "no" }.to_owned(),
+        format!("{}-{}", group.first_slot, group.last_slot),
+        group.hash.as_ref().map_or_else(|| "-".to_owned(), |hash| format!("{}:{}", hash.slot, hash.value)),
+        group.digest.clone().unwrap_or_else(|| "-".to_owned()),
+    ]
+}
+
+fn to_json((endpoint, report): &Answer) -> serde_json::Value {
+    match report {
+        Ok(report) => json!({"endpoint": endpoint, "status": report}),
+        Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
+    }
+}
+
+pub(super) async fn run(
+    options: &ClientOptions,
+    watch: bool,
+    wide: bool,
+    protocol: Arc<dyn Protocol>,
+) -> Result {
+    let client = Client::new(protocol, options.endpoints.clone(), options.timeout);
+    if watch {
+        stop_blocking();
+    }
+    loop {
+        let answers = client.ask_cluster().await;
+        let (reports, failure) = (reports(&answers).collect::<Vec<_>>(), failure(&answers));
+        let text = match options.output {
+            OutputFormat::Table => {
+                let verdict =
+                    failure.clone().unwrap_or_else(|| Verdict::of(client.protocol.program(), &reports).text);
+                format!("{}\n\n{}", wrap(&verdict, WIDTH).join("\n"), tables(&answers, wide))
+            }
+            OutputFormat::Json => format!("{}\n", answers.iter().map(to_json).collect::<serde_json::Value>()),
+        };
+        let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+        print(format_args!("{clear}{text}"));
+        if !watch {
+            let has_leaders =
+                reports.iter().any(|report| report.groups.iter().all(|group| group.leader.is_some()));
+            let exit = if has_leaders { Exit::Ok } else { Exit::NoQuorum };
+            return failure.map_or(Ok(exit), |failure| Err(Failure::error(failure)));
+        }
+        if reader_is_gone() {
+            return Ok(Exit::Ok);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_secs(1)) => {}
+            _ = tokio::signal::ctrl_c() => return Ok(Exit::Ok),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The subcommands that are the same in every program.
+
+use std::sync::Arc;
+
+use clap::{Command, Subcommand};
+use paxos_backends::Backend;
+
+use super::{
+    leader, member,
+    options::ClientOptions,
+    runtime::block_on,
+    skip, status,
+    terminal::{self, print_line},
+};
+use crate::common::{
+    admin::Protocol,
+    failure::{Exit, Failure, Result},
+};
+
+#[derive(Debug, Subcommand)]
+pub enum AdminCommand {
+    /// Show the health of a cluster and the state of each node
+    Status {
+        /// Refresh every second until interrupted
+        #[arg(long)]
+        watch: bool,
+        /// Also show each replica's log range, log hash and state digest
+        #[arg(long)]
+        wide: bool,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// List or change the members of the cluster
+    #[command(subcommand)]
+    Member(Box<member::MemberCommand>),
+    /// Take snapshots
+    #[command(subcommand)]
+    Snapshot(leader::SnapshotCommand),
+    /// List or skip a command that crashes or halts every node
+    Skip(skip::SkipOptions),
+    /// Show the leader, or transfer leadership
+    Leader(leader::LeaderOptions),
+}
+
+impl AdminCommand {
+    pub fn run(&self, protocol: Arc<dyn Protocol>) -> Result {
+        match self {
+            Self::Status { watch, wide, client } => block_on(status::run(client, *watch, *wide, protocol)),
+            Self::Member(action) => block_on(member::run(action, protocol)),
+            Self::Snapshot(action) => block_on(leader::snapshot(action, protocol)),
+            Self::Skip(options) => block_on(skip::run(options, protocol)),
+            Self::Leader(options) => block_on(leader::leader(options, protocol)),
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AboutCommand {
+    /// Print a shell completion script
+    Completions {
+        /// The shell; for bash: source <({program} completions bash)
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// The output directory
+        #[arg(default_value = ".")]
+        directory: std::path::PathBuf,
+    },
+    /// Print the version and the built-in storage engines
+    Version,
+}
+
+impl AboutCommand {
+    pub fn run(&self, mut command: Command) -> Result {
+        let name = command.get_name().to_owned();
+        match self {
+            Self::Completions { shell } => {
+                let mut script = Vec::new();
+                clap_complete::generate(*shell, &mut command, name, &mut script);
+                terminal::print_bytes(&script);
+            }
+            Self::Man { directory } => {
+                let written = clap_mangen::generate_to(command, directory);
+                written.map_err(|error| Failure::error(format!("{}: {error}", directory.display())))?;
+                print_line!("wrote the man pages to {}", directory.display());
+            }
+            Self::Version => {
+                let built_in: Vec<_> = Backend::built_in().map(Backend::name).collect();
+                print_line!(
+                    "{name} {} (storage: {})",
+                    command.get_version().unwrap_or_default(),
+                    built_in.join(", ")
+                );
+            }
+        }
+        Ok(Exit::Ok)
+    }
+}

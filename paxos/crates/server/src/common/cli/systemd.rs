@@ -1,0 +1,48 @@
+//! Notifications for systemd. They do nothing unless systemd started the process.
+
+use std::{convert::Infallible, time::Duration};
+
+use sd_notify::NotifyState;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) fn notify(state: NotifyState<'_>) {
+    let _ = sd_notify::notify(&[state]);
+}
+
+/// Reports `READY` at once, then keeps reporting the node's state as `STATUS` and pinging the watchdog.
+///
+/// `READY` must not wait for a majority: `systemctl start` would hang on the first node of a cluster.
+pub(super) async fn supervise(is_ready: impl AsyncFn() -> bool, is_alive: impl Fn() -> bool) -> Infallible {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return std::future::pending().await;
+    }
+    notify(NotifyState::Ready);
+    let status = async {
+        let mut reported = None;
+        loop {
+            let is_ready = is_ready().await;
+            if reported.replace(is_ready) != Some(is_ready) {
+                let waiting = "waiting for a majority, or catching up";
+                notify(NotifyState::Status(if is_ready { "serving" } else { waiting }));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        never = status => never,
+        // Separate from `status`, which waits for groups that may be busy installing a snapshot.
+        never = feed_watchdog(is_alive) => never,
+    }
+}
+
+/// Pings the watchdog, at once and then periodically, whenever `is_alive` holds.
+pub(super) async fn feed_watchdog(is_alive: impl Fn() -> bool) -> Infallible {
+    let Some(timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+    loop {
+        if is_alive() {
+            notify(NotifyState::Watchdog);
+        }
+        tokio::time::sleep(timeout / 3).await;
+    }
+}

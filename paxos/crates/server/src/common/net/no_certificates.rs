@@ -1,0 +1,79 @@
+//! Replaces `certificates.rs` when the `tls` feature is off.
+
+use std::{io, path::PathBuf, time::SystemTime};
+
+use paxos_transports::{
+    client::{ClientConfig, ServerConfig},
+    tcp::{Security, Stream},
+};
+use tokio::net::TcpStream;
+
+/// TLS is not built in.
+#[derive(Debug, thiserror::Error)]
+#[error("TLS is not built into this program; build it with the cargo feature tls")]
+pub struct CertificateError;
+
+/// An uninhabited type, because TLS is not built in.
+#[derive(Clone, Debug)]
+pub enum Certificates {}
+
+impl Certificates {
+    /// Always fails.
+    pub fn from_files(_: Option<(PathBuf, PathBuf)>, _: Option<PathBuf>) -> Result<Self, CertificateError> {
+        Err(CertificateError)
+    }
+
+    /// The name of `from_files` in `kvstore` 0.2.0.
+    #[doc(hidden)]
+    #[deprecated = "use `from_files`"]
+    pub fn load(pair: Option<(PathBuf, PathBuf)>, authorities: Option<PathBuf>) -> Result<Self, String> {
+        Self::from_files(pair, authorities).map_err(|error| error.to_string())
+    }
+}
+
+#[doc(hidden)]
+impl Certificates {
+    pub(crate) fn secure_server(&self, _: ServerConfig) -> Result<ServerConfig, CertificateError> {
+        match *self {}
+    }
+
+    pub(crate) fn secure_client(&self, _: ClientConfig) -> Result<ClientConfig, CertificateError> {
+        match *self {}
+    }
+
+    pub fn can_serve(&self) -> bool {
+        match *self {}
+    }
+
+    pub fn can_verify_clients(&self) -> bool {
+        match *self {}
+    }
+
+    pub fn security(&self, _: Option<String>, _: bool) -> Result<Security, CertificateError> {
+        match *self {}
+    }
+
+    pub async fn accept(&self, _: TcpStream, _: bool) -> io::Result<Stream> {
+        match *self {}
+    }
+
+    pub async fn connect(&self, _: TcpStream, _: &str) -> io::Result<Stream> {
+        match *self {}
+    }
+
+    pub fn reload(&self) -> Result<bool, CertificateError> {
+        match *self {}
+    }
+
+    pub fn authority_expiry(&self) -> Option<SystemTime> {
+        match *self {}
+    }
+
+    pub fn check_for_server(&self, _: &str) -> Result<(), CertificateError> {
+        match *self {}
+    }
+
+    pub fn expiry(&self) -> Option<SystemTime> {
+        match *self {}
+    }
+}

@@ -1,0 +1,176 @@
+//! The settings that every node has, and their validation.
+
+use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, time::Duration};
+
+use paxos_backends::Backend;
+
+use super::error::ConfigError;
+use crate::common::{
+    Program,
+    net::{is_address, is_wildcard},
+};
+
+/// A node's identity, storage and replication settings. Each field corresponds to a flag of `serve`, whose
+/// `--help` has the details. Addresses are `host:port`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// This node's id, at least 1.
+    pub id: u64,
+    /// The data directory. It is created on the first start.
+    pub data_dir: PathBuf,
+    /// The storage engine. The default is the fastest durable one that is built in.
+    pub storage: Backend,
+    /// The ids and peer addresses of the initial members, to bootstrap a new cluster.
+    pub cluster: Option<BTreeMap<u64, String>>,
+    /// The peer addresses of some nodes of a running cluster, to join it.
+    pub join: Vec<String>,
+    /// A backup with which to bootstrap [`cluster`](Self::cluster).
+    pub restore: Option<PathBuf>,
+    /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
+    pub cluster_name: Option<String>,
+    /// The listener for other nodes. The default is this node's address in `cluster`.
+    pub peer: Option<String>,
+    /// The address at which other nodes reach `peer`, if it differs.
+    pub advertise_peer: Option<String>,
+    /// How long a follower waits for the leader before it starts an election.
+    pub election_timeout: Duration,
+    /// How often the leader sends heartbeats.
+    pub heartbeat_interval: Duration,
+    /// Whether the leader serves reads under a lease, which relies on clocks.
+    pub lease_reads: bool,
+    /// The number of log entries between a group's snapshots.
+    pub snapshot_entries: Option<u64>,
+    /// The number of log bytes between a group's snapshots.
+    pub snapshot_bytes: Option<u64>,
+    /// The number of log entries that a group retains before its snapshot.
+    pub snapshot_tail: Option<u64>,
+    /// The number of snapshots kept per group.
+    pub snapshot_keep: u16,
+    /// The read rate of the background scrub. Zero disables it.
+    pub scrub_bytes_per_second: u64,
+    /// How often the scrub reads all logs.
+    pub scrub_interval: Duration,
+}
+
+#[doc(hidden)]
+impl NodeConfig {
+    pub fn new(id: u64, data_dir: impl Into<PathBuf>) -> Self {
+        Self {
+            id,
+            data_dir: data_dir.into(),
+            storage: default_engine(),
+            cluster: None,
+            join: Vec::new(),
+            restore: None,
+            cluster_name: None,
+            peer: None,
+            advertise_peer: None,
+            election_timeout: Duration::from_millis(500),
+            heartbeat_interval: Duration::from_millis(100),
+            lease_reads: false,
+            snapshot_entries: None,
+            snapshot_bytes: None,
+            snapshot_tail: None,
+            snapshot_keep: 2,
+            scrub_bytes_per_second: 1 << 20,
+            scrub_interval: Duration::from_hours(1),
+        }
+    }
+
+    /// Validates the settings without opening a port or the data directory.
+    pub fn check(&self, program: Program) -> Result<(), ConfigError> {
+        if let Some(members) = self.cluster.as_ref().filter(|members| !members.contains_key(&self.id)) {
+            return Err(ConfigError::NotAMember(self.id, members.keys().copied().collect()));
+        }
+        if !self.join.is_empty() && (self.cluster.is_some() || self.restore.is_some()) {
+            return Err(ConfigError::JoinAndBootstrap);
+        }
+        self.check_addresses()?;
+        self.check_ranges()?;
+        if !self.storage.is_built_in() {
+            return Err(ConfigError::MissingEngine(self.storage.name(), program));
+        }
+        Ok(())
+    }
+
+    fn check_addresses(&self) -> Result<(), ConfigError> {
+        let members = self.cluster.iter().flat_map(BTreeMap::values).map(|address| ("--cluster", address));
+        let mut listeners = self.peer.iter().map(|peer| ("--peer", peer)).chain(members);
+        if let Some((flag, address)) = listeners.find(|(_, address)| !is_address(address)) {
+            return Err(ConfigError::Address(flag, address.clone()));
+        }
+        check_advertised("--advertise-peer", self.advertise_peer.as_ref())?;
+        self.join.iter().try_for_each(|seed| check_advertised("--join", Some(seed)))?;
+        if !self.join.is_empty() && self.peer.is_some() && self.advertised_peer().is_none() {
+            let needs = "--advertise-peer host:port, the address that other nodes connect to";
+            return Err(ConfigError::Requires("a wildcard --peer", needs));
+        }
+        Ok(())
+    }
+
+    fn check_ranges(&self) -> Result<(), ConfigError> {
+        check_count("--id", self.id, u64::MAX)?;
+        check_count("--snapshot-keep", self.snapshot_keep.into(), 64)?;
+        let (heartbeat, election) = (self.heartbeat_interval, self.election_timeout);
+        let (flag, given, expected) = if heartbeat < Duration::from_millis(1) {
+            ("--heartbeat-interval", heartbeat, "at least 1ms")
+        } else if heartbeat > Duration::from_mins(1) {
+            ("--heartbeat-interval", heartbeat, "at most 1m")
+        } else if election > Duration::from_mins(10) {
+            ("--election-timeout", election, "at most 10m")
+        } else if election < heartbeat * 2 {
+            ("--election-timeout", election, "at least twice --heartbeat-interval, preferably five times")
+        } else if self.scrub_interval.is_zero() {
+            ("--scrub-interval", Duration::ZERO, "positive (--scrub-bytes-per-second 0 disables the scrub)")
+        } else {
+            return Ok(());
+        };
+        Err(ConfigError::Duration(flag, given, expected))
+    }
+
+    /// The peer address that other nodes connect to, if a setting other than `cluster` specifies it.
+    pub fn advertised_peer(&self) -> Option<&String> {
+        self.advertise_peer.as_ref().or(self.peer.as_ref().filter(|peer| !is_wildcard(peer)))
+    }
+
+    /// The address of the peer listener, if it differs from the advertised one.
+    pub fn peer_listener(&self) -> Option<String> {
+        self.peer.clone().filter(|peer| Some(peer) != self.advertised_peer())
+    }
+
+    /// How long a command may wait for a leader and for its outcome: two elections and a second.
+    pub fn request_timeout(&self) -> Duration {
+        2 * self.election_timeout + Duration::from_secs(1)
+    }
+}
+
+fn default_engine() -> Backend {
+    let durable = [Backend::Wal, Backend::LevelDb, Backend::Sqlite];
+    durable.into_iter().find(|engine| engine.is_built_in()).unwrap_or(Backend::Memory)
+}
+
+/// The built-in storage engine called `name`, or the default one.
+pub fn storage_engine(program: Program, name: Option<&str>) -> Result<Backend, ConfigError> {
+    let engine = name.map_or(Ok(default_engine()), str::parse).map_err(ConfigError::UnknownEngine)?;
+    if engine.is_built_in() { Ok(engine) } else { Err(ConfigError::MissingEngine(engine.name(), program)) }
+}
+
+pub fn check_count(flag: &'static str, value: u64, max: u64) -> Result<(), ConfigError> {
+    if (1..=max).contains(&value) { Ok(()) } else { Err(ConfigError::Number(flag, max)) }
+}
+
+/// Checks an address that is connected to.
+pub fn check_advertised(flag: &'static str, address: Option<&String>) -> Result<(), ConfigError> {
+    match address {
+        Some(address) if !is_address(address) => Err(ConfigError::Address(flag, address.clone())),
+        Some(address) if is_wildcard(address) => Err(ConfigError::Wildcard(flag, address.clone())),
+        _ => Ok(()),
+    }
+}
+
+/// Checks an address that is listened on.
+pub fn check_listener(flag: &'static str, address: Option<&String>) -> Result<(), ConfigError> {
+    let Some(address) = address else { return Ok(()) };
+    address.to_socket_addrs().map(drop).map_err(|error| ConfigError::Unresolved(flag, address.clone(), error))
+}

@@ -1,0 +1,133 @@
+//! Finds other nodes by asking peer addresses for their introduction.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    error::{ConfigError, GroupCountError, PeerError, SeedErrors},
+    setup::Setup,
+};
+use crate::common::platform::Prober;
+
+/// How long another node may take to answer.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay between two attempts to reach the cluster.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How many resolved addresses are probed at once.
+const MAX_PROBES: usize = 64;
+
+/// What a node advertises on its peer port, in addition to its id and cluster id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) namespace: String,
+    pub(super) groups: u16,
+    /// The cluster's name, if it has one.
+    pub(super) name: Option<String>,
+    /// The node's endpoint for administrative requests.
+    pub(crate) clients: String,
+    /// The id of the backup that the cluster was restored from, if the node is an initial member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) backup: Option<String>,
+}
+
+impl Introduction {
+    pub(super) fn encode(&self) -> String {
+        serde_json::to_string(self).expect("strings and integers always serialize")
+    }
+
+    fn decode(text: &str) -> Result<Self, PeerError> {
+        let introduction: Self = serde_json::from_str(text).map_err(|_| PeerError::Incompatible)?;
+        GroupCountError::check(introduction.groups)?;
+        Ok(introduction)
+    }
+
+    /// Fails if `--groups` is set and differs from the cluster's number of groups.
+    pub(super) fn check_groups(&self, configured: Option<u16>) -> Result<(), ConfigError> {
+        let Some(given) = configured.filter(|groups| *groups != self.groups) else { return Ok(()) };
+        let (given, actual) = (given.to_string(), self.groups.to_string());
+        Err(ConfigError::ClusterDiffers { flag: "--groups", given, actual })
+    }
+}
+
+/// The identity and the introduction of the node at `address`.
+pub(crate) async fn probe(setup: &Setup, address: &str) -> Result<(Owner, Introduction), PeerError> {
+    let answer = setup.prober.who_is_at(address, PEER_TIMEOUT).await?.introduction;
+    let introduction = Introduction::decode(&answer.text)?;
+    if introduction.namespace != setup.program.namespace {
+        return Err(PeerError::Incompatible);
+    }
+    Ok((Owner { cluster: answer.cluster, node: answer.node }, introduction))
+}
+
+/// The identity of the node at `address`, if one answers. Works with every version of the program.
+pub(super) async fn identify(prober: &Prober, address: &str) -> Option<Owner> {
+    let answer = prober.who_is_at(address, PEER_TIMEOUT).await.ok()?.introduction;
+    Some(Owner { cluster: answer.cluster, node: answer.node })
+}
+
+/// Probes `seeds` in order, and returns the first other node that passes `check`.
+pub(super) async fn first_suitable(
+    setup: &Setup,
+    seeds: &[String],
+    check: impl Fn(&str, ClusterId, &Introduction) -> Result<(), PeerError>,
+) -> Result<(ClusterId, Introduction), SeedErrors> {
+    let (own_id, mut errors) = (setup.config.id, Vec::new());
+    for seed in seeds {
+        let error = match probe(setup, seed).await {
+            Ok((Owner { node, .. }, _)) if node == NodeId(own_id) => PeerError::Itself(own_id),
+            Ok((Owner { cluster, .. }, introduction)) => match check(seed, cluster, &introduction) {
+                Ok(()) => return Ok((cluster, introduction)),
+                Err(error) => error,
+            },
+            Err(error) => error,
+        };
+        errors.push((seed.clone(), error));
+    }
+    Err(SeedErrors(errors))
+}
+
+/// The other nodes of this cluster behind `seeds`. A name may resolve to many addresses, and to different
+/// ones each time.
+pub(super) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) -> Vec<Peer> {
+    let resolve = |seed| async move {
+        let resolved = tokio::net::lookup_host(seed).await;
+        let resolved = resolved.inspect_err(|error| tracing::debug!(seed, %error, "cannot resolve a seed"));
+        resolved.map(|addresses| addresses.map(|address| address.to_string()).collect::<Vec<_>>())
+    };
+    let resolved = join_all(seeds.iter().map(resolve)).await;
+    let addresses: BTreeSet<String> = resolved.into_iter().flatten().flatten().collect();
+    let peer_at = |address: String| async move {
+        let Owner { cluster, node } = identify(prober, &address).await?;
+        (cluster == own.cluster && node != own.node).then_some(Peer { node, address })
+    };
+    // A peer's certificate may be valid only for its name.
+    for addresses in [addresses, seeds.iter().cloned().collect()] {
+        let found = join_all(addresses.into_iter().take(MAX_PROBES).map(peer_at)).await;
+        if found.iter().any(Option::is_some) {
+            return found.into_iter().flatten().collect();
+        }
+    }
+    Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::node::MAX_GROUPS;
+
+    #[test]
+    fn an_invalid_introduction_is_rejected() {
+        let decode = |groups: u16| {
+            Introduction::decode(&format!(r#"{{"groups":{groups},"name":null,"clients":"127.0.0.1:7001"}}"#))
+        };
+        assert_eq!(decode(3).unwrap().groups, 3);
+        for groups in [0, MAX_GROUPS + 1] {
+            assert!(matches!(decode(groups), Err(PeerError::Groups(_))), "{groups}");
+        }
+        assert!(matches!(Introduction::decode("hello"), Err(PeerError::Incompatible)));
+    }
+}

@@ -1,0 +1,97 @@
+//! Determines which cluster a starting node belongs to, and records that in its manifest.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use paxos::{ClusterId, Group};
+use paxos_transports::tcp::TcpConfig;
+
+use super::{
+    bootstrap, directory, discovery::Introduction, error::StartError, manifest::Manifest,
+    membership::MembershipTask, setup::Setup,
+};
+use crate::common::{admin::Protocol, platform::Startup};
+
+/// The limit on incoming peer connections: two per node, plus those that are closing.
+pub const MAX_PEER_CONNECTIONS: usize = 64;
+
+#[derive(Debug)]
+pub struct Launch {
+    pub setup: Setup,
+    pub manifest: Manifest,
+    /// What the data directory holds.
+    stored: Option<Manifest>,
+    has_cluster_moved: bool,
+}
+
+impl Launch {
+    /// Reads the manifest, or makes one for a new node, which may wait for other nodes. Writes nothing.
+    pub async fn new(setup: Setup, startup: &Startup) -> Result<Self, StartError> {
+        let config = &setup.config;
+        let Some(stored) = directory::load(&setup)? else {
+            startup.begin("looking for its cluster", 0);
+            let manifest = bootstrap::new_manifest(&setup).await?;
+            return Ok(Self { setup, manifest, stored: None, has_cluster_moved: false });
+        };
+        if config.restore.is_some() && !stored.must_load_backup() {
+            tracing::warn!(
+                "{} is ignored, because this data directory already belongs to the restored cluster",
+                setup.restore_flag
+            );
+        }
+        let manifest = directory::with_new_addresses(config, &stored);
+        let has_cluster_moved = directory::has_cluster_moved(config, &stored);
+        Ok(Self { setup, manifest, stored: Some(stored), has_cluster_moved })
+    }
+
+    /// A member of `cluster` that has a log but no manifest.
+    pub(crate) fn adopt(setup: Setup, cluster: ClusterId) -> Self {
+        let manifest = Manifest { cluster, ..bootstrap::initial_member(&setup, &BTreeMap::new()) };
+        Self { setup, manifest, stored: None, has_cluster_moved: false }
+    }
+
+    /// The settings of the peer port, which advertises `endpoint` for administrative requests.
+    pub fn tcp_config(&self, endpoint: &str) -> TcpConfig {
+        let manifest = &self.manifest;
+        let introduction = Introduction {
+            namespace: self.setup.program.namespace.into(),
+            groups: manifest.groups,
+            name: manifest.name.clone(),
+            clients: endpoint.into(),
+            backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
+        };
+        TcpConfig {
+            introduction: introduction.encode(),
+            max_inbound_connections: MAX_PEER_CONNECTIONS,
+            ..TcpConfig::new(manifest.listen.as_deref().unwrap_or(&manifest.peer))
+        }
+    }
+
+    /// Stores the manifest, if it has changed.
+    pub fn save(&mut self) -> Result<(), StartError> {
+        if self.stored.as_ref() != Some(&self.manifest) {
+            self.manifest.write(self.setup.program, &self.setup.config.data_dir)?;
+            self.stored = Some(self.manifest.clone());
+        }
+        Ok(())
+    }
+
+    /// Like [`save`](Self::save), once the stores are open and any backup is durably loaded.
+    pub fn finish(&mut self) -> Result<(), StartError> {
+        if self.manifest.must_load_backup()
+            && let Some(backup) = &mut self.manifest.backup
+        {
+            backup.done = true;
+        }
+        self.save()
+    }
+
+    pub fn into_membership_task(
+        self,
+        groups: Vec<Group>,
+        protocol: Arc<dyn Protocol>,
+        endpoint: String,
+    ) -> MembershipTask {
+        let Self { setup, manifest, has_cluster_moved, .. } = self;
+        MembershipTask { manifest, setup, groups, protocol, endpoint, has_cluster_moved }
+    }
+}

@@ -1,0 +1,66 @@
+//! Bootstraps a cluster from a backup.
+//!
+//! All initial members may be started with the same settings. The one with the lowest id loads the backup and
+//! starts alone, under a new random cluster id. The others join it and become voters once they have caught
+//! up. Their copies of the file therefore cannot cause divergence, and nodes of the old cluster are rejected.
+
+use std::path::Path;
+
+use paxos::ClusterId;
+
+use super::{
+    discovery::{Introduction, RETRY_DELAY, probe},
+    error::{ConfigError, PeerError, StartError},
+    manifest::{Manifest, RestoreState},
+    setup::Setup,
+};
+
+/// Adapts the manifest of an initial member to a cluster that is restored from `file`.
+pub(super) async fn new_manifest(
+    setup: &Setup,
+    file: &Path,
+    mut manifest: Manifest,
+) -> Result<Manifest, StartError> {
+    let header = setup.backup(file)?;
+    if let Some((first, address)) =
+        manifest.members.first_key_value().filter(|(id, _)| **id != setup.config.id)
+    {
+        let (cluster, introduction) = wait_for_first_member(setup, *first, address).await?;
+        if introduction.backup.as_ref() != Some(&header.id) {
+            return Err(StartError::OtherBackup(*first, address.clone()));
+        }
+        introduction.check_groups(setup.groups)?;
+        (manifest.cluster, manifest.groups, manifest.join) =
+            (cluster, introduction.groups, vec![address.clone()]);
+    } else {
+        // A first member that has lost its disk must not restore the old backup again and serve it alone.
+        for (node, address) in manifest.members.iter().skip(1) {
+            let answer = probe(setup, address).await;
+            if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&header.id)) {
+                return Err(ConfigError::AlreadyRestored(*node, address.clone(), setup.restore_flag).into());
+            }
+        }
+        (manifest.cluster, manifest.groups) =
+            (ClusterId(fastrand::u64(1..)), setup.groups.unwrap_or(header.groups));
+    }
+    Ok(Manifest { backup: Some(RestoreState { id: header.id, done: false }), ..manifest })
+}
+
+async fn wait_for_first_member(
+    setup: &Setup,
+    node: u64,
+    address: &str,
+) -> Result<(ClusterId, Introduction), StartError> {
+    let mut logged = None;
+    loop {
+        match probe(setup, address).await {
+            Ok((owner, introduction)) => return Ok((owner.cluster, introduction)),
+            Err(PeerError::Io(error)) if logged.replace(error.kind()) != Some(error.kind()) => {
+                tracing::info!(why = %error, "waiting for node {node}, which restores the backup");
+            }
+            Err(PeerError::Io(_)) => {}
+            Err(error) => return Err(StartError::Peer(node, address.into(), error)),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}

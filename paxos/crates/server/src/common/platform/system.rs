@@ -1,0 +1,102 @@
+//! The operating system as a [`Platform`].
+
+use std::{
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::future::BoxFuture;
+use paxos::{
+    FileSnapshots, SnapshotError, SnapshotStore, Storage, StorageError, Transport,
+    directory::{self, DiskSpace},
+    storage::Owner,
+    transport::TransportError,
+};
+use paxos_backends::Backend;
+use paxos_transports::tcp::{Security, Tcp, TcpConfig};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::{JoinHandle, spawn_blocking},
+};
+
+use super::{
+    interface::{Answer, Platform},
+    loading::Tracked,
+    startup::Startup,
+};
+use crate::common::net::{Acceptor, Listener, Listeners};
+
+#[derive(Debug)]
+pub struct System;
+
+impl Platform for System {
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn offload(&self, job: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
+        spawn_blocking(job)
+    }
+
+    fn disk_space(&self, directory: &Path) -> Option<DiskSpace> {
+        directory::disk_space(directory)
+    }
+
+    fn open_log(
+        &self,
+        backend: Backend,
+        directory: &Path,
+        owner: Owner,
+    ) -> Result<Box<dyn Storage>, StorageError> {
+        paxos_backends::open(backend, directory, owner)
+    }
+
+    fn open_snapshots(
+        &self,
+        directory: &Path,
+        keep: usize,
+        startup: Arc<Startup>,
+    ) -> Result<Box<dyn SnapshotStore>, SnapshotError> {
+        Ok(Box::new(Tracked(FileSnapshots::open(directory)?.keep(keep), startup)))
+    }
+
+    fn listen(&self, address: &str, tls: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)> {
+        let listener = std::net::TcpListener::bind(address)?;
+        // Many clients connect at once after a restart or failover. The kernel caps the backlog at
+        // `net.core.somaxconn`.
+        let _ = rustix::net::listen(&listener, i32::MAX);
+        listener.set_nonblocking(true)?;
+        let local = listener.local_addr()?;
+        Ok((Box::new(Listeners::single(TcpListener::from_std(listener)?, tls)), local))
+    }
+
+    fn bind_peers(
+        &self,
+        _: Owner,
+        config: TcpConfig,
+        security: Security,
+    ) -> Result<Box<dyn Transport>, TransportError> {
+        Ok(Box::new(Tcp::bind_with(config, security)?))
+    }
+
+    fn is_listening<'a>(&'a self, address: &'a str, timeout: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            matches!(tokio::time::timeout(timeout, TcpStream::connect(address)).await, Ok(Ok(_)))
+        })
+    }
+
+    fn who_is_at<'a>(
+        &'a self,
+        security: &'a Security,
+        address: &'a str,
+        timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<Answer>> {
+        Box::pin(async move {
+            let answer = security.who_is_at(address, timeout).await?;
+            Ok(Answer { introduction: answer.introduction, run: answer.run })
+        })
+    }
+}

@@ -1,0 +1,32 @@
+//! The names by which a program appears in messages, files and the environment.
+
+use std::fmt;
+
+/// Displays as the program's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Program {
+    pub name: &'static str,
+    /// Part of every cluster id, so that the nodes of two programs reject each other. Empty for `kvstore`.
+    pub namespace: &'static str,
+    /// The flag of the listener that accepts administrative requests, without its dashes.
+    pub admin_flag: &'static str,
+    /// Precedes a backend's name in `cargo build --features`.
+    pub feature_prefix: &'static str,
+}
+
+impl Program {
+    pub(crate) const fn service(name: &'static str) -> Self {
+        Self { name, namespace: name, admin_flag: "http", feature_prefix: "paxos-server/" }
+    }
+
+    /// The environment variable for a setting, such as `KVSTORE_DATA_DIR` for `data-dir`.
+    pub fn variable(&self, setting: &str) -> String {
+        format!("{}_{setting}", self.name).to_uppercase().replace('-', "_")
+    }
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}

@@ -1,0 +1,140 @@
+//! The settings of a service's node, and their validation.
+
+use std::path::PathBuf;
+
+use paxos_transports::tcp::Security;
+
+use crate::common::{
+    Program,
+    failure::{Failure, Result},
+    net::{Certificates, PeerTls, Secret, is_loopback},
+    node::{ConfigError, NodeConfig, check_advertised, check_listener},
+};
+
+pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7001";
+pub(crate) const DEFAULT_HTTP: &str = "127.0.0.1:7201";
+
+/// The settings of a node. Each field corresponds to a flag of `serve`, whose `--help` has the details.
+/// Addresses are `host:port`; with port 0, the system picks the port of an HTTP listener.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The node's identity, storage and replication.
+    pub node: NodeConfig,
+    /// An unreplicated database with which to bootstrap the cluster.
+    pub import: Option<PathBuf>,
+    /// The plaintext listener for the service's [routes](crate::Server::routes), if it has any.
+    pub listen: Option<String>,
+    /// The TLS listener for those routes.
+    pub tls_listen: Option<String>,
+    /// The plaintext listener for administration, probes, metrics and the web page.
+    pub http: Option<String>,
+    /// The TLS listener for the same.
+    pub tls_http: Option<String>,
+    /// The address at which others reach `tls_http`, or else `http`, if it differs.
+    pub advertise_http: Option<String>,
+    /// The administrator's password, the same on all nodes. It is required unless `http` and `tls_http` are
+    /// loopback addresses.
+    pub password: Option<Secret>,
+    /// This node's certificate, and the CAs to trust.
+    pub certificates: Option<Certificates>,
+    /// TLS between nodes. By default it is required if there are `certificates`.
+    pub tls_peers: Option<PeerTls>,
+    /// A name that only the certificates of nodes are valid for.
+    pub tls_peer_name: Option<String>,
+}
+
+impl Config {
+    /// The defaults of `serve`. A new node also needs [`NodeConfig::cluster`] or [`NodeConfig::join`].
+    pub fn new(id: u64, data_dir: impl Into<PathBuf>) -> Self {
+        Self {
+            node: NodeConfig::new(id, data_dir),
+            import: None,
+            listen: Some(DEFAULT_LISTEN.into()),
+            tls_listen: None,
+            http: Some(DEFAULT_HTTP.into()),
+            tls_http: None,
+            advertise_http: None,
+            password: None,
+            certificates: None,
+            tls_peers: None,
+            tls_peer_name: None,
+        }
+    }
+
+    /// Validates the settings without opening a port or the data directory.
+    pub(crate) fn check(&self, program: Program) -> Result<()> {
+        self.node.check(program)?;
+        if self.import.is_some() && (self.node.cluster.is_none() || self.node.restore.is_some()) {
+            let needs = "--cluster 1=host:port,..., the new cluster's nodes, and no --restore";
+            return Err(ConfigError::Requires("--import", needs).into());
+        }
+        if self.password.as_ref().is_some_and(|password| password.0.is_empty()) {
+            return Err(Failure::usage("the password is empty"));
+        }
+        self.check_listeners(program)?;
+        self.security(program).map(drop)
+    }
+
+    fn check_listeners(&self, program: Program) -> Result<()> {
+        let [listen, tls_listen, http, tls_http] = [
+            ("--listen", &self.listen),
+            ("--tls-listen", &self.tls_listen),
+            ("--http", &self.http),
+            ("--tls-http", &self.tls_http),
+        ];
+        for (flag, address) in [listen, tls_listen, http, tls_http] {
+            check_listener(flag, address.as_ref())?;
+        }
+        check_advertised("--advertise-http", self.advertise_http.as_ref())?;
+        if self.http.is_none() && self.tls_http.is_none() {
+            return Err(
+                ConfigError::Requires("--http off", "--tls-http host:port, for administration").into()
+            );
+        }
+        for (flag, _) in [tls_listen, tls_http].into_iter().filter(|(_, address)| address.is_some()) {
+            self.own_certificate(program, flag)?;
+        }
+        for (flag, address) in [http, tls_http] {
+            if let Some(address) = address
+                && !is_loopback(address)
+                && self.password.is_none()
+            {
+                return Err(Failure::usage(format!(
+                    "{flag} {address} would let other machines administer the cluster and download its data; set \
+                     --password-file FILE, or listen on 127.0.0.1"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn own_certificate(&self, program: Program, flag: &str) -> Result<&Certificates> {
+        self.certificates.as_ref().filter(|it| it.can_serve()).ok_or_else(|| {
+            Failure::usage(format!(
+                "{flag} needs --tls-cert and --tls-key; '{program} certs' creates test certificates"
+            ))
+        })
+    }
+
+    pub(crate) fn peer_tls(&self) -> PeerTls {
+        self.tls_peers.unwrap_or(if self.certificates.is_some() { PeerTls::Require } else { PeerTls::Off })
+    }
+
+    pub(crate) fn security(&self, program: Program) -> Result<Security> {
+        match self.peer_tls() {
+            PeerTls::Off if self.tls_peer_name.is_some() => {
+                Err(ConfigError::Requires("--tls-peer-name", "--tls-peers prefer or require").into())
+            }
+            PeerTls::Off => Ok(Security::default()),
+            mode => {
+                let certificates = self.own_certificate(program, "TLS between nodes")?;
+                certificates.security(self.tls_peer_name.clone(), mode == PeerTls::Require).map_err(|error| {
+                    Failure::usage(format!(
+                        "TLS between nodes needs --tls-cert, --tls-key and --tls-ca: {error}"
+                    ))
+                })
+            }
+        }
+    }
+}

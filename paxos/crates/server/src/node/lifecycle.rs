@@ -1,0 +1,312 @@
+//! Startup and graceful shutdown.
+
+use std::{
+    fmt,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use axum::Router;
+use paxos::{Membership, NodeId, metrics::Exposition};
+use tokio::{
+    sync::SetOnce,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use super::{
+    loading::{self, Claim, Loaded, Sources},
+    monitor::Monitor,
+    routes,
+    status::Instance,
+};
+use crate::{
+    admin::{Admin, Http},
+    common::{
+        admin::{Report, log_identity_warnings},
+        failure::{Failure, Result},
+        http::{self, Limits, PoolEvent, Site},
+        net::{Reloader, reachable},
+        node::{BoundService, Manifest, Promotion, Tasks, consensus},
+        platform::{Startup, System},
+        process,
+    },
+    config::Config,
+    definition::{Definition, Routes, Task},
+};
+
+/// Long enough for a call that has just begun to end its retries.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
+const MAX_CLIENTS: u64 = 10_000;
+/// The file descriptors for the stores, peers, remote handles and operators.
+const RESERVED_FILES: u64 = 1024;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A running node, from [`Server::start`](crate::Server::start). Dropping it stops it abruptly, which loses no
+/// acknowledged write; prefer [`shutdown`](Self::shutdown).
+///
+/// It raises the process's soft limit of open files, and reloads its certificates on `SIGHUP` if it has any.
+pub struct Node<R> {
+    replica: R,
+    instance: Arc<Instance>,
+    failure: Arc<SetOnce<String>>,
+    background: Tasks,
+    service_port: Port,
+    consensus: Arc<paxos::Node>,
+    admin_port: Port,
+    _claim: Arc<Claim>,
+}
+
+/// An HTTP server on a plaintext listener, a TLS listener, both or neither.
+struct Port {
+    site: Arc<Site>,
+    tasks: Tasks,
+    plain: Option<SocketAddr>,
+    tls: Option<SocketAddr>,
+}
+
+impl Port {
+    fn open(
+        config: &Config,
+        [plain, tls]: [(&'static str, Option<&String>); 2],
+        limits: Limits,
+        startup: &Arc<Startup>,
+    ) -> Result<Self> {
+        let acceptor = config.certificates.as_ref().map(http::acceptor);
+        let BoundService { listeners, plain, tls } = BoundService::bind(&System, plain, tls, acceptor)?;
+        let (site, tasks) = (Site::starting(Arc::clone(startup)), Tasks::default());
+        tasks.spawn(http::serve(Arc::clone(&site), listeners, limits, tasks.drain_token().cancelled_owned()));
+        Ok(Self { site, tasks, plain, tls })
+    }
+
+    fn url(&self, advertised: Option<&String>, peer: &str) -> Option<String> {
+        let address = advertised.cloned().unwrap_or(reachable(self.tls.or(self.plain)?, peer));
+        Some(format!("{}://{address}", if self.tls.is_some() { "https" } else { "http" }))
+    }
+}
+
+impl<R: Clone + Send + Sync + 'static> Node<R> {
+    pub(crate) async fn start(definition: Definition<R>, mut config: Config) -> Result<Self> {
+        let Definition { program, version, open, import, routes, tasks, metrics } = definition;
+        if config.import.is_some() && import.is_none() {
+            return Err(Failure::usage(format!(
+                "{program} cannot --import a database; use --restore for a backup"
+            )));
+        }
+        if routes.is_empty() {
+            (config.listen, config.tls_listen) = (None, None);
+        }
+        loading::check(program, &config)?;
+        let startup = Arc::new(Startup::default());
+        let listeners = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
+        let service_port = Port::open(
+            &config,
+            listeners,
+            Limits { connections: max_clients(), drain: DRAIN_TIMEOUT },
+            &startup,
+        )?;
+        let listeners = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
+        let admin_port = Port::open(&config, listeners, Limits::OPERATORS, &startup)?;
+
+        let claim = Arc::new(Claim::new(program, &config)?);
+        let mut launch = loading::find_cluster(program, &config, &startup).await?;
+        let endpoint =
+            admin_port.url(config.advertise_http.as_ref(), &launch.manifest.peer).unwrap_or_default();
+        let Loaded { consensus, replica, running, clients } =
+            loading::load(Sources { open, import }, &config, &claim, &mut launch, &endpoint, &startup)
+                .await?;
+        let (consensus, group, exposed) = (Arc::new(consensus), running.group().clone(), replica.clone());
+        let instance = Arc::new(Instance {
+            setup: launch.setup.clone(),
+            manifest: launch.manifest.clone(),
+            version,
+            endpoint: endpoint.clone(),
+            http: Http { program, password: config.password, certificates: config.certificates },
+            consensus: Arc::downgrade(&consensus),
+            running,
+            clients,
+            startup,
+            started: Instant::now(),
+            own_metrics: Box::new(move |to: &mut Exposition| {
+                metrics.iter().for_each(|expose| expose(&exposed, to));
+            }),
+            monitor: Monitor::default(),
+            reloader: Reloader::default(),
+            connections: 0.into(),
+            awaits_promotion: launch.manifest.awaits_promotion().into(),
+            is_serving: false.into(),
+            is_stopping: false.into(),
+        });
+        admin_port.site.attach(routes::all(&instance), drop);
+        let node = Self {
+            replica,
+            instance,
+            failure: Arc::default(),
+            background: Tasks::default(),
+            service_port,
+            consensus,
+            admin_port,
+            _claim: claim,
+        };
+        tracing::info!(
+            node = config.node.id,
+            listen = node.url(),
+            http = endpoint,
+            storage = launch.manifest.storage,
+            "started"
+        );
+
+        let membership =
+            launch.into_membership_task(vec![group], Arc::new(node.instance.http.clone()), endpoint);
+        node.background.spawn(membership.run(Arc::clone(&node.instance)));
+        node.background.spawn(observe(Arc::clone(&node.instance)));
+        node.spawn_service(routes, tasks);
+        Ok(node)
+    }
+
+    /// Runs the service's own code once the state is prepared. An error or a panic fails the node.
+    fn spawn_service(&self, routes: Vec<Routes<R>>, tasks: Vec<Task<R>>) {
+        let (instance, replica, site) =
+            (Arc::clone(&self.instance), self.replica.clone(), Arc::clone(&self.service_port.site));
+        let serve = async move {
+            prepare(&instance).await?;
+            let router =
+                routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(replica.clone())));
+            let counted = Arc::clone(&instance);
+            site.attach(router, move |event| {
+                if let PoolEvent::Open(count) = event {
+                    counted.connections.store(count, Relaxed);
+                }
+            });
+            instance.clients.iter().for_each(|clients| instance.running.offer(clients));
+            instance.is_serving.store(true, Relaxed);
+            tracing::info!("serving");
+            let tasks = tasks.into_iter().map(|task| task(replica.clone(), instance.running.group().clone()));
+            tasks.collect::<JoinSet<()>>().join_all().await;
+            Ok::<_, Failure>(())
+        };
+        let failure = Arc::clone(&self.failure);
+        self.background.spawn(async move {
+            let ended = JoinSet::from_iter([serve]).join_next().await;
+            if let Some(Err(why)) = ended.map(|it| it.map_err(Failure::error).flatten()) {
+                let _ = failure.set(why.text);
+            }
+        });
+    }
+
+    /// This node's replica. Wait until the node is [`ready`](Self::ready) before you send it commands.
+    pub const fn replica(&self) -> &R {
+        &self.replica
+    }
+
+    /// The URL of the service's [routes](crate::Server::routes), if it has any.
+    pub fn url(&self) -> Option<String> {
+        self.service_port.url(None, &self.instance.manifest.peer)
+    }
+
+    /// A client that administers the cluster through this node.
+    pub fn admin(&self) -> Admin {
+        Admin::over(self.instance.http.clone(), vec![self.instance.endpoint.clone()])
+    }
+
+    /// `/livez`, `/readyz` and `/metrics`, to merge into the program's own HTTP server. If the node has a
+    /// password, `/metrics` requires it.
+    pub fn monitoring_routes(&self) -> Router {
+        routes::monitoring(&self.instance)
+    }
+
+    /// What `/status` reports.
+    pub async fn status(&self) -> Report {
+        self.instance.report().await
+    }
+
+    /// Waits until `/readyz` passes, or the node [fails](Self::failed).
+    pub async fn ready(&self) -> Result<(), Failure> {
+        while !self.status().await.ready {
+            tokio::select! {
+                failure = self.failed() => return Err(failure),
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the node cannot continue, because its disk, a migration or a task has failed. Shut it down
+    /// then. Cancel safe.
+    ///
+    /// If only the state machine halts, the node stays up for its operator, and `/livez` fails.
+    pub async fn failed(&self) -> Failure {
+        let why = tokio::select! {
+            why = self.consensus.halted() => why,
+            why = self.failure.wait() => why.clone(),
+        };
+        Failure::error(format!("node {} has halted: {why}", self.instance.manifest.node))
+    }
+
+    pub(crate) fn has_halted(&self) -> bool {
+        self.instance.halted().is_some()
+    }
+
+    /// Stops gracefully: answers the requests already received, hands over leadership, and closes the stores.
+    pub async fn shutdown(self) {
+        self.instance.is_stopping.store(true, Relaxed);
+        self.service_port.tasks.stop(DRAIN_TIMEOUT).await;
+        self.background.stop(Duration::ZERO).await;
+        consensus::close(self.consensus).await;
+        self.admin_port.tasks.stop(Limits::OPERATORS.drain).await;
+    }
+}
+
+/// Clients must not use up the file descriptors that the log needs.
+fn max_clients() -> usize {
+    process::raise_open_files([MAX_CLIENTS + RESERVED_FILES]);
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
+    limit.saturating_sub(RESERVED_FILES).max(limit / 4).clamp(1, MAX_CLIENTS) as usize
+}
+
+async fn observe(instance: Arc<Instance>) {
+    let local = instance.local();
+    tokio::join!(
+        instance.monitor.run(&instance.setup, &local, instance.running.group()),
+        instance.reloader.run(instance.http.certificates.as_ref()),
+        log_identity_warnings(&local),
+    );
+}
+
+async fn prepare(instance: &Instance) -> Result<()> {
+    // The first member of a restored cluster starts alone. If it has merely lost its disk, and has loaded the old
+    // file again, the others never join it, and it must not serve.
+    if instance.manifest.backup.is_some() {
+        instance.startup.begin("waiting for a majority of the nodes in --cluster to join", 0);
+        let mut membership = instance.running.group().membership();
+        if membership.wait_for(|now| has_majority_joined(&instance.manifest, now)).await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+    instance.startup.begin("preparing its state, which needs a leader", 0);
+    instance.running.prepare().await
+}
+
+fn has_majority_joined(manifest: &Manifest, now: &Membership) -> bool {
+    let removed = manifest.members.keys().filter(|id| now.removed.contains(&NodeId(**id))).count();
+    now.members.len() + removed > manifest.members.len() / 2
+}
+
+impl Promotion for Arc<Instance> {
+    async fn wait_until_safe(&self) {
+        while self.running.group().read_barrier().await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn finish(&self) {
+        self.awaits_promotion.store(false, Relaxed);
+    }
+}
+
+impl<R> fmt::Debug for Node<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").field("id", &self.instance.manifest.node).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,46 @@
+//! A node's metrics in Prometheus' text format.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use paxos::metrics::{Exposition, Kind};
+
+use super::status::Instance;
+use crate::common::process;
+
+pub(super) fn render(node: &Instance) -> String {
+    let mut to = Exposition::default();
+    for (name, help, value) in [
+        (
+            "paxos_server_connected_clients",
+            "Open HTTP connections and remote handles",
+            node.connected_clients() as u64,
+        ),
+        (
+            "paxos_server_disk_free_bytes",
+            "Free space on the data directory's disk",
+            node.monitor.seen().disk.0,
+        ),
+        (
+            "paxos_server_service_version",
+            "The active version of the service",
+            node.running.versions().0.into(),
+        ),
+        ("paxos_server_stopping", "1 while this node shuts down", node.is_stopping.load(Relaxed).into()),
+        ("process_uptime_seconds", "Time since the server started", node.started.elapsed().as_secs()),
+    ] {
+        to.family(name, Kind::Gauge, help);
+        to.value(&[], value);
+    }
+    to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
+    to.value(&[("version", &node.version)], 1);
+    let names = [
+        "paxos_server_tls_certificate_expiry_seconds",
+        "paxos_server_tls_ca_expiry_seconds",
+        "paxos_server_tls_certificate_refused",
+    ];
+    node.reloader.expose(&mut to, node.http.certificates.as_ref(), names);
+    process::expose(&mut to);
+    node.running.expose(&mut to);
+    (node.own_metrics)(&mut to);
+    node.consensus.upgrade().map(|node| node.prometheus()).unwrap_or_default() + &to.into_text()
+}

@@ -1,0 +1,11 @@
+//! One node of a service: what `serve` runs.
+
+mod lifecycle;
+mod loading;
+mod metrics;
+mod monitor;
+mod routes;
+mod status;
+
+pub use self::lifecycle::Node;
+pub(crate) use self::loading::check;

@@ -1,0 +1,120 @@
+//! The routes of `--http`.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    body::Body,
+    extract::{RawQuery, Request, State},
+    http::{StatusCode, header},
+    middleware::{self, Next},
+    response::{IntoResponse as _, Response},
+    routing::{get, post},
+};
+use paxos::NodeId;
+use serde_json::{Value, json};
+use subtle::ConstantTimeEq as _;
+use tokio::sync::Semaphore;
+
+use super::{metrics, status::Instance};
+use crate::{
+    backup::{self, BackupHeader},
+    common::{
+        admin::{self, FullReport, Protocol as _, Reply, handover_report},
+        http,
+    },
+    http_error::HttpError,
+};
+
+type Node = State<Arc<Instance>>;
+
+pub(super) fn monitoring(node: &Arc<Instance>) -> Router {
+    Router::new()
+        .route("/metrics", get(async |State(node): Node| http::metrics(metrics::render(&node))))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(node), authenticate))
+        .route("/livez", get(async |State(node): Node| http::livez(node.halted())))
+        .route(
+            "/readyz",
+            get(async |State(node): Node, RawQuery(query)| http::readyz(&node.report().await, query)),
+        )
+        .with_state(Arc::clone(node))
+}
+
+pub(super) fn all(node: &Arc<Instance>) -> Router {
+    // Each backup may hold a copy of the state.
+    let backups = Arc::new(Semaphore::new(1));
+    let administration = Router::new()
+        .route("/status", get(status))
+        .route("/request", post(execute))
+        .route("/backup", post(move |node| save_backup(node, backups)))
+        .with_state(Arc::clone(node))
+        .merge(node.running.routes())
+        .route_layer(middleware::from_fn(reject_browsers));
+    Router::new()
+        .route("/", get(http::page(node.setup.program, include_str!("page.js"))))
+        .route("/status", get(status))
+        .route("/cluster", get(overview))
+        .with_state(Arc::clone(node))
+        .nest(node.http.path("").trim_end_matches('/'), administration)
+        .route_layer(middleware::from_fn_with_state(Arc::clone(node), authenticate))
+        .merge(monitoring(node))
+}
+
+async fn authenticate(State(node): Node, request: Request, next: Next) -> Response {
+    let (_, given) = http::credentials(request.headers()).unwrap_or_default();
+    if node.http.password.as_ref().is_none_or(|password| password.0.as_bytes().ct_eq(given.as_bytes()).into())
+    {
+        return next.run(request).await;
+    }
+    http::challenge(node.setup.program, "log in with any user name and the administrator's password\n")
+}
+
+/// Any web page could otherwise use an operator's browser, which reaches loopback ports and remembers passwords.
+async fn reject_browsers(request: Request, next: Next) -> Response {
+    if request.headers().contains_key(header::ORIGIN) {
+        return HttpError::new(StatusCode::FORBIDDEN, "web pages cannot administer the cluster")
+            .into_response();
+    }
+    next.run(request).await
+}
+
+async fn status(State(node): Node) -> Json<FullReport> {
+    Json(FullReport {
+        report: node.report().await,
+        handovers: Vec::from_iter(handover_report(node.running.group())),
+    })
+}
+
+async fn overview(State(node): Node) -> Json<Value> {
+    let (node, own) = (&*node, node.report().await);
+    let usage = json!({"version": own.level, "applied": own.groups.first().map_or(0, |group| group.applied)});
+    let fetch = |peer, timeout| async move {
+        let endpoint = node.monitor.endpoint(peer).ok_or("it has not answered since this node started")?;
+        Ok(node.http.status(&endpoint, timeout).await.map_err(|error| error.to_string())?.report)
+    };
+    let mut overview = http::overview(node.setup.program, own, fetch).await;
+    overview["usage"] = usage;
+    Json(overview)
+}
+
+async fn execute(State(node): Node, Json(request): Json<admin::Request>) -> Result<Json<Reply>, HttpError> {
+    request.execute(&node.local()).await.map(Json).map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why))
+}
+
+async fn save_backup(State(node): Node, backups: Arc<Semaphore>) -> Result<Body, HttpError> {
+    let unavailable = |why: String| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why);
+    // Another node may be able to provide the backup.
+    if let Some(alarm) = node.running.alarm() {
+        return Err(unavailable(alarm));
+    }
+    let permit = backups.try_acquire_owned().map_err(|_| unavailable("another backup is running".into()))?;
+    let (slot, state) = node.running.freeze().await?;
+    let header = BackupHeader::new(
+        node.setup.program,
+        node.version,
+        node.manifest.cluster_label(),
+        NodeId(node.manifest.node),
+        slot,
+    );
+    Ok(backup::send(header, state, permit))
+}

@@ -1,0 +1,193 @@
+//! The builder of a service's program.
+
+use std::{
+    error::Error,
+    ffi::OsString,
+    fmt, io,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use axum::Router;
+use clap::{Args, Subcommand};
+use paxos::{
+    Ballot, Group, StateMachine,
+    metrics::Exposition,
+    service::{Machine, Replica},
+    typed::{Service, TypedStateMachine},
+};
+
+use crate::{
+    admin::Admin,
+    cli::{self, Extensions, Flags, Subcommands},
+    common::{Program, failure::Failure},
+    config::Config,
+    data_dir::DataDir,
+    definition::Definition,
+    node::Node,
+    state::Open,
+};
+
+/// Defines a server program. [`main`](Self::main) runs it with a command line, and [`start`](Self::start)
+/// inside another program.
+///
+/// `R` is the node's replica, which routes, tasks and metrics receive.
+///
+/// The program's *name* is that of its executable. It also determines the prefix of its environment variables and
+/// the names of its files, so it cannot change once a cluster exists. The constructors panic unless it consists
+/// of ASCII letters, digits, `-` and `_`.
+#[must_use]
+pub struct Server<R> {
+    pub(crate) definition: Definition<R>,
+    pub(crate) extensions: Extensions<R>,
+}
+
+impl<S: TypedStateMachine> Server<Replica<S>> {
+    /// A service whose state is a value in memory, which the log and snapshots make durable. The initial `state`
+    /// must be the same on every node.
+    pub fn in_memory(name: &'static str, state: S) -> Self {
+        let state = Mutex::new(state);
+        let machine = move || Machine::new(state.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        Self::new(name, Arc::new(move |_| Ok(Box::new(machine()))))
+    }
+}
+
+impl<S: Service> Server<Replica<S>> {
+    /// A typed service with a database of its own. `open` may block, and must keep all files in the directory
+    /// that it is given.
+    pub fn on_disk(
+        name: &'static str,
+        open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static,
+    ) -> Self {
+        Self::new(name, Arc::new(move |data| Ok(Box::new(open(&state_directory(data)?)?))))
+    }
+}
+
+impl Server<Group> {
+    /// Any state machine, with commands and queries as bytes. `open` is as for [`on_disk`](Self::on_disk).
+    pub fn state_machine<M: StateMachine>(
+        name: &'static str,
+        open: impl Fn(&Path) -> io::Result<M> + Send + Sync + 'static,
+    ) -> Self {
+        Self::new(name, Arc::new(move |data| Ok(Box::new(open(&state_directory(data)?)?))))
+    }
+}
+
+impl<R: Clone + Send + Sync + 'static> Server<R> {
+    pub(crate) fn new(name: &'static str, open: Open<R>) -> Self {
+        let is_valid =
+            !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+        assert!(is_valid, "the program's name {name:?} must consist of ASCII letters, digits, '-' and '_'");
+        let definition = Definition {
+            program: Program::service(name),
+            version: "unversioned",
+            open,
+            import: None,
+            routes: Vec::new(),
+            tasks: Vec::new(),
+            metrics: Vec::new(),
+        };
+        Self { definition, extensions: Extensions::default() }
+    }
+
+    /// Sets the release that `--version`, `status` and the metrics show: usually `env!("CARGO_PKG_VERSION")`.
+    pub const fn version(mut self, version: &'static str) -> Self {
+        self.definition.version = version;
+        self
+    }
+
+    /// Adds HTTP routes, which are served on `--listen` and `--tls-listen`. The administrator's password does not
+    /// protect them.
+    pub fn routes(mut self, routes: impl FnOnce(R) -> Router + Send + 'static) -> Self {
+        self.definition.routes.push(Box::new(routes));
+        self
+    }
+
+    /// Runs a task on every node, from when the node serves until it shuts down. If it panics, the node stops.
+    pub fn task<F>(mut self, task: impl FnOnce(R) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.definition.tasks.push(Box::new(|replica, _| Box::pin(task(replica))));
+        self
+    }
+
+    /// Runs a task with a fencing token whenever this node leads; see [`Group::while_leader`].
+    pub fn leader_task<F, E>(mut self, task: impl Fn(R, Ballot) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display + Send + 'static,
+    {
+        self.definition.tasks.push(Box::new(|replica, group| {
+            Box::pin(async move { drop(group.while_leader(move |token| task(replica.clone(), token)).await) })
+        }));
+        self
+    }
+
+    /// Adds to `/metrics`. `expose` is called for every request, and must not block.
+    pub fn metrics(mut self, expose: impl Fn(&R, &mut Exposition) + Send + Sync + 'static) -> Self {
+        self.definition.metrics.push(Box::new(expose));
+        self
+    }
+
+    /// Enables `serve --import PATH` for [`on_disk`](Self::on_disk) and [`state_machine`](Self::state_machine).
+    /// `copy` receives that path and the empty directory that is opened next, and may block.
+    pub fn import_with(
+        mut self,
+        copy: impl Fn(&Path, &Path) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        let open = Arc::clone(&self.definition.open);
+        self.definition.import = Some(Arc::new(move |source, data| {
+            copy(source, &state_directory(data)?).and_then(|()| open(data))
+        }));
+        self
+    }
+
+    /// Adds the flags `A` to `serve`, to its environment variables and to its configuration file. `configure`
+    /// receives their values before the node starts, and adds the routes and tasks that depend on them.
+    pub fn flags<A: Args>(mut self, configure: impl FnOnce(Self, A) -> Self + Send + 'static) -> Self {
+        self.extensions.flags.push(Flags::new(|definition, flags| {
+            configure(Self { definition, extensions: Extensions::default() }, flags).definition
+        }));
+        self
+    }
+
+    /// Adds the subcommands `C`, each with `--endpoints` and `--timeout`. `run` receives an [`Admin`] for those
+    /// endpoints, which has not connected yet.
+    pub fn subcommands<C: Subcommand + 'static>(
+        mut self,
+        run: impl AsyncFnOnce(C, Admin) -> Result<(), Box<dyn Error>> + Send + 'static,
+    ) -> Self {
+        self.extensions.subcommands.push(Subcommands::new(run));
+        self
+    }
+
+    /// Runs the program with the process's arguments. It starts its own tokio runtime, and logs to standard error
+    /// unless a `tracing` subscriber is installed.
+    pub fn main(self) -> ExitCode {
+        self.main_with(std::env::args_os())
+    }
+
+    /// Like [`main`](Self::main), with these arguments, of which the first is ignored. `demo` needs the
+    /// executable itself to accept `serve`.
+    pub fn main_with(self, arguments: impl IntoIterator<Item = impl Into<OsString>>) -> ExitCode {
+        cli::main(self.definition, self.extensions, arguments.into_iter().map(Into::into).collect())
+    }
+
+    /// Starts a node on the current tokio runtime. It does not wait for a majority: see [`Node::ready`]. On its
+    /// first start, a node that joins or restores a cluster waits for another node to answer.
+    pub async fn start(self, config: Config) -> Result<Node<R>, Failure> {
+        Box::pin(Node::start(self.definition, config)).await
+    }
+}
+
+fn state_directory(data: &DataDir) -> io::Result<PathBuf> {
+    paxos::directory::create(&data.state()).map(|()| data.state())
+}
+
+impl<R> fmt::Debug for Server<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").field("name", &self.definition.program.name).finish_non_exhaustive()
+    }
+}

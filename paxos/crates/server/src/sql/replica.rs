@@ -1,0 +1,235 @@
+//! A SQLite service on one node.
+
+use std::{
+    fmt, io,
+    ops::Deref,
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use axum::{Router, extract::State, http::StatusCode, routing::post};
+use paxos::{
+    Group, Node, NodeError, ProposeError, ReadError, StateMachine,
+    metrics::{Exposition, Kind},
+    service::{Machine, Origin, Replica},
+    sessions::Sessions,
+};
+use paxos_backends::sql::{Database, Error, MigrationError, SqlMachine, SqlService, sqlx};
+use paxos_transports::client;
+
+use crate::{
+    common::failure::{Failure, Result},
+    data_dir::DataDir,
+    http_error::HttpError,
+    state::{Frozen, GROUP, Opened, Running},
+};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const SQLITE_CONSTRAINT: i32 = 19;
+
+/// A [`Replica`] together with its copy of the database. Clones are cheap.
+pub struct SqlReplica<S> {
+    replica: Replica<SqlMachine<S>>,
+    database: Database<S>,
+}
+
+impl<S: SqlService> SqlReplica<S> {
+    /// This node's copy of the database, which may lag.
+    pub const fn database(&self) -> &Database<S> {
+        &self.database
+    }
+
+    /// Runs `read` in a read transaction that sees every acknowledged command. Unlike a query, it needs no
+    /// request type, but is available only inside a node.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl AsyncFnOnce(&mut sqlx::SqliteConnection) -> sqlx::Result<T> + Send + 'static,
+    ) -> Result<T, HttpError> {
+        self.group().read_barrier().await?;
+        self.database.read(read).await.map_err(|error| match error {
+            sqlx::Error::RowNotFound => StatusCode::NOT_FOUND.into(),
+            error => internal(error),
+        })
+    }
+
+    /// Only a migration without a time is understood by release 0.2.1, which may run on other nodes until a
+    /// version of the service is active.
+    async fn migrate(&self) -> Result<(), MigrationError> {
+        let mut version = self.version();
+        if *version.borrow() == 0 {
+            match self.database.migrate(self.group()).await {
+                Err(error @ MigrationError::Failed { .. }) => {
+                    tracing::info!("trying again once all members are up: {error}");
+                }
+                result => return result,
+            }
+            let _ = version.wait_for(|version| *version > 0).await;
+        }
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        self.database.migrate_at(self.group(), now).await
+    }
+}
+
+impl<S> Deref for SqlReplica<S> {
+    type Target = Replica<SqlMachine<S>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.replica
+    }
+}
+
+impl<S> Clone for SqlReplica<S> {
+    fn clone(&self) -> Self {
+        Self { replica: self.replica.clone(), database: self.database.clone() }
+    }
+}
+
+impl<S> fmt::Debug for SqlReplica<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SqlReplica").field(&self.database).finish()
+    }
+}
+
+impl<R: fmt::Display> From<Error<R>> for HttpError {
+    fn from(error: Error<R>) -> Self {
+        let is_conflict = match &error {
+            Error::Rejected(_) => true,
+            Error::Sql { code: Some(code), .. } => code & 0xff == SQLITE_CONSTRAINT,
+            Error::Sql { code: None, message } => message.starts_with("FOREIGN KEY"),
+        };
+        if is_conflict { Self::new(StatusCode::CONFLICT, error) } else { internal(error) }
+    }
+}
+
+fn internal(error: impl ToString) -> HttpError {
+    HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error)
+}
+
+pub(super) struct OpenedDatabase<S> {
+    machine: Machine<SqlMachine<S>>,
+    database: Database<S>,
+    data: DataDir,
+}
+
+impl<S: SqlService> OpenedDatabase<S> {
+    pub(super) fn open(
+        data: &DataDir,
+        open: impl FnOnce(&Path) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)>,
+    ) -> io::Result<Box<dyn Opened<SqlReplica<S>>>> {
+        let [path, ..] = data.database();
+        let (sessions, database) = open(&path)?;
+        Ok(Box::new(Self { machine: sessions.into(), database, data: data.clone() }))
+    }
+}
+
+#[async_trait]
+impl<S: SqlService> Opened<SqlReplica<S>> for OpenedDatabase<S> {
+    fn machine(&mut self) -> &mut dyn StateMachine {
+        &mut self.machine
+    }
+
+    fn into_machine(self: Box<Self>) -> Box<dyn StateMachine> {
+        Box::new(self.machine)
+    }
+
+    async fn start(
+        self: Box<Self>,
+        node: &Node,
+        origin: Origin,
+    ) -> Result<(SqlReplica<S>, Box<dyn Running>), NodeError> {
+        let sql = SqlReplica {
+            replica: Replica::start(node, GROUP, origin, self.machine).await?,
+            database: self.database,
+        };
+        Ok((sql.clone(), Box::new(RunningDatabase { sql, data: self.data })))
+    }
+}
+
+struct RunningDatabase<S> {
+    sql: SqlReplica<S>,
+    data: DataDir,
+}
+
+impl<S> RunningDatabase<S> {
+    /// The sizes of the database and of its WAL.
+    fn file_bytes(&self) -> [u64; 2] {
+        let [database, wal, ..] = self.data.database();
+        [database, wal].map(|file| file.metadata().map_or(0, |file| file.len()))
+    }
+}
+
+#[async_trait]
+impl<S: SqlService> Running for RunningDatabase<S> {
+    fn group(&self) -> &Group {
+        self.sql.group()
+    }
+
+    async fn freeze(&self) -> Result<Frozen, ReadError> {
+        self.sql.freeze().await
+    }
+
+    async fn prepare(&self) -> Result<()> {
+        loop {
+            match self.sql.migrate().await {
+                // The node must stay up, so that its operator can skip a poison command or add it again.
+                Err(MigrationError::Propose(ProposeError::Stopped(_) | ProposeError::Leaving)) => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                result => return result.map_err(Failure::error),
+            }
+        }
+    }
+
+    fn offer(&self, clients: &client::Server) {
+        self.sql.offer(clients);
+    }
+
+    fn versions(&self) -> (u32, u32) {
+        self.sql.versions()
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.file_bytes().iter().sum()
+    }
+
+    fn alarm(&self) -> Option<String> {
+        self.sql.database.damage().map(|why| format!("its database is damaged: {why}"))
+    }
+
+    fn expose(&self, to: &mut Exposition) {
+        let [database, wal] = self.file_bytes();
+        for (name, help, value) in [
+            ("paxos_sqlite_database_bytes", "Size of the database file", database),
+            ("paxos_sqlite_wal_bytes", "Size of its write-ahead log", wal),
+            ("paxos_sqlite_damaged", "1 if an integrity check has failed", self.alarm().is_some().into()),
+        ] {
+            to.family(name, Kind::Gauge, help);
+            to.value(&[], value);
+        }
+    }
+
+    fn routes(&self) -> Router {
+        Router::new().route("/sql/{operation}", post(operate::<S>)).with_state(self.sql.clone())
+    }
+}
+
+async fn operate<S: SqlService>(
+    State(sql): State<SqlReplica<S>>,
+    operation: axum::extract::Path<String>,
+) -> Result<String, HttpError> {
+    let result = match operation.as_str() {
+        "verify" => sql.database.verify().await.map(|()| "intact".into()),
+        "vacuum" => sql.database.vacuum().await.map(|()| "compacted".into()),
+        "compare" => {
+            sql.group().read_barrier().await?;
+            sql.database.fingerprint_replicas(sql.group()).await.map(|it| it.to_string())
+        }
+        "fingerprint" => {
+            sql.group().read_barrier().await?;
+            sql.database.fingerprint().await.map(|it| it.to_string())
+        }
+        _ => return Err(StatusCode::NOT_FOUND.into()),
+    };
+    result.map_err(internal)
+}

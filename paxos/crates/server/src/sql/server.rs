@@ -1,0 +1,32 @@
+//! The constructors of a SQLite service's program.
+
+use std::sync::Arc;
+
+use paxos_backends::sql::{self, Options, SqlService};
+
+use super::{
+    commands,
+    replica::{OpenedDatabase, SqlReplica},
+};
+use crate::server::Server;
+
+impl<S: SqlService> Server<SqlReplica<S>> {
+    /// A service whose state is a SQLite database. Its nodes run the [migrations](SqlService::MIGRATIONS) before
+    /// they serve. The program also gets `serve --import`, the subcommand `sql`, and metrics of the database.
+    pub fn sqlite(name: &'static str) -> Self {
+        Self::sqlite_with(name, Options::default())
+    }
+
+    /// Like [`sqlite`](Self::sqlite), with other limits and timeouts.
+    pub fn sqlite_with(name: &'static str, options: Options) -> Self {
+        let (for_open, for_import) = (options.clone(), options.clone());
+        let mut server = Self::new(
+            name,
+            Arc::new(move |data| OpenedDatabase::open(data, |path| sql::open(path, for_open.clone()))),
+        );
+        server.definition.import = Some(Arc::new(move |source, data| {
+            OpenedDatabase::open(data, |path| sql::import_from(source, path, for_import.clone()))
+        }));
+        server.subcommands(async |command, admin| Ok(commands::run::<S>(command, &admin, options).await?))
+    }
+}

@@ -1,0 +1,174 @@
+//! What a node needs from the kind of state that it replicates. `R` is what the service's own code receives.
+
+use std::{io, marker::PhantomData, path::Path, sync::Arc};
+
+use async_trait::async_trait;
+use axum::Router;
+use paxos::{
+    ApplyCommand, Group, GroupId, Node, NodeError, Read, ReadError, Slot, SnapshotSource, StateMachine,
+    metrics::Exposition,
+    service::{self, Machine, Origin, Replica},
+    typed::Service,
+};
+use paxos_transports::client;
+
+use crate::{common::failure::Result, data_dir::DataDir};
+
+/// The group in which every [`Server`](crate::Server) runs its service.
+pub const GROUP: GroupId = GroupId(1);
+
+/// How much of a poison command is shown.
+const SHOWN_CHARACTERS: usize = 200;
+/// A larger command is shown without decoding it.
+const MAX_DECODED_BYTES: usize = 64 << 10;
+
+/// Opens the state in a data directory. Blocks.
+pub(crate) type Open<R> = Arc<dyn Fn(&DataDir) -> io::Result<Box<dyn Opened<R>>> + Send + Sync>;
+/// Creates the state in a data directory from an unreplicated database. Blocks.
+pub(crate) type Import<R> = Arc<dyn Fn(&Path, &DataDir) -> io::Result<Box<dyn Opened<R>>> + Send + Sync>;
+
+/// The state as of a slot.
+pub(crate) type Frozen = (Slot, Box<dyn SnapshotSource>);
+
+/// A state machine that is not running yet.
+#[async_trait]
+pub(crate) trait Opened<R>: Send {
+    fn machine(&mut self) -> &mut dyn StateMachine;
+
+    fn into_machine(self: Box<Self>) -> Box<dyn StateMachine>;
+
+    async fn start(self: Box<Self>, node: &Node, origin: Origin) -> Result<(R, Box<dyn Running>), NodeError>;
+}
+
+#[async_trait]
+pub(crate) trait Running: Send + Sync {
+    fn group(&self) -> &Group;
+
+    /// A state that includes every acknowledged command.
+    async fn freeze(&self) -> Result<Frozen, ReadError>;
+
+    /// Runs before the node serves clients. An error stops the node.
+    async fn prepare(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn offer(&self, _clients: &client::Server) {}
+
+    /// The active version of the service, and that of this program.
+    fn versions(&self) -> (u32, u32) {
+        (0, 0)
+    }
+
+    fn data_bytes(&self) -> u64 {
+        0
+    }
+
+    fn alarm(&self) -> Option<String> {
+        None
+    }
+
+    fn expose(&self, _to: &mut Exposition) {}
+
+    /// Additional routes for administrators.
+    fn routes(&self) -> Router {
+        Router::new()
+    }
+}
+
+async fn freeze<M: StateMachine>(group: &Group) -> Result<Frozen, ReadError> {
+    let (slot, source) =
+        group.inspect(Read::Linearizable, |machine: &M| (machine.applied(), machine.snapshot())).await?;
+    Ok((slot, source.map_err(|error| ReadError::Failed(error.to_string()))?))
+}
+
+#[async_trait]
+impl<S: Service> Opened<Replica<S>> for Machine<S> {
+    fn machine(&mut self) -> &mut dyn StateMachine {
+        self
+    }
+
+    fn into_machine(self: Box<Self>) -> Box<dyn StateMachine> {
+        self
+    }
+
+    async fn start(
+        self: Box<Self>,
+        node: &Node,
+        origin: Origin,
+    ) -> Result<(Replica<S>, Box<dyn Running>), NodeError> {
+        let replica = Replica::start(node, GROUP, origin, *self).await?;
+        Ok((replica.clone(), Box::new(replica)))
+    }
+}
+
+#[async_trait]
+impl<S: Service> Running for Replica<S> {
+    fn group(&self) -> &Group {
+        Self::group(self)
+    }
+
+    async fn freeze(&self) -> Result<Frozen, ReadError> {
+        freeze::<Machine<S>>(self.group()).await
+    }
+
+    fn offer(&self, clients: &client::Server) {
+        clients.serve_replica(self);
+    }
+
+    fn versions(&self) -> (u32, u32) {
+        (*self.version().borrow(), S::VERSION)
+    }
+}
+
+#[async_trait]
+impl<M: StateMachine> Opened<Group> for M {
+    fn machine(&mut self) -> &mut dyn StateMachine {
+        self
+    }
+
+    fn into_machine(self: Box<Self>) -> Box<dyn StateMachine> {
+        self
+    }
+
+    async fn start(
+        self: Box<Self>,
+        node: &Node,
+        origin: Origin,
+    ) -> Result<(Group, Box<dyn Running>), NodeError> {
+        let group = match origin {
+            Origin::Members(members) => node.add_group(GROUP, members, *self).await,
+            Origin::Import { address } => node.bootstrap_group(GROUP, address, *self).await,
+            _ => node.join_group(GROUP, *self).await,
+        }?;
+        Ok((group.clone(), Box::new(Untyped::<M>(group, PhantomData))))
+    }
+}
+
+struct Untyped<M>(Group, PhantomData<fn(M)>);
+
+#[async_trait]
+impl<M: StateMachine> Running for Untyped<M> {
+    fn group(&self) -> &Group {
+        &self.0
+    }
+
+    async fn freeze(&self) -> Result<Frozen, ReadError> {
+        freeze::<M>(&self.0).await
+    }
+}
+
+/// The start of a command on one line: as JSON if it is a typed command, and otherwise as escaped bytes.
+pub(crate) fn describe(command: &ApplyCommand) -> String {
+    let json = || {
+        let mut rest = service::payload(&command.payload).filter(|it| it.len() <= MAX_DECODED_BYTES)?;
+        let value: ciborium::Value = ciborium::from_reader(&mut rest).ok()?;
+        serde_json::to_string(&value).ok().filter(|json| rest.is_empty() && !json.contains(char::is_control))
+    };
+    let text = json().unwrap_or_else(|| {
+        command.payload.escape_ascii().take(SHOWN_CHARACTERS + 1).map(char::from).collect()
+    });
+    match text.char_indices().nth(SHOWN_CHARACTERS) {
+        Some((end, _)) => format!("{}...", text.split_at(end).0),
+        None => text,
+    }
+}

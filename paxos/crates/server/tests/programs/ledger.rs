@@ -1,0 +1,95 @@
+//! A SQLite service with flags, subcommands and bugs, for the tests. `RELEASE` selects one of its releases.
+
+use std::process::ExitCode;
+
+use axum::{Router, routing::get};
+use paxos::metrics::Kind;
+use paxos_server::{
+    Server,
+    sql::{Outcome, SqlMachine, SqlReplica, SqlService, Transaction, sqlx},
+};
+
+#[derive(clap::Subcommand, serde::Serialize, serde::Deserialize)]
+enum Command {
+    Add {
+        amount: i64,
+    },
+    /// New in release 2
+    Clear,
+    Panic,
+}
+
+#[derive(clap::Args)]
+struct Flags {
+    /// Precedes the total
+    #[arg(long, default_value = "EUR")]
+    currency: String,
+}
+
+const MIGRATIONS: &[&str] = &[
+    "CREATE TABLE entries (amount INTEGER); CREATE TABLE opened AS SELECT unixepoch() AS at",
+    "ALTER TABLE entries ADD COLUMN note TEXT",
+    "ALTER TABLE missing ADD COLUMN note TEXT",
+];
+const TOTAL: &str = "SELECT coalesce(sum(amount), 0) FROM entries";
+
+struct Ledger<const RELEASE: u32>;
+
+impl<const RELEASE: u32> SqlService for Ledger<RELEASE> {
+    type Command = Command;
+    type Reply = i64;
+    type Rejection = String;
+    type Query = ();
+    type Answer = ();
+
+    const MIGRATIONS: &[&str] = MIGRATIONS.split_at(RELEASE as usize).0;
+    const VERSION: u32 = RELEASE;
+
+    fn version_of(command: &Command) -> u32 {
+        if matches!(command, Command::Clear) { 2 } else { 1 }
+    }
+
+    async fn apply(tx: &mut Transaction, command: Command) -> Outcome<Self> {
+        let statement = match command {
+            Command::Add { amount } => sqlx::query("INSERT INTO entries (amount) VALUES (?)").bind(amount),
+            Command::Clear => sqlx::query("DELETE FROM entries WHERE note IS NULL"),
+            Command::Panic => panic!("a bug"),
+        };
+        statement.execute(&mut *tx).await?;
+        Ok(sqlx::query_scalar(TOTAL).fetch_one(tx).await?)
+    }
+
+    async fn query(_: &mut sqlx::SqliteConnection, (): ()) -> sqlx::Result<()> {
+        Ok(())
+    }
+}
+
+fn routes<const RELEASE: u32>(ledger: SqlReplica<Ledger<RELEASE>>, currency: String) -> Router {
+    let total = async move || {
+        let total = ledger.read(async |db| sqlx::query_scalar(TOTAL).fetch_one(db).await).await;
+        total.map(|total: i64| format!("{currency} {total}"))
+    };
+    Router::new().route("/", get(total))
+}
+
+fn run<const RELEASE: u32>() -> ExitCode {
+    Server::sqlite("ledger")
+        .flags(|server, Flags { currency }| server.routes(|ledger| routes::<RELEASE>(ledger, currency)))
+        .metrics(|_, to| {
+            to.family("ledger_release", Kind::Gauge, "The release");
+            to.value(&[], RELEASE);
+        })
+        .subcommands(async |command: Command, admin| {
+            println!("{}", admin.connect::<SqlMachine<Ledger<RELEASE>>>().await?.call(&command).await??);
+            Ok(())
+        })
+        .main()
+}
+
+fn main() -> ExitCode {
+    match std::env::var("RELEASE").as_deref() {
+        Ok("2") => run::<2>(),
+        Ok("3") => run::<3>(),
+        _ => run::<1>(),
+    }
+}

@@ -1,0 +1,144 @@
+//! Settings, authentication and errors of a service's program.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Write as _},
+    net::TcpListener,
+    process::Stdio,
+};
+
+use kvstore_testkit::{free_ports, has_tool};
+
+use crate::processes::{Cluster, eventually};
+
+#[test]
+fn the_examples_have_fewer_than_80_lines() {
+    for example in [include_str!("../../examples/orders.rs"), include_str!("../../examples/locks.rs")] {
+        assert!(example.lines().count() < 80);
+    }
+}
+
+#[test]
+fn invalid_settings_are_named_and_create_no_directory() {
+    let cluster = Cluster::new("locks");
+    let alone = format!("--cluster 1={}", cluster.peer(1));
+    for (flags, expected) in [
+        ("--idd 1", "a similar argument exists: '--id'"),
+        ("--http 0.0.0.0:1", "set --password-file"),
+        ("--http off", "needs --tls-http"),
+        ("--listen 7001", "--listen 7001 is not a valid address"),
+        ("--tls-listen 127.0.0.1:1", "'locks certs'"),
+        ("--tls-peers require", "needs --tls-cert"),
+        ("--storage tape", "unknown storage backend"),
+        ("--import a.db", "cannot --import"),
+    ] {
+        cluster.expect(&format!("serve --id 1 {alone} {flags}"), 2, expected);
+    }
+    cluster.expect("serve --id 1", 2, "the data directory locks-data is new");
+    assert!(!cluster.path("locks-data").exists());
+}
+
+#[test]
+fn every_help_page_names_only_this_program() {
+    let cluster = Cluster::new("ledger");
+    cluster.ok("man");
+    cluster.ok("config init");
+    assert!(cluster.path("ledger-member-replace.1").exists());
+    for file in fs::read_dir(cluster.path("")).unwrap() {
+        let text = fs::read_to_string(file.unwrap().path()).unwrap().to_lowercase();
+        assert!(
+            !["kvstore", "redis", "{program}", "program_"].iter().any(|word| text.contains(word)),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_flag_of_the_service_is_also_a_variable_and_a_setting_in_the_file() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("ledger");
+    fs::write(cluster.path("ledger.toml"), format!("currency = 'CHF'\ncluster = '1={}'", cluster.peer(1)))
+        .unwrap();
+    cluster.expect("config check", 0, "is valid");
+    let shown =
+        cluster.command("config show ledger.toml").env("LEDGER_CURRENCY", "JPY").output().unwrap().stdout;
+    assert!(String::from_utf8(shown).unwrap().contains("currency = \"JPY\" # from LEDGER_CURRENCY"));
+    cluster.start(1, "--config ledger.toml --storage memory");
+    eventually("CHF 0 200", || cluster.get(1, "/"));
+    assert!(!cluster.path("1").exists());
+    cluster.stop(1);
+}
+
+#[test]
+fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("ledger");
+    cluster.start(1, &format!("--cluster 1={}", cluster.peer(1)));
+    let (http, login) = (cluster.http(1), "-uany:open: sesame");
+    eventually("ready\n 200", || cluster.curl(&http, "/readyz", &[]));
+    assert_eq!([cluster.curl(&http, "/livez", &[]), cluster.get(1, "/")], ["ok\n 200", "EUR 0 200"]);
+    for (method, path, expected) in [
+        ("-XGET", "/", "<title>ledger</title>"),
+        ("-XGET", "/status", "\"ready\":true"),
+        ("-XGET", "/cluster", "1 of 1 voters is up"),
+        ("-XGET", "/metrics", "\nledger_release 1\n"),
+        ("-XGET", "/metrics", "\npaxos_sqlite_damaged 0\n"),
+        ("-XPOST", "/admin/ledger/backup", "PXBACKUP"),
+        ("-XPOST", "/admin/ledger/request", " 415"),
+        ("-XPOST", "/admin/ledger/sql/verify", "intact"),
+    ] {
+        assert!(cluster.curl(&http, path, &[method, login]).contains(expected), "{path}");
+        for flags in [&[method][..], &[method, "-uany:open"], &[method, "-uany:"]] {
+            assert!(cluster.curl(&http, path, flags).ends_with(" 401"), "{path}");
+        }
+    }
+    assert!(
+        cluster.curl(&http, "/admin/ledger/backup", &["-XPOST", login, "-HOrigin: null"]).ends_with(" 403")
+    );
+    cluster.expect(&format!("leader --endpoints {http}"), 1, "speaks TLS only");
+    cluster.expect(&format!("leader --endpoints {http} --tls-ca ca.crt"), 1, "LEDGER_PASSWORD");
+    cluster.expect(
+        &format!("status --endpoints {http} --tls-ca ca.crt --password-file ca.crt"),
+        1,
+        "wrong password",
+    );
+    cluster.expect(&cluster.remote("member remove 9"), 3, "see 'ledger member list'");
+}
+
+#[test]
+fn a_node_is_protected_from_a_second_process_and_from_another_program() {
+    let (mut locks, orders) = (Cluster::new("locks"), Cluster::new("orders"));
+    locks.start(1, &format!("--cluster 1={}", locks.peer(1)));
+    eventually("1 of 1 voters", || locks.run(&locks.remote("status")).1);
+    let same_directory = format!(
+        "serve --id 1 --listen off --http {} --data-dir {}",
+        locks.http(2),
+        locks.path("1").display()
+    );
+    locks.expect(&same_directory, 1, "in use by another process");
+    orders.expect(&locks.remote("member demote 1"), 1, "does not know this request");
+    orders.expect(&format!("{same_directory} --cluster 1={}", locks.peer(2)), 2, "no orders.json");
+}
+
+#[test]
+fn the_demo_runs_the_service_with_its_flags() {
+    if !has_tool("curl") {
+        return;
+    }
+    let cluster = Cluster::new("ledger");
+    let is_free =
+        |port: &u16| [100, 200].iter().all(|offset| TcpListener::bind(("127.0.0.1", port + offset)).is_ok());
+    let port = free_ports(10).into_iter().find(is_free).unwrap();
+    let mut command = cluster.command(&format!("demo --nodes 1 --base-port {port} -- --currency NOK"));
+    let mut demo = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    assert!(
+        BufReader::new(demo.stdout.take().unwrap()).lines().any(|line| line.unwrap().starts_with("keys:"))
+    );
+    eventually("NOK 0 200", || cluster.curl(&format!("127.0.0.1:{port}"), "/", &[]));
+    writeln!(demo.stdin.as_mut().unwrap(), "q").unwrap();
+    assert!(demo.wait().unwrap().success());
+}

@@ -1,0 +1,140 @@
+//! Nodes inside another program, and the Rust API for administration.
+
+use std::{convert::Infallible, fs, path::Path, time::Duration};
+
+use kvstore_testkit::free_ports;
+use paxos::{
+    ClusterId, Group, Read,
+    service::Error,
+    typed::{Typed, TypedGroup, TypedStateMachine},
+};
+use paxos_server::{Config, Exit, GROUP, Node, Secret, Server};
+use paxos_transports::client::{self, ClientConfig};
+use tokio::sync::mpsc;
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Counter(i64);
+
+impl TypedStateMachine for Counter {
+    type Command = i64;
+    type Reply = i64;
+    type Query = ();
+    type Answer = i64;
+
+    fn apply(&mut self, add: i64) -> i64 {
+        self.0 += add;
+        self.0
+    }
+
+    fn query(&self, (): ()) -> i64 {
+        self.0
+    }
+}
+
+fn address() -> String {
+    format!("127.0.0.1:{}", free_ports(1)[0])
+}
+
+fn alone(directory: &Path, peer: &str) -> Config {
+    let mut config = Config::new(1, directory);
+    (config.http, config.password) = (Some("127.0.0.1:0".into()), Some(Secret("secret".into())));
+    config.node.cluster = Some([(1, peer.into())].into());
+    config
+}
+
+async fn start<R: Clone + Send + Sync + 'static>(server: Server<R>, config: Config) -> Node<R> {
+    let node = server.start(config).await.unwrap();
+    tokio::time::timeout(TIMEOUT, node.ready()).await.unwrap().unwrap();
+    node
+}
+
+#[tokio::test]
+async fn a_cluster_is_moved_to_another_node_from_rust_and_its_leader_task_follows() {
+    let (directory, peers, (leaders, mut seen)) =
+        (tempfile::tempdir().unwrap(), [address(), address()], mpsc::unbounded_channel());
+    let server = |leaders: mpsc::UnboundedSender<u64>| {
+        Server::in_memory("counter", Counter::default()).leader_task(move |_, token| {
+            let _ = leaders.send(token.node.0);
+            async { Ok::<_, Infallible>(()) }
+        })
+    };
+    let first = start(server(leaders.clone()), alone(&directory.path().join("1"), &peers[0])).await;
+    assert_eq!((first.replica().handle().call(&5).await, seen.recv().await), (Ok(5), Some(1)));
+    let mut config = alone(&directory.path().join("2"), &peers[1]);
+    (config.node.id, config.node.cluster) = (2, None);
+    (config.node.join, config.node.peer) = (vec![peers[0].clone()], Some(peers[1].clone()));
+    let second = start(server(leaders), config).await;
+
+    let admin = second.admin();
+    assert!(admin.clone().with_password(Secret("wrong".into())).remove(1).await.is_err());
+    assert_eq!(admin.demote(7).await.unwrap_err().exit, Exit::NotFound);
+    admin.promote(2, TIMEOUT).await.unwrap();
+    admin.transfer_leadership(2).await.unwrap();
+    while seen.recv().await != Some(2) {}
+    admin.remove(1).await.unwrap();
+    first.shutdown().await;
+    assert_eq!((admin.leader().await.unwrap(), admin.members().await.unwrap().len()), (2, 1));
+    assert_eq!(admin.connect::<Counter>().await.unwrap().call(&2).await, Ok(7));
+    second.shutdown().await;
+}
+
+#[tokio::test]
+async fn any_state_machine_is_imported_backed_up_and_restored() {
+    let (directory, peer) = (tempfile::tempdir().unwrap(), address());
+    let path = |name| directory.path().join(name);
+    let server = || {
+        let initial =
+            |state: &Path| fs::read_to_string(state.join("initial")).map_or(0, |it| it.parse().unwrap());
+        Server::state_machine("counter", move |state| Ok(Typed::new(Counter(initial(state)))))
+            .import_with(|source, state| fs::copy(source, state.join("initial")).map(drop))
+    };
+    let typed = |node: &Node<Group>| TypedGroup::<Counter>::new(node.replica().clone());
+    fs::write(path("old"), "40").unwrap();
+    let mut config = alone(&path("imported"), &peer);
+    config.import = Some(path("old"));
+    let node = start(server(), config).await;
+    assert_eq!(typed(&node).propose(&2).await.unwrap(), 42);
+    node.admin().backup(path("backup")).await.unwrap();
+    node.shutdown().await;
+
+    let mut config = alone(&path("restored"), &peer);
+    config.node.restore = Some(path("backup"));
+    for _ in 0..2 {
+        let node = start(server(), config.clone()).await;
+        assert_eq!(typed(&node).query(Read::Linearizable, &()).await.unwrap(), 42);
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_remote_handle_never_carries_its_session_into_a_restored_cluster() {
+    let (directory, peer) = (tempfile::tempdir().unwrap(), address());
+    let (server, backup) =
+        (|| Server::in_memory("counter", Counter::default()), directory.path().join("backup"));
+    let connect =
+        || client::connect::<Counter>(ClientConfig::new(ClusterId::from_name("counter"), GROUP, [&peer]));
+    let node = start(server(), alone(&directory.path().join("old"), &peer)).await;
+    node.admin().backup(&backup).await.unwrap();
+    let old = connect().await.unwrap();
+    assert_eq!(old.call(&1).await, Ok(1));
+    node.shutdown().await;
+
+    let mut config = alone(&directory.path().join("new"), &peer);
+    config.node.restore = Some(backup);
+    let _node = start(server(), config).await;
+    // This session has the same id as the old one, and a reply for its next sequence number.
+    let new = connect().await.unwrap();
+    assert_eq!((new.call(&10).await, new.call(&10).await), (Ok(10), Ok(20)));
+    let result = old.call(&1).await;
+    assert!(matches!(&result, Err(Error::Unavailable(why)) if why.contains("after a restore")), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_task_that_panics_fails_its_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::in_memory("counter", Counter::default()).task(async |_| panic!("a bug"));
+    let node = server.start(alone(directory.path(), &address())).await.unwrap();
+    assert!(node.failed().await.text.contains("a bug"));
+}

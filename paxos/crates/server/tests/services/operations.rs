@@ -1,0 +1,222 @@
+//! The procedures of `paxos/book/library/operating.md`, on real processes.
+
+use std::{fs, path::Path, process::Command};
+
+use kvstore_testkit::has_tool;
+use paxos_server::sql::sqlx::{self, ConnectOptions as _, Connection as _, sqlite::SqliteConnectOptions};
+use serde_json::Value;
+
+use crate::processes::{Cluster, eventually};
+
+const SHOP: &str =
+    "CREATE TABLE stock (item TEXT PRIMARY KEY, count INTEGER); INSERT INTO stock VALUES ('nails', 9)";
+const JSON: &str = "Content-Type: application/json";
+
+#[tokio::main(flavor = "current_thread")]
+async fn sqlite(file: &Path, script: &'static str) -> Vec<i64> {
+    let mut db = SqliteConnectOptions::new().filename(file).create_if_missing(true).connect().await.unwrap();
+    let rows = sqlx::query_scalar(script).fetch_all(&mut db).await.unwrap();
+    db.close().await.unwrap();
+    rows
+}
+
+fn order(cluster: &Cluster, node: usize, count: u32) -> String {
+    cluster.curl(
+        &cluster.listen(node),
+        "/stock",
+        &["-H", JSON, "-d", &format!(r#"{{"Order":["nails",{count}]}}"#)],
+    )
+}
+
+#[test]
+fn a_sqlite_file_becomes_three_tls_nodes_and_survives_the_loss_of_one_two_and_all() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    cluster.expect("sql check shop.db", 0, "can be imported");
+    cluster.bootstrap("--import shop.db");
+    assert_eq!([order(&cluster, 2, 1), order(&cluster, 3, 9)], ["8 200", "not enough nails in stock\n 409"]);
+    cluster.admin("backup save running.backup");
+
+    cluster.destroy(1);
+    cluster.start(4, &format!("--join {} --peer {}", cluster.peer(2), cluster.peer(4)));
+    cluster.admin(&format!("member replace 1 4={}", cluster.peer(4)));
+    cluster.wait_until_healthy();
+    assert_eq!(order(&cluster, 4, 1), "7 200");
+    assert!(cluster.admin("sql compare").ends_with("all 3 replicas are equal"));
+    assert_eq!(cluster.admin("sql verify").matches("intact").count(), 3);
+    assert_eq!(cluster.admin("sql vacuum").matches("compacted").count(), 3);
+
+    (2..=3).for_each(|node| cluster.destroy(node));
+    eventually("orders backup save", || cluster.run(&cluster.remote("status")).1.replace('\n', " "));
+    cluster.expect("backup save survivor.backup --data-dir 4", 1, "a node is running on it");
+    cluster.kill(4);
+    cluster.expect("backup save survivor.backup --data-dir 4", 0, "only the data of node 4");
+    cluster.bootstrap("--restore survivor.backup");
+    assert_eq!(order(&cluster, 3, 1), "6 200");
+
+    cluster.bootstrap("--restore running.backup");
+    assert_eq!(cluster.get(2, "/stock/nails"), "8 200");
+    cluster.ok("sql extract survivor.backup plain.db");
+    assert_eq!(sqlite(&cluster.path("plain.db"), "UPDATE stock SET count = count + 1 RETURNING count"), [8]);
+    assert_eq!(sqlite(&cluster.path("shop.db"), "SELECT count FROM stock"), [9]);
+}
+
+#[test]
+fn a_service_in_memory_is_restarted_backed_up_and_restored() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("locks");
+    let send = |cluster: &Cluster, method, path| cluster.curl(&cluster.listen(2), path, &["-X", method]);
+    cluster.bootstrap("");
+    assert_eq!(send(&cluster, "PUT", "/printer/a"), "1 200");
+    cluster.admin("snapshot save");
+    assert_eq!(send(&cluster, "PUT", "/scanner/a"), "2 200");
+    (1..=3).for_each(|node| cluster.start(node, ""));
+    cluster.wait_until_healthy();
+    cluster.admin("backup save running");
+    cluster.stop(2);
+    cluster.ok("backup save stopped --data-dir 2");
+    for backup in ["running", "stopped"] {
+        cluster.expect(&format!("backup verify {backup}"), 0, "is valid");
+        cluster.bootstrap(&format!("--restore {backup}"));
+        assert!(cluster.get(3, "/printer").contains(r#""owner":"a""#));
+        assert_eq!(send(&cluster, "PUT", "/scanner/b"), "Conflict\n 409");
+        assert_eq!(
+            [send(&cluster, "DELETE", "/scanner/a"), send(&cluster, "PUT", "/scanner/b")],
+            [" 200", "4 200"]
+        );
+    }
+    cluster.kill(1);
+    cluster.expect(&cluster.serve(1, "--restore running"), 1, "restored from another backup");
+
+    let file = fs::read(cluster.path("running")).unwrap();
+    fs::write(cluster.path("short"), &file[..file.len() - 1]).unwrap();
+    cluster.expect("backup verify short", 1, "truncated");
+    cluster.expect(
+        &cluster.serve(4, &format!("--cluster 4={} --restore short", cluster.peer(4))),
+        1,
+        "truncated",
+    );
+    Cluster::new("orders").expect(
+        &format!("backup verify {}", cluster.path("running").display()),
+        1,
+        "\"locks\"",
+    );
+}
+
+#[test]
+fn a_first_member_that_has_lost_its_disk_never_serves_the_imported_file_again() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    cluster.bootstrap("--import shop.db");
+    assert_eq!(order(&cluster, 1, 1), "8 200");
+    let flags = format!("{} --import shop.db", cluster.members());
+    cluster.destroy(1);
+    cluster.expect(&cluster.serve(1, &flags), 2, "--join");
+
+    (2..=3).for_each(|node| cluster.kill(node));
+    cluster.start(1, &flags);
+    eventually("waiting for a majority", || cluster.get(1, "/stock/nails"));
+    (2..=3).for_each(|node| cluster.start(node, &flags));
+    eventually("8 200", || cluster.get(2, "/stock/nails"));
+    assert!(cluster.get(1, "/stock/nails").ends_with("503"));
+
+    cluster.destroy(1);
+    cluster.start(1, &format!("--join {} --peer {}", cluster.peer(2), cluster.peer(1)));
+    cluster.wait_until_healthy();
+    assert_eq!(cluster.get(1, "/stock/nails"), "8 200");
+}
+
+#[test]
+fn a_failed_or_interrupted_import_is_repeated_and_existing_files_are_kept() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("orders");
+    let import = |cluster: &Cluster, file| format!("--cluster 1={} --import {file}", cluster.peer(1));
+    fs::write(cluster.path("notes.txt"), "not a database, but long enough for a header").unwrap();
+    for file in ["missing.db", "notes.txt"] {
+        cluster.expect(&cluster.serve(1, &import(&cluster, file)), 1, &format!("cannot load {file}"));
+    }
+    sqlite(&cluster.path("1/orders.db"), SHOP);
+    cluster.expect(&cluster.serve(1, &import(&cluster, "1/orders.db")), 2, "move 1/orders.db away");
+    fs::rename(cluster.path("1/orders.db"), cluster.path("shop.db")).unwrap();
+    cluster.start(1, &import(&cluster, "shop.db"));
+    eventually("9 200", || cluster.get(1, "/stock/nails"));
+
+    cluster.kill(1);
+    let manifest = cluster.path("1/orders.json");
+    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("true", "false")).unwrap();
+    cluster.expect(&cluster.serve(1, ""), 2, "was interrupted");
+    cluster.start(1, &import(&cluster, "shop.db"));
+    eventually("9 200", || cluster.get(1, "/stock/nails"));
+}
+
+#[test]
+fn the_directory_of_the_example_in_release_0_2_1_is_taken_over() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("orders");
+    let archive =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../backends/tests/fixtures/8fe12f38-orders.tar.xz");
+    assert!(
+        Command::new("tar").args(["-xJf", archive, "-C"]).arg(cluster.path("")).status().unwrap().success()
+    );
+    fs::rename(cluster.path("shop"), cluster.path("1")).unwrap();
+    let peer = format!("--peer {}", cluster.peer(1));
+    cluster.expect(&cluster.serve(1, &cluster.members()), 2, "to take over that node");
+    cluster.expect(&cluster.serve(1, &format!("{peer} --cluster-id other")), 1, "cluster");
+    cluster.start(1, &peer);
+    eventually("3 200", || cluster.get(1, "/stock/nails"));
+    assert_eq!(order(&cluster, 1, 1), "2 200");
+    cluster.start(1, "");
+    eventually("2 200", || cluster.get(1, "/stock/nails"));
+    assert_eq!([cluster.get(1, "/stock/glue"), cluster.get(1, "/stock/screws")], ["1 200", "6 200"]);
+}
+
+#[test]
+fn a_rolling_upgrade_enables_a_command_and_a_failing_migration_stops_only_its_node() {
+    let mut cluster = Cluster::secure("ledger");
+    cluster.bootstrap("");
+    cluster.release = "2";
+    for node in 1..=3 {
+        cluster.expect(&cluster.remote("clear"), 1, "needs version 2");
+        cluster.stop(node);
+        assert_eq!(cluster.admin("add 1"), node.to_string());
+        cluster.start(node, "");
+        cluster.wait_until_healthy();
+    }
+    assert_eq!(cluster.admin("clear"), "0");
+
+    cluster.stop(1);
+    cluster.release = "3";
+    cluster.expect(&cluster.serve(1, ""), 1, "migration 3 failed");
+    cluster.release = "2";
+    cluster.start(1, "");
+    cluster.wait_until_healthy();
+    assert_eq!(cluster.admin("add 5"), "5");
+}
+
+#[test]
+fn a_poison_command_is_listed_and_skipped() {
+    let mut cluster = Cluster::new("ledger");
+    cluster.bootstrap("");
+    assert_eq!(cluster.admin("add 5"), "5");
+    cluster.expect(&cluster.remote("panic"), 1, "unknown");
+    cluster.expect(&cluster.remote("skip 1"), 3, "no node that answered is stuck at slot 1");
+    // The client's retries may have been chosen too, but are skipped with the original.
+    let listed: Value = serde_json::from_str(&eventually("Panic", || cluster.admin("skip -o json"))).unwrap();
+    let slot = listed.as_array().unwrap().iter().find_map(|node| node["groups"][0]["slot"].as_u64()).unwrap();
+    assert!(cluster.admin(&format!("skip {slot}")).starts_with("Skipped the command"));
+    (1..=3).for_each(|node| cluster.start(node, ""));
+    cluster.wait_until_healthy();
+    assert_eq!(cluster.admin("add 1"), "6");
+}

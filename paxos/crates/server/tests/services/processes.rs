@@ -1,0 +1,209 @@
+//! Runs an example program as a cluster of processes in a temporary directory.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+use kvstore_testkit::free_ports;
+use tempfile::TempDir;
+
+/// Repeats `attempt` until its text contains `expected`.
+#[track_caller]
+pub(crate) fn eventually(expected: &str, mut attempt: impl FnMut() -> String) -> String {
+    let deadline = Instant::now() + Duration::from_mins(1);
+    loop {
+        let text = attempt();
+        if text.contains(expected) {
+            return text;
+        }
+        assert!(Instant::now() < deadline, "expected {expected:?} in: {text}");
+        thread::sleep(Duration::from_millis(100));
+    }
+}
+
+pub(crate) struct Cluster {
+    program: PathBuf,
+    pub(crate) release: &'static str,
+    is_secure: bool,
+    ports: Vec<u16>,
+    nodes: BTreeMap<usize, Child>,
+    directory: TempDir,
+}
+
+impl Cluster {
+    pub(crate) fn new(name: &str) -> Self {
+        let program =
+            std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples").join(name);
+        assert!(program.exists(), "run `cargo build -p paxos-server --examples` first");
+        Self {
+            program,
+            release: "1",
+            is_secure: false,
+            ports: free_ports(15),
+            nodes: BTreeMap::new(),
+            directory: TempDir::new().unwrap(),
+        }
+    }
+
+    /// With TLS on all ports, and a password.
+    pub(crate) fn secure(name: &str) -> Self {
+        let mut cluster = Self::new(name);
+        cluster.ok("certs . --nodes 127.0.0.1,127.0.0.1,127.0.0.1,127.0.0.1");
+        fs::write(cluster.path("password"), "open: sesame\n").unwrap();
+        cluster.is_secure = true;
+        cluster
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    pub(crate) fn listen(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports[3 * node])
+    }
+
+    pub(crate) fn peer(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports[3 * node + 1])
+    }
+
+    pub(crate) fn http(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports[3 * node + 2])
+    }
+
+    pub(crate) fn members(&self) -> String {
+        format!("--cluster 1={},2={},3={}", self.peer(1), self.peer(2), self.peer(3))
+    }
+
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(line.split_whitespace()).env("RELEASE", self.release).current_dir(&self.directory);
+        command
+    }
+
+    /// The exit status, and everything that was printed.
+    pub(crate) fn run(&self, line: &str) -> (i32, String) {
+        let output = self.command(line).output().unwrap();
+        (
+            output.status.code().unwrap(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().into(),
+        )
+    }
+
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> String {
+        self.expect(line, 0, "")
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&self, line: &str, status: i32, expected: &str) -> String {
+        let (exit, text) = self.run(line);
+        assert!(exit == status && text.contains(expected), "{line}: status {exit}: {text}");
+        text
+    }
+
+    /// `line` with the credentials and the endpoints of the running nodes.
+    pub(crate) fn remote(&self, line: &str) -> String {
+        let endpoints: Vec<_> = self.nodes.keys().map(|node| self.http(*node)).collect();
+        format!("{line} --timeout 30s --endpoints {} {}", endpoints.join(","), self.credentials("client"))
+    }
+
+    #[track_caller]
+    pub(crate) fn admin(&self, line: &str) -> String {
+        self.ok(&self.remote(line))
+    }
+
+    fn credentials(&self, name: &str) -> String {
+        if !self.is_secure {
+            return String::new();
+        }
+        format!("--password-file password --tls-ca ca.crt --tls-cert {name}.crt --tls-key {name}.key")
+    }
+
+    pub(crate) fn serve(&self, node: usize, flags: &str) -> String {
+        let (listen, http, name) =
+            (self.listen(node), self.http(node), self.program.file_name().unwrap().display());
+        let ports = if self.is_secure {
+            format!("--tls-listen {listen} --tls-http {http} --tls-peer-name {name}-node")
+        } else {
+            format!("--listen {listen} --http {http}")
+        };
+        format!(
+            "serve --id {node} --data-dir {node} {ports} {} {flags}",
+            self.credentials(&format!("node-{node}"))
+        )
+    }
+
+    pub(crate) fn start(&mut self, node: usize, flags: &str) {
+        self.kill(node);
+        let log =
+            fs::File::options().create(true).append(true).open(self.path(&format!("{node}.log"))).unwrap();
+        let mut command = self.command(&self.serve(node, flags));
+        self.nodes.insert(
+            node,
+            command.arg("--exit-with-stdin").stdin(Stdio::piped()).stderr(log).spawn().unwrap(),
+        );
+    }
+
+    /// Starts nodes 1 to 3 on empty directories, after killing all nodes.
+    pub(crate) fn bootstrap(&mut self, flags: &str) {
+        (1..=4).for_each(|node| self.destroy(node));
+        for node in [3, 2, 1] {
+            self.start(node, &format!("{} {flags}", self.members()));
+        }
+        self.wait_until_healthy();
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_until_healthy(&self) {
+        eventually("3 of 3 voters are up, 1 failure is tolerated\n", || self.run(&self.remote("status")).1);
+    }
+
+    pub(crate) fn kill(&mut self, node: usize) {
+        if let Some(mut child) = self.nodes.remove(&node) {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    pub(crate) fn destroy(&mut self, node: usize) {
+        self.kill(node);
+        let _ = fs::remove_dir_all(self.path(&node.to_string()));
+    }
+
+    /// Closes the node's standard input, which shuts it down gracefully.
+    pub(crate) fn stop(&mut self, node: usize) {
+        assert!(self.nodes.remove(&node).unwrap().wait().unwrap().success());
+    }
+
+    /// The body of the response, followed by its status.
+    pub(crate) fn curl(&self, address: &str, path: &str, flags: &[&str]) -> String {
+        let url = format!("http{}://{address}{path}", if self.is_secure { "s" } else { "" });
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--noproxy", "*", "-m", "30", "-w", " %{http_code}", &url]).args(flags);
+        let output = curl.env("CURL_CA_BUNDLE", self.path("ca.crt")).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
+    }
+
+    pub(crate) fn get(&self, node: usize, path: &str) -> String {
+        self.curl(&self.listen(node), path, &[])
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in 1..=4 {
+            self.kill(node);
+            if thread::panicking()
+                && let Ok(log) = fs::read_to_string(self.path(&format!("{node}.log")))
+            {
+                let lines: Vec<_> = log.lines().collect();
+                println!("node {node}:\n{}", lines[lines.len().saturating_sub(12)..].join("\n"));
+            }
+        }
+    }
+}
