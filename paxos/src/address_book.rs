@@ -84,6 +84,11 @@ impl AddressBook {
         self.refresh()
     }
 
+    #[cfg(feature = "runtime")]
+    pub(crate) const fn hints(&self) -> &BTreeMap<NodeId, String> {
+        &self.hints
+    }
+
     /// Keeps only the hints for the nodes that match the predicate.
     pub fn keep_hints(&mut self, of: impl Fn(NodeId) -> bool) -> bool {
         self.hints.retain(|node, _| of(*node));

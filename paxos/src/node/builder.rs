@@ -79,7 +79,8 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     /// `discovery` with exponential backoff, capped at 30 seconds or two election timeouts, whichever is
     /// longer. The transport alternates between the discovered addresses and those in the memberships. A
     /// discovered address at which a peer responds stays in use until a membership gives that peer a
-    /// different one. Discovery never adds members: only the log defines the membership.
+    /// different one, or the peer stops responding, which starts another search. Discovery never adds members:
+    /// only the log defines the membership.
     ///
     /// ```
     /// # use paxos::{Node, NodeId, transport::Peer};

@@ -1,6 +1,6 @@
 //! Searches for peers while none is reachable. All of them may have changed address while this node was down.
 
-use std::{boxed::Box, sync::Arc, time::Duration, vec::Vec};
+use std::{boxed::Box, collections::BTreeSet, sync::Arc, time::Duration, vec::Vec};
 
 use async_trait::async_trait;
 use tokio::task::JoinSet;
@@ -39,25 +39,45 @@ where
 }
 
 /// Checks every two election timeouts for a reachable peer, and searches with exponential backoff while there
-/// is none. Runs until aborted.
+/// is none, or while a member that was last seen at a discovered address is missing. Runs until aborted.
 pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Discovery>) {
     let node = environment.identity.node;
     let first = environment.config.replica.election_timeout * 2;
-    let mut pause = first;
+    let (mut pause, mut missing) = (first, BTreeSet::new());
     loop {
         // A strict node cannot join before its first search.
         let is_joining = environment.is_strict && lock(&environment.address_book).members().is_empty();
         let wait =
             if is_joining && pause == first { environment.config.replica.heartbeat_interval } else { pause };
         tokio::time::sleep(wait).await;
-        let needs_peers = lock(&environment.address_book).needs_peers(node);
-        if !needs_peers || !environment.liveness.reachable().is_empty() {
+        let reachable = environment.liveness.reachable();
+        let (members, hinted, needs_peers) = {
+            let book = lock(&environment.address_book);
+            (book.members().clone(), book.hints().clone(), book.needs_peers(node))
+        };
+        let is_missing = |peer: &NodeId| members.contains_key(peer) && !reachable.contains(peer);
+        missing.retain(is_missing);
+        // A peer may have moved again, and its name in the membership may lead to the new address.
+        if hinted.keys().any(is_missing) {
+            missing.extend(hinted.keys().copied().filter(is_missing));
+            environment.update_peers(|book| book.keep_hints(|peer| !missing.contains(&peer)));
             pause = first;
             continue;
         }
-        let found = discover(discovery.clone(), node).await;
-        tracing::info!(%node, ?found, "no peer is reachable; trying the discovered addresses");
-        let hints = found.into_iter().map(|peer| (peer.node, peer.address)).collect();
+        if !needs_peers || (!reachable.is_empty() && missing.is_empty()) {
+            pause = first;
+            continue;
+        }
+        let mut found = discover(discovery.clone(), node).await;
+        // A peer that has connected meanwhile keeps its connection.
+        let reachable = environment.liveness.reachable();
+        found.retain(|peer| !reachable.contains(&peer.node));
+        if reachable.is_empty() {
+            tracing::info!(%node, ?found, "no peer is reachable; trying the discovered addresses");
+        }
+        let mut hints = lock(&environment.address_book).hints().clone();
+        hints.retain(|peer, _| reachable.contains(peer));
+        hints.extend(found.into_iter().map(|peer| (peer.node, peer.address)));
         environment.update_peers(|book| book.set_hints(hints));
         tokio::time::sleep(pause).await;
         // Peers that did not respond fall back to their membership addresses, if there are any.

@@ -136,3 +136,21 @@ async fn discovery_is_retried_after_a_panic() {
     let found = tokio::time::timeout(Duration::from_mins(10), found).await;
     assert!(found.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_leaves_its_discovered_address_is_found_while_another_stays_reachable() {
+    for place in ["node", "elsewhere"] {
+        let mut cluster = left_behind("moved").await;
+        let (moves, latest) = tokio::sync::watch::channel("moved");
+        restart_with(&mut cluster, move || vec![at("moved", 1), at(&latest.borrow(), 2)]).await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
+        moves.send_replace("elsewhere");
+        cluster.network.cut_off(2);
+        cluster.network.is_at(3, 2, &at(place, 2).address);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        cluster.network.reconnect(2);
+        tokio::time::sleep(Duration::from_mins(2)).await;
+        let peer = cluster.nodes[&3].peers().into_iter().find(|peer| peer.node == NodeId(2)).unwrap();
+        assert!(peer.connected && peer.alive == Some(true), "{place}: {peer:?}");
+    }
+}
