@@ -45,8 +45,6 @@ async fn warnings<S: SqlService>(connection: &mut SqliteConnection) -> sqlx::Res
 }
 
 fn in_definition(name: &str, sql: &str) -> Vec<String> {
-    const CLOCK: [&str; 7] =
-        ["current_time", "current_date", "'now'", "date()", "time()", "unixepoch()", "julianday()"];
     let sql = sql.to_ascii_lowercase().replace(char::is_whitespace, "");
     let mut warnings = Vec::new();
     if policy::is_reserved(name) {
@@ -54,9 +52,6 @@ fn in_definition(name: &str, sql: &str) -> Vec<String> {
     }
     for function in policy::FORBIDDEN_FUNCTIONS.iter().filter(|name| sql.contains(&format!("{name}("))) {
         warnings.push(format!("a command that reaches {function}() fails; supply the value in the command"));
-    }
-    if CLOCK.iter().any(|text| sql.contains(text)) {
-        warnings.push("a command that reads the clock fails unless it calls `Transaction::set_time`".into());
     }
     if policy::uses_local_time(&sql) || sql.contains("'utc'") {
         warnings.push("it depends on the time zone; run all nodes with TZ=UTC".into());

@@ -109,7 +109,6 @@ fn a_check_reports_what_will_not_work_and_leaves_the_file_alone() {
         "mismatched: statements fail: foreign key mismatch",
         "dangling: statements fail: no such table",
         "token: a command that reaches randomblob()",
-        "token: a command that reads the clock",
         "paxos_notes: names that start",
         "slugs: statements fail: no such function: slug",
         "slugs: it depends on the time zone",
@@ -118,6 +117,7 @@ fn a_check_reports_what_will_not_work_and_leaves_the_file_alone() {
     ] {
         assert!(warnings.iter().any(|warning| warning.starts_with(expected)), "{expected}: {warnings:#?}");
     }
+    assert_eq!(warnings.iter().filter(|it| it.starts_with("token:")).count(), 1, "{warnings:#?}");
     assert!(!warnings.iter().any(|it| it.starts_with("t:") || it.starts_with("notes:")), "{warnings:#?}");
     assert_eq!(fs::read(&path).unwrap(), before);
 }
