@@ -42,7 +42,7 @@ pub(crate) async fn full_report(cluster: &Cluster, services: &Services, listener
     let report = report(cluster, services, listener).await;
     let handovers = cluster.replicas.iter().map(Replica::group).filter_map(handover_report).collect();
     Status {
-        report: FullReport { report, handovers },
+        report: FullReport { report, handovers, automatic_membership: cluster.peers.activity.lines() },
         value_cache: cluster.value_store().map(ValueStore::report),
     }
 }

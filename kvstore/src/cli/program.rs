@@ -18,7 +18,7 @@ use super::{
     runtime::{block_on, unless_interrupted},
     serve, values,
 };
-use crate::{admin::protocol, program::KVSTORE};
+use crate::{admin::protocol, net, program::KVSTORE};
 
 const ENDPOINTS_HELP: &str = "The Redis addresses of one or more nodes: host:port, redis://user:password@host:port, \
     or rediss://host:port for TLS (with --tls-ca)";
@@ -102,7 +102,7 @@ fn run(CommandLine { certificates, login, action }: CommandLine, warnings: &[Str
         Action::Serve(options) => serve::run(&options, warnings),
         Action::Demo(options) => block_on(demo::run(options)),
         Action::Key(command) => block_on(keys::run(&command)),
-        Action::Admin(action) => action.run(protocol::system()),
+        Action::Admin(action) => action.run(protocol::system(), net::certificates()),
         Action::Backup(action) => block_on(backup::run(&action)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options)),

@@ -144,6 +144,9 @@ struct ClientHandlingOptions {
     /// also works on --resp without it
     #[arg(long, env = "KVSTORE_SENTINEL", value_name = "HOST:PORT", default_value = "off")]
     sentinel: String,
+    /// Let clients of --sentinel find the master without logging in
+    #[arg(long, env = "KVSTORE_SENTINEL_WITHOUT_PASSWORD")]
+    sentinel_without_password: bool,
     /// Which clients may stop this node with SHUTDOWN
     #[arg(long, env = "KVSTORE_SHUTDOWN_COMMAND", value_enum, default_value_t)]
     shutdown_command: Shutdown,
@@ -166,6 +169,7 @@ impl ServeOptions {
             resp: listener(&self.resp),
             http: listener(&self.http),
             sentinel: listener(&clients.sentinel),
+            sentinel_without_password: clients.sentinel_without_password,
             tls: self.tls.config(),
             advertise_resp: advertise.resp,
             advertise_tls_resp: advertise.tls_resp,

@@ -140,12 +140,14 @@ impl Directory {
     fn outdated(&self, entries: &BTreeMap<u64, NodeAddresses>) -> Vec<(u64, NodeAddresses)> {
         let node = self.node.0;
         let tls = self.tls().clients.clone().map(|resp| NodeAddresses { resp, http: String::new() });
-        let mut own = vec![(node, self.own.clone())];
+        let mut own = Vec::new();
         for (kind, addresses) in [(TLS_ENTRY, tls), (SENTINEL_ENTRY, self.sentinel.get().cloned())] {
             if node & kind == 0 && (addresses.is_some() || entries.contains_key(&(node | kind))) {
                 own.push((node | kind, addresses.unwrap_or_default()));
             }
         }
+        // The main entry comes last, so that a node which sees it knows all of this node's listeners.
+        own.push((node, self.own.clone()));
         own.retain(|(id, addresses)| entries.get(id) != Some(addresses));
         own
     }

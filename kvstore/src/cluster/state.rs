@@ -140,21 +140,16 @@ impl Cluster {
         self.replicas[group].leader().map(|ballot| ballot.node).or_else(|| self.view.last_leader(group))
     }
 
-    /// After startup, waits until every group has had a leader, at most for the request timeout.
+    /// After startup, waits until every group has had a leader whose address is known, at most for the
+    /// request timeout.
     pub(crate) async fn wait_for_leaders(&self) {
-        let unknown = (0..self.replicas.len()).filter(|group| self.last_leader(*group).is_none());
-        let election = |group: usize| async move {
-            loop {
-                let changed = self.view.group_changed(group);
-                if self.last_leader(group).is_some() {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        let elections: Vec<_> = unknown.map(election).collect();
-        if !elections.is_empty() && self.availability.is_serving() {
-            let _ = timeout(self.settings.request_timeout, join_all(elections)).await;
+        let has_address = |node| node == self.settings.node || self.directory.announced(node).is_some();
+        let are_known =
+            || (0..self.replicas.len()).all(|group| self.last_leader(group).is_some_and(has_address));
+        let mut changes = self.view.subscribe();
+        if !are_known() && self.availability.is_serving() {
+            let known = async { while changes.changed().await.is_ok() && !are_known() {} };
+            let _ = timeout(self.settings.request_timeout, known).await;
         }
     }
 
@@ -234,8 +229,9 @@ impl Cluster {
                 }
             }
             members.retain(|node| topology.addresses.contains_key(node));
-            // This node stands in for a leader that has no address for these clients.
-            let proxy = replica.leader().map(|_| own);
+            // This node stands in for a leader that has announced no address for this kind of listener.
+            let proxy =
+                replica.leader().filter(|it| self.directory.announced(it.node).is_some()).map(|_| own);
             let Some(master) = self.last_leader(group).filter(|leader| members.contains(leader)).or(proxy)
             else {
                 continue;

@@ -165,7 +165,11 @@ impl AsRef<NodeTls> for Shared {
 
 #[deprecated = "use `node::Node`"]
 pub async fn serve(doors: impl Into<Listeners>, shared: Arc<Shared>, stop: watch::Receiver<bool>) {
-    let ports = Ports { data: ListenerSet::of(doors.into()), sentinel: ListenerSet::default() };
+    let ports = Ports {
+        data: ListenerSet::of(doors.into()),
+        sentinel: ListenerSet::default(),
+        is_sentinel_public: false,
+    };
     serve_clients(shared.server.clone(), ports, None, stopped(stop)).await;
 }
 

@@ -32,6 +32,8 @@ pub(crate) enum RequestError {
     OutOfMemory(String),
     #[error("MISCONF {0}")]
     DiskFull(String),
+    #[error("NOGOODSLAVE No suitable replica to promote")]
+    NoGoodReplica,
     #[error("NOAUTH {0}")]
     NoAuth(&'static str),
     #[error("WRONGPASS invalid username-password pair or user is disabled.")]

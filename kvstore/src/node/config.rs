@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos_backends::Backend;
-use paxos_server::common::node::{ConfigError, NodeConfig, check_advertised, check_count, check_listener};
+use paxos_server::common::node::{
+    Automatic, ConfigError, NodeConfig, check_advertised, check_count, check_listener,
+};
 
 use super::{
     ValueStorage,
@@ -39,6 +41,8 @@ pub struct Config {
     pub cluster: Option<BTreeMap<u64, String>>,
     /// The peer addresses of some nodes of a running cluster, to join it.
     pub join: Vec<String>,
+    /// Discovery and automatic membership.
+    pub automatic: Automatic,
     /// A backup with which to bootstrap [`cluster`](Self::cluster).
     pub restore: Option<PathBuf>,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
@@ -53,6 +57,8 @@ pub struct Config {
     pub http: Option<String>,
     /// The dedicated Sentinel listener.
     pub sentinel: Option<String>,
+    /// Whether clients of `sentinel` find the master without logging in.
+    pub sentinel_without_password: bool,
     /// The TLS listeners, and TLS between nodes.
     pub tls: TlsConfig,
     /// The address at which other nodes reach `peer`, if it differs.
@@ -119,6 +125,7 @@ impl Config {
             value_storage: None,
             cluster: node.cluster,
             join: node.join,
+            automatic: node.automatic,
             restore: node.restore,
             cluster_name: node.cluster_name,
             groups: None,
@@ -126,6 +133,7 @@ impl Config {
             resp: Some("127.0.0.1:6379".into()),
             http: Some("127.0.0.1:7201".into()),
             sentinel: None,
+            sentinel_without_password: false,
             tls: TlsConfig::default(),
             advertise_peer: node.advertise_peer,
             advertise_resp: None,
@@ -158,6 +166,7 @@ impl Config {
         let mut node = NodeConfig::new(self.id, &self.data_dir);
         node.storage = self.storage;
         node.cluster.clone_from(&self.cluster);
+        node.automatic.clone_from(&self.automatic);
         node.join.clone_from(&self.join);
         node.restore.clone_from(&self.restore);
         node.cluster_name.clone_from(&self.cluster_name);
@@ -254,6 +263,8 @@ impl Config {
             ("--http off", "--tls-http host:port, or no client could connect")
         } else if self.advertise_sentinel.is_some() && self.sentinel.is_none() {
             ("--advertise-sentinel", "--sentinel host:port, the address to listen on")
+        } else if self.sentinel_without_password && self.sentinel.is_none() {
+            ("--sentinel-without-password", "--sentinel host:port, the address to listen on")
         } else if self.advertise_tls_resp.is_some() && (self.resp.is_none() || self.tls.resp.is_none()) {
             ("--advertise-tls-resp", "both --tls-resp and --resp; with only one, use --advertise-resp")
         } else {

@@ -65,7 +65,7 @@ impl Node {
         }
         let protocol = Arc::new(Resp(Arc::clone(&config.platform)));
         let membership = launch.into_membership_task(servers.groups.clone(), protocol, endpoint);
-        servers.background.spawn(membership.run(servers.promotion()));
+        servers.spawn_membership(membership);
         Ok(Self {
             id: config.id,
             addresses,
@@ -111,12 +111,13 @@ impl Node {
         Err(cause.into())
     }
 
-    /// Stops gracefully: answers the commands already received, hands over leadership, and closes the store.
+    /// Stops gracefully: hands over leadership, answers the commands already received, and closes the store.
     /// HTTP stops last, so that it can report the shutdown. Errors are logged, since every acknowledged write
     /// is durable already.
     pub async fn shutdown(self) {
         let Self { servers, consensus, request_timeout, .. } = self;
         servers.mark_stopping();
+        consensus::hand_over(&consensus, request_timeout).await;
         servers.background.stop(Duration::ZERO).await;
         servers.resp.stop(request_timeout + FLUSH_TIMEOUT).await;
         consensus::close(consensus).await;

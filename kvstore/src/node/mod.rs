@@ -36,6 +36,7 @@ mod stranded;
 mod values;
 
 pub use kvstore_blobs::Engine as ValueStorage;
+pub use paxos_server::Automatic;
 
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};
 pub(crate) use self::{

@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_engine::{NodeAddresses, ReplyBudget, events::Feed, session_limits};
 use paxos::{GroupId, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions};
-use paxos_server::common::node::{self, Manifest, StartError, Tasks};
+use paxos_server::common::node::{self, Manifest, MembershipTask, StartError, Tasks};
 use tokio::{sync::SetOnce, time::sleep};
 
 use super::{
@@ -166,7 +166,11 @@ impl Servers {
             background.spawn(async move { drop(restart.set(maintenance.run().await)) });
         }
         let (clients, timeout) = (
-            server::Ports { data: ports.resp.listeners, sentinel: ports.sentinel.listeners },
+            server::Ports {
+                data: ports.resp.listeners,
+                sentinel: ports.sentinel.listeners,
+                is_sentinel_public: config.sentinel_without_password,
+            },
             config.quorum_loss_timeout,
         );
         resp.spawn(server::serve_clients(
@@ -203,8 +207,12 @@ impl Servers {
         self.stranded.wait().await.clone()
     }
 
-    pub(super) fn promotion(&self) -> Promotion {
-        Promotion(Arc::clone(&self.server))
+    pub(super) fn spawn_membership(&self, task: MembershipTask) {
+        let (server, restart) = (Arc::clone(&self.server), Arc::clone(&self.restart));
+        self.background.spawn(async move {
+            task.run(Promotion(Arc::clone(&server)), &server.cluster.peers.activity).await;
+            let _ = restart.set(Restart::Rebuild);
+        });
     }
 
     /// Makes `/readyz` and the status report say that the node is stopping.
@@ -214,7 +222,7 @@ impl Servers {
 }
 
 /// The server's part in making an initial member of a restored cluster a voter.
-pub(super) struct Promotion(Arc<Server>);
+struct Promotion(Arc<Server>);
 
 impl node::Promotion for Promotion {
     /// Waits until this node has the restored keys, and they fit its memory limit. A voter's limit applies to

@@ -23,7 +23,9 @@ pub(super) fn check(
     if !spec.takes(args.len()) {
         return Err(RequestError::wrong_arity(spec.name));
     }
-    env.services.auth.users.check(session, spec, args)?;
+    if !(session.endpoints.is_public && locates_master(spec, args)) {
+        env.services.auth.users.check(session, spec, args)?;
+    }
     if session.endpoints.port == Port::Sentinel && !spec.traits.has(Traits::SENTINEL) {
         return Err(invalid!(
             "unknown command '{}' on the Sentinel port; send it to the address that SENTINEL \
@@ -39,6 +41,18 @@ pub(super) fn check(
         ));
     }
     check_availability(env, session, spec)
+}
+
+/// Whether Sentinel clients need this command to find the master. It reveals no data and changes nothing.
+fn locates_master(spec: &CommandSpec, args: Args<'_>) -> bool {
+    match spec.name {
+        "sentinel" => !is(args.get(1), "FAILOVER"),
+        "client" => ["GETNAME", "ID", "SETINFO", "SETNAME"].iter().any(|name| is(args.get(1), name)),
+        "echo" | "info" | "ping" | "psubscribe" | "punsubscribe" | "role" | "subscribe" | "unsubscribe" => {
+            true
+        }
+        _ => false,
+    }
 }
 
 /// An unavailable node still serves operators' commands. Any other command indicates an application, whose

@@ -15,6 +15,7 @@ use crate::{
 pub(crate) struct Ports {
     pub(crate) data: ListenerSet,
     pub(crate) sentinel: ListenerSet,
+    pub(crate) is_sentinel_public: bool,
 }
 
 /// Serves clients until `stop` completes, then answers what they have sent and closes their connections.
@@ -69,6 +70,7 @@ async fn accept(server: &Arc<Server>, ports: Ports, connections: &mut JoinSet<()
             local: incoming.local_address(),
             listener: incoming.kind(),
             port,
+            is_public: port == Port::Sentinel && ports.is_sentinel_public,
             fd: incoming.descriptor(),
         };
         let rejection = if connections.len() as u64 >= services.tuning.client_limit() {

@@ -44,7 +44,11 @@ async fn start(waiting: BufferLimits) -> (Arc<Server>, SocketAddr, JoinHandle<()
     let server = Arc::new(Server::new(settings(), Options { waiting, ..Options::default() }, Vec::new()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let ports = Ports { data: ListenerSet::of(Listeners::from(listener)), sentinel: ListenerSet::default() };
+    let ports = Ports {
+        is_sentinel_public: false,
+        data: ListenerSet::of(Listeners::from(listener)),
+        sentinel: ListenerSet::default(),
+    };
     let stop = server.services.shutdown.clone().cancelled_owned();
     (server.clone(), address, tokio::spawn(serve(server, ports, None, stop)))
 }

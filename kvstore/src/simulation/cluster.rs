@@ -152,7 +152,14 @@ impl Cluster {
     fn config(&self, node: u64, disk: &Disk) -> Config {
         let (plan, state) = (&self.world.plan, lock(&self.state));
         let mut config = Config::new(node, disk.path());
-        if state.joining.contains(&node) {
+        if plan.is_automatic {
+            (config.peer, config.cluster_name) = (Some(Port::Peer.address(node)), Some("simulated".into()));
+            let automatic = &mut config.automatic;
+            automatic.discover = (1..=self.last_machine()).map(|other| Port::Peer.address(other)).collect();
+            (automatic.bootstrap_expect, automatic.voters) =
+                (Some(plan.voters as u8), Some(plan.voters as u8));
+            (automatic.replace_after, automatic.zone) = (Duration::from_secs(3), (node / 2).to_string());
+        } else if state.joining.contains(&node) {
             let others = state.members.iter().filter(|member| **member != node);
             config.join = others.map(|member| Port::Peer.address(*member)).collect();
             config.peer = Some(Port::Peer.address(node));

@@ -36,6 +36,7 @@ pub(super) async fn cause_incidents(cluster: &Cluster, end: Instant) -> Result<(
             Incident::WipedDisks => wipe_disks(cluster).await?,
             Incident::DamagedValues => damage_values(cluster).await?,
             Incident::FullDisks => fill_disks(cluster).await,
+            Incident::Replacement if plan.is_automatic => lose_machine(cluster).await?,
             Incident::Replacement => replace(cluster).await?,
         }
     }
@@ -171,6 +172,28 @@ async fn replace(cluster: &Cluster) -> Result<(), String> {
     pause(0..1_000).await;
     cluster.stop_node(old, any_stop()).await;
     cluster.world.reach("a member is replaced");
+    Ok(())
+}
+
+/// A spare starts, and a member is permanently lost. No operator takes part.
+async fn lose_machine(cluster: &Cluster) -> Result<(), String> {
+    let Some(new) = cluster.spare() else { return Ok(()) };
+    cluster.wait_until_ready().await?;
+    let old = cluster.any_member();
+    cluster.start_node(new);
+    pause(0..10_000).await;
+    cluster.stop_node(old, any_stop()).await;
+    cluster.replace_member(old, new);
+    let expected: Vec<_> = cluster.members().into_iter().map(paxos::NodeId).collect();
+    let is_replaced = async || {
+        let server = cluster.servers.running(new).ok_or("the spare is not running")?;
+        match server.cluster.replicas.iter().find(|it| it.voters() != expected || it.members() != expected) {
+            Some(replica) => Err(format!("{:?}", *replica.membership().borrow())),
+            None => Ok(()),
+        }
+    };
+    eventually("an automatic replacement", is_replaced).await?;
+    cluster.world.reach("a member is replaced automatically");
     Ok(())
 }
 

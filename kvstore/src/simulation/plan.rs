@@ -53,6 +53,8 @@ pub(super) struct Plan {
     pub(super) evicts: bool,
     /// Whether the nodes start at cluster version 1, and are upgraded one by one.
     pub(super) upgrades: bool,
+    /// Whether the nodes discover each other, and maintain the membership themselves.
+    pub(super) is_automatic: bool,
     pub(super) workloads: Vec<Workload>,
     pub(super) disturbances: Vec<Disturbance>,
     pub(super) incidents: Vec<Incident>,
@@ -89,6 +91,7 @@ impl Plan {
             workloads,
             disturbances: some(random, disturbances, 0),
             incidents,
+            is_automatic: random.u8(..4) == 0,
         }
     }
 

@@ -23,7 +23,10 @@ const SITUATIONS: &[(&str, Filter)] = &[
     ("a value is read from disk", |plan| plan.value_cache(1).is_some()),
     ("a value store is repaired", |plan| plan.incidents.contains(&Incident::DamagedValues)),
     ("a write finds the disk full", |plan| plan.incidents.contains(&Incident::FullDisks)),
-    ("a member is replaced", |plan| plan.incidents.contains(&Incident::Replacement)),
+    ("a member is replaced automatically", |plan| {
+        plan.is_automatic && plan.incidents.contains(&Incident::Replacement)
+    }),
+    ("a member is replaced", |plan| !plan.is_automatic && plan.incidents.contains(&Incident::Replacement)),
     ("a cluster is upgraded", |plan| plan.upgrades),
     ("a key is evicted", |plan| plan.evicts),
     ("the lists are checked", |plan| plan.workloads.contains(&Workload::Lists)),

@@ -115,6 +115,25 @@ fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
     until_both_have_applied_the_same(&cluster);
 }
 
+#[test]
+fn with_automatic_membership_a_quarantined_node_rebuilds_itself_and_keeps_its_old_data() {
+    let mut cluster = Cluster::start(3, &["--storage", "wal", "--cluster-id", "shop"]);
+    write(&cluster, 1, 1);
+    until_both_have_applied_the_same(&cluster);
+    cluster.terminate(3);
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    runtime.block_on(alter(&cluster.data_dir(3), 3, GroupId(0)));
+
+    let flags = format!("--voters 3 --discover {} --peer {}", cluster.peer(1), cluster.peer(3));
+    cluster.flags.extend(flags.split(' ').map(String::from));
+    cluster.start_node(3);
+    until(&cluster, 3, "n3 is rebuilt", |status| {
+        status["ready"] == true && status["automatic_membership"].to_string().contains("and rebuilt")
+    });
+    cluster.wait_for_same_digests();
+    assert_eq!(cluster_of(&cluster.data_dir(3).join("quarantined")), cluster_of(&cluster.data_dir(3)));
+}
+
 /// Three nodes: the leader, a follower of which an image was taken, and the other follower.
 struct Imaged {
     cluster: Cluster,

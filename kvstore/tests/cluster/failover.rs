@@ -248,3 +248,75 @@ fn a_node_that_has_left_one_group_serves_the_others_and_does_not_redirect() {
     });
     assert_eq!(text(&ask(port, "SET bar 1")), "+OK\r\n");
 }
+
+#[test]
+fn a_master_that_shuts_down_hands_over_before_it_closes_its_port() {
+    let cluster = start(&[]);
+    let old = cluster.leader();
+    let mut events = subscribe_to_all(cluster.resp[old - 1]);
+    signal(cluster.pid(old), "-TERM");
+    // Reading fails if the node closes the connection first.
+    while text(&events.reply().items[2]) != "+switch-master" {}
+}
+
+#[test]
+fn a_sentinel_failover_moves_the_master_and_ends_a_pause() {
+    let cluster = start(&[]);
+    let old = cluster.resp[cluster.leader() - 1];
+    assert_eq!(text(&ask(old, "CLIENT PAUSE 3600000 WRITE")), "+OK\r\n");
+    eventually("the failover", || expect(text(&ask(old, "SENTINEL FAILOVER mymaster")), &"+OK\r\n".into()));
+    assert_ne!(master(old), Some(old));
+    for port in &cluster.resp {
+        assert_eq!(text(&ask(*port, "SET key value")), "+OK\r\n");
+    }
+    let alone = Cluster::start(1, &["--storage", "memory"]);
+    assert!(text(&ask(alone.resp[0], "SENTINEL FAILOVER mymaster")).starts_with("-NOGOODSLAVE"));
+}
+
+#[test]
+fn right_after_a_bootstrap_only_a_leader_calls_itself_master() {
+    let cluster = Cluster::start_without_waiting(3, &["--storage", "memory", "--sentinel", "127.0.0.1:0"]);
+    for node in 1..=3 {
+        eventually("the node starts", || cluster.status(node));
+    }
+    let ballot = |node| cluster.status(node).unwrap()["groups"][0]["ballot"].clone();
+    eventually("all addresses are known", || {
+        for (node, port) in (1..).zip(&cluster.resp) {
+            let (before, role) = (ballot(node), text(&ask(*port, "ROLE").items[0]));
+            assert!(
+                role != "master" || before["node"] == node || ballot(node) != before,
+                "node {node} at {before}"
+            );
+        }
+        expect(cluster.resp.iter().all(|port| ask(*port, "ROLE").items[2].line != b":0\r\n"), &true)
+    });
+}
+
+#[test]
+fn a_sentinel_port_without_a_password_reveals_only_the_topology() {
+    let cluster = start(&["--sentinel", "127.0.0.1:0", "--sentinel-without-password"]);
+    let (mut admin, sentinel) = (Client::of_node(cluster.resp[0]), sentinel_port(&cluster, 1));
+    for line in ["CONFIG SET requirepass secret", "AUTH secret"] {
+        assert_eq!(text(&admin.ask(command(line))), "+OK\r\n");
+    }
+    assert!(master(sentinel).is_some() && master(cluster.resp[0]).is_none());
+    for line in ["HELLO 3", "PING", "ROLE", "INFO", "CLIENT SETNAME app"] {
+        assert!(!ask(sentinel, line).is_error(), "{line}");
+    }
+    for line in [
+        "GET key",
+        "CLIENT LIST",
+        "CLIENT PAUSE 1",
+        "PUBLISH a b",
+        "PUBSUB CHANNELS",
+        "SENTINEL FAILOVER shop",
+    ] {
+        assert!(text(&ask(sentinel, line)).starts_with("-NOAUTH"), "{line}");
+    }
+    let mut events = subscribe_to_all(sentinel);
+    admin.ask(command("PUBLISH orders secret"));
+    eventually("the failover", || {
+        expect(text(&admin.ask(command("SENTINEL FAILOVER shop"))), &"+OK\r\n".into())
+    });
+    assert!(text(&events.reply().items[2]).starts_with(['+', '-']));
+}

@@ -144,7 +144,7 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
         assert!(page.contains(text), "{text}: {page}");
     }
     // The label shown before each cell on narrow screens.
-    assert!(page.contains("data-title=\"Client address\""), "{page}");
+    assert!(page.contains("data-title=\"Endpoint\""), "{page}");
 }
 
 #[test]

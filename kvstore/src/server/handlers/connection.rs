@@ -111,7 +111,7 @@ async fn hello(cx: &mut Context<'_>) -> HandlerResult {
     }
     if let Some((user, password)) = credentials {
         env.services.auth.log_in(session, user, password).await?;
-    } else if env.services.auth.users.require_login_of(session) {
+    } else if !session.endpoints.is_public && env.services.auth.users.require_login_of(session) {
         return Err(RequestError::NoAuth(
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",

@@ -1,5 +1,7 @@
 //! `SENTINEL`: where the leader is, for clients that look for a master.
 
+use std::cmp::Reverse;
+
 use bytes::BytesMut;
 use kvstore_engine::Flags;
 
@@ -10,7 +12,7 @@ use crate::{
     coordinator::{RequestError, invalid},
     resp::{is, write},
     server::{
-        context::{ALWAYS, Context, HandlerResult, Row, run_async},
+        context::{ALWAYS, Context, Env, HandlerResult, Row, run_async},
         role::redis_node_id,
         sentinel::{Instance, Instances, master_names, other_sentinels},
     },
@@ -25,7 +27,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
     "Locates the leader, as Redis Sentinel does",
 )
 .group("sentinel")
-.traits(Traits::SENTINEL)
+.traits(Traits::SENTINEL.and(Traits::NOT_PAUSED))
 .subcommands(SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[Subcommand] = &[
@@ -35,6 +37,8 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "<master-name>",
         "Return whether a majority of the voters is up and in sync",
     ),
+    Subcommand::new("failover", 3, "<master-name>", "Make another voter the master, and end CLIENT PAUSE")
+        .admin(),
     Subcommand::new("get-master-addr-by-name", 3, "<master-name>", "Return host and port of the leader"),
     Subcommand::new("master", 3, "<master-name>", "Return the state of the leader"),
     Subcommand::new("masters", 2, "", "Return the state of the leader under each master name"),
@@ -70,6 +74,10 @@ async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
             return Err(invalid!("No such master with that name; there is {}", names.join(", or ")));
         }
         ("ckquorum", ..) => check_quorum(cluster, reply).await?,
+        ("failover", ..) => {
+            failover(cx.env).await?;
+            write::simple(reply, "OK");
+        }
         ("sentinels", ..) => {
             write::array(reply, sentinels.len());
             let fields = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
@@ -84,6 +92,26 @@ async fn sentinel(cx: &mut Context<'_>) -> HandlerResult {
         (_, _, Some(instances)) => describe_replicas(&instances, reply),
     }
     Ok(())
+}
+
+/// Returns once another voter leads the first group.
+async fn failover(env: Env<'_>) -> HandlerResult {
+    let (cluster, down) = (env.cluster, env.cluster.peers.down());
+    let led = cluster.replicas.first().and_then(|first| Some((first.group(), first.leader()?.node)));
+    let (group, master) = led.ok_or_else(|| invalid!("{}", cluster.why_no_master()))?;
+    let mut voters: Vec<_> =
+        group.membership().borrow().voting().map(|it| (Reverse(it.priority), it.node)).collect();
+    voters.sort_unstable();
+    for (_, node) in voters.into_iter().filter(|(_, node)| *node != master && !down.contains(node)) {
+        let transferred =
+            tokio::time::timeout(cluster.settings.request_timeout, group.transfer_leadership(node)).await;
+        if matches!(transferred, Ok(Ok(leader)) if leader != master) {
+            // In Redis, a pause stays behind on the old master. Stop hooks rely on that.
+            env.services.pause.end();
+            return env.call_other_nodes(&[b"CLIENT", b"UNPAUSE"]).await.map(drop);
+        }
+    }
+    Err(RequestError::NoGoodReplica)
 }
 
 async fn check_quorum(cluster: &Cluster, reply: &mut BytesMut) -> HandlerResult {

@@ -27,7 +27,7 @@ pub(in crate::server) async fn publish_events(cluster: &Cluster, clients: &Clien
             if let Some(now) = now.as_ref().filter(|now| before.as_ref() != Some(*now)) {
                 // Client IDs are collected in ascending order.
                 let recipients = clients.collect(|it| (it.endpoints.listener == *listener).then_some(it.id));
-                let is_recipient = |client| recipients.binary_search(&client).is_ok();
+                let is_recipient = |client, _: &_| recipients.binary_search(&client).is_ok();
                 for (channel, message) in
                     master_names(cluster).iter().flat_map(|name| events(name, before.as_ref(), now))
                 {

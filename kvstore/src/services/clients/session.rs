@@ -37,6 +37,8 @@ pub(crate) struct Endpoints {
     pub(crate) local: Option<SocketAddr>,
     pub(crate) listener: ListenerKind,
     pub(crate) port: Port,
+    /// Whether this is a Sentinel port on which clients find the master without a login.
+    pub(crate) is_public: bool,
     /// The file descriptor of the socket.
     pub(crate) fd: i32,
 }
@@ -128,7 +130,9 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(id: u64, endpoints: Endpoints, limits: PushLimits) -> Self {
-        Self::with_handle(id, endpoints, Arc::new(ClientHandle::new(limits)))
+        let mut handle = ClientHandle::new(limits);
+        handle.is_public = endpoints.is_public;
+        Self::with_handle(id, endpoints, Arc::new(handle))
     }
 
     fn with_handle(id: u64, endpoints: Endpoints, handle: Arc<ClientHandle>) -> Self {
@@ -311,6 +315,7 @@ impl Endpoints {
             local: local.parse().ok(),
             listener: ListenerKind::Plain,
             port: Port::Data,
+            is_public: false,
             fd: 0,
         }
     }

@@ -18,6 +18,8 @@ use crate::{
 
 /// The limit on the total size of one client's channel names, each with some overhead.
 const MAX_NAME_BYTES: usize = 64 << 20;
+/// The same for a client that needs no login.
+const MAX_PUBLIC_NAME_BYTES: usize = 8 << 10;
 const OVERHEAD_PER_NAME: usize = 64;
 
 type Subscribers = BTreeMap<u64, Arc<ClientHandle>>;
@@ -56,7 +58,9 @@ impl LocalSubscribers {
         if names.contains(name) {
             return Ok(None);
         }
-        if *bytes + name.len() + OVERHEAD_PER_NAME > MAX_NAME_BYTES {
+        if *bytes + name.len() + OVERHEAD_PER_NAME
+            > if session.endpoints.is_public { MAX_PUBLIC_NAME_BYTES } else { MAX_NAME_BYTES }
+        {
             return Err(invalid!("this client is subscribed to too many channels; use patterns"));
         }
         // All subscribers share one copy of the name.
@@ -124,10 +128,10 @@ impl LocalSubscribers {
         }
     }
 
-    /// Queues a message for the subscribers whose client ID passes `is_recipient`, and returns their number.
+    /// Queues a message for the subscribers that pass `is_recipient`, and returns their number.
     pub(super) fn deliver_if(
         &self,
-        is_recipient: impl Fn(u64) -> bool,
+        is_recipient: impl Fn(u64, &ClientHandle) -> bool,
         is_sharded: bool,
         channel: &[u8],
         payload: &[u8],
@@ -135,7 +139,7 @@ impl LocalSubscribers {
         let table = self.read();
         let mut count = 0;
         let mut push = |subscribers: &Subscribers, message: Bytes| {
-            for (_, handle) in subscribers.iter().filter(|(client, _)| is_recipient(**client)) {
+            for (_, handle) in subscribers.iter().filter(|(client, handle)| is_recipient(**client, handle)) {
                 handle.push(&message);
                 count += 1;
             }

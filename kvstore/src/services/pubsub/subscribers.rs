@@ -21,7 +21,7 @@ use super::{
 use crate::{
     cluster::Cluster,
     coordinator::RequestError,
-    services::clients::{Session, SubscriptionKind as Kind},
+    services::clients::{ClientHandle, Session, SubscriptionKind as Kind},
 };
 
 /// How often checkpoints are sent while clients publish.
@@ -145,13 +145,13 @@ impl PubSub {
 
     /// Delivers a message to the local subscribers, and returns their number.
     pub(crate) fn deliver(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> u64 {
-        self.deliver_if(|_| true, is_sharded, channel, payload)
+        self.deliver_if(|_, client| !client.is_public, is_sharded, channel, payload)
     }
 
     /// Like `deliver`, but only to the subscribers whose client ID passes `is_recipient`.
     pub(crate) fn deliver_if(
         &self,
-        is_recipient: impl Fn(u64) -> bool,
+        is_recipient: impl Fn(u64, &ClientHandle) -> bool,
         is_sharded: bool,
         channel: &[u8],
         payload: &[u8],

@@ -65,8 +65,9 @@ impl Config {
     /// Validates the settings without opening a port or the data directory.
     pub(crate) fn check(&self, program: Program) -> Result<()> {
         self.node.check(program)?;
-        if self.import.is_some() && (self.node.cluster.is_none() || self.node.restore.is_some()) {
-            let needs = "--cluster 1=host:port,..., the new cluster's nodes, and no --restore";
+        let may_bootstrap = self.node.cluster.is_some() || self.node.automatic.discovers();
+        if self.import.is_some() && (!may_bootstrap || self.node.restore.is_some()) {
+            let needs = "--cluster or --discover, and no --restore";
             return Err(ConfigError::Requires("--import", needs).into());
         }
         if self.password.as_ref().is_some_and(|password| password.0.is_empty()) {

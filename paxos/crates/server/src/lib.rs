@@ -49,7 +49,7 @@ pub use {axum, clap, paxos_backends::Backend};
 pub use self::common::{
     failure::{Exit, Failure},
     net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
-    node::NodeConfig,
+    node::{Automatic, NodeConfig},
 };
 pub use self::{
     admin::Admin, config::Config, http_error::HttpError, node::Node, server::Server, state::GROUP,

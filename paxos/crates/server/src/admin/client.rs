@@ -120,6 +120,11 @@ impl Admin {
         only(self.client().replace(old, new, address, within).await?).map(drop)
     }
 
+    /// Removes all members with an id above `last`. Each removal may wait `within` this time for other nodes.
+    pub async fn shrink(&self, last: u64, within: Duration) -> Result {
+        self.client().shrink(last, within).await.map(drop)
+    }
+
     /// Changes the peer address of a node that has been restarted there.
     pub async fn update(&self, node: u64, address: &str) -> Result {
         self.change(node, Goal::Moved(address.into())).await
@@ -171,10 +176,10 @@ impl Admin {
         let config = ClientConfig::new(ClusterId::from_name(&report.cluster_id), GROUP, seeds);
         let (config, advice) = match &self.http.certificates {
             Some(own) if own.can_serve() => (own.secure_client(config).map_err(Failure::usage)?, ""),
-            Some(_) => (config, "; with TLS, a client needs --tls-cert and --tls-key"),
+            Some(_) => (config, "if the nodes use TLS, this command needs --tls-cert and --tls-key; "),
             None => (config, ""),
         };
-        client::connect(config).await.map_err(|error| Failure::error(format!("{error}{advice}")))
+        client::connect(config).await.map_err(|error| Failure::error(format!("{advice}{error}")))
     }
 
     pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {

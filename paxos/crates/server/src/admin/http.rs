@@ -112,7 +112,9 @@ impl Http {
     ) -> Result<T, CallFailure> {
         let (kind, why) = match time::timeout(timeout, reply).await {
             Ok(Ok(reply)) => return Ok(reply),
-            Ok(Err(error)) => (FailureKind::Disconnected, error.to_string()),
+            Ok(Err(error)) => {
+                (FailureKind::Disconnected, error.to_string() + "; is that a node's --http port?")
+            }
             Err(_) => (FailureKind::TimedOut, "timed out".into()),
         };
         Err(CallFailure::new(kind, format!("no reply from {}: {why}", self.redact(endpoint))))
@@ -129,7 +131,9 @@ impl Http {
                 FailureKind::WrongPassword,
                 format!("{endpoint} has rejected the login: check --password-file or {variable}"),
             ),
-            StatusCode::SERVICE_UNAVAILABLE => (FailureKind::Unavailable, text),
+            StatusCode::SERVICE_UNAVAILABLE => {
+                (FailureKind::Unavailable, text.trim_start_matches("not ready ").into())
+            }
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => (
                 FailureKind::Rejected,
                 format!(

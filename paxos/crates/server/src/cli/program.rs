@@ -117,7 +117,9 @@ fn run<R: Clone + Send + Sync + 'static>(
             let http = Arc::new(Http { program, password: None, certificates: None });
             block_on(cli::demo::run(cluster, demo::Service { program, flags }, http))
         }
-        Action::Admin(action) => action.run(Arc::new(http()?)),
+        Action::Admin(action) => {
+            http().and_then(|http| action.run(Arc::new(http.clone()), http.certificates.as_ref()))
+        }
         Action::Backup(action) => block_on(backup::run(&service, &action, http()?)),
         Action::Config(action) => config::run(&Rules(program), &action, &command),
         #[cfg(feature = "tls")]

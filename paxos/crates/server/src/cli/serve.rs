@@ -134,7 +134,8 @@ impl<R: Clone + Send + Sync + 'static> Supervised for Node<R> {
     }
 
     async fn stop_requested(&self) -> Stop {
-        Stop::Failed(self.failed().await)
+        let failure = self.failed().await;
+        if self.needs_restart() { Stop::Repair(failure) } else { Stop::Failed(failure) }
     }
 
     async fn shutdown(self) {

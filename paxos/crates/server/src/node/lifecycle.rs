@@ -8,7 +8,7 @@ use std::{
 };
 
 use axum::Router;
-use paxos::{Membership, NodeId, metrics::Exposition};
+use paxos::metrics::Exposition;
 use tokio::{
     sync::SetOnce,
     task::JoinSet,
@@ -28,7 +28,7 @@ use crate::{
         failure::{Failure, Result},
         http::{self, Limits, PoolEvent, Site},
         net::{Reloader, reachable},
-        node::{BoundService, Manifest, Promotion, Tasks, consensus},
+        node::{Activity, BoundService, Promotion, Tasks, consensus},
         platform::{Startup, System},
         process,
     },
@@ -50,12 +50,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Node<R> {
     replica: R,
     instance: Arc<Instance>,
-    failure: Arc<SetOnce<String>>,
+    failure: Arc<SetOnce<Cause>>,
     background: Tasks,
     service_port: Port,
     consensus: Arc<paxos::Node>,
     admin_port: Port,
     _claim: Arc<Claim>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("{0}")]
+    Service(String),
+    #[error("it must restart to rebuild its quarantined data from other nodes")]
+    Rebuild,
 }
 
 /// An HTTP server on a plaintext listener, a TLS listener, both or neither.
@@ -131,6 +139,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             own_metrics: Box::new(move |to: &mut Exposition| {
                 metrics.iter().for_each(|expose| expose(&exposed, to));
             }),
+            activity: Activity::default(),
             monitor: Monitor::default(),
             reloader: Reloader::default(),
             connections: 0.into(),
@@ -159,7 +168,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
         let membership =
             launch.into_membership_task(vec![group], Arc::new(node.instance.http.clone()), endpoint);
-        node.background.spawn(membership.run(Arc::clone(&node.instance)));
+        let (instance, failure) = (Arc::clone(&node.instance), Arc::clone(&node.failure));
+        node.background.spawn(async move {
+            membership.run(Arc::clone(&instance), &instance.activity).await;
+            let _ = failure.set(Cause::Rebuild);
+        });
         node.background.spawn(observe(Arc::clone(&node.instance)));
         node.spawn_service(routes, tasks);
         Ok(node)
@@ -174,7 +187,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             let router =
                 routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(replica.clone())));
             let counted = Arc::clone(&instance);
-            site.attach(router, move |event| {
+            site.attach(routes::unless_removed(&instance, router), move |event| {
                 if let PoolEvent::Open(count) = event {
                     counted.connections.store(count, Relaxed);
                 }
@@ -190,7 +203,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         self.background.spawn(async move {
             let ended = JoinSet::from_iter([serve]).join_next().await;
             if let Some(Err(why)) = ended.map(|it| it.map_err(Failure::error).flatten()) {
-                let _ = failure.set(why.text);
+                let _ = failure.set(Cause::Service(why.text));
             }
         });
     }
@@ -239,18 +252,25 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     pub async fn failed(&self) -> Failure {
         let why = tokio::select! {
             why = self.consensus.halted() => why,
-            why = self.failure.wait() => why.clone(),
+            cause = self.failure.wait() => cause.to_string(),
         };
         Failure::error(format!("node {} has halted: {why}", self.instance.manifest.node))
+    }
+
+    /// Whether the node has [failed](Self::failed) in order to repair itself. Shut it down and start it again with
+    /// the same configuration, as `serve` does.
+    pub fn needs_restart(&self) -> bool {
+        matches!(self.failure.get(), Some(Cause::Rebuild))
     }
 
     pub(crate) fn has_halted(&self) -> bool {
         self.instance.halted().is_some()
     }
 
-    /// Stops gracefully: answers the requests already received, hands over leadership, and closes the stores.
+    /// Stops gracefully: hands over leadership, answers the requests already received, and closes the stores.
     pub async fn shutdown(self) {
         self.instance.is_stopping.store(true, Relaxed);
+        consensus::hand_over(&self.consensus, self.instance.setup.config.request_timeout()).await;
         self.service_port.tasks.stop(DRAIN_TIMEOUT).await;
         self.background.stop(Duration::ZERO).await;
         consensus::close(self.consensus).await;
@@ -275,22 +295,12 @@ async fn observe(instance: Arc<Instance>) {
 }
 
 async fn prepare(instance: &Instance) -> Result<()> {
-    // The first member of a restored cluster starts alone. If it has merely lost its disk, and has loaded the old
-    // file again, the others never join it, and it must not serve.
-    if instance.manifest.backup.is_some() {
-        instance.startup.begin("waiting for a majority of the nodes in --cluster to join", 0);
-        let mut membership = instance.running.group().membership();
-        if membership.wait_for(|now| has_majority_joined(&instance.manifest, now)).await.is_err() {
-            return std::future::pending().await;
-        }
+    instance.startup.begin("waiting for a majority of the initial members to have the data", 0);
+    while instance.awaits_promotion.load(Relaxed) {
+        sleep(POLL_INTERVAL).await;
     }
-    instance.startup.begin("preparing its state, which needs a leader", 0);
+    instance.startup.begin("catching up with a leader, and running any migrations", 0);
     instance.running.prepare().await
-}
-
-fn has_majority_joined(manifest: &Manifest, now: &Membership) -> bool {
-    let removed = manifest.members.keys().filter(|id| now.removed.contains(&NodeId(**id))).count();
-    now.members.len() + removed > manifest.members.len() / 2
 }
 
 impl Promotion for Arc<Instance> {

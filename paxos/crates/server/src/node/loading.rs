@@ -124,7 +124,13 @@ pub(super) async fn find_cluster(program: Program, config: &Config, startup: &St
             ClusterId::from_name(config.node.cluster_name.as_deref().unwrap_or(program.name)),
         ));
     }
-    Ok(Launch::new(setup, startup).await?)
+    let mut launch = Launch::new(setup, startup).await?;
+    if launch.manifest.must_load_backup()
+        && let Some(backup) = &mut launch.manifest.backup
+    {
+        backup.is_only_copy = true;
+    }
+    Ok(launch)
 }
 
 pub(super) async fn load<R: 'static>(

@@ -1,4 +1,4 @@
-//! The routes of `--http`.
+//! The routes of `--http`, and the guard of the service's own.
 
 use std::sync::Arc;
 
@@ -60,6 +60,22 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
         .merge(monitoring(node))
 }
 
+/// A removed node would hold each request until it times out. Closing the connection moves the client elsewhere.
+pub(super) fn unless_removed(node: &Instance, routes: Router) -> Router {
+    let (id, membership) = (NodeId(node.manifest.node), node.running.group().membership());
+    routes.layer(middleware::from_fn(move |request: Request, next: Next| {
+        let now = membership.borrow();
+        let is_removed = now.member(id).is_none() && now.removed.contains(&id);
+        async move {
+            if !is_removed {
+                return next.run(request).await;
+            }
+            let why = "this node was removed from the cluster: use another node\n";
+            (StatusCode::SERVICE_UNAVAILABLE, [(header::CONNECTION, "close")], why).into_response()
+        }
+    }))
+}
+
 async fn authenticate(State(node): Node, request: Request, next: Next) -> Response {
     let (_, given) = http::credentials(request.headers()).unwrap_or_default();
     if node.http.password.as_ref().is_none_or(|password| password.0.as_bytes().ct_eq(given.as_bytes()).into())
@@ -81,6 +97,7 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 async fn status(State(node): Node) -> Json<FullReport> {
     Json(FullReport {
         report: node.report().await,
+        automatic_membership: node.activity.lines(),
         handovers: Vec::from_iter(handover_report(node.running.group())),
     })
 }

@@ -15,7 +15,7 @@ use crate::{
     common::{
         admin::{LocalNode, Report, groups_and_alarms},
         net::Reloader,
-        node::{Manifest, Setup},
+        node::{Activity, Manifest, Setup},
         platform::Startup,
     },
     state::{self, GROUP, Running},
@@ -34,6 +34,7 @@ pub(super) struct Instance {
     pub(super) own_metrics: Box<dyn Fn(&mut Exposition) + Send + Sync>,
     pub(super) startup: Arc<Startup>,
     pub(super) started: Instant,
+    pub(super) activity: Activity,
     pub(super) monitor: Monitor,
     pub(super) reloader: Reloader,
     /// The open connections to the service's routes.
@@ -84,7 +85,7 @@ impl Instance {
             version: self.version.into(),
             storage: self.manifest.storage.clone(),
             level: active.try_into().unwrap_or(u16::MAX),
-            level_obstacle: (active < own).then(|| {
+            level_obstacle: (active < own && own > 1 && is_serving).then(|| {
                 format!("version {own} of the service becomes active once all members are up and run it")
             }),
             uptime_seconds: self.started.elapsed().as_secs(),

@@ -134,6 +134,9 @@ async fn extract<S: SqlService>(
     file: &Path,
     options: Options,
 ) -> Result<()> {
+    if file.exists() {
+        return Err(Failure::error(format!("{} exists; choose another name", file.display())));
+    }
     let failed = || format!("cannot extract {}", backup.display());
     let scratch = tempfile::tempdir_in(parent(file)).with_context(failed)?;
     let (sessions, database) =

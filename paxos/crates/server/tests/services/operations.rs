@@ -129,9 +129,32 @@ fn a_first_member_that_has_lost_its_disk_never_serves_the_imported_file_again() 
     assert!(cluster.get(1, "/stock/nails").ends_with("503"));
 
     cluster.destroy(1);
-    cluster.start(1, &format!("--join {} --peer {}", cluster.peer(2), cluster.peer(1)));
-    cluster.wait_until_healthy();
-    assert_eq!(cluster.get(1, "/stock/nails"), "8 200");
+    fs::write(cluster.path("usual.toml"), cluster.members().replace("--cluster ", "cluster = '") + "'")
+        .unwrap();
+    for flags in [format!("--join {} --peer {}", cluster.peer(2), cluster.peer(1)), String::new()] {
+        cluster.start(1, &format!("--config usual.toml {flags}"));
+        cluster.wait_until_healthy();
+        assert_eq!(cluster.get(1, "/stock/nails"), "8 200");
+    }
+}
+
+#[test]
+fn an_imported_database_is_not_served_while_its_first_node_is_the_only_voter() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    let flags = format!("{} --import shop.db", cluster.members());
+    cluster.start(1, &flags);
+    eventually("too few nodes", || cluster.curl(&cluster.http(1), "/readyz?verbose", &[]));
+    cluster.admin(&format!("member add 2={}", cluster.peer(2)));
+    assert!(order(&cluster, 1, 1).ends_with("503"));
+    cluster.start(2, &flags);
+    eventually("9 200", || cluster.get(1, "/stock/nails"));
+    cluster.admin("member demote 2");
+    cluster.start(1, "");
+    eventually("9 200", || cluster.get(1, "/stock/nails"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{
     borrow::Borrow,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -142,6 +142,31 @@ impl Client {
         exit_status(&self.change(new, Goal::Added(address.into())).await?)?;
         let limit = if self.force { Duration::ZERO } else { limit };
         self.change_within(old, Goal::Replaced(NodeId(new), address.into()), limit).await
+    }
+
+    /// Removes the members with an id above `last`, one at a time.
+    pub(crate) async fn shrink(&self, last: u64, limit: Duration) -> Result<Vec<Outcome>> {
+        let mut outcomes: Vec<Outcome> = self.execute(Action::Members).await?;
+        exit_status(&outcomes)?;
+        // The first group comes last, so that its roles count.
+        let members = outcomes.iter_mut().rev().flat_map(|group| std::mem::take(&mut group.members));
+        let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
+        let (kept, leaving): (Vec<_>, Vec<_>) = members.into_values().partition(|member| member.id <= last);
+        if kept.is_empty() {
+            return Err(Failure::usage(format!(
+                "no member has an id of {last} or less, so none would remain"
+            )));
+        }
+        let mut spares = kept.into_iter().filter(|it| it.role == "learner" && it.alive != Some(false));
+        for member in leaving.iter().rev() {
+            let spare = if member.role == "voter" { spares.next() } else { None };
+            let goal = spare.map_or(Goal::Removed, |it| Goal::Replaced(NodeId(it.id), it.address));
+            outcomes = self.change_within(member.id, goal, limit).await?;
+            // A node may have joined only some of the groups.
+            outcomes.retain(|group| group.reason != Some(Reason::NotFound));
+            exit_status(&outcomes)?;
+        }
+        Ok(outcomes)
     }
 
     /// Asks all endpoints for their status, concurrently.

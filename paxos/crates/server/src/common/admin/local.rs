@@ -16,7 +16,7 @@ pub struct LocalNode<'a> {
     pub consensus: Weak<Node>,
     pub prober: Prober,
     pub request_timeout: Duration,
-    /// Whether this is an initial member of a restored cluster that does not vote yet.
+    /// Whether this is an initial member of a restored cluster that is not fully promoted yet.
     pub awaits_promotion: bool,
     /// The address at which a member accepts administrative requests, if it is known.
     pub endpoint_of: Box<dyn Fn(NodeId) -> Option<String> + Send + Sync + 'a>,

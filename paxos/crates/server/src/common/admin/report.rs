@@ -11,6 +11,9 @@ pub struct FullReport {
     /// The last leadership transfer of each group that has had one since this node started.
     #[serde(default)]
     pub handovers: Vec<HandoverReport>,
+    /// What this node is doing about the membership, or why it waits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub automatic_membership: Vec<String>,
 }
 
 /// A completed leadership transfer.

@@ -144,8 +144,11 @@ fn pending_admission(local: &LocalNode<'_>, status: &Status) -> Option<String> {
     if own.storage.is_none() {
         return Some("the leader has not recorded its disk ID yet".into());
     }
-    (own.role == Role::Learner && local.awaits_promotion)
-        .then(|| "it has not become a voter of the restored cluster yet".into())
+    let why = match own.role {
+        Role::Learner => "it has not become a voter of the restored cluster yet",
+        Role::Voter => "too few nodes of the restored cluster are voters yet",
+    };
+    local.awaits_promotion.then(|| why.into())
 }
 
 /// Why a replica is not in sync, and what to do.
@@ -156,6 +159,9 @@ fn describe(program: Program, obstacle: &Obstacle) -> String {
             "it cannot catch up: the other nodes have trimmed their logs up to slot {slot}, and it cannot fetch a \
              snapshot from them"
         ),
+        Obstacle::Fetching(fetch) if fetch.total_bytes == 0 => {
+            format!("it is fetching a snapshot from node {}, which is preparing it", fetch.peer)
+        }
         Obstacle::Fetching(fetch) => format!(
             "it is fetching a snapshot from node {}: {} of {} bytes",
             fetch.peer, fetch.done_bytes, fetch.total_bytes

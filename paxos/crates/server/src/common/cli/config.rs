@@ -111,6 +111,9 @@ pub fn resolve(rules: &dyn Rules, command: &Command, given: Vec<OsString>) -> Re
                 resolved.warnings.push(format!("{source} overrides '{name}' in the configuration file"));
             }
             (Some(_), None) => {}
+            (None, Some(_)) if name == "cluster" && flag(&given, "join").is_some() => {
+                resolved.warnings.push("--join overrides 'cluster' in the configuration file".into());
+            }
             (None, Some(argument)) => resolved.append(name, argument.clone(), "the file"),
             (None, None) => unset.push(setting),
         }

@@ -82,6 +82,16 @@ pub enum MemberCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Remove all nodes with an id above LAST, before scaling down. A remaining learner takes a voter's place
+    Shrink {
+        /// The highest id to keep
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        last: u64,
+        #[command(flatten)]
+        catch_up: CatchUpOptions,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Change a node's peer address, after restarting it at the new one
     Update {
         /// The node's id and new peer address: 4=host:port
@@ -124,7 +134,7 @@ pub struct ChangeOptions {
 }
 
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
-    use MemberCommand::{Add, Demote, List, Priority, Promote, Remove, Replace, Update};
+    use MemberCommand::{Add, Demote, List, Priority, Promote, Remove, Replace, Shrink, Update};
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
     let (options, outcomes) = match command {
@@ -147,6 +157,9 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
             (options, client(options).change(*id, Goal::Priority(*priority)).await?)
         }
         Remove { id, options } => (options, client(options).change(*id, Goal::Removed).await?),
+        Shrink { last, catch_up, options } => {
+            (options, client(options).shrink(*last, catch_up.within).await?)
+        }
         Update { member: Member { id, address }, options } => {
             (options, client(options).change(*id, Goal::Moved(address.clone())).await?)
         }

@@ -3,6 +3,7 @@
 //! The flags here call the program `{program}`, and its variables `PROGRAM_*`; see [`command_line::adapt`].
 
 pub mod backup;
+mod bootstrap;
 #[cfg(feature = "tls")]
 pub mod certs;
 pub mod command_line;

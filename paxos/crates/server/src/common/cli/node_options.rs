@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use clap::{Args, value_parser};
+use clap::Args;
 
 use super::input::duration;
 use crate::common::{
     Program,
     failure::{Failure, Result},
     net::is_address,
-    node::{NodeConfig, storage_engine},
+    node::{Automatic, NodeConfig, storage_engine},
 };
 
 #[derive(Clone, Debug, Args)]
@@ -19,8 +19,8 @@ pub struct NodeOptions {
     /// Flags and environment variables override the file.
     #[arg(long, env = "PROGRAM_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// This node's id in the cluster
-    #[arg(long, env = "PROGRAM_ID", value_parser = value_parser!(u64).range(1..))]
+    /// This node's id in the cluster, from 1; auto: the number that ends its host name, plus 1
+    #[arg(long, env = "PROGRAM_ID", value_parser = node_id)]
     id: u64,
     /// Bootstrap a cluster with these peer addresses: 1=host:port,2=host:port,...
     ///
@@ -51,10 +51,35 @@ pub struct NodeOptions {
     #[arg(id = "advertise-peer", long, env = "PROGRAM_ADVERTISE_PEER", value_name = "HOST:PORT")]
     #[arg(help_heading = "Advertised addresses")]
     advertise_peer: Option<String>,
+    #[command(flatten, next_help_heading = "Automatic membership")]
+    automatic: AutomaticOptions,
     #[command(flatten, next_help_heading = "Replication")]
     replication: TimingOptions,
     #[command(flatten, next_help_heading = "Storage")]
     storage: StorageOptions,
+}
+
+#[derive(Clone, Debug, Args)]
+struct AutomaticOptions {
+    /// Look for the cluster at these peer addresses, instead of --cluster and --join: host:port,...
+    ///
+    /// A name may resolve to many nodes, including this one. A new node joins the cluster named by --cluster-id,
+    /// or waits for '{program} bootstrap'
+    #[arg(long, env = "PROGRAM_DISCOVER", value_name = "ADDRESSES", value_delimiter = ',')]
+    discover: Vec<String>,
+    /// Bootstrap without that command, once the nodes 1 to N are all waiting with empty disks. This also happens
+    /// if they have all lost their disks
+    #[arg(long, env = "PROGRAM_BOOTSTRAP_EXPECT", value_name = "N")]
+    bootstrap_expect: Option<u8>,
+    /// Promote, replace and remove members to keep this odd number of voters. Use the same value on every node
+    #[arg(long, env = "PROGRAM_VOTERS", value_name = "N")]
+    voters: Option<u8>,
+    /// With --voters, how long a member must be down before it is replaced
+    #[arg(long, env = "PROGRAM_REPLACE_AFTER", value_parser = duration, default_value = "10m")]
+    replace_after: Duration,
+    /// This node's failure domain. With --voters, the voters are spread over the zones
+    #[arg(long, env = "PROGRAM_ZONE", value_name = "NAME")]
+    zone: Option<String>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -113,10 +138,21 @@ impl NodeOptions {
         let Self {
             id, cluster, cluster_id, join, peer, data_dir, advertise_peer, replication, storage, ..
         } = self.clone();
+        let AutomaticOptions { discover, bootstrap_expect, voters, replace_after, zone } =
+            self.automatic.clone();
+        let automatic =
+            Automatic { discover, bootstrap_expect, voters, replace_after, zone: zone.unwrap_or_default() };
+        let mut cluster = cluster.as_deref().map(parse_members).transpose()?;
+        // With a name and an address of its own, a node beyond the initial members is not a typing error.
+        let may_join =
+            cluster_id.is_some() && (peer.is_some() || advertise_peer.is_some()) && storage.restore.is_none();
+        let seeds = cluster.take_if(|members| may_join && !members.contains_key(&id));
+        let join = seeds.map_or(join, |members| members.into_values().collect());
         Ok(NodeConfig {
+            automatic,
             id,
             data_dir,
-            cluster: cluster.as_deref().map(parse_members).transpose()?,
+            cluster,
             storage: storage_engine(program, storage.engine.as_deref())?,
             join,
             restore: storage.restore,
@@ -134,6 +170,27 @@ impl NodeOptions {
             scrub_interval: storage.scrub_interval,
         })
     }
+}
+
+fn node_id(text: &str) -> Result<u64, String> {
+    if text == "auto" {
+        let name =
+            std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
+        return id_of_host(name.map_err(|_| "the host name is unknown; set HOSTNAME")?.trim());
+    }
+    match text.parse::<u64>() {
+        Ok(0) => Err("ids start at 1; for hosts that are numbered from 0, use --id auto".into()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
+}
+
+fn id_of_host(name: &str) -> Result<u64, String> {
+    let digits =
+        name.split('.').next().and_then(|label| label.rsplit(|it: char| !it.is_ascii_digit()).next());
+    let ordinal = digits.and_then(|digits| digits.parse::<u32>().ok());
+    ordinal
+        .map(|it| u64::from(it) + 1)
+        .ok_or_else(|| format!("the host name '{name}' does not end in a number; pass an id"))
 }
 
 /// The address of a listener, unless it is turned off.
@@ -168,6 +225,13 @@ fn parse_members(cluster: &str) -> Result<BTreeMap<u64, String>> {
 mod tests {
     use super::*;
     use crate::common::failure::Exit;
+
+    #[test]
+    fn an_id_is_the_ordinal_of_the_host_plus_one() {
+        let ids =
+            ["db-0", "k8s-db-11.zone2.example", "db7", "db", "3db.4", ""].map(|name| id_of_host(name).ok());
+        assert_eq!(ids, [Some(1), Some(12), Some(8), None, None, None]);
+    }
 
     #[test]
     fn members_are_parsed_as_ids_and_addresses() {

@@ -25,6 +25,7 @@ fn error_state(error: &CallFailure) -> &'static str {
         FailureKind::PasswordRequired => "password required",
         FailureKind::WrongPassword => "wrong password",
         FailureKind::PermissionDenied => "permission denied",
+        FailureKind::Unavailable => "not ready",
         _ if error.is_reply() => "error",
         _ => "unreachable",
     }
@@ -87,6 +88,9 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
     }
     if reports(answers).next().is_none() {
         return nodes.to_string();
+    }
+    for full in answers.iter().filter_map(|(_, full)| full.as_ref().ok()) {
+        notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
     notes.extend(handovers(answers, wide));
     let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();

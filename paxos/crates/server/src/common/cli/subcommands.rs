@@ -6,7 +6,7 @@ use clap::{Command, Subcommand};
 use paxos_backends::Backend;
 
 use super::{
-    leader, member,
+    bootstrap, leader, member,
     options::ClientOptions,
     runtime::block_on,
     skip, status,
@@ -15,10 +15,13 @@ use super::{
 use crate::common::{
     admin::Protocol,
     failure::{Exit, Failure, Result},
+    net::Certificates,
 };
 
 #[derive(Debug, Subcommand)]
 pub enum AdminCommand {
+    /// Let empty nodes that wait with --discover form a new cluster
+    Bootstrap(bootstrap::BootstrapOptions),
     /// Show the health of a cluster and the state of each node
     Status {
         /// Refresh every second until interrupted
@@ -43,8 +46,9 @@ pub enum AdminCommand {
 }
 
 impl AdminCommand {
-    pub fn run(&self, protocol: Arc<dyn Protocol>) -> Result {
+    pub fn run(&self, protocol: Arc<dyn Protocol>, certificates: Option<&Certificates>) -> Result {
         match self {
+            Self::Bootstrap(options) => block_on(bootstrap::run(options, protocol.program(), certificates)),
             Self::Status { watch, wide, client } => block_on(status::run(client, *watch, *wide, protocol)),
             Self::Member(action) => block_on(member::run(action, protocol)),
             Self::Snapshot(action) => block_on(leader::snapshot(action, protocol)),

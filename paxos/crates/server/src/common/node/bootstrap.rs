@@ -89,6 +89,7 @@ pub(super) fn initial_member(setup: &Setup, members: &BTreeMap<u64, String>) -> 
         listen: config.peer_listener(),
         join: Vec::new(),
         backup: None,
+        tokens: Vec::new(),
     }
 }
 

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, time::D
 
 use paxos_backends::Backend;
 
-use super::error::ConfigError;
+use super::{
+    automatic::{Automatic, MAX_INITIAL_MEMBERS},
+    error::ConfigError,
+};
 use crate::common::{
     Program,
     net::{is_address, is_wildcard},
@@ -25,6 +28,8 @@ pub struct NodeConfig {
     pub cluster: Option<BTreeMap<u64, String>>,
     /// The peer addresses of some nodes of a running cluster, to join it.
     pub join: Vec<String>,
+    /// Discovery and automatic membership.
+    pub automatic: Automatic,
     /// A backup with which to bootstrap [`cluster`](Self::cluster).
     pub restore: Option<PathBuf>,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
@@ -62,6 +67,7 @@ impl NodeConfig {
             storage: default_engine(),
             cluster: None,
             join: Vec::new(),
+            automatic: Automatic::default(),
             restore: None,
             cluster_name: None,
             peer: None,
@@ -88,6 +94,7 @@ impl NodeConfig {
         }
         self.check_addresses()?;
         self.check_ranges()?;
+        self.check_automatic()?;
         if !self.storage.is_built_in() {
             return Err(ConfigError::MissingEngine(self.storage.name(), program));
         }
@@ -107,6 +114,37 @@ impl NodeConfig {
             return Err(ConfigError::Requires("a wildcard --peer", needs));
         }
         Ok(())
+    }
+
+    fn check_automatic(&self) -> Result<(), ConfigError> {
+        let Automatic { discover, bootstrap_expect, voters, replace_after, zone } = &self.automatic;
+        discover.iter().try_for_each(|seed| check_advertised("--discover", Some(seed)))?;
+        check_count("--bootstrap-expect", bootstrap_expect.unwrap_or(1).into(), MAX_INITIAL_MEMBERS.into())?;
+        if voters.is_some() && *replace_after < 4 * self.election_timeout {
+            return Err(ConfigError::Duration(
+                "--replace-after",
+                *replace_after,
+                "at least four times --election-timeout",
+            ));
+        }
+        let (flag, needs) = match discover.is_empty() {
+            _ if voters.is_some_and(|voters| voters % 2 == 0 || voters > 9) => {
+                ("--voters", "one of 1, 3, 5, 7 and 9")
+            }
+            _ if zone.len() > 128 => ("--zone", "a name of at most 128 bytes"),
+            true if bootstrap_expect.is_some() => ("--bootstrap-expect", "--discover host:port,..."),
+            false if self.cluster.is_some() || !self.join.is_empty() => {
+                ("--discover", "neither --cluster nor --join; omit them")
+            }
+            false if self.cluster_name.is_none() => {
+                ("--discover", "--cluster-id NAME, so that the node joins no other cluster")
+            }
+            false if self.advertised_peer().is_none() => {
+                ("--discover", "this node's address in --peer or --advertise-peer")
+            }
+            _ => return Ok(()),
+        };
+        Err(ConfigError::Requires(flag, needs))
     }
 
     fn check_ranges(&self) -> Result<(), ConfigError> {

@@ -2,8 +2,9 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use paxos::{
-    MemorySnapshots, Node, SnapshotStore, Storage, StorageError, Transport,
+    Group, MemorySnapshots, Node, SnapshotStore, Storage, StorageError, Transport,
     core::{Config, Lease},
     storage::Owner,
 };
@@ -14,6 +15,8 @@ use crate::common::platform::Startup;
 
 /// The clock drift that lease reads tolerate, in thousandths.
 const MAX_DRIFT_PERMILLE: u32 = 10;
+/// How long the other nodes and their clients get to learn of a new leader.
+const REDIRECT_DELAY: Duration = Duration::from_millis(200);
 /// How long handing over leadership and closing the store may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A snapshot is taken at the latest when the log has grown by the disk's size divided by this.
@@ -72,6 +75,15 @@ pub async fn spawn(
     let builder = builder.strict_bootstrap().wall_clock(move || platform.wall_clock());
     let node = builder.snapshots(stores.snapshots).throttle_snapshots_only_under_load().spawn().await;
     node.map_err(StartError::Consensus)
+}
+
+/// Transfers this node's leaderships while its ports are still open, so that no client is sent to a closed one.
+pub async fn hand_over(consensus: &Node, timeout: Duration) {
+    let led = consensus.groups().into_iter().filter(Group::is_leader);
+    let retired = tokio::time::timeout(timeout, join_all(led.map(|group| group.retire()))).await;
+    if retired.unwrap_or_default().iter().any(Result::is_ok) {
+        tokio::time::sleep(REDIRECT_DELAY).await;
+    }
 }
 
 /// Hands over leadership and closes the stores. Errors are logged, since every acknowledged write is durable

@@ -24,6 +24,8 @@ pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
     // Existing data is never overwritten. `--restore` may stay set after the restore, even without the file.
     match (&config.restore, &stored.backup) {
         (None, _) => {}
+        // All nodes share their settings, including those that join later.
+        _ if config.automatic.discovers() => {}
         (Some(_), None) => return Err(mismatch(Mismatch::NotRestored(setup.restore_flag))),
         (Some(file), Some(_)) if !stored.must_load_backup() && !file.exists() => {}
         (Some(file), Some(backup)) if setup.backup(file)?.id == backup.id => {}
@@ -36,6 +38,7 @@ pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
 /// Runs those startup checks of the data directory that write nothing and contact no other node.
 pub fn check_data_directory(setup: &Setup) -> Result<(), StartError> {
     if load(setup)?.is_none()
+        && !setup.config.automatic.discovers()
         && let Origin::Restore(_, file) = Origin::of(&setup.config)?
     {
         setup.backup(file)?;
@@ -66,7 +69,8 @@ fn check_settings(setup: &Setup, stored: &Manifest) -> Result<(), Mismatch> {
 fn check_members(setup: &Setup, stored: &Manifest) -> Result<(), Mismatch> {
     let Some(members) = &setup.config.cluster else { return Ok(()) };
     if stored.members.is_empty() {
-        return Err(Mismatch::Joined);
+        // An initial member that was rebuilt with `--join` may return to its usual settings.
+        return if members.get(&stored.node) == Some(&stored.peer) { Ok(()) } else { Err(Mismatch::Joined) };
     }
     if !members.keys().eq(stored.members.keys()) {
         let [stored, given] = [&stored.members, members].map(|members| members.keys().copied().collect());
@@ -94,7 +98,9 @@ pub(super) fn with_new_addresses(config: &NodeConfig, stored: &Manifest) -> Mani
     if config.peer.is_some() || config.advertise_peer.is_some() {
         manifest.listen = config.peer_listener();
     }
-    if !config.join.is_empty() {
+    if config.automatic.discovers() {
+        manifest.join.clone_from(&config.automatic.discover);
+    } else if !config.join.is_empty() {
         manifest.join.clone_from(&config.join);
     } else if has_cluster_moved(config, stored) {
         let others = members.into_iter().flatten().filter(|(id, _)| **id != config.id);

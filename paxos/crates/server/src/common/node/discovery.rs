@@ -1,6 +1,9 @@
 //! Finds other nodes by asking peer addresses for their introduction.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
@@ -10,7 +13,7 @@ use super::{
     error::{ConfigError, GroupCountError, PeerError, SeedErrors},
     setup::Setup,
 };
-use crate::common::platform::Prober;
+use crate::common::{Program, platform::Prober};
 
 /// How long another node may take to answer.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,7 +23,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_PROBES: usize = 64;
 
 /// What a node advertises on its peer port, in addition to its id and cluster id.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Introduction {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) namespace: String,
@@ -32,7 +35,26 @@ pub(crate) struct Introduction {
     /// The id of the backup that the cluster was restored from, if the node is an initial member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) backup: Option<String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) zone: String,
+    /// Set while the node has no cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) waiting: Option<Candidate>,
+    /// The initial members, if they have found each other with `--discover` and the node is one of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) initial: BTreeMap<u64, Candidate>,
 }
+
+/// An empty node that may become an initial member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Candidate {
+    pub(super) address: String,
+    /// Random, and lost together with the disk.
+    pub(super) token: u64,
+}
+
+/// The result of probing one address.
+pub(super) type Finding = (String, Result<(Owner, Introduction), PeerError>);
 
 impl Introduction {
     pub(super) fn encode(&self) -> String {
@@ -55,9 +77,14 @@ impl Introduction {
 
 /// The identity and the introduction of the node at `address`.
 pub(crate) async fn probe(setup: &Setup, address: &str) -> Result<(Owner, Introduction), PeerError> {
-    let answer = setup.prober.who_is_at(address, PEER_TIMEOUT).await?.introduction;
+    let (owner, introduction) = ask(setup.program, &setup.prober, address).await?;
+    if introduction.waiting.is_some() { Err(PeerError::Waiting) } else { Ok((owner, introduction)) }
+}
+
+async fn ask(program: Program, prober: &Prober, address: &str) -> Result<(Owner, Introduction), PeerError> {
+    let answer = prober.who_is_at(address, PEER_TIMEOUT).await?.introduction;
     let introduction = Introduction::decode(&answer.text)?;
-    if introduction.namespace != setup.program.namespace {
+    if introduction.namespace != program.namespace {
         return Err(PeerError::Incompatible);
     }
     Ok((Owner { cluster: answer.cluster, node: answer.node }, introduction))
@@ -90,16 +117,30 @@ pub(super) async fn first_suitable(
     Err(SeedErrors(errors))
 }
 
-/// The other nodes of this cluster behind `seeds`. A name may resolve to many addresses, and to different
-/// ones each time.
-pub(super) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) -> Vec<Peer> {
+async fn resolve(seeds: &[String]) -> BTreeSet<String> {
     let resolve = |seed| async move {
         let resolved = tokio::net::lookup_host(seed).await;
         let resolved = resolved.inspect_err(|error| tracing::debug!(seed, %error, "cannot resolve a seed"));
         resolved.map(|addresses| addresses.map(|address| address.to_string()).collect::<Vec<_>>())
     };
     let resolved = join_all(seeds.iter().map(resolve)).await;
-    let addresses: BTreeSet<String> = resolved.into_iter().flatten().flatten().collect();
+    resolved.into_iter().flatten().flatten().collect()
+}
+
+/// Probes every address behind `seeds`, and the seeds themselves: a certificate may be valid only for a name.
+pub(super) async fn survey(program: Program, prober: &Prober, seeds: &[String]) -> Vec<Finding> {
+    let addresses = resolve(seeds).await.into_iter().take(2 * MAX_PROBES).chain(seeds.iter().cloned());
+    let ask = |address: String| async move {
+        let answer = ask(program, prober, &address).await;
+        (address, answer)
+    };
+    join_all(addresses.collect::<BTreeSet<_>>().into_iter().map(ask)).await
+}
+
+/// The other nodes of this cluster behind `seeds`. A name may resolve to many addresses, and to different
+/// ones each time.
+pub(super) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) -> Vec<Peer> {
+    let addresses = resolve(seeds).await;
     let peer_at = |address: String| async move {
         let Owner { cluster, node } = identify(prober, &address).await?;
         (cluster == own.cluster && node != own.node).then_some(Peer { node, address })

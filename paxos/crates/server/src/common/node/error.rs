@@ -146,7 +146,9 @@ pub enum Mismatch {
     Addresses(paxos::ClusterId),
     #[error("already holds a node whose cluster was not restored from a backup; omit {0} to start it")]
     NotRestored(&'static str),
-    #[error("already holds a node whose cluster was restored from another backup; omit {0} to start it")]
+    #[error(
+        "already holds a node whose cluster was restored from another backup or file; omit {0} to start it"
+    )]
     OtherBackup(&'static str),
 }
 
@@ -168,6 +170,8 @@ pub enum PeerError {
     Io(#[from] io::Error),
     #[error("it runs another program, or an incompatible version")]
     Incompatible,
+    #[error("it is waiting for its cluster to be bootstrapped")]
+    Waiting,
     #[error(transparent)]
     Groups(#[from] GroupCountError),
     #[error("it is node {0} itself")]

@@ -6,8 +6,13 @@ use paxos::{ClusterId, Group};
 use paxos_transports::tcp::TcpConfig;
 
 use super::{
-    bootstrap, directory, discovery::Introduction, error::StartError, manifest::Manifest,
-    membership::MembershipTask, setup::Setup,
+    bootstrap, directory,
+    discovery::{Candidate, Introduction},
+    error::StartError,
+    manifest::Manifest,
+    membership::MembershipTask,
+    rebuild, rendezvous,
+    setup::Setup,
 };
 use crate::common::{admin::Protocol, platform::Startup};
 
@@ -24,11 +29,21 @@ pub struct Launch {
 }
 
 impl Launch {
-    /// Reads the manifest, or makes one for a new node, which may wait for other nodes. Writes nothing.
+    /// Reads the manifest, or makes one for a new node, which may wait for other nodes.
     pub async fn new(setup: Setup, startup: &Startup) -> Result<Self, StartError> {
         let config = &setup.config;
+        rebuild::set_data_aside(&setup)?;
         let Some(stored) = directory::load(&setup)? else {
             startup.begin("looking for its cluster", 0);
+            if config.automatic.discovers() {
+                let manifest = Box::pin(rendezvous::new_manifest(&setup, startup)).await?;
+                return Ok(Self {
+                    setup,
+                    stored: Some(manifest.clone()),
+                    manifest,
+                    has_cluster_moved: false,
+                });
+            }
             let manifest = bootstrap::new_manifest(&setup).await?;
             return Ok(Self { setup, manifest, stored: None, has_cluster_moved: false });
         };
@@ -56,6 +71,15 @@ impl Launch {
             namespace: self.setup.program.namespace.into(),
             groups: manifest.groups,
             name: manifest.name.clone(),
+            zone: self.setup.config.automatic.zone.clone(),
+            waiting: None,
+            initial: manifest
+                .members
+                .clone()
+                .into_iter()
+                .zip(&manifest.tokens)
+                .map(|((id, address), &token)| (id, Candidate { address, token }))
+                .collect(),
             clients: endpoint.into(),
             backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
         };

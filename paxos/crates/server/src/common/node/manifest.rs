@@ -41,6 +41,9 @@ pub struct Manifest {
     /// Set on the initial members of a cluster that was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<RestoreState>,
+    /// With `--discover`, identifies the empty disks that have agreed to bootstrap the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<u64>,
 }
 
 /// This node's part in restoring a backup.
@@ -51,6 +54,17 @@ pub struct RestoreState {
     /// Whether this node has finished its part: the member with the lowest id has loaded the backup, or any
     /// other member has become a voter.
     pub done: bool,
+    /// Set on the member with the lowest id until a majority of the initial members votes. It is not ready until
+    /// then, because it would acknowledge writes alone. If it has merely lost its disk and loaded the old file
+    /// again, that never happens.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_only_copy: bool,
+}
+
+impl RestoreState {
+    pub(super) const fn new(id: String) -> Self {
+        Self { id, done: false, is_only_copy: false }
+    }
 }
 
 impl Manifest {
@@ -118,9 +132,11 @@ impl Manifest {
         self.backup.as_ref().is_some_and(|backup| !backup.done) && self.is_first_member()
     }
 
-    /// Whether this node joins a restored cluster as an initial member, and has not become a voter yet.
+    /// Whether this node is an initial member of a restored cluster, and waits for its own or the others' promotion.
     pub fn awaits_promotion(&self) -> bool {
-        self.backup.as_ref().is_some_and(|backup| !backup.done) && !self.is_first_member()
+        self.backup
+            .as_ref()
+            .is_some_and(|backup| if self.is_first_member() { backup.is_only_copy } else { !backup.done })
     }
 
     fn is_first_member(&self) -> bool {

@@ -3,12 +3,16 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use paxos::{ClusterId, NodeId, node::Group, storage::Owner};
+use futures_util::future::join_all;
+use paxos::{ClusterId, Membership, NodeId, node::Group, storage::Owner};
 
 use super::{
+    activity::Activity,
+    agent,
     discovery::{self, Introduction, PEER_TIMEOUT, RETRY_DELAY},
     error::{PeerError, SeedErrors},
     manifest::{Manifest, RestoreState},
+    rebuild,
     setup::Setup,
 };
 use crate::common::{
@@ -29,6 +33,8 @@ enum RequestError {
     Call(#[from] CallFailure),
     #[error("group {0}: {1}")]
     Rejected(u32, String),
+    #[error("this node was removed")]
+    Removed,
 }
 
 /// The program's part in making an initial member of a restored cluster a voter.
@@ -52,17 +58,102 @@ pub struct MembershipTask {
 }
 
 impl MembershipTask {
-    pub async fn run(self, promotion: impl Promotion) {
+    /// Returns only when the node should restart, to be rebuilt.
+    pub async fn run(self, promotion: impl Promotion, activity: &Activity) {
+        let Self { setup, groups, protocol, manifest: Manifest { cluster, .. }, .. } = &self;
+        let maintain = async {
+            tokio::join!(
+                self.maintain_own(&promotion),
+                agent::run(setup, *cluster, groups, &activity.planner)
+            );
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+                    biased;
+                    () = maintain => {}
+                    () = rebuild::wait_until_due(setup, *cluster, groups, &**protocol, &activity.rebuild) => {}
+        }
+    }
+
+    async fn maintain_own(&self, promotion: &impl Promotion) {
+        if self.setup.config.automatic.discovers() {
+            tokio::join!(self.stay_member(), self.finish_restore(promotion));
+            return;
+        }
         if !self.manifest.join.is_empty() {
             self.join().await;
         }
-        tokio::join!(self.update_address(), self.finish_restore(&promotion));
+        tokio::join!(self.update_address(), self.finish_restore(promotion));
+    }
+
+    /// With `--discover`, a node is a member at its current address whenever it runs. If it is removed while it
+    /// runs, it is probably about to be stopped, and stays out for `--replace-after`.
+    async fn stay_member(&self) {
+        let (mut has_served, mut logged) = (false, String::new());
+        loop {
+            // A node that was removed while it was cut off sees only that it has no leader.
+            let is_settled = |group: &Group| {
+                let is_member = group
+                    .membership()
+                    .borrow()
+                    .member(group.node())
+                    .is_some_and(|it| it.address == self.manifest.peer);
+                is_member && group.leader().borrow().is_some()
+            };
+            if self.groups.iter().all(is_settled) {
+                has_served = has_served
+                    || join_all(self.groups.iter().map(Group::read_barrier)).await.iter().all(Result::is_ok);
+            } else {
+                match self.request_admission(has_served).await {
+                    Ok(()) => logged.clear(),
+                    Err(RequestError::Removed) => {
+                        let delay = self.setup.config.automatic.replace_after;
+                        tracing::warn!(
+                            "this node was removed; unless it is stopped, it joins again in {delay:?}"
+                        );
+                        tokio::time::sleep(delay).await;
+                        has_served = false;
+                    }
+                    Err(error) => {
+                        warn_once(&mut logged, &error, "this node cannot confirm its membership yet");
+                    }
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn request_admission(&self, respects_removal: bool) -> Result<(), RequestError> {
+        let (Owner { cluster, node }, address) = (self.manifest.owner(), || self.manifest.peer.clone());
+        let action = if respects_removal {
+            Action::Enrol { node, address: address(), cluster }
+        } else {
+            Action::Change { node, goal: Goal::Added(address()) }
+        };
+        let endpoint = self.find_endpoint().await?;
+        let Some(failed) = self.call(&endpoint, action.into()).await?.into_iter().find(|it| !it.ok) else {
+            return Ok(());
+        };
+        match failed.reason {
+            Some(Reason::Removed) => return Err(RequestError::Removed),
+            // The node may be a member at another address.
+            Some(Reason::Refused) => {
+                let moved = self
+                    .call(&endpoint, Action::Change { node, goal: Goal::Moved(address()) }.into())
+                    .await?;
+                if moved.iter().all(|outcome| outcome.ok) {
+                    return Ok(());
+                }
+            }
+            _ => {}
+        }
+        Err(RequestError::Rejected(failed.group, failed.error.unwrap_or_default()))
     }
 
     /// Asks the cluster to add this node as a learner to every group whose membership it does not know yet. A
     /// node that was removed from a group does not rejoin it by itself.
     async fn join(&self) {
-        let (mut added_to, mut removed_from, mut logged) = (BTreeSet::new(), BTreeSet::new(), String::new());
+        let (mut removed_from, mut logged) = (BTreeSet::new(), String::new());
         loop {
             let unknown = self.groups.iter().filter(|group| group.membership().borrow().version == 0);
             let wanted: Vec<u32> =
@@ -70,7 +161,7 @@ impl MembershipTask {
             if wanted.is_empty() {
                 return;
             }
-            match self.enrol(&wanted, &mut added_to, &mut removed_from).await {
+            match self.enrol(&wanted, &mut removed_from).await {
                 Ok(()) => logged.clear(),
                 Err(error) => {
                     warn_once(&mut logged, &error, "this node has not been added to the cluster yet");
@@ -81,12 +172,7 @@ impl MembershipTask {
     }
 
     /// Tries all of `groups` once, and returns the last rejection that may be temporary.
-    async fn enrol(
-        &self,
-        groups: &[u32],
-        added_to: &mut BTreeSet<u32>,
-        removed_from: &mut BTreeSet<u32>,
-    ) -> Result<(), RequestError> {
+    async fn enrol(&self, groups: &[u32], removed_from: &mut BTreeSet<u32>) -> Result<(), RequestError> {
         let Manifest { node, peer, cluster, .. } = &self.manifest;
         let (endpoint, program) = (self.find_endpoint().await?, self.setup.program);
         let mut result = Ok(());
@@ -97,7 +183,7 @@ impl MembershipTask {
                 if outcome.ok {
                     let advice = format_args!("to make it a voter: {program} member promote {node} --wait");
                     // The request is repeated until the membership arrives, which may take a whole snapshot.
-                    if added_to.insert(group) {
+                    if outcome.changed == Some(true) && !self.manifest.awaits_promotion() {
                         tracing::info!(group, "this node is now a learner; {advice}");
                     }
                 } else if outcome.reason == Some(Reason::Removed) {
@@ -135,21 +221,45 @@ impl MembershipTask {
 
     /// After a restore, the first member watches the others join, and each of them asks to become a voter.
     async fn finish_restore(&self, promotion: &impl Promotion) {
-        match &self.manifest.backup {
-            Some(_) if self.manifest.join.is_empty() => self.report_missing_members().await,
-            Some(backup) if !backup.done => {
-                promotion.wait_until_safe().await;
-                self.retry(Goal::Voter, "this node is not a voter yet").await;
-                promotion.finish();
-                tracing::info!("this node has caught up and is now a voter");
-                let backup = Some(RestoreState { done: true, ..backup.clone() });
-                if let Err(error) = (Manifest { backup, ..self.manifest.clone() })
-                    .write(self.setup.program, &self.setup.config.data_dir)
-                {
-                    tracing::warn!(%error, "cannot record that this node is a voter");
-                }
+        let Some(backup) = &self.manifest.backup else { return };
+        let report = async {
+            if self.manifest.join.is_empty() {
+                self.report_missing_members().await;
             }
-            _ => {}
+        };
+        let promote = async {
+            if !self.manifest.awaits_promotion() {
+                return;
+            }
+            if backup.is_only_copy {
+                self.wait_until(|now| now.voters().count() > self.manifest.members.len() / 2).await;
+            } else {
+                promotion.wait_until_safe().await;
+                // The seed may be lost just after it has promoted this node.
+                let is_voter = |now: &Membership| now.voters().any(|voter| voter.0 == self.manifest.node);
+                tokio::select! {
+                                    biased;
+                                    () = self.wait_until(is_voter) => {}
+                                    () = self.retry(Goal::Voter, "this node is not a voter yet") => {}
+                }
+                tracing::info!("this node has caught up and is now a voter");
+            }
+            promotion.finish();
+            let backup = Some(RestoreState { done: true, ..RestoreState::new(backup.id.clone()) });
+            let manifest = Manifest { backup, ..self.manifest.clone() };
+            if let Err(error) = manifest.write(self.setup.program, &self.setup.config.data_dir) {
+                tracing::warn!(%error, "cannot record that the restore is complete");
+            }
+        };
+        tokio::join!(report, promote);
+    }
+
+    /// Waits until `holds` has been true of every group's membership.
+    async fn wait_until(&self, holds: impl Fn(&Membership) -> bool) {
+        for group in &self.groups {
+            if group.membership().wait_for(&holds).await.is_err() {
+                std::future::pending::<()>().await;
+            }
         }
     }
 
@@ -202,7 +312,23 @@ impl MembershipTask {
         let check = |seed: &str, theirs, peer: &Introduction| {
             check_seed(self.setup.program, *cluster, seed, theirs, peer)
         };
-        Ok(discovery::first_suitable(&self.setup, join, check).await?.1.clients)
+        if !self.setup.config.automatic.discovers() {
+            return Ok(discovery::first_suitable(&self.setup, join, check).await?.1.clients);
+        }
+        // Any node may be joining too, or be cut off. This node serves only if it finds no other.
+        let (mut found, mut errors) =
+            (discovery::survey(self.setup.program, &self.setup.prober, join).await, Vec::new());
+        fastrand::shuffle(&mut found);
+        found.sort_by_key(|(_, answer)| {
+            answer.as_ref().is_ok_and(|(owner, _)| *owner == self.manifest.owner())
+        });
+        for (seed, answer) in found {
+            match answer.and_then(|(owner, peer)| check(&seed, owner.cluster, &peer).map(|()| peer.clients)) {
+                Ok(endpoint) => return Ok(endpoint),
+                Err(error) => errors.push((seed, error)),
+            }
+        }
+        Err(SeedErrors(errors))
     }
 
     async fn call(&self, endpoint: &str, request: Request) -> Result<Vec<Outcome>, CallFailure> {
@@ -243,13 +369,7 @@ mod tests {
     #[test]
     fn a_seed_must_be_in_the_same_cluster_and_have_a_reachable_client_port() {
         let check = |seed, theirs, clients: &str| {
-            let peer = Introduction {
-                namespace: String::new(),
-                groups: 1,
-                name: None,
-                clients: clients.into(),
-                backup: None,
-            };
+            let peer = Introduction { clients: clients.into(), ..Introduction::default() };
             check_seed(Program::service("test"), ClusterId(1), seed, ClusterId(theirs), &peer)
         };
         for (seed, clients) in [

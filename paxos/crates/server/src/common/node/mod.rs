@@ -2,8 +2,17 @@
 //!
 //! A program describes the node in a [`Setup`], finds its cluster with [`Launch`], starts [`consensus`] and its
 //! groups, and then runs the [`MembershipTask`].
+//!
+//! | with | pure decisions | their execution |
+//! |---|---|---|
+//! | `--discover` | `census` | `rendezvous` |
+//! | `--voters` | `planner` | `agent`, `rebuild` |
 
+mod activity;
+mod agent;
+mod automatic;
 mod bootstrap;
+mod census;
 mod config;
 pub mod consensus;
 mod directory;
@@ -14,12 +23,16 @@ mod listeners;
 mod manifest;
 mod membership;
 pub mod offline;
+mod planner;
+mod rebuild;
+mod rendezvous;
 mod restore;
 mod setup;
 mod tasks;
 
-pub(crate) use self::discovery::probe;
 pub use self::{
+    activity::Activity,
+    automatic::Automatic,
     config::{NodeConfig, check_advertised, check_count, check_listener, storage_engine},
     directory::check_data_directory,
     error::{ConfigError, MAX_GROUPS, StartError},
@@ -30,3 +43,4 @@ pub use self::{
     setup::{BackupIdentity, Setup},
     tasks::Tasks,
 };
+pub(crate) use self::{automatic::MAX_INITIAL_MEMBERS, discovery::probe, rendezvous::Rendezvous};

@@ -43,7 +43,7 @@ pub(super) async fn new_manifest(
         (manifest.cluster, manifest.groups) =
             (ClusterId(fastrand::u64(1..)), setup.groups.unwrap_or(header.groups));
     }
-    Ok(Manifest { backup: Some(RestoreState { id: header.id, done: false }), ..manifest })
+    Ok(Manifest { backup: Some(RestoreState::new(header.id)), ..manifest })
 }
 
 async fn wait_for_first_member(
