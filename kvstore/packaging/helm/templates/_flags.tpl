@@ -1,0 +1,44 @@
+{{/* The flags by which the nodes and the bootstrap Job find each other. */}}
+{{- define "kvstore.discoveryFlags" -}}
+- --discover={{ include "kvstore.headlessHost" . }}:7101
+- --cluster-id={{ include "kvstore.clusterId" . }}
+{{- if .Values.tls.existingSecret }}
+- --tls-peer-name={{ include "kvstore.peerName" . }}
+{{- end }}
+{{- end }}
+
+{{/* The data directory is below the mount point, which belongs to root and may contain lost+found. */}}
+{{- define "kvstore.serveFlags" -}}
+{{- $host := printf "$(POD_NAME).%s" (include "kvstore.headlessHost" .) -}}
+{{- $client := eq .Values.program "kvstore" | ternary "resp" "listen" -}}
+{{- $tls := empty .Values.tls.existingSecret | ternary "" "tls-" -}}
+- --id=auto
+- --data-dir=/data/node
+{{ include "kvstore.discoveryFlags" . }}
+- --voters={{ .Values.membership.voters }}
+- --replace-after={{ .Values.membership.replaceAfter }}
+- --zone=$(POD_ZONE)
+- --peer=0.0.0.0:7101
+- --advertise-peer={{ $host }}:7101
+- --{{ $tls }}http=0.0.0.0:7201
+- --advertise-http={{ $host }}:7201
+- --{{ $tls }}{{ $client }}=0.0.0.0:{{ include "kvstore.clientPort" . }}
+{{- if eq .Values.program "kvstore" }}
+- --advertise-resp={{ $host }}:6379
+{{- end }}
+{{- if $tls }}
+- --tls-peers=require
+- --http=off
+- --{{ $client }}=off
+{{- end }}
+{{- if .Values.sentinel.enabled }}
+- --sentinel=0.0.0.0:26379
+- --advertise-sentinel={{ $host }}:26379
+{{- if .Values.sentinel.withoutPassword }}
+- --sentinel-without-password
+{{- end }}
+{{- end }}
+{{- with .Values.restore.file }}
+- {{ printf "--%s=%s" (eq $.Values.restore.format "backup" | ternary "restore" "import") . | quote }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,113 @@
+{{- $scheme := empty .Values.tls.existingSecret | ternary "HTTP" "HTTPS" -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "kvstore.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kvstore.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ include "kvstore.name" . }}-nodes
+  # No pod is ready until a majority runs.
+  podManagementPolicy: Parallel
+  minReadySeconds: {{ .Values.minReadySeconds }}
+  selector:
+    matchLabels: {{- include "kvstore.nodeSelector" . | nindent 6 }}
+  # The template must not depend on `replicas`, so that scaling restarts no pod.
+  template:
+    metadata:
+      labels:
+        {{- include "kvstore.nodeSelector" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      {{- include "kvstore.podSettings" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ .Values.spread.zones }}
+          labelSelector:
+            matchLabels: {{- include "kvstore.nodeSelector" . | nindent 14 }}
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: {{ .Values.spread.machines }}
+          labelSelector:
+            matchLabels: {{- include "kvstore.nodeSelector" . | nindent 14 }}
+      {{- with .Values.initContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      containers:
+        - name: node
+          {{- include "kvstore.containerSettings" . | nindent 10 }}
+          args:
+            - serve
+            {{- include "kvstore.serveFlags" . | nindent 12 }}
+            {{- with .Values.extraArgs }}{{ toYaml . | nindent 12 }}{{ end }}
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: POD_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            # For `kubectl exec`.
+            - name: {{ include "kvstore.envPrefix" . }}_ENDPOINTS
+              value: {{ include "kvstore.endpoint" (list . "$(POD_NAME)") }}
+            {{- include "kvstore.credentialEnv" . | trim | nindent 12 }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            - {name: client, containerPort: {{ include "kvstore.clientPort" . }}}
+            - {name: peer, containerPort: 7101}
+            - {name: admin, containerPort: 7201}
+            {{- if .Values.sentinel.enabled }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+            {{- toYaml .Values.readinessProbe | nindent 12 }}
+          livenessProbe:
+            httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
+            {{- toYaml .Values.livenessProbe | nindent 12 }}
+          {{- if and .Values.shutdownDelaySeconds (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
+          lifecycle:
+            preStop:
+              sleep: {seconds: {{ .Values.shutdownDelaySeconds }}}
+          {{- end }}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            {{- include "kvstore.credentialMounts" . | trim | nindent 12 }}
+            {{- if .Values.restore.volume }}
+            - {name: restore, mountPath: /restore, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        # For temporary files, such as SQLite's.
+        - {name: tmp, emptyDir: {}}
+        {{- include "kvstore.credentialVolumes" . | trim | nindent 8 }}
+        {{- with .Values.restore.volume }}
+        - name: restore
+          {{- toYaml . | nindent 10 }}
+        {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size | quote }}

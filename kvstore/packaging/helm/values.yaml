@@ -1,0 +1,153 @@
+# The manual page for this chart is paxos/book/kvstore/kubernetes.md.
+
+image:
+  # Both are required. The image's entry point must be the program.
+  repository: ""
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# kvstore, or the name that another program passes to paxos_server::Server.
+program: kvstore
+
+# Change this with `helm upgrade`. `kubectl scale` would stop pods that are still voters.
+replicas: 3
+
+membership:
+  # The maximum number of voters. Further pods are learners.
+  voters: 5
+  # How long a voter must be down before a learner replaces it.
+  replaceAfter: 10m
+
+# Only the bootstrap Job creates a cluster, so pods that have all lost their volumes wait for a restore.
+bootstrap:
+  onInstall: true
+  # Also run the Job in this revision of the release. Unlike a switch, a number that is left in the values
+  # has no effect on later upgrades.
+  revision: 0
+  # How long the Job waits for the pods.
+  within: 1h
+
+# The initial data of a new release. Only the first pod reads the file, and only at bootstrap.
+restore:
+  # The path in the container, such as /restore/monday.backup.
+  file: ""
+  # backup, or database for the unreplicated SQLite file of a service.
+  format: backup
+  # A volume source that every pod mounts read-only at /restore.
+  volume: {}
+
+auth:
+  # Only kvstore can run without a password.
+  enabled: true
+  # By default, the chart generates a password, in a Secret that outlives the release as the volumes do.
+  existingSecret: ""
+  key: password
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. If set, every port requires TLS.
+  existingSecret: ""
+  # The name that identifies a node's certificate. Default: the full name of the headless Service.
+  peerName: ""
+
+# kvstore only.
+sentinel:
+  enabled: false
+  withoutPassword: false
+
+# Kubernetes does not allow changing these after the installation.
+persistence:
+  size: 8Gi
+  # Default: the default storage class.
+  storageClass: ""
+
+# kvstore derives --max-memory from the memory limit.
+resources:
+  requests:
+    cpu: 250m
+    memory: 1Gi
+  limits:
+    memory: 1Gi
+
+# For the Jobs and `helm test`.
+jobResources:
+  requests:
+    cpu: 50m
+    memory: 64Mi
+  limits:
+    memory: 256Mi
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Restricts the peer port, which has no authentication without TLS, to the pods of this release.
+networkPolicy:
+  enabled: true
+  # Further sources (NetworkPolicyPeer), such as pods with remote handles.
+  extraPeers: []
+
+# These need the Prometheus Operator.
+monitoring:
+  serviceMonitor: false
+  # kvstore only. Requires serviceMonitor.
+  alerts: false
+  interval: 15s
+  # The labels by which Prometheus selects both.
+  labels: {}
+
+# What the scheduler does if it cannot spread the pods evenly: ScheduleAnyway or DoNotSchedule.
+spread:
+  zones: ScheduleAnyway
+  machines: ScheduleAnyway
+
+readinessProbe:
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 3
+
+# Three minutes, so that a quarantined node has time to rebuild itself.
+livenessProbe:
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 18
+
+# The pause between the pods of a rolling update. A pod is ready once it follows the leader, but the other nodes
+# refuse it while their DNS caches hold its old address, usually for up to 30 s.
+minReadySeconds: 35
+
+# Delays SIGTERM until the Service has stopped sending new connections to the pod. Needs Kubernetes 1.30.
+shutdownDelaySeconds: 3
+terminationGracePeriodSeconds: 60
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+securityContext:
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities:
+    drop: [ALL]
+
+# Further flags of `serve`, such as --max-memory-policy=allkeys-lru.
+extraArgs: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+initContainers: []
+podAnnotations: {}
+podLabels: {}
+affinity: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# The name of the StatefulSet and the client Service. Default: RELEASE-PROGRAM, or RELEASE if it contains PROGRAM.
+fullnameOverride: ""
+clusterDomain: cluster.local

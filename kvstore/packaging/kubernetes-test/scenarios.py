@@ -1,0 +1,205 @@
+"""What the test does to a release. Each scenario after `install` starts and ends with a healthy cluster."""
+
+import functools
+import signal
+import ssl
+import time
+from datetime import datetime
+
+import dns
+from clients import Redis
+from control_plane import CORE
+from kubelet import ZONE_LABEL
+from probe import Probe
+from release import WAIT
+from volumes import claim_directory
+from waiting import wait_for
+
+
+def under_load(scenario):
+    @functools.wraps(scenario)
+    def run(release):
+        with release.history.load():
+            scenario(release)
+            release.settle()
+
+    return run
+
+
+def create_secrets(release):
+    headless = f"{release.fullname}-nodes.{dns.DOMAIN}"
+    request = "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "90"
+    release.api.run(
+        *request, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt", "-addext", "keyUsage=keyCertSign"
+    )
+    release.api.run(
+        *request, "-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt", "-CA", "ca.crt", "-CAkey", "ca.key",
+        "-addext", "basicConstraints=CA:FALSE",
+        "-addext", f"subjectAltName=DNS:{headless},DNS:*.{headless},DNS:{release.fullname}.{dns.DOMAIN}",
+    )
+    tls, auth = f"{release.name}-tls", f"{release.name}-auth"
+    release.kubectl("create", "secret", "generic", tls, "--from-file=ca.crt,tls.crt,tls.key")
+    release.kubectl("create", "secret", "generic", auth, "--from-literal=password=only-for-this-test")
+    release.values |= {"tls.existingSecret": tls, "auth.existingSecret": auth}
+    release.tls = ssl.create_default_context(cafile=release.api.directory / "ca.crt")
+
+
+def install(release):
+    release.install({})
+    zones = [pod["metadata"]["labels"][ZONE_LABEL] for pod in release.pods().values()]
+    assert len(set(zones)) == len(zones), f"the pods share a zone: {zones}"
+    release.helm("test")
+
+
+def only_sentinel_answers_without_the_password(release):
+    def names_the_leader():
+        host = f"{release.leader()['metadata']['name']}.{release.fullname}-nodes.{dns.DOMAIN}"
+        sentinel = Redis(release.connect("sentinel"))
+        return sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") == [host, "6379"]
+
+    wait_for("Sentinel to name the leader", names_the_leader, timeout=10)
+    try:
+        Redis(release.connect("client")).read("key")
+    except OSError as error:
+        assert "NOAUTH" in str(error), error
+    else:
+        raise AssertionError("GET succeeded without the password")
+
+
+@under_load
+def rolling_upgrade(release):
+    before = release.addresses()
+    release.upgrade({"image.tag": f"v{release.revision() + 1}"})
+    assert before.isdisjoint(release.addresses()), "a pod was not replaced"
+
+
+@under_load
+def rolling_upgrade_pauses_between_pods(release):
+    pause = 20
+    release.upgrade({"image.tag": "paced", "minReadySeconds": pause})
+    times = sorted(datetime.fromisoformat(pod["metadata"]["creationTimestamp"]) for pod in release.pods().values())
+    gaps = [(later - earlier).total_seconds() for earlier, later in zip(times, times[1:])]
+    assert min(gaps) >= pause, f"the pods were replaced {gaps} s apart"
+    release.upgrade({"minReadySeconds": 0})
+
+
+@under_load
+def evict_the_leader(release):
+    def evict(name):
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+        return release.api.call("POST", f"{CORE}/pods/{name}/eviction", eviction, tolerate=[429])
+
+    pod = release.leader()
+    leader, machine = pod["metadata"]["name"], pod["spec"]["nodeName"]
+    follower = min({pod["metadata"]["name"] for pod in release.pods().values()} - {leader})
+    release.kubectl("cordon", machine)
+    wait_for("the eviction", lambda: evict(leader))
+    assert not evict(follower), "the disruption budget allowed a second eviction"
+    release.settle()
+    release.kubectl("uncordon", machine)
+
+
+@under_load
+def kill_the_leader(release):
+    release.kubelet.container(release.leader()).signal(signal.SIGKILL)
+    wait_for("the pod to fail", lambda: not all(map(dns.is_ready, release.pods().values())))
+
+
+@under_load
+def delete_the_leader_and_its_volume(release):
+    name = release.leader()["metadata"]["name"]
+    release.kubectl("delete", f"pvc/data-{name}", f"pod/{name}")
+
+
+@under_load
+def delete_the_first_pod_and_its_volume(release):
+    release.kubectl("delete", f"pvc/data-{release.fullname}-0", f"pod/{release.fullname}-0")
+
+
+@under_load
+def restart_all_pods_with_new_addresses(release):
+    release.kubectl("delete", "pods", release.selector)
+
+
+def scale_to(replicas):
+    def scale(release):
+        before = release.addresses()
+        if replicas < len(before):
+            # The hardest case: the leader is among the nodes to remove.
+            wait_for("the transfer", lambda: release.exec("leader", "transfer", str(len(before))).returncode == 0)
+        release.upgrade({"replicas": replicas})
+        assert len(before & release.addresses()) == min(replicas, len(before)), "scaling restarted a pod"
+
+    scale.__name__ = f"scale_to_{replicas}"
+    return under_load(scale)
+
+
+@under_load
+def roll_back(release):
+    release.helm("rollback", *WAIT)
+
+
+def break_the_only_pod(release):
+    before = release.addresses()
+    release.apply({"extraArgs": ["--no-such-flag"]})
+    wait_for("the broken pod", lambda: release.addresses() - before)
+    release.helm("test", succeeds=False)
+
+
+@under_load
+def repair_by_upgrade(release):
+    break_the_only_pod(release)
+    release.upgrade({"extraArgs": []})
+
+
+@under_load
+def repair_by_rollback(release):
+    break_the_only_pod(release)
+    release.helm("rollback", *WAIT)
+
+
+@under_load
+def reinstall_on_retained_volumes(release):
+    replicas = len(release.pods())
+    release.uninstall()
+    release.install({"replicas": replicas})
+
+
+def lose_all_volumes(release):
+    before = release.addresses()
+    release.kubectl("delete", "pvc,pods", release.selector)
+    wait_for("the new pods", lambda: len(release.addresses() - before) == len(before))
+    # An ordinary upgrade must not bootstrap either.
+    release.apply({})
+    for _ in range(20):
+        time.sleep(1)
+        assert not any(map(dns.is_ready, release.pods().values())), "the empty pods formed a second cluster"
+    for pod in release.pods().values():
+        assert Probe(release.kubelet.container(pod), "livenessProbe", initially=False).passes()
+
+
+def lose_all_volumes_and_restore(release):
+    backup = release.exec("backup", "save", "-")
+    assert backup.returncode == 0, backup.stderr
+    replicas = len(release.pods())
+    lose_all_volumes(release)
+
+    name = f"{release.name}-backups"
+    spec = {"accessModes": ["ReadOnlyMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = release.api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": spec})
+    directory = claim_directory(release.api, claim)
+    wait_for("the backup volume", directory.exists)
+    (directory / "monday.backup").write_bytes(backup.stdout)
+
+    release.uninstall()
+    release.delete_volumes()
+    restore = {"restore.file": "/restore/monday.backup", "restore.volume.persistentVolumeClaim.claimName": name}
+    release.install({"replicas": replicas, **restore})
+    release.history.check()
+
+
+def lose_all_volumes_and_bootstrap_again(release):
+    lose_all_volumes(release)
+    release.upgrade({"bootstrap.revision": release.revision() + 1})
+    release.history.acknowledged.clear()
+    release.helm("test")

@@ -1,0 +1,74 @@
+"""The sequences of scenarios. Each suite has its own release."""
+
+from collections import namedtuple
+
+import scenarios as s
+
+Suite = namedtuple("Suite", "program values scenarios")
+SENTINEL = {"sentinel.enabled": True, "sentinel.withoutPassword": True}
+
+SUITES = {
+    "short": Suite("kvstore", {"shutdownDelaySeconds": 0, "readinessProbe.periodSeconds": 1}, [
+        s.install,
+        s.rolling_upgrade,
+        s.evict_the_leader,
+        s.delete_the_leader_and_its_volume,
+        s.scale_to(5),
+        s.scale_to(3),
+        s.restart_all_pods_with_new_addresses,
+    ]),
+    "lifecycle": Suite("kvstore", SENTINEL, [
+        s.install,
+        s.delete_the_leader_and_its_volume,
+        s.only_sentinel_answers_without_the_password,
+        s.rolling_upgrade_pauses_between_pods,
+        s.evict_the_leader,
+        s.kill_the_leader,
+        s.scale_to(5),
+        s.scale_to(3),
+        s.scale_to(5),  # on the volumes of the removed nodes
+        s.roll_back,  # to 3 pods
+        s.restart_all_pods_with_new_addresses,
+        s.reinstall_on_retained_volumes,
+        s.lose_all_volumes_and_restore,
+        s.delete_the_first_pod_and_its_volume,  # must not restore again
+    ]),
+    "single": Suite("kvstore", {"replicas": 1, "auth.enabled": False}, [
+        s.install,
+        s.repair_by_rollback,
+        s.repair_by_upgrade,
+        s.scale_to(3),
+        s.delete_the_first_pod_and_its_volume,
+        s.scale_to(1),
+        s.lose_all_volumes_and_bootstrap_again,
+    ]),
+    "tls": Suite("kvstore", SENTINEL, [
+        s.create_secrets,
+        s.install,
+        s.only_sentinel_answers_without_the_password,
+        s.rolling_upgrade,
+        s.delete_the_leader_and_its_volume,
+        s.scale_to(5),
+        s.scale_to(3),
+    ]),
+    "service": Suite("orders", {}, [
+        s.install,
+        s.rolling_upgrade,
+        s.evict_the_leader,
+        s.delete_the_leader_and_its_volume,
+        s.scale_to(5),
+        s.scale_to(3),
+        s.scale_to(5),
+        s.roll_back,
+        s.restart_all_pods_with_new_addresses,
+        s.lose_all_volumes_and_restore,
+        s.delete_the_first_pod_and_its_volume,
+    ]),
+    "service-tls": Suite("orders", {"replicas": 1}, [
+        s.create_secrets,
+        s.install,
+        s.scale_to(3),
+        s.delete_the_leader_and_its_volume,
+        s.scale_to(1),
+    ]),
+}
