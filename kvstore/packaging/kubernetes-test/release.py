@@ -87,12 +87,12 @@ class Release:
         voters = {id: "voter" for id in range(1, replicas + 1)}
         wait_for(f"{replicas} ready pods", lambda: list(map(dns.is_ready, self.pods().values())) == [True] * replicas)
         wait_for(f"{replicas} voters", lambda: self._roles() == voters)
+        wait_for(f"{replicas} endpoints", lambda: len(self._endpoints()) == replicas)
 
     def connect(self, port_name):
         """Stands in for kube-proxy: connects to a random pod behind the client Service."""
-        service = self.kubelet.services.get(self.fullname)
-        pods = service and dns.endpoints(service, self.kubelet.pods)
-        if not pods:
+        service, pods = self.kubelet.services.get(self.fullname), self._endpoints()
+        if not service or not pods:
             raise OSError("the Service has no endpoints")
         container = self.kubelet.container(random.choice(pods))
         target = next(port["targetPort"] for port in service["spec"]["ports"] if port["name"] == port_name)
@@ -105,6 +105,10 @@ class Release:
     def client(self):
         connection = self.connect("client")
         return Redis(connection, self.password) if self.program == "kvstore" else Orders(connection)
+
+    def _endpoints(self):
+        service = self.kubelet.services.get(self.fullname)
+        return dns.endpoints(service, self.kubelet.pods) if service else []
 
     def _roles(self):
         return {member["id"]: member["role"] for member in self.membership().get("members", [])}
