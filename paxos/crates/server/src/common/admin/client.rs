@@ -146,11 +146,21 @@ impl Client {
 
     /// Removes the members with an id above `last`, one at a time.
     pub(crate) async fn shrink(&self, last: u64, limit: Duration) -> Result<Vec<Outcome>> {
-        let mut outcomes: Vec<Outcome> = self.execute(Action::Members).await?;
+        let mut outcomes: Vec<Outcome> = self.execute(Action::Leader).await?;
         exit_status(&outcomes)?;
+        // A node that lags may not know all members.
+        let (answers, mut members) = (self.ask_cluster().await, Vec::new());
         // The first group comes last, so that its roles count.
-        let members = outcomes.iter_mut().rev().flat_map(|group| std::mem::take(&mut group.members));
-        let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
+        for &Outcome { group, .. } in outcomes.iter().rev() {
+            let current = reports(&answers)
+                .flat_map(|report| &report.groups)
+                .filter(|it| it.group == group && it.in_sync);
+            let newest = current.max_by_key(|it| it.membership_version);
+            let unknown =
+                || Failure::new(Exit::NoQuorum, format!("group {group}: no node that answers is in sync"));
+            members.extend(newest.ok_or_else(unknown)?.members.clone());
+        }
+        let members: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member)).collect();
         let (kept, leaving): (Vec<_>, Vec<_>) = members.into_values().partition(|member| member.id <= last);
         if kept.is_empty() {
             return Err(Failure::usage(format!(

@@ -1,6 +1,6 @@
 //! Replaces `certificates.rs` when the `tls` feature is off.
 
-use std::{io, path::PathBuf, time::SystemTime};
+use std::{convert::Infallible, io, path::PathBuf, time::SystemTime};
 
 use paxos_transports::{
     client::{ClientConfig, ServerConfig},
@@ -15,7 +15,7 @@ pub struct CertificateError;
 
 /// An uninhabited type, because TLS is not built in.
 #[derive(Clone, Debug)]
-pub enum Certificates {}
+pub struct Certificates(Infallible);
 
 impl Certificates {
     /// Always fails.
@@ -34,46 +34,46 @@ impl Certificates {
 #[doc(hidden)]
 impl Certificates {
     pub(crate) fn secure_server(&self, _: ServerConfig) -> Result<ServerConfig, CertificateError> {
-        match *self {}
+        match self.0 {}
     }
 
     pub(crate) fn secure_client(&self, _: ClientConfig) -> Result<ClientConfig, CertificateError> {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn can_serve(&self) -> bool {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn can_verify_clients(&self) -> bool {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn security(&self, _: Option<String>, _: bool) -> Result<Security, CertificateError> {
-        match *self {}
+        match self.0 {}
     }
 
     pub async fn accept(&self, _: TcpStream, _: bool) -> io::Result<Stream> {
-        match *self {}
+        match self.0 {}
     }
 
     pub async fn connect(&self, _: TcpStream, _: &str) -> io::Result<Stream> {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn reload(&self) -> Result<bool, CertificateError> {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn authority_expiry(&self) -> Option<SystemTime> {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn check_for_server(&self, _: &str) -> Result<(), CertificateError> {
-        match *self {}
+        match self.0 {}
     }
 
     pub fn expiry(&self) -> Option<SystemTime> {
-        match *self {}
+        match self.0 {}
     }
 }
