@@ -21,6 +21,10 @@ class Container:
         self.directory = api.directory / "pods" / f"{pod['metadata']['name']}-{address}"
         self.directory.mkdir(parents=True)
         self.env = {}
+        for source in self.spec.get("envFrom", []):
+            config_map = api.get("configmaps", source["configMapRef"]["name"])
+            if config_map or not source["configMapRef"].get("optional"):
+                self.env |= config_map["data"]
         for variable in self.spec.get("env", []):
             self.env[variable["name"]] = self._value(variable)
         self.sandbox = self._sandbox()

@@ -200,6 +200,10 @@ def lose_all_volumes_and_restore(release):
 
 def lose_all_volumes_and_bootstrap_again(release):
     lose_all_volumes(release)
+    # The first revision has the bootstrap Job.
+    release.helm("rollback", "1")
+    release.kubectl("wait", "--for=condition=Complete", "--timeout=2m", f"job/{release.fullname}-bootstrap-1")
+    assert not release.membership(), "the rollback formed a second cluster"
     release.upgrade({"bootstrap.revision": release.revision() + 1})
     release.history.acknowledged.clear()
     release.helm("test")

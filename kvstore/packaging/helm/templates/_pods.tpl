@@ -59,7 +59,7 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* The spec of a pod that runs one subcommand. Takes (dict "root" $ "args" LIST), and optionally "env". */}}
+{{/* The spec of a pod that runs one subcommand. Takes (dict "root" $ "args" LIST), and optionally "env" and "envFrom". */}}
 {{- define "kvstore.commandPod" -}}
 restartPolicy: Never
 {{ include "kvstore.podSettings" .root }}
@@ -70,6 +70,9 @@ containers:
     env:
       {{- include "kvstore.credentialEnv" .root | trim | nindent 6 }}
       {{- with .env }}{{ toYaml . | nindent 6 }}{{ end }}
+    {{- with .envFrom }}
+    envFrom: {{- toYaml . | nindent 6 }}
+    {{- end }}
     resources: {{- toYaml .root.Values.jobResources | nindent 6 }}
     volumeMounts: {{- include "kvstore.credentialMounts" .root | trim | nindent 6 }}
 volumes: {{- include "kvstore.credentialVolumes" .root | trim | nindent 2 }}
