@@ -319,4 +319,8 @@ fn a_sentinel_port_without_a_password_reveals_only_the_topology() {
         expect(text(&admin.ask(command("SENTINEL FAILOVER shop"))), &"+OK\r\n".into())
     });
     assert!(text(&events.reply().items[2]).starts_with(['+', '-']));
+
+    assert_eq!(text(&admin.ask(command("ACL SETUSER default nopass -@all +sentinel"))), "+OK\r\n");
+    assert!(!ask(cluster.resp[0], "SENTINEL MASTERS").is_error());
+    assert!(text(&ask(cluster.resp[0], "SENTINEL FAILOVER shop")).starts_with("-NOPERM"));
 }

@@ -192,9 +192,9 @@ impl Selector {
             && self.patterns.allows_all_keys(Permission::READ_WRITE)
     }
 
-    /// Whether it allows any command or subcommand that has one of these flags.
-    pub(crate) fn allows_any(&self, flags: Flags) -> bool {
-        self.catalog.iter().enumerate().any(|(index, spec)| {
+    /// Whether it allows any command or subcommand that has one of these flags, other than the command `except`.
+    pub(crate) fn allows_any(&self, flags: Flags, except: &str) -> bool {
+        self.catalog.iter().enumerate().filter(|(_, spec)| spec.name != except).any(|(index, spec)| {
             let allows =
                 |(_, part): (_, Command)| part.flags.has(flags) && self.allows(index, part.name.as_bytes());
             if spec.subcommands.is_empty() {

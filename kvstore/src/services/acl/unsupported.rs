@@ -8,7 +8,7 @@ const REDIS_ONLY: &str = "debug failover lolwut migrate pfdebug pfselftest psync
     cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|links cluster|meet \
     cluster|myshardid cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot \
     module|load module|loadex module|unload \
-    sentinel|config sentinel|debug sentinel|failover sentinel|flushconfig sentinel|info-cache \
+    sentinel|config sentinel|debug sentinel|flushconfig sentinel|info-cache \
     sentinel|is-master-down-by-addr sentinel|monitor sentinel|pending-scripts sentinel|remove sentinel|reset \
     sentinel|set sentinel|simulate-failure";
 

@@ -9,7 +9,7 @@ use super::{
     selector::{SYNTAX_ERROR, Selector},
 };
 use crate::{
-    resp::{Args, number::hexadecimal},
+    resp::{Args, is, number::hexadecimal},
     services::catalog::{Catalog, CommandSpec},
 };
 
@@ -169,10 +169,11 @@ impl User {
         self.root.patterns().allows_all_channels()
     }
 
-    /// Whether it may run any command that reads data, writes data or administers the cluster.
+    /// Whether it may run any command that reads data, writes data or administers the cluster. `SENTINEL`
+    /// does not count, because operators grant it to everyone so that clients can find the master.
     pub(crate) fn is_privileged(&self) -> bool {
         self.all_selectors()
-            .any(|selector| selector.allows_any(Flags::READONLY | Flags::WRITE | Flags::ADMIN))
+            .any(|selector| selector.allows_any(Flags::READONLY | Flags::WRITE | Flags::ADMIN, "sentinel"))
     }
 
     pub(crate) fn may_subscribe(&self, name: &[u8], is_pattern: bool) -> bool {
@@ -192,6 +193,10 @@ impl User {
     pub(crate) fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denied> {
         if spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
+        }
+        // Protected mode admits such a user, so it must not be able to change anything.
+        if spec.name == "sentinel" && is(args.get(1), "FAILOVER") && self.is_nopass && !self.is_privileged() {
+            return Err(Denied::Command);
         }
         let mut denied = Denied::Command;
         for selector in self.all_selectors() {
