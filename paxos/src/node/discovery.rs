@@ -38,8 +38,8 @@ where
     }
 }
 
-/// Checks every two election timeouts for a reachable peer, and searches with exponential backoff while there
-/// is none, or while a member that was last seen at a discovered address is missing. Runs until aborted.
+/// Searches with exponential backoff while no peer is reachable, or while a member no longer responds at its
+/// discovered address. Otherwise, checks every two election timeouts. Runs until aborted.
 pub(super) async fn search(environment: Arc<Environment>, discovery: Arc<dyn Discovery>) {
     let node = environment.identity.node;
     let first = environment.config.replica.election_timeout * 2;

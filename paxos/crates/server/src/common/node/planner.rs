@@ -6,16 +6,16 @@ use paxos::{Change, Membership, NodeId, Role};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
-    /// Odd.
+    /// The target number of voters, which is odd.
     pub(super) voters: usize,
     pub(super) replace_after: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
-    /// Up, with the data, for some time.
+    /// Has been up and in sync for some time.
     Stable,
-    /// Catching up, or up only since recently.
+    /// Is catching up, or came up only recently.
     Settling,
     Down(Duration),
 }
@@ -38,7 +38,7 @@ pub(super) enum Step {
         voter: NodeId,
         learner: NodeId,
     },
-    /// Only ever a learner.
+    /// Removes a learner. A voter is demoted first.
     Remove(NodeId),
 }
 
@@ -50,7 +50,8 @@ pub(super) enum Plan {
     Take(Step, &'static str),
 }
 
-/// Why nothing may change. So many failures are more likely a partition or an outage than dead machines.
+/// The reason to suspend all changes, if a third of the nodes are down. That suggests a partition or an outage
+/// rather than dead machines.
 pub(super) fn outage(members: &[Observed<'_>]) -> Option<String> {
     let (down, all) =
         (members.iter().filter(|it| matches!(it.health, Health::Down(_))).count(), members.len());
