@@ -111,6 +111,8 @@ mod routing;
 mod serving;
 mod snapshots;
 mod status;
+#[cfg(feature = "runtime")]
+mod tail;
 mod timeout;
 mod transition;
 mod waking;
@@ -122,6 +124,8 @@ use core::time::Duration;
 pub(crate) use self::evidence::Evidence;
 #[cfg(feature = "testing")]
 pub use self::exploration::Timer;
+#[cfg(feature = "runtime")]
+pub(crate) use self::tail::Tail;
 pub use self::{
     alarm::Alarm,
     batch::Command,

@@ -144,7 +144,11 @@ impl<C> Host<C> {
         due.into_iter().flatten().min()
     }
 
-    #[cfg(feature = "testing")]
+    /// The last slot that the machine has applied.
+    pub(crate) const fn applied(&self) -> Slot {
+        self.base.machine.applied()
+    }
+
     pub(crate) const fn replica(&self) -> &Replica {
         &self.base.replica
     }

@@ -129,7 +129,7 @@ pub(crate) enum Failure {
     Panic(String),
 }
 
-type Inspect = dyn FnOnce(&dyn Any) -> Result<(), QueryError> + Send;
+type Inspect = dyn FnOnce(&dyn AnyMachine) -> Result<(), QueryError> + Send;
 
 /// The closure of a [`Group::inspect`](crate::Group::inspect). It is shared, so that the read still has it
 /// when its job postpones it.
@@ -138,14 +138,22 @@ pub(crate) struct Inspection(Arc<Mutex<Option<Box<Inspect>>>>);
 
 impl Inspection {
     pub(crate) fn new<M: StateMachine>(inspect: impl FnOnce(&M) + Send + 'static) -> Self {
-        let inspect = |machine: &dyn Any| {
-            machine.downcast_ref().map(inspect).ok_or_else(|| {
+        let inspect = |machine: &dyn AnyMachine| {
+            (machine as &dyn Any).downcast_ref().map(inspect).ok_or_else(|| {
                 QueryError(format!(
                     "the group's state machine is not a `{}`; name the exact type that the group was started \
                      with, including wrappers such as `Sessions`",
                     type_name::<M>()
                 ))
             })
+        };
+        Self(Arc::new(Mutex::new(Some(Box::new(inspect)))))
+    }
+
+    pub(crate) fn of_any(inspect: impl FnOnce(&dyn StateMachine) + Send + 'static) -> Self {
+        let inspect = |machine: &dyn AnyMachine| {
+            inspect(machine);
+            Ok(())
         };
         Self(Arc::new(Mutex::new(Some(Box::new(inspect)))))
     }

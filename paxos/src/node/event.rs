@@ -2,8 +2,14 @@
 
 use std::boxed::Box;
 
-use super::request::{Caller, Responder};
-use crate::host::{self, GroupStatus, Request};
+use super::{
+    request::{Caller, Responder},
+    subscription::Wanted,
+};
+use crate::{
+    host::{self, GroupStatus, Request},
+    types::Slot,
+};
 
 pub(super) enum Event {
     /// A peer's message, and the bytes reserved for it in the group's inbox.
@@ -13,6 +19,8 @@ pub(super) enum Event {
     /// An administrative request.
     Request(Box<(Caller, Request)>),
     Status(Responder<GroupStatus>),
+    /// A request that is answered once this slot has been applied.
+    Subscriber(Box<(Slot, Wanted)>),
     /// An awaited write is durable, or the node has halted.
     Wake,
     /// Stops the group, with this reason.

@@ -251,6 +251,26 @@ impl Group {
         let (deliver, result) = oneshot::channel();
         let inspection = Inspection::new(move |machine| drop(deliver.send(inspect(machine))));
         let read = if read == Read::Lease { Read::Linearizable } else { read };
+        self.run_inspection(read, inspection, result)
+    }
+
+    /// Like [`inspect`](Self::inspect) of the local state, for a machine of any type.
+    #[doc(hidden)]
+    pub async fn inspect_any<T: Send + 'static>(
+        &self,
+        inspect: impl FnOnce(&dyn StateMachine) -> T + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let (deliver, result) = oneshot::channel();
+        let inspection = Inspection::of_any(move |machine| drop(deliver.send(inspect(machine))));
+        self.run_inspection(Read::Stale { at_least: Slot::ZERO }, inspection, result).await
+    }
+
+    fn run_inspection<T: Send>(
+        &self,
+        read: Read,
+        inspection: Inspection,
+        result: oneshot::Receiver<T>,
+    ) -> impl Future<Output = Result<T, ReadError>> + Send + use<T> {
         let (reply, done) = oneshot::channel();
         let done = self.ask(read, Query::Inspect(inspection), ReadReply::Slot(reply), done);
         async move {

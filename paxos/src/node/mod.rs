@@ -60,6 +60,7 @@ mod skipping;
 mod slow;
 mod starting;
 mod storage;
+mod subscription;
 mod throttle;
 mod trace;
 mod watchdog;
@@ -76,6 +77,7 @@ pub use self::{
     request::Answers,
     running::Node,
     skipping::SkipError,
+    subscription::{AppliedEntry, Position, SubscribeError, Subscription},
 };
 pub use crate::host::{
     DigestComparison, GroupStatus, InSync, Obstacle, Read,

@@ -25,7 +25,7 @@ use super::{
     changing::{Changing, UnfinishedGroups},
     clock::Clock,
     discovery,
-    driver::Driver,
+    driver::{Driver, Subscribers},
     durable::Durable,
     environment::Environment,
     error::NodeError,
@@ -387,7 +387,7 @@ impl Node {
             .map_err(|why| StorageError::Corrupt(format!("group {group}: {why}")))?;
         // Remove the recovered state only now, because a retry after an error or cancellation needs it.
         lock(&self.recovered).remove(&group);
-        Ok(self.begin(group, membership, host, guard, metrics))
+        Ok(self.begin(group, membership, host, Subscribers::new(found.newest.as_ref()), guard, metrics))
     }
 
     async fn open_guard(&self, group: GroupId, reached: Slot, stored: Slot) -> Result<Guard, NodeError> {
@@ -568,6 +568,7 @@ impl Node {
         id: GroupId,
         first: Membership,
         host: Host<Caller>,
+        subscribers: Subscribers,
         guard: Arc<Guard>,
         metrics: Arc<GroupMetrics>,
     ) -> Group {
@@ -607,7 +608,7 @@ impl Node {
             change_timeout: config.change_timeout,
         });
         let (has_ended, ended) = oneshot::channel();
-        let driver = Driver::new(self.environment.clone(), group.clone(), host, has_ended);
+        let driver = Driver::new(self.environment.clone(), group.clone(), host, subscribers, has_ended);
         let handle = Group(group.clone(), worker.register(group.clone(), driver));
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");

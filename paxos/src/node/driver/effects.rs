@@ -4,9 +4,9 @@ use std::{boxed::Box, sync::Arc, time::Duration, vec::Vec};
 
 use tokio::task::JoinSet;
 
-use super::callers::Callers;
+use super::{callers::Callers, subscribers::Subscribers};
 use crate::{
-    core::{Message, PersistId},
+    core::{Input, Message, Output, PersistId, Replica},
     host::{self, Answer, AnyMachine, Io, Job, JobKind, Notice, Run, unwind::lock},
     node::{
         environment::Environment,
@@ -43,17 +43,24 @@ pub(super) struct Executor {
     environment: Arc<Environment>,
     pub(super) shared: Arc<Shared>,
     pub(super) callers: Callers,
+    pub(super) subscribers: Subscribers,
     jobs: JoinSet<()>,
 }
 
 impl Executor {
-    pub(super) fn new(environment: Arc<Environment>, shared: Arc<Shared>) -> Self {
+    pub(super) fn new(environment: Arc<Environment>, shared: Arc<Shared>, subscribers: Subscribers) -> Self {
         let callers = Callers::new(&environment.config, shared.clock.now());
-        Self { environment, shared, callers, jobs: JoinSet::new() }
+        Self { environment, shared, callers, subscribers, jobs: JoinSet::new() }
     }
 
     pub(super) const fn during<'a>(&'a mut self, iteration: &'a mut Iteration) -> Effects<'a> {
         Effects { executor: self, iteration }
+    }
+
+    pub(super) fn serve_subscribers(&mut self, replica: &Replica, applied: Slot) {
+        if self.subscribers.is_due(applied) {
+            self.subscribers.serve(replica, applied, &self.shared, &self.environment.storage);
+        }
     }
 
     pub(super) fn into_jobs(self) -> JoinSet<()> {
@@ -210,5 +217,19 @@ impl Io for Effects<'_> {
             environment.throttle.note_request();
         }
         callers.note_run(shared, run.commands.len(), took, now);
+    }
+
+    #[inline]
+    fn stepping(&mut self, input: &Input) {
+        if let Input::SnapshotReceived(header) = input {
+            self.executor.subscribers.mark(header);
+        }
+    }
+
+    #[inline]
+    fn polled(&mut self, output: &Output) {
+        if let Output::TakeSnapshot(header) = output {
+            self.executor.subscribers.mark(header);
+        }
     }
 }

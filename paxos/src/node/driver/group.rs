@@ -5,7 +5,10 @@ use std::{convert::Infallible, sync::Arc};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::effects::{Executor, Iteration};
+use super::{
+    effects::{Executor, Iteration},
+    subscribers::Subscribers,
+};
 use crate::{
     core::PersistId,
     host::{self, Budget, End, Host, Read, Request, unwind::lock},
@@ -35,9 +38,10 @@ impl Driver {
         environment: Arc<Environment>,
         shared: Arc<Shared>,
         host: Host<Caller>,
+        subscribers: Subscribers,
         ended: oneshot::Sender<Infallible>,
     ) -> Self {
-        let executor = Executor::new(environment, shared);
+        let executor = Executor::new(environment, shared, subscribers);
         Self { host, executor, durable: PersistId(0), is_busy: false, ended }
     }
 
@@ -57,6 +61,7 @@ impl Driver {
             Event::Host(event) => self.host.handle(now, io, event)?,
             Event::Request(request) => self.host.request(now, io, request.0, request.1),
             Event::Status(reply) => reply.answer(self.host.status(now)),
+            Event::Subscriber(request) => self.executor.subscribers.add(request.0, request.1),
             Event::Wake => {}
             Event::Stop(why) => return Err(End::Stopped(why.into())),
         }
@@ -120,6 +125,7 @@ impl Driver {
         let now = iteration.now;
         self.is_busy = self.host.work(now, &mut self.executor.during(iteration), budget)?;
         self.executor.callers.adjust_limits(&self.executor.shared);
+        self.executor.serve_subscribers(self.host.replica(), self.host.applied());
         if self.host.needs_refresh(now) {
             self.refresh(now);
         }

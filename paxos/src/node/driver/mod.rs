@@ -4,5 +4,6 @@
 mod callers;
 mod effects;
 mod group;
+mod subscribers;
 
-pub(super) use self::{effects::Iteration, group::Driver};
+pub(super) use self::{effects::Iteration, group::Driver, subscribers::Subscribers};

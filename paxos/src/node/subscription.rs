@@ -1,0 +1,198 @@
+//! Following the commands that a group applies.
+
+use std::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::{event::Event, group::Group};
+use crate::{
+    core::batch,
+    poison::Skip,
+    snapshot::Origins,
+    state_machine::ApplyCommand,
+    types::{Entry, EntryKind, Slot},
+};
+
+/// A log entry as the state machine has received it. It is the same on every node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppliedEntry {
+    /// The entry's slot.
+    pub slot: Slot,
+    /// Its commands, without proposals that an earlier entry already held. A no-op or a membership change has
+    /// none.
+    pub commands: Vec<ApplyCommand>,
+    /// The commands that were not applied, because the group has [skipped](Group::skip) them.
+    pub skipped: Vec<ApplyCommand>,
+}
+
+/// Why a [`Subscription`] cannot return the next entry.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SubscribeError {
+    /// This node has trimmed its log. Try another node, or copy the state with [`Group::inspect`] and
+    /// subscribe to the slots after it.
+    #[error("the log has been truncated; this node can provide the entries from slot {first} on")]
+    Truncated {
+        /// The first slot at which a new subscription can start.
+        first: Slot,
+    },
+    /// The entry is being repaired from peers, so try again.
+    #[error("the entry at slot {slot} is damaged on this node")]
+    Damaged {
+        /// The entry's slot.
+        slot: Slot,
+    },
+    /// The group has stopped or halted, for this reason.
+    #[error("{0}")]
+    Stopped(String),
+}
+
+type Reply<T> = oneshot::Sender<Result<T, SubscribeError>>;
+
+/// What a subscriber asks for once a slot has been applied.
+pub(super) enum Wanted {
+    /// The last applied slot.
+    Applied(Reply<Slot>),
+    /// The duplicate filter after that slot or an earlier one, from which the log is complete.
+    Mark(Reply<(Slot, Origins)>),
+    /// The entry in that slot, and some that follow it.
+    Entries(Reply<Vec<Entry>>),
+}
+
+impl Wanted {
+    pub(super) fn is_abandoned(&self) -> bool {
+        match self {
+            Self::Applied(reply) => reply.is_closed(),
+            Self::Mark(reply) => reply.is_closed(),
+            Self::Entries(reply) => reply.is_closed(),
+        }
+    }
+}
+
+/// The end of what a subscription has returned. Unlike a slot, it lets any node continue that still has the
+/// next entry. The archive of `paxos-server` stores it.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Position {
+    slot: Slot,
+    origins: Origins,
+    /// Of the entry at `slot`.
+    checksum: u32,
+}
+
+/// The entries of a group in slot order, from [`Group::subscribe`].
+#[derive(Debug)]
+pub struct Subscription {
+    group: Group,
+    from: Slot,
+    /// `None` until the group has been asked where to start reading, which may be before `from`.
+    position: Option<Position>,
+}
+
+impl Group {
+    /// Follows the entries that this node has applied, starting with `from_slot`. Works on any member.
+    ///
+    /// A subscription reads the log on demand. It has no queue, and never delays the group or the trimming of
+    /// its log: a subscriber that falls too far behind gets [`Truncated`](SubscribeError::Truncated). It can
+    /// start at any slot after this node's newest snapshot. Unless the node has restarted since, it can also
+    /// start in the [retained tail](crate::core::Config::keep_entries), apart from about its first 1,024 slots.
+    ///
+    /// ```
+    /// # async fn example(group: paxos::Group, mut done: paxos::Slot) -> Result<(), paxos::node::SubscribeError> {
+    /// let mut subscription = group.subscribe(done.next());
+    /// loop {
+    ///     for entry in subscription.next().await? {
+    ///         println!("slot {} has {} commands", entry.slot, entry.commands.len());
+    ///         done = entry.slot;
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn subscribe(&self, from_slot: Slot) -> Subscription {
+        Subscription { group: self.clone(), from: from_slot, position: None }
+    }
+
+    /// Continues after `position`, once this node has applied its slot. `None` if this node has another entry
+    /// there, so that the position belongs to another log.
+    #[doc(hidden)]
+    pub async fn resume(&self, position: Position) -> Result<Option<Subscription>, SubscribeError> {
+        match self.ask_log(position.slot, Wanted::Entries).await {
+            Ok(entries) if entries.first().map(checksum) != Some(position.checksum) => Ok(None),
+            Ok(_) | Err(SubscribeError::Truncated { .. }) => Ok(Some(Subscription {
+                group: self.clone(),
+                from: position.slot.next(),
+                position: Some(position),
+            })),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until this node has applied `slot`, and returns the last applied slot.
+    #[doc(hidden)]
+    pub async fn wait_applied(&self, slot: Slot) -> Result<Slot, SubscribeError> {
+        self.ask_log(slot, Wanted::Applied).await
+    }
+
+    async fn ask_log<T>(&self, slot: Slot, wanted: fn(Reply<T>) -> Wanted) -> Result<T, SubscribeError> {
+        let (reply, answer) = oneshot::channel();
+        self.0.notify(Event::Subscriber(Box::new((slot, wanted(reply)))));
+        answer.await.unwrap_or_else(|_| Err(SubscribeError::Stopped(self.0.stop_reason())))
+    }
+}
+
+impl Subscription {
+    /// Waits for the next entry, and returns it with up to 1 MiB of those that follow. No slot is omitted.
+    /// Cancel safe; after an error the subscription is still at the same slot.
+    pub async fn next(&mut self) -> Result<Vec<AppliedEntry>, SubscribeError> {
+        loop {
+            let Some(position) = &mut self.position else {
+                let (slot, origins) = self.group.ask_log(self.from.previous(), Wanted::Mark).await?;
+                self.position = Some(Position { slot, origins, checksum: 0 });
+                continue;
+            };
+            let entries = self.group.ask_log(position.slot.next(), Wanted::Entries).await?;
+            position.checksum = entries.last().map_or(position.checksum, checksum);
+            // A skip is decided before its slot is applied, and is never forgotten.
+            let skips = self.group.0.guard.decided();
+            let applied = entries.iter().map(|entry| position.advance(entry, &skips));
+            let wanted: Vec<_> = applied.filter(|entry| entry.slot >= self.from).collect();
+            if !wanted.is_empty() {
+                return Ok(wanted);
+            }
+        }
+    }
+
+    /// Valid after [`next`](Self::next) has returned entries.
+    #[doc(hidden)]
+    pub fn position(&self) -> Position {
+        self.position.clone().unwrap_or_default()
+    }
+}
+
+impl Position {
+    fn advance(&mut self, entry: &Entry, skips: &BTreeSet<Skip>) -> AppliedEntry {
+        self.slot = self.slot.next();
+        let (slot, mut commands) = (self.slot, Vec::new());
+        // A malformed batch is skipped by every replica.
+        if entry.kind == EntryKind::Commands
+            && let Ok(batch) = batch::decode(&entry.payload)
+        {
+            commands.reserve_exact(batch.commands.len());
+            let admitted = batch.commands.into_iter().filter(|command| self.origins.admit(command.id));
+            commands.extend(admitted.map(|it| ApplyCommand {
+                slot,
+                ballot: batch.ballot,
+                id: it.id,
+                payload: it.payload,
+            }));
+        }
+        let skipped = commands.extract_if(.., |command| skips.contains(&Skip::of(command))).collect();
+        AppliedEntry { slot, commands, skipped }
+    }
+}
+
+fn checksum(entry: &Entry) -> u32 {
+    crc32c::crc32c(&entry.payload)
+}
