@@ -117,6 +117,7 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     cluster.directory.tls().expose(&mut to);
     to.family("kvstore_cgroup_memory_limit_bytes", Kind::Gauge, "Memory limit of the container; 0 if none");
     to.value(&[], cgroup::memory_limit().unwrap_or_default());
+    services.archiver.get().inspect(|archiver| archiver.expose(&mut to));
     process::expose(&mut to);
     to.into_text()
 }

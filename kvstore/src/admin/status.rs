@@ -41,8 +41,14 @@ pub(crate) struct Status {
 pub(crate) async fn full_report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Status {
     let report = report(cluster, services, listener).await;
     let handovers = cluster.replicas.iter().map(Replica::group).filter_map(handover_report).collect();
+    let archive = services.archiver.get().map(|archiver| archiver.report());
     Status {
-        report: FullReport { report, handovers, automatic_membership: cluster.peers.activity.lines() },
+        report: FullReport {
+            report,
+            handovers,
+            automatic_membership: cluster.peers.activity.lines(),
+            archive,
+        },
         value_cache: cluster.value_store().map(ValueStore::report),
     }
 }
@@ -57,6 +63,7 @@ pub(crate) async fn report_without_data_size(
     let (groups, mut alarms) = groups_and_alarms(&local_node(cluster, listener)).await;
     alarms.extend(cluster.directory.tls().alarms());
     alarms.extend(cluster.clock.alarm());
+    alarms.extend(services.archiver.get().and_then(|archiver| archiver.alarm()));
     alarms.extend(services.auth.warning());
     let (settings, usage, stopping) =
         (&cluster.settings, &services.quota.usage, services.metrics.stopping.get() > 0);

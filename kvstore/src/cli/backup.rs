@@ -1,18 +1,19 @@
 //! `kvstore backup`: saves, verifies and inspects backups.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     path::Path,
 };
 
 use anyhow::Context as _;
 pub(super) use paxos_server::common::cli::backup::BackupCommand;
-use paxos_server::common::cli::backup::InspectOptions;
+use paxos_server::common::cli::{archive::AccessOptions, backup::NewBackup};
 use serde_json::json;
 
 use super::{
     failure::{Exit, Failure, Result},
-    new_file::{NewFile, is_standard_output, scratch_directory},
+    new_file::{is_standard_output, scratch_directory},
     options::{ClientOptions, OutputFormat},
     runtime::unless_interrupted,
     terminal::{Table, eprint_line, print, print_line, progress_bar, utc},
@@ -20,34 +21,37 @@ use super::{
 use crate::{
     backup::{FileError, Header, Reader, save_directory},
     net::{CallError, Client, ErrorCode, explain, from_json, redact},
-    node::{backup_source, open_backup},
+    node::backup_source,
     resp::Value,
 };
 
 pub(super) async fn run(command: &BackupCommand) -> Result {
     let (header, output, text) = match command {
-        BackupCommand::Save { file, data_dir, client } => {
-            let header = unless_interrupted(save(file, data_dir.as_deref(), client)).await?;
+        BackupCommand::Save { file, data_dir, client, access } => {
+            let (header, name) = unless_interrupted(save(file, access, data_dir.as_deref(), client)).await?;
             header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
             if is_standard_output(file) {
                 eprint_line!("saved {}", summary(&header));
                 return Ok(Exit::Ok);
             }
-            (header, client.output, format!("saved {}", file.display()))
+            (header, client.output, format!("saved {name}"))
         }
-        BackupCommand::Verify(InspectOptions { file, output }) => {
-            let header = verify(open_backup(file)?, file).map_err(|error| unreadable(file, &error))?;
-            (header, *output, format!("{} is valid", file.display()))
+        BackupCommand::Verify(options) => {
+            let header = Reader::open(options.open()?).and_then(verify).map_err(|it| options.unusable(it))?;
+            (header, options.output, format!("{} is valid", options.file.display()))
         }
-        BackupCommand::Show(InspectOptions { file, output }) => {
-            let backup = open_backup(file)?;
-            match output {
+        BackupCommand::Show(options) => {
+            let backup = Reader::open(options.open()?).map_err(|it| options.unusable(it))?;
+            let (header, settings) = (backup.header().clone(), backup.settings().clone());
+            // Clears the progress bar.
+            drop(backup);
+            match options.output {
                 OutputFormat::Json => {
-                    let mut object = to_json(backup.header());
-                    object["settings"] = json!(backup.settings());
+                    let mut object = to_json(&header);
+                    object["settings"] = json!(settings);
                     print_line!("{object}");
                 }
-                OutputFormat::Table => show(&backup),
+                OutputFormat::Table => show(&header, &settings),
             }
             return Ok(Exit::Ok);
         }
@@ -59,8 +63,13 @@ pub(super) async fn run(command: &BackupCommand) -> Result {
     Ok(Exit::Ok)
 }
 
-async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> Result<Header> {
-    let (output, writer) = NewFile::create(file)?;
+async fn save(
+    file: &Path,
+    access: &AccessOptions,
+    data_dir: Option<&Path>,
+    client: &ClientOptions,
+) -> Result<(Header, String)> {
+    let (output, writer) = NewBackup::create(file, access)?;
     let header = if let Some(data_dir) = data_dir {
         let copy_in = scratch_directory(file);
         let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
@@ -69,8 +78,7 @@ async fn save(file: &Path, data_dir: Option<&Path>, client: &ClientOptions) -> R
     } else {
         receive(client, writer).await?
     };
-    output.finish()?;
-    Ok(header)
+    Ok((header, output.finish()?))
 }
 
 /// Downloads a backup from the first endpoint that can provide one, and flushes `to`.
@@ -111,11 +119,8 @@ async fn begin(options: &ClientOptions) -> Result<(Header, Client)> {
 }
 
 /// Reads and verifies the rest of a backup.
-fn verify(mut backup: Reader<impl io::Read>, file: &Path) -> Result<Header, FileError> {
-    let progress = progress_bar(file.metadata()?.len());
-    while backup.record()?.is_some() {
-        progress.set_position(backup.read_bytes());
-    }
+fn verify(mut backup: Reader<impl io::Read>) -> Result<Header, FileError> {
+    while backup.record()?.is_some() {}
     Ok(backup.header().clone())
 }
 
@@ -132,12 +137,11 @@ pub(super) fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
-fn show(backup: &Reader<impl io::Read>) {
-    let header = backup.header();
+fn show(header: &Header, settings: &BTreeMap<String, String>) {
     print_line!("cluster   {}, taken at node {}", header.cluster, header.node);
     print_line!("taken     {}, by kvstore {}", utc(header.taken_at), header.version);
     print_line!("id        {}", header.id);
-    for (name, value) in backup.settings() {
+    for (name, value) in settings {
         print_line!("setting   {name} {value}");
     }
     for caveat in &header.caveats {

@@ -1,5 +1,6 @@
 //! The `kvstore` program: flags, subcommands and their output.
 
+mod archive;
 mod backup;
 pub(crate) mod bench;
 mod config;

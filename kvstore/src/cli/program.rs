@@ -10,7 +10,7 @@ use paxos_server::common::cli::{
 };
 
 use super::{
-    backup, bench, config,
+    archive, backup, bench, config,
     credentials::{LoginOptions, install_certificates},
     demo, export,
     failure::{Failure, Result},
@@ -52,6 +52,9 @@ enum Action {
     Key(keys::KeyCommand),
     #[command(flatten)]
     Admin(AdminCommand),
+    /// Inspect the continuous backup that 'serve --archive' writes
+    #[command(subcommand)]
+    Archive(Box<archive::ArchiveCommand>),
     /// Save, verify or inspect a backup, which 'serve --restore' turns into a new cluster
     #[command(subcommand)]
     Backup(Box<backup::BackupCommand>),
@@ -103,6 +106,7 @@ fn run(CommandLine { certificates, login, action }: CommandLine, warnings: &[Str
         Action::Demo(options) => block_on(demo::run(options)),
         Action::Key(command) => block_on(keys::run(&command)),
         Action::Admin(action) => action.run(protocol::system(), net::certificates()),
+        Action::Archive(action) => archive::run(&action),
         Action::Backup(action) => block_on(backup::run(&action)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options)),

@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos_backends::Backend;
-use paxos_server::common::node::{
-    Automatic, ConfigError, NodeConfig, check_advertised, check_count, check_listener,
+use paxos_server::{
+    ArchiveConfig,
+    common::node::{Automatic, ConfigError, NodeConfig, check_advertised, check_count, check_listener},
 };
 
 use super::{
@@ -41,6 +42,8 @@ pub struct Config {
     pub cluster: Option<BTreeMap<u64, String>>,
     /// The peer addresses of some nodes of a running cluster, to join it.
     pub join: Vec<String>,
+    /// Continuous backup.
+    pub archive: ArchiveConfig,
     /// Discovery and automatic membership.
     pub automatic: Automatic,
     /// A backup with which to bootstrap [`cluster`](Self::cluster).
@@ -125,6 +128,7 @@ impl Config {
             value_storage: None,
             cluster: node.cluster,
             join: node.join,
+            archive: node.archive,
             automatic: node.automatic,
             restore: node.restore,
             cluster_name: node.cluster_name,
@@ -166,6 +170,7 @@ impl Config {
         let mut node = NodeConfig::new(self.id, &self.data_dir);
         node.storage = self.storage;
         node.cluster.clone_from(&self.cluster);
+        node.archive.clone_from(&self.archive);
         node.automatic.clone_from(&self.automatic);
         node.join.clone_from(&self.join);
         node.restore.clone_from(&self.restore);

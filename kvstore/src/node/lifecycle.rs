@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use paxos::node::Group;
-use paxos_server::common::node::{Launch, Setup, StartError, consensus};
+use paxos_server::common::{
+    archive::Archiver,
+    node::{Launch, Setup, StartError, Tasks, consensus},
+};
 
 use super::{
     config::Config,
@@ -30,6 +33,7 @@ pub struct Node {
     addresses: Addresses,
     request_timeout: Duration,
     servers: Servers,
+    archiving: Tasks,
     consensus: Arc<paxos::Node>,
 }
 
@@ -50,7 +54,9 @@ impl Node {
         let Loaded { launch, addresses, tls, consensus, groups } =
             starting.serve_during(Box::pin(load(&config, setup, &starting))).await?;
         let (endpoint, manifest) = (tls.endpoint(&addresses.resp), &launch.manifest);
+        let archiver = Archiver::new(&launch, &consensus)?;
         let servers = Servers::start(&config, manifest, &consensus, groups, starting, &addresses, tls);
+        let archiving = archiver.map(|it| servers.server.services.archiver.get_or_init(|| it).start());
         tracing::info!(
             node = config.id,
             resp = addresses.resp,
@@ -71,6 +77,7 @@ impl Node {
             addresses,
             request_timeout: config.node().request_timeout(),
             servers,
+            archiving: archiving.unwrap_or_default(),
             consensus,
         })
     }
@@ -115,11 +122,12 @@ impl Node {
     /// HTTP stops last, so that it can report the shutdown. Errors are logged, since every acknowledged write
     /// is durable already.
     pub async fn shutdown(self) {
-        let Self { servers, consensus, request_timeout, .. } = self;
+        let Self { servers, archiving, consensus, request_timeout, .. } = self;
         servers.mark_stopping();
         consensus::hand_over(&consensus, request_timeout).await;
         servers.background.stop(Duration::ZERO).await;
         servers.resp.stop(request_timeout + FLUSH_TIMEOUT).await;
+        Archiver::stop(&archiving).await;
         consensus::close(consensus).await;
         servers.http.stop(FLUSH_TIMEOUT).await;
     }

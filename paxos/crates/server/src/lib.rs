@@ -47,6 +47,7 @@ pub use {axum, clap, paxos_backends::Backend};
 
 #[doc(inline)]
 pub use self::common::{
+    archive::{ArchiveAccess, ArchiveConfig},
     failure::{Exit, Failure},
     net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
     node::{Automatic, NodeConfig},

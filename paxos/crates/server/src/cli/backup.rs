@@ -1,6 +1,6 @@
 //! `backup`: saves, verifies and inspects backups.
 
-use std::{fs::File, io, path::Path};
+use std::path::Path;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -10,43 +10,45 @@ use crate::{
     backup::{self, BackupHeader, Reader},
     common::{
         cli::{
-            backup::{BackupCommand, InspectOptions},
-            new_file::{NewFile, is_standard_output, scratch_directory},
+            archive::AccessOptions,
+            backup::{BackupCommand, NewBackup},
+            new_file::{is_standard_output, scratch_directory},
             options::OutputFormat,
             runtime::unless_interrupted,
-            terminal::{eprint_line, print_json, print_line, progress_bar, utc},
+            terminal::{eprint_line, print_json, print_line, utc},
         },
         failure::{Exit, Result},
-        node::StartError,
     },
     definition::Definition,
 };
 
 pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, http: Http) -> Result {
-    let unusable = |file: &Path, error: io::Error| StartError::Backup(file.into(), error.to_string());
     let (header, output, text) = match command {
-        BackupCommand::Save { file, data_dir, client } => {
+        BackupCommand::Save { file, data_dir, client, access } => {
             let admin = Admin::over(http, client.endpoints.clone()).with_timeout(client.timeout);
-            let header = unless_interrupted(save(service, file, data_dir.as_deref(), &admin)).await?;
+            let (header, name) =
+                unless_interrupted(save(service, file, access, data_dir.as_deref(), &admin)).await?;
             header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
             if is_standard_output(file) {
                 eprint_line!("saved {}", summary(&header));
                 return Ok(Exit::Ok);
             }
-            let text = format!("saved {}: {}", file.display(), summary(&header));
+            let text = format!("saved {name}: {}", summary(&header));
             (header, client.output, text)
         }
-        BackupCommand::Verify(InspectOptions { file, output }) => {
-            let header = backup::open(service.program, file)
-                .and_then(|_| verify(file))
-                .map_err(|it| unusable(file, it))?;
-            let text = format!("{} is valid: {}", file.display(), summary(&header));
-            (header, *output, text)
+        BackupCommand::Verify(options) => {
+            let (header, reader) = Reader::open(options.open()?).map_err(|it| options.unusable(it))?;
+            if header.program != service.program.name {
+                return Err(options.unusable(format!("it belongs to the program {:?}", header.program)));
+            }
+            reader.finish().map_err(|it| options.unusable(it))?;
+            let text = format!("{} is valid: {}", options.file.display(), summary(&header));
+            (header, options.output, text)
         }
-        BackupCommand::Show(InspectOptions { file, output }) => {
-            let (header, _) = File::open(file).and_then(Reader::open).map_err(|it| unusable(file, it))?;
+        BackupCommand::Show(options) => {
+            let (header, _) = Reader::open(options.open()?).map_err(|it| options.unusable(it))?;
             let text = details(&header);
-            (header, *output, text)
+            (header, options.output, text)
         }
     };
     match output {
@@ -59,10 +61,11 @@ pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, htt
 async fn save<R>(
     service: &Definition<R>,
     file: &Path,
+    access: &AccessOptions,
     data_dir: Option<&Path>,
     admin: &Admin,
-) -> Result<BackupHeader> {
-    let (output, writer) = NewFile::create(file)?;
+) -> Result<(BackupHeader, String)> {
+    let (output, writer) = NewBackup::create(file, access)?;
     // The size of a snapshot is not known in advance.
     let style = ProgressStyle::with_template("{bytes} saved").expect("the template is valid");
     let writer =
@@ -73,13 +76,7 @@ async fn save<R>(
             .with_context(|| format!("cannot back up {}", directory.display()))?,
         None => admin.download(writer).await?,
     };
-    output.finish()?;
-    Ok(header)
-}
-
-fn verify(file: &Path) -> io::Result<BackupHeader> {
-    let (header, reader) = Reader::open(progress_bar(file.metadata()?.len()).wrap_read(File::open(file)?))?;
-    reader.finish().map(|()| header)
+    Ok((header, output.finish()?))
 }
 
 fn summary(header: &BackupHeader) -> String {

@@ -1,5 +1,6 @@
 //! The command line of a service.
 
+mod archive;
 mod backup;
 mod credentials;
 mod demo;

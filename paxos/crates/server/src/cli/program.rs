@@ -5,7 +5,7 @@ use std::{ffi::OsString, process::ExitCode, sync::Arc};
 use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _, Subcommand};
 
 use super::{
-    backup,
+    archive, backup,
     credentials::Credentials,
     demo,
     extensions::Extensions,
@@ -35,9 +35,12 @@ enum Action {
     Demo(demo::Options),
     #[command(flatten)]
     Admin(AdminCommand),
+    /// Inspect the continuous backup that 'serve --archive' writes
+    #[command(subcommand)]
+    Archive(Box<archive::ArchiveCommand>),
     /// Save, verify or inspect a backup, which 'serve --restore' turns into a new cluster
     #[command(subcommand)]
-    Backup(BackupCommand),
+    Backup(Box<BackupCommand>),
     /// Write, check and show configuration files
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -120,6 +123,7 @@ fn run<R: Clone + Send + Sync + 'static>(
         Action::Admin(action) => {
             http().and_then(|http| action.run(Arc::new(http.clone()), http.certificates.as_ref()))
         }
+        Action::Archive(action) => archive::run(&action),
         Action::Backup(action) => block_on(backup::run(&service, &action, http()?)),
         Action::Config(action) => config::run(&Rules(program), &action, &command),
         #[cfg(feature = "tls")]

@@ -4,6 +4,7 @@
 //! of this crate. Types that either crate re-exports are stable.
 
 pub mod admin;
+pub mod archive;
 pub mod cli;
 pub mod failure;
 pub mod http;

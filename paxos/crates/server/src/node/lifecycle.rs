@@ -25,6 +25,7 @@ use crate::{
     admin::{Admin, Http},
     common::{
         admin::{Report, log_identity_warnings},
+        archive::Archiver,
         failure::{Failure, Result},
         http::{self, Limits, PoolEvent, Site},
         net::{Reloader, reachable},
@@ -53,6 +54,7 @@ pub struct Node<R> {
     failure: Arc<SetOnce<Cause>>,
     background: Tasks,
     service_port: Port,
+    archiving: Tasks,
     consensus: Arc<paxos::Node>,
     admin_port: Port,
     _claim: Arc<Claim>,
@@ -140,6 +142,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
                 metrics.iter().for_each(|expose| expose(&exposed, to));
             }),
             activity: Activity::default(),
+            archiver: Archiver::new(&launch, &consensus)?,
             monitor: Monitor::default(),
             reloader: Reloader::default(),
             connections: 0.into(),
@@ -149,6 +152,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         });
         admin_port.site.attach(routes::all(&instance), drop);
         let node = Self {
+            archiving: instance.archiver.as_ref().map(Archiver::start).unwrap_or_default(),
             replica,
             instance,
             failure: Arc::default(),
@@ -273,6 +277,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         consensus::hand_over(&self.consensus, self.instance.setup.config.request_timeout()).await;
         self.service_port.tasks.stop(DRAIN_TIMEOUT).await;
         self.background.stop(Duration::ZERO).await;
+        Archiver::stop(&self.archiving).await;
         consensus::close(self.consensus).await;
         self.admin_port.tasks.stop(Limits::OPERATORS.drain).await;
     }

@@ -39,6 +39,7 @@ pub(super) fn render(node: &Instance) -> String {
         "paxos_server_tls_certificate_refused",
     ];
     node.reloader.expose(&mut to, node.http.certificates.as_ref(), names);
+    node.archiver.iter().for_each(|archiver| archiver.expose(&mut to));
     process::expose(&mut to);
     node.running.expose(&mut to);
     (node.own_metrics)(&mut to);

@@ -97,6 +97,7 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 async fn status(State(node): Node) -> Json<FullReport> {
     Json(FullReport {
         report: node.report().await,
+        archive: node.archiver.as_ref().map(|archiver| archiver.report()),
         automatic_membership: node.activity.lines(),
         handovers: Vec::from_iter(handover_report(node.running.group())),
     })

@@ -14,6 +14,7 @@ use crate::{
     admin::Http,
     common::{
         admin::{LocalNode, Report, groups_and_alarms},
+        archive::Archiver,
         net::Reloader,
         node::{Activity, Manifest, Setup},
         platform::Startup,
@@ -35,6 +36,7 @@ pub(super) struct Instance {
     pub(super) startup: Arc<Startup>,
     pub(super) started: Instant,
     pub(super) activity: Activity,
+    pub(super) archiver: Option<Arc<Archiver>>,
     pub(super) monitor: Monitor,
     pub(super) reloader: Reloader,
     /// The open connections to the service's routes.
@@ -76,6 +78,7 @@ impl Instance {
         let (groups, mut alarms) = groups_and_alarms(&self.local()).await;
         let (is_serving, stopping) = (self.is_serving.load(Relaxed), self.is_stopping.load(Relaxed));
         alarms.extend(self.running.alarm());
+        alarms.extend(self.archiver.as_deref().and_then(Archiver::alarm));
         alarms.extend(self.reloader.alarms(self.http.certificates.as_ref()));
         alarms.extend((!is_serving).then(|| self.startup.stage().to_string()));
         let ((active, own), seen) = (self.running.versions(), self.monitor.seen());

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::archive::ArchiveReport;
+
 /// The whole JSON status. Later fields go here, because a new field of [`Report`] would break programs that
 /// construct one.
 #[derive(Debug, Serialize, Deserialize)]
@@ -14,6 +16,9 @@ pub struct FullReport {
     /// What this node is doing about the membership, or why it waits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub automatic_membership: Vec<String>,
+    /// Present with `--archive`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveReport>,
 }
 
 /// A completed leadership transfer.

@@ -1,17 +1,32 @@
-//! The arguments of `backup`. The file format is the program's own.
+//! The arguments of `backup`, and the files and URLs that they name. The file format is the program's own.
 
-use std::path::PathBuf;
+use std::{
+    fs::File,
+    io::{BufReader, Read, Write},
+    path::{Path, PathBuf},
+};
 
 use clap::{Args, Subcommand};
 
-use super::options::{ClientOptions, OutputFormat};
+use super::{
+    archive::AccessOptions,
+    new_file::NewFile,
+    options::{ClientOptions, OutputFormat},
+    terminal::{eprint_line, progress_bar},
+};
+use crate::common::{
+    archive::{BackupUpload, Store, is_url, open_backup},
+    failure::{Failure, Result},
+    node::StartError,
+};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
     /// Save all data of a running cluster, or of a stopped node
     #[command(mut_arg("timeout", |timeout| timeout.default_value("1m")))]
     Save {
-        /// The output file; - for standard output. An existing file is replaced once the new one is complete
+        /// The output file, s3://bucket/name or file:///path; - for standard output. An existing backup is replaced
+        /// once the new one is complete. Under the URL of a directory or an archive, the backup gets a new name
         file: PathBuf,
         /// Read this data directory of a stopped node, or a copy of it, instead of a running cluster. Use it
         /// when a majority is permanently lost. The directory is not modified, but a temporary copy is made
@@ -20,6 +35,8 @@ pub enum BackupCommand {
         data_dir: Option<PathBuf>,
         #[command(flatten)]
         client: ClientOptions,
+        #[command(flatten)]
+        access: AccessOptions,
     },
     /// Read a whole backup and check that it is complete and intact
     Verify(InspectOptions),
@@ -29,9 +46,59 @@ pub enum BackupCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct InspectOptions {
-    /// The backup
+    /// The backup: a file or a URL
     pub file: PathBuf,
     /// The output format
     #[arg(short, long, env = "PROGRAM_OUTPUT", value_enum, default_value_t)]
     pub output: OutputFormat,
+    #[command(flatten)]
+    access: AccessOptions,
+}
+
+impl InspectOptions {
+    /// Shows the progress while a file is read.
+    pub fn open(&self) -> Result<Box<dyn Read>> {
+        if is_url(&self.file) {
+            let store = Store::open(&self.file.to_string_lossy(), &self.access.access())?;
+            let missing = || self.unusable("there is no such object; for an archive, see 'archive list'");
+            return Ok(open_backup(&store)?.ok_or_else(missing)?);
+        }
+        let opened =
+            File::open(&self.file).and_then(|file| Ok(progress_bar(file.metadata()?.len()).wrap_read(file)));
+        Ok(Box::new(BufReader::with_capacity(256 << 10, opened.map_err(|error| self.unusable(error))?)))
+    }
+
+    pub fn unusable(&self, why: impl ToString) -> Failure {
+        StartError::Backup(self.file.clone(), why.to_string()).into()
+    }
+}
+
+/// A backup that appears under its name only once it is complete.
+pub enum NewBackup {
+    File(NewFile, PathBuf),
+    Object(BackupUpload),
+}
+
+impl NewBackup {
+    /// The writer must be flushed before `finish`.
+    pub fn create(file: &Path, access: &AccessOptions) -> Result<(Self, Box<dyn Write + Send>)> {
+        let access = access.access();
+        if is_url(file) {
+            let (upload, writer) = BackupUpload::create(&file.to_string_lossy(), &access)?;
+            return Ok((Self::Object(upload), Box::new(writer)));
+        }
+        if access.key_file.is_some() {
+            eprint_line!("note: this backup is not encrypted; --archive-key-file applies only to URLs");
+        }
+        let (new, writer) = NewFile::create(file)?;
+        Ok((Self::File(new, file.into()), Box::new(writer)))
+    }
+
+    /// Returns the backup's path or URL.
+    pub fn finish(self) -> Result<String> {
+        match self {
+            Self::File(file, path) => Ok(file.finish().map(|()| path.display().to_string())?),
+            Self::Object(upload) => Ok(upload.finish()?),
+        }
+    }
 }

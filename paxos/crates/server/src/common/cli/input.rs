@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Parses `250ms`, `5s`, `1.5s`, `2m` or `1h`. A bare number is in seconds.
+/// Parses `250ms`, `5s`, `1.5s`, `2m`, `1h` or `7d`. A bare number is in seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -12,6 +12,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "s" | "" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
+        "d" => 86_400.0,
         _ => return Err(format!("unknown unit '{unit}': write 250ms, 5s, 2m or 1h")),
     };
     let seconds = number.parse::<f64>().map_err(|_| "write 250ms, 5s, 2m or 1h".to_owned())? * scale;

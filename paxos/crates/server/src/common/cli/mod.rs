@@ -2,6 +2,7 @@
 //!
 //! The flags here call the program `{program}`, and its variables `PROGRAM_*`; see [`command_line::adapt`].
 
+pub mod archive;
 pub mod backup;
 mod bootstrap;
 #[cfg(feature = "tls")]

@@ -10,6 +10,8 @@ use std::{
 use anyhow::{Context as _, Result};
 use tempfile::NamedTempFile;
 
+use crate::common::archive::is_url;
+
 /// A temporary file that only its owner can read, and its final path. Dropping it removes the file. `None`
 /// for standard output.
 pub struct NewFile(Option<(NamedTempFile, PathBuf)>);
@@ -25,7 +27,7 @@ pub fn is_standard_output(file: &Path) -> bool {
 
 /// Where to keep temporary data while `file` is being written.
 pub fn scratch_directory(file: &Path) -> PathBuf {
-    if is_standard_output(file) { std::env::temp_dir() } else { parent(file).to_owned() }
+    if is_standard_output(file) || is_url(file) { std::env::temp_dir() } else { parent(file).to_owned() }
 }
 
 pub fn cannot_write(file: &Path) -> String {

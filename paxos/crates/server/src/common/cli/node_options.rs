@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use clap::Args;
 
-use super::input::duration;
+use super::{archive::ArchiveOptions, input::duration};
 use crate::common::{
     Program,
     failure::{Failure, Result},
@@ -55,6 +55,8 @@ pub struct NodeOptions {
     automatic: AutomaticOptions,
     #[command(flatten, next_help_heading = "Replication")]
     replication: TimingOptions,
+    #[command(flatten, next_help_heading = "Archive")]
+    archive: ArchiveOptions,
     #[command(flatten, next_help_heading = "Storage")]
     storage: StorageOptions,
 }
@@ -150,6 +152,7 @@ impl NodeOptions {
         let join = seeds.map_or(join, |members| members.into_values().collect());
         Ok(NodeConfig {
             automatic,
+            archive: self.archive.config(),
             id,
             data_dir,
             cluster,

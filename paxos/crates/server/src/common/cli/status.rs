@@ -13,6 +13,7 @@ use crate::common::{
         CallFailure, FailureKind, GroupReport, Protocol, Verdict,
         client::{Answer, Client, reports},
     },
+    archive,
     failure::{Exit, Failure, Result},
 };
 
@@ -89,7 +90,9 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
     if reports(answers).next().is_none() {
         return nodes.to_string();
     }
-    for full in answers.iter().filter_map(|(_, full)| full.as_ref().ok()) {
+    let answered: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
+    notes.extend(archive::summary(&answered));
+    for full in answered {
         notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
     notes.extend(handovers(answers, wide));

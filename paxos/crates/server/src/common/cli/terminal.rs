@@ -126,6 +126,11 @@ pub fn utc(milliseconds: u64) -> String {
     format!("{} {:02}:{:02}:{:02} UTC", time.date(), time.hour(), time.minute(), time.second())
 }
 
+/// Like [`utc`], as in `2026-12-20 03:15:23.042 UTC`.
+pub fn utc_millis(milliseconds: u64) -> String {
+    utc(milliseconds).replace(" UTC", &format!(".{:03} UTC", milliseconds % 1_000))
+}
+
 pub(super) fn or_dash(number: Option<u64>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }

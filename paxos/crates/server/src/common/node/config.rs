@@ -10,6 +10,7 @@ use super::{
 };
 use crate::common::{
     Program,
+    archive::ArchiveConfig,
     net::{is_address, is_wildcard},
 };
 
@@ -28,6 +29,8 @@ pub struct NodeConfig {
     pub cluster: Option<BTreeMap<u64, String>>,
     /// The peer addresses of some nodes of a running cluster, to join it.
     pub join: Vec<String>,
+    /// Continuous backup.
+    pub archive: ArchiveConfig,
     /// Discovery and automatic membership.
     pub automatic: Automatic,
     /// A backup with which to bootstrap [`cluster`](Self::cluster).
@@ -67,6 +70,7 @@ impl NodeConfig {
             storage: default_engine(),
             cluster: None,
             join: Vec::new(),
+            archive: ArchiveConfig::default(),
             automatic: Automatic::default(),
             restore: None,
             cluster_name: None,
@@ -95,6 +99,7 @@ impl NodeConfig {
         self.check_addresses()?;
         self.check_ranges()?;
         self.check_automatic()?;
+        self.archive.open()?;
         if !self.storage.is_built_in() {
             return Err(ConfigError::MissingEngine(self.storage.name(), program));
         }

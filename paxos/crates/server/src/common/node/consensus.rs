@@ -24,6 +24,11 @@ const SNAPSHOT_DIVISOR: u64 = 8;
 /// The log that is retained after a snapshot is limited to the disk's size divided by this.
 const RETENTION_DIVISOR: u64 = 32;
 const MIN_SNAPSHOT_BYTES: u64 = 256 << 10;
+/// The default of `--archive-log-bytes`, which is limited to the disk's size divided by `ARCHIVE_DIVISOR`.
+const ARCHIVE_LOG_BYTES: u64 = 512 << 20;
+const ARCHIVE_DIVISOR: u64 = 16;
+/// An entry counts as at least this many bytes of that, since the log's index is in memory.
+const MIN_ARCHIVE_ENTRY_BYTES: u64 = 1 << 10;
 
 pub struct Stores {
     log: Box<dyn Storage>,
@@ -62,8 +67,12 @@ pub async fn spawn(
 ) -> Result<Node, StartError> {
     let (prober, platform) = (setup.prober.clone(), Arc::clone(&setup.prober.platform));
     let mut settings = consensus_config(&setup.config, manifest.groups);
-    if let Some(disk) = platform.disk_space(&setup.config.data_dir) {
-        fit_to_disk(&mut settings.replica, disk.total, manifest.groups);
+    let disk_bytes = platform.disk_space(&setup.config.data_dir).map(|disk| disk.total);
+    if let Some(disk_bytes) = disk_bytes {
+        fit_to_disk(&mut settings.replica, disk_bytes, manifest.groups);
+    }
+    if setup.config.archive.url.is_some() {
+        retain_for_archive(&mut settings.replica, &setup.config, disk_bytes, manifest.groups);
     }
     adjust(&mut settings);
     platform.adapt(&mut settings);
@@ -112,6 +121,17 @@ pub fn fit_to_disk(config: &mut Config, disk_bytes: u64, groups: u16) {
     // A value of 0 disables the trigger, and stays 0.
     config.snapshot_bytes = config.snapshot_bytes.min(share(SNAPSHOT_DIVISOR));
     config.keep_bytes = config.keep_bytes.min(share(RETENTION_DIVISOR));
+}
+
+/// Lengthens the retained tail on every node, because any of them may have to continue the archive.
+fn retain_for_archive(replica: &mut Config, config: &NodeConfig, disk_bytes: Option<u64>, groups: u16) {
+    let default = match config.storage {
+        Backend::Memory => 0,
+        _ => ARCHIVE_LOG_BYTES.min(disk_bytes.unwrap_or(u64::MAX) / ARCHIVE_DIVISOR),
+    };
+    let bytes = config.archive.log_bytes.unwrap_or(default) / u64::from(groups.max(1));
+    replica.keep_bytes = replica.keep_bytes.max(bytes);
+    replica.keep_entries = replica.keep_entries.max(bytes / MIN_ARCHIVE_ENTRY_BYTES);
 }
 
 fn consensus_config(config: &NodeConfig, groups: u16) -> paxos::node::Config {

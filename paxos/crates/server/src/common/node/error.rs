@@ -5,7 +5,7 @@ use std::{io, path::PathBuf, time::Duration};
 use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 
 use crate::common::{
-    Program,
+    Program, archive,
     failure::{Exit, Failure},
 };
 
@@ -50,6 +50,8 @@ pub enum ConfigError {
     Duration(&'static str, Duration, &'static str),
     #[error("{0} is out of range; it must be in 1..={1}")]
     Number(&'static str, u64),
+    #[error(transparent)]
+    Archive(archive::Error),
     #[error("--storage: {0}")]
     UnknownEngine(<paxos_backends::Backend as std::str::FromStr>::Err),
     #[error(

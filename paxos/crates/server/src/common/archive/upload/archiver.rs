@@ -1,0 +1,197 @@
+//! Starts, observes and stops the archiving of a node's groups.
+
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
+
+use paxos::{
+    Ballot, ClusterId, Group, Node,
+    metrics::{Exposition, Kind},
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    bases,
+    clock::Clock,
+    log,
+    progress::Progress,
+    report::{ArchiveReport, GroupArchiveReport},
+    source::{Counters, Shared, Source},
+};
+use crate::common::{
+    archive::{History, Manifest, Store, runtime::RUNTIME},
+    node::{ConfigError, Launch, Tasks},
+};
+
+/// How long a node that stops, or no longer leads, may take to upload what it has applied.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A lag that exceeds the interval by this much raises an alarm.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+const MAX_THREADS: usize = 64;
+const MAX_BASES: usize = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub struct Archiver {
+    shared: Arc<Shared>,
+    sources: Vec<Source>,
+    store: Store,
+    cluster: ClusterId,
+    manifest: Manifest,
+}
+
+impl Archiver {
+    /// `None` without `--archive`.
+    pub fn new(launch: &Launch, node: &Arc<Node>) -> Result<Option<Arc<Self>>, ConfigError> {
+        let (setup, mut groups) = (&launch.setup, node.groups());
+        let Some(store) = setup.config.archive.open()? else { return Ok(None) };
+        groups.sort_by_key(Group::id);
+        let manifest = Manifest {
+            program: setup.program.name.into(),
+            cluster: launch.manifest.cluster_label(),
+            groups: groups.iter().map(Group::id).collect(),
+            created_at: 0,
+        };
+        let shared = Arc::new(Shared {
+            config: setup.config.archive.clone(),
+            clock: Clock { platform: Arc::clone(&setup.prober.platform), node: Arc::downgrade(node) },
+            groups: groups.clone(),
+            threads: Arc::new(Semaphore::new(MAX_THREADS)),
+            bases: Arc::new(Semaphore::new(MAX_BASES)),
+            counters: Counters::default(),
+        });
+        let sources = groups.into_iter().map(|group| Source::new(Arc::clone(&shared), group)).collect();
+        Ok(Some(Arc::new(Self { shared, sources, store, cluster: launch.manifest.cluster, manifest })))
+    }
+
+    /// Archives until the tasks are dropped, or passed to [`stop`](Self::stop).
+    pub fn start(self: &Arc<Self>) -> Tasks {
+        let (tasks, _runtime) = (Tasks::default(), RUNTIME.enter());
+        for index in 0..self.sources.len() {
+            let (this, stop) = (Arc::clone(self), tasks.drain_token());
+            tasks.spawn(async move {
+                let source = &this.sources[index];
+                tokio::select! {
+                    _ = async { tokio::join!(source.observe(), source.catch_up()) } => {}
+                    () = Box::pin(this.run(source, &stop)) => {}
+                }
+                source.progress.send_replace(Progress::default());
+            });
+        }
+        tasks
+    }
+
+    /// Uploads the last entries. Call it once clients can no longer write.
+    pub async fn stop(tasks: &Tasks) {
+        tasks.stop(FLUSH_TIMEOUT).await;
+    }
+
+    /// Every bootstrap has a new identity, even under the same name, so it never writes into an older history.
+    fn history(&self) -> Option<History> {
+        let id = format!("{}-{}", self.cluster, self.shared.groups.first()?.identity()?);
+        Some(History { store: self.store.clone(), id, manifest: self.manifest.clone() })
+    }
+
+    async fn run(&self, source: &Source, stop: &CancellationToken) {
+        let mut leader = source.group.leader();
+        let is_own =
+            |leader: &Option<Ballot>| leader.is_some_and(|ballot| ballot.node == source.group.node());
+        // Without a successor, as after the loss of a majority, this node keeps uploading what it has.
+        let is_other = |leader: &Option<Ballot>| leader.is_some() && !is_own(leader);
+        while stop.run_until_cancelled(leader.wait_for(is_own)).await.is_some() {
+            let Some(history) = self.history() else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            source.progress.send_replace(Progress::leading(Instant::now()));
+            let deposed = stop.child_token();
+            let mut log = pin!(log::run(source, &history, &deposed));
+            tokio::select! {
+                () = &mut log => return,
+                never = bases::run(source, &history) => match never {},
+                _ = leader.wait_for(is_other) => deposed.cancel(),
+            }
+            // The successor may be stopping too.
+            let _ = timeout(FLUSH_TIMEOUT, log).await;
+            source.progress.send_replace(Progress::default());
+        }
+    }
+
+    pub fn report(&self) -> ArchiveReport {
+        let groups = self.sources.iter().filter_map(group_report).collect();
+        ArchiveReport { url: self.store.url(""), history: self.history().map(|history| history.id), groups }
+    }
+
+    /// One alarm for all groups, since they usually fail together.
+    pub fn alarm(&self) -> Option<String> {
+        let reports = self.sources.iter().filter_map(group_report);
+        let mut alarms = reports.filter_map(|it| Some(format!("group {} {}", it.group, it.alarm?)));
+        Some(match (alarms.next()?, alarms.count()) {
+            (only, 0) => only,
+            (first, more) => format!("{first} ({} groups have an archive alarm)", more + 1),
+        })
+    }
+
+    pub fn expose(&self, to: &mut Exposition) {
+        let Counters { bytes, segments, bases, gaps, failures } = &self.shared.counters;
+        for (name, help, counter) in [
+            ("paxos_archive_uploaded_bytes_total", "Bytes uploaded to the archive", bytes),
+            ("paxos_archive_segments_total", "Log segments uploaded", segments),
+            ("paxos_archive_bases_total", "Base snapshots uploaded", bases),
+            ("paxos_archive_gaps_total", "Gaps recorded because the log was trimmed before its upload", gaps),
+            ("paxos_archive_failures_total", "Failed attempts to update the archive", failures),
+        ] {
+            to.family(name, Kind::Counter, help);
+            to.value(&[], counter.get());
+        }
+        let groups = self.report().groups;
+        let mut gauge = |name, help, value: fn(&GroupArchiveReport) -> Option<u64>| {
+            to.family(name, Kind::Gauge, help);
+            for (group, value) in groups.iter().filter_map(|it| Some((it.group, value(it)?))) {
+                to.value(&[("group", &group)], value);
+            }
+        };
+        gauge("paxos_archive_restorable_index", "The newest restorable slot", |it| {
+            (it.slot > 0).then_some(it.slot)
+        });
+        gauge(
+            "paxos_archive_restorable_timestamp_seconds",
+            "The Unix time of the newest restorable slot",
+            |it| (it.slot > 0).then_some(it.time / 1_000),
+        );
+        gauge("paxos_archive_lag_seconds", "The age of the oldest write that cannot be restored yet", |it| {
+            Some(it.lag_ms.div_ceil(1_000))
+        });
+        gauge("paxos_archive_alarm", "1 while archiving fails or lags", |it| Some(it.alarm.is_some().into()));
+    }
+}
+
+fn group_report(source: &Source) -> Option<GroupArchiveReport> {
+    let progress = source.progress.borrow().clone();
+    let (led, end) = (progress.leads_since?.elapsed(), progress.restorable.unwrap_or_default());
+    let lag_ms = match progress.restorable {
+        None => (led.as_millis() as u64).max(1),
+        Some(_) if source.group.metrics().applied_index.get() <= end.slot.0 => 0,
+        Some(_) => source.shared.clock.now().saturating_sub(source.point(end.slot.next()).time).max(1),
+    };
+    let alarm = if let Some(error) = progress.log_error.as_ref().or(progress.base_error.as_ref()) {
+        Some(format!("cannot be archived: {error}"))
+    } else if Duration::from_millis(lag_ms) > source.shared.config.interval + MAX_DELAY {
+        let awaits_base = progress.uploaded.is_some() && !progress.has_base();
+        let why = if awaits_base { "a base snapshot is being uploaded" } else { "the store is slow" };
+        Some(format!(
+            "has {} s of writes that cannot be restored from the archive yet: {why}",
+            lag_ms / 1_000
+        ))
+    } else {
+        progress.retention_error.map(|error| format!("keeps its expired archive objects: {error}"))
+    };
+    Some(GroupArchiveReport { group: source.group.id().0, slot: end.slot.0, time: end.time, lag_ms, alarm })
+}
+
+impl fmt::Debug for Archiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Archiver").field("store", &self.store).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,79 @@
+//! When this node applied which slot. Log entries carry no time, and may be uploaded hours after they were chosen.
+
+use std::collections::VecDeque;
+
+use paxos::Slot;
+
+/// About a minute of continuous writes.
+const MAX_RECENT: usize = 4_096;
+/// 18 hours of continuous writes, in 1 MiB.
+const MAX_OLD: usize = 65_536;
+
+/// `slot` had been applied by `time`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Point {
+    pub(super) slot: Slot,
+    pub(super) time: u64,
+}
+
+/// Points in slot order. Dropping a point only makes the times of its slots later.
+#[derive(Default)]
+pub(super) struct Timeline {
+    /// The last point of each second, which keeps restores to whole seconds exact.
+    old: VecDeque<Point>,
+    recent: VecDeque<Point>,
+    /// Later slots were noted promptly. `None` until the node has caught up.
+    late_upto: Option<Slot>,
+}
+
+impl Timeline {
+    pub(super) fn note(&mut self, point: Point) {
+        if self.recent.back().is_some_and(|newest| newest.slot >= point.slot) {
+            return;
+        }
+        if self.recent.len() == MAX_RECENT
+            && let Some(aged) = self.recent.pop_front()
+        {
+            self.old.pop_back_if(|last| last.time.div_ceil(1_000) == aged.time.div_ceil(1_000));
+            if self.old.len() == MAX_OLD {
+                self.late_upto = self.late_upto.max(self.old.pop_front().map(|dropped| dropped.slot));
+            }
+            self.old.push_back(aged);
+        }
+        self.recent.push_back(point);
+    }
+
+    pub(super) fn caught_up(&mut self, slot: Slot) {
+        self.late_upto = self.late_upto.max(Some(slot));
+    }
+
+    /// `None` if `slot` has not been noted yet.
+    pub(super) fn time_of(&self, slot: Slot) -> Option<u64> {
+        let search =
+            |points: &VecDeque<Point>| Some(points.get(points.partition_point(|it| it.slot < slot))?.time);
+        search(&self.old).or_else(|| search(&self.recent))
+    }
+
+    pub(super) fn is_late(&self, slot: Slot) -> bool {
+        self.late_upto.is_none_or(|late| slot <= late)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_never_early_and_stays_in_its_second_unless_it_is_marked_late() {
+        let (mut timeline, slots) = (Timeline::default(), 250_000);
+        timeline.caught_up(Slot::ZERO);
+        (1..=slots).for_each(|slot| timeline.note(Point { slot: Slot(slot), time: slot * 300 }));
+        assert_eq!((timeline.old.len(), timeline.recent.len()), (MAX_OLD, MAX_RECENT));
+        for slot in (1..=slots).step_by(7).map(Slot) {
+            let (time, actual) = (timeline.time_of(slot).unwrap(), slot.0 * 300);
+            assert!(time >= actual);
+            assert_eq!(time > actual.next_multiple_of(1_000), timeline.is_late(slot));
+        }
+        assert_eq!(timeline.time_of(Slot(slots + 1)), None);
+    }
+}
