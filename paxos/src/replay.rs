@@ -112,8 +112,7 @@ pub async fn replay(
                     break 'log;
                 }
                 let skipped = commands.extract_if(.., |command| skips.is_skipped(command)).collect();
-                let chosen = Chosen { upto: slot, commands: &commands };
-                scope::with_skipped(skipped, || machine.apply(chosen, &mut Vec::new()))?;
+                apply(machine, Chosen { upto: slot, commands: &commands }, skipped)?;
             }
             upto = slot;
         }
@@ -123,6 +122,17 @@ pub async fn replay(
         }
     }
     Ok(Replayed { upto: upto.max(machine.reaches()), chosen: recovered.hard_state.chosen, last, gap })
+}
+
+/// Applies a run from which `skipped` were removed, and discards the replies. Unless `skipped` is empty, the run
+/// must be a single entry.
+#[doc(hidden)]
+pub fn apply(
+    machine: &mut dyn StateMachine,
+    chosen: Chosen<'_>,
+    skipped: Vec<ApplyCommand>,
+) -> Result<(), MachineError> {
+    scope::with_skipped(skipped, || machine.apply(chosen, &mut Vec::with_capacity(chosen.commands.len())))
 }
 
 /// Why the `commands` of `slot` must not be applied. A replay that crashed like the node would recover nothing.

@@ -3,9 +3,7 @@
 use kvstore_engine::{codec, op};
 use paxos::{ApplyCommand, Group, sessions::Command};
 
-/// How many of a command's arguments are shown, and how many bytes of each.
-const SHOWN_ARGUMENTS: usize = 4;
-const SHOWN_BYTES: usize = 48;
+use crate::backup::logged::{SHOWN_ARGUMENTS, quote};
 
 pub(super) fn describe(command: &ApplyCommand) -> String {
     summary(command, SHOWN_ARGUMENTS)
@@ -24,9 +22,7 @@ fn summary(command: &ApplyCommand, count: usize) -> String {
         Some(name) => name.to_uppercase(),
     };
     for operand in operands.take(count) {
-        let (shown, rest) = operand.split_at(operand.len().min(SHOWN_BYTES));
-        summary =
-            format!("{summary} \"{}{}\"", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." });
+        summary = format!("{summary} {}", quote(operand));
     }
     summary
 }
@@ -58,6 +54,6 @@ mod tests {
         let command =
             ApplyCommand { slot: Slot(1), ballot: Ballot::ZERO, id: ProposalId::default(), payload };
         assert_eq!(summary(&command, 0), "SET");
-        assert_eq!(summary(&command, 4), format!(r#"SET "a\r\n\x1b\"" "{}...""#, &long[..SHOWN_BYTES]));
+        assert_eq!(summary(&command, 4), format!(r#"SET "a\r\n\x1b\"" "{}...""#, &long[..48]));
     }
 }

@@ -7,7 +7,9 @@
 pub(crate) mod export;
 pub(crate) mod fingerprint;
 mod format;
+pub(crate) mod logged;
 mod offline;
+mod replay;
 pub(crate) mod states;
 
 pub use self::{
@@ -16,6 +18,7 @@ pub use self::{
 };
 pub(crate) use self::{
     offline::lock as lock_directory,
+    replay::{ReplayMachines, replay_states},
     states::{describe, read_states_through, save_initial_snapshots, write},
 };
 #[doc(hidden)]

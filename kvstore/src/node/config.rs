@@ -46,8 +46,12 @@ pub struct Config {
     pub archive: ArchiveConfig,
     /// Discovery and automatic membership.
     pub automatic: Automatic,
-    /// A backup with which to bootstrap [`cluster`](Self::cluster).
+    /// A backup file, or the URL of a backup or an archive, with which to bootstrap [`cluster`](Self::cluster).
     pub restore: Option<PathBuf>,
+    /// The point to which that archive is restored.
+    pub restore_to: paxos_server::RestorePoint,
+    /// Which of its histories is restored, if it has several.
+    pub restore_history: Option<String>,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
     pub cluster_name: Option<String>,
     /// The number of groups. The default is that of the existing cluster or the backup, or else 1.
@@ -131,6 +135,8 @@ impl Config {
             archive: node.archive,
             automatic: node.automatic,
             restore: node.restore,
+            restore_to: node.restore_to,
+            restore_history: node.restore_history,
             cluster_name: node.cluster_name,
             groups: None,
             peer: node.peer,
@@ -174,6 +180,8 @@ impl Config {
         node.automatic.clone_from(&self.automatic);
         node.join.clone_from(&self.join);
         node.restore.clone_from(&self.restore);
+        node.restore_to.clone_from(&self.restore_to);
+        node.restore_history.clone_from(&self.restore_history);
         node.cluster_name.clone_from(&self.cluster_name);
         node.peer.clone_from(&self.peer);
         node.advertise_peer.clone_from(&self.advertise_peer);

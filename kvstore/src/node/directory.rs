@@ -24,7 +24,7 @@ pub(super) fn setup(config: &Config) -> Result<Setup, Error> {
         groups: config.groups,
         prober,
         restore_flag: "--restore",
-        identify_backup: restore::identify,
+        identify_backup: Some(restore::identify),
     })
 }
 

@@ -36,7 +36,7 @@ mod stranded;
 mod values;
 
 pub use kvstore_blobs::Engine as ValueStorage;
-pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic};
+pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, RestorePoint};
 
 pub(crate) use self::directory::{backup_source, check as check_data_directory};
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};

@@ -1,6 +1,6 @@
-//! Loads a backup into the first member of a new cluster.
+//! Loads a backup or an archive into the first member of a new cluster.
 
-use std::{fs::File, io::BufReader, path::Path, time::Duration};
+use std::{io::Read, time::Duration};
 
 use kvstore_engine::{
     Machine, Shards, Store, ValueCache,
@@ -10,27 +10,19 @@ use paxos::{Member, NodeId, Slot, SnapshotStore};
 use paxos_server::common::{
     Program,
     node::{BackupIdentity, ConfigError, Manifest, StartError},
+    restore::{Progress, Source},
 };
 
 use super::{config::Config, error::Error};
 use crate::{
-    backup::{self, FileError, Reader},
+    backup::{self, Reader},
+    platform::Startup,
+    program::KVSTORE,
     settings::size::Size,
 };
 
-fn open(file: &Path) -> Result<Reader<BufReader<File>>, String> {
-    let opened = File::open(file).map_err(FileError::Io);
-    opened
-        .and_then(|opened| Reader::open(BufReader::with_capacity(256 << 10, opened)))
-        .map_err(|error| error.to_string())
-}
-
-pub(crate) fn open_backup(file: &Path) -> Result<Reader<BufReader<File>>, Error> {
-    Ok(open(file).map_err(|why| StartError::Backup(file.into(), why))?)
-}
-
-pub(super) fn identify(_: Program, file: &Path) -> Result<BackupIdentity, String> {
-    let header = open(file)?.header().clone();
+pub(super) fn identify(_: Program, from: &mut dyn Read) -> anyhow::Result<BackupIdentity> {
+    let header = Reader::open(from)?.header().clone();
     Ok(BackupIdentity {
         id: header.id,
         groups: header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16,
@@ -38,21 +30,35 @@ pub(super) fn identify(_: Program, file: &Path) -> Result<BackupIdentity, String
 }
 
 /// Loads the backup into the first member's snapshot store, through `cache` if values are kept on disk.
-/// Nothing is stored unless the whole file is valid. Blocks.
+/// Nothing is stored unless all of it is valid. Blocks.
 pub(super) fn load(
     config: &Config,
     manifest: &Manifest,
     store: &dyn SnapshotStore,
     cache: Option<&ValueCache>,
+    startup: &Startup,
 ) -> Result<(), Error> {
     let file =
         config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
-    let reader = open_backup(file)?;
-    let keys = reader.header().keys();
-    tracing::info!(keys, taken_at = reader.header().taken_at, "restoring {}", file.display());
-    let mut states = backup::read_states_through(cache, reader, Shards::new(manifest.groups))
-        .map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?
-        .map_err(|error| StartError::Backup(file.clone(), error.to_string()))?;
+    let unusable = |error: anyhow::Error| StartError::Backup(file.clone(), format!("{error:#}"));
+    let shards = Shards::new(manifest.groups);
+    let mut states = match Source::open(KVSTORE, &config.node(), file).map_err(unusable)? {
+        Source::Archive(archive) => {
+            tracing::info!(to = %config.restore_to, "restoring {}", file.display());
+            backup::replay_states(&archive, cache, shards, startup).map_err(unusable)?
+        }
+        Source::Backup(from, bytes) => {
+            let from = Progress::begin(startup, "restoring the backup", bytes).reading(from);
+            let reader = Reader::open(from).map_err(|error| unusable(error.into()))?;
+            let header = reader.header();
+            tracing::info!(keys = header.keys(), taken_at = header.taken_at, "restoring {}", file.display());
+            backup::read_states_through(cache, reader, shards)
+                .map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?
+                .map_err(|error| unusable(error.into()))?
+        }
+    };
+    startup.begin("saving the restored keys", 0);
+    let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
     prevent_eviction(config, &mut states);
     let voter = Member::voter(NodeId(manifest.node), manifest.peer.clone());
     backup::save_initial_snapshots(store, &voter, states).map_err(StartError::Snapshots)?;

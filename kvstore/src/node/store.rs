@@ -55,8 +55,10 @@ fn prepare_machines(
     }
     if manifest.must_load_backup() {
         startup.begin("restoring the backup", 0);
-        values::with_scratch_cache(config, engine, |cache| restore::load(config, manifest, snapshots, cache))
-            .map_err(failed)??;
+        values::with_scratch_cache(config, engine, |cache| {
+            restore::load(config, manifest, snapshots, cache, startup)
+        })
+        .map_err(failed)??;
     }
     startup.begin("loading the keys of the value store", 0);
     Ok(values::open_machines(config, engine, manifest.groups).map_err(failed)?)

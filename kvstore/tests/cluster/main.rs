@@ -12,6 +12,8 @@ mod eviction;
 mod failover;
 mod identity;
 mod load;
+#[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]
+mod point_in_time;
 #[cfg(feature = "wal")]
 mod poison;
 mod readiness;

@@ -7,6 +7,7 @@
 
 mod cluster;
 pub mod http;
+pub mod manual;
 pub mod oracle;
 mod ports;
 mod process;

@@ -51,6 +51,7 @@ pub use self::common::{
     failure::{Exit, Failure},
     net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
     node::{Automatic, NodeConfig},
+    restore::RestorePoint,
 };
 pub use self::{
     admin::Admin, config::Config, http_error::HttpError, node::Node, server::Server, state::GROUP,

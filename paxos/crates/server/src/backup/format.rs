@@ -8,9 +8,7 @@
 //! Each checksum covers the lengths and bytes of all blocks so far, so missing and reordered blocks are detected.
 
 use std::{
-    fs::File,
     io::{self, BufWriter, Cursor, Read, Write},
-    path::Path,
     time::UNIX_EPOCH,
 };
 
@@ -185,8 +183,8 @@ fn invalid(why: impl Into<String>) -> io::Error {
 }
 
 /// Opens a backup that `program` has saved.
-pub(crate) fn open(program: Program, file: &Path) -> io::Result<(BackupHeader, Reader<File>)> {
-    let (header, reader) = Reader::open(File::open(file)?)?;
+pub(crate) fn open<R: Read>(program: Program, from: R) -> io::Result<(BackupHeader, Reader<R>)> {
+    let (header, reader) = Reader::open(from)?;
     if header.program != program.name {
         return Err(invalid(format!("it belongs to the program {:?}", header.program)));
     }
@@ -194,8 +192,8 @@ pub(crate) fn open(program: Program, file: &Path) -> io::Result<(BackupHeader, R
 }
 
 /// Replaces the state of `machine`, which must be discarded if this fails. Blocks.
-pub(crate) fn restore(program: Program, file: &Path, machine: &mut dyn StateMachine) -> io::Result<()> {
-    let (header, mut reader) = open(program, file)?;
+pub(crate) fn restore(program: Program, from: impl Read, machine: &mut dyn StateMachine) -> io::Result<()> {
+    let (header, mut reader) = open(program, from)?;
     machine.restore(Slot(header.slot), &mut reader).map_err(|error| invalid(error.0))?;
     reader.finish()
 }

@@ -2,11 +2,13 @@
 
 mod format;
 mod offline;
+mod replay;
 mod stream;
 
 pub use self::format::BackupHeader;
 pub(crate) use self::{
     format::{Reader, open, restore},
     offline::save_directory,
+    replay::ReplayMachine,
     stream::{receive, send},
 };

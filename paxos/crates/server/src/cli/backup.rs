@@ -37,10 +37,8 @@ pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, htt
             (header, client.output, text)
         }
         BackupCommand::Verify(options) => {
-            let (header, reader) = Reader::open(options.open()?).map_err(|it| options.unusable(it))?;
-            if header.program != service.program.name {
-                return Err(options.unusable(format!("it belongs to the program {:?}", header.program)));
-            }
+            let (header, reader) =
+                backup::open(service.program, options.open()?).map_err(|it| options.unusable(it))?;
             reader.finish().map_err(|it| options.unusable(it))?;
             let text = format!("{} is valid: {}", options.file.display(), summary(&header));
             (header, options.output, text)

@@ -123,7 +123,7 @@ fn run<R: Clone + Send + Sync + 'static>(
         Action::Admin(action) => {
             http().and_then(|http| action.run(Arc::new(http.clone()), http.certificates.as_ref()))
         }
-        Action::Archive(action) => archive::run(&action),
+        Action::Archive(action) => archive::run(&service, &action),
         Action::Backup(action) => block_on(backup::run(&service, &action, http()?)),
         Action::Config(action) => config::run(&Rules(program), &action, &command),
         #[cfg(feature = "tls")]

@@ -14,5 +14,6 @@ pub mod output;
 pub mod platform;
 pub mod process;
 mod program;
+pub mod restore;
 
 pub use self::program::Program;

@@ -1,7 +1,8 @@
 //! The slow part of a node's start: finds the cluster, opens the data directory and starts the group.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, io::Read, sync::Arc};
 
+use anyhow::Context as _;
 use paxos::{ClusterId, directory::Lock, service::Origin};
 use paxos_backends::Backend;
 use paxos_transports::{
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
 use crate::{
-    backup,
+    backup::{self, ReplayMachine},
     common::{
         Program,
         failure::{Failure, Result},
@@ -21,6 +22,7 @@ use crate::{
             BackupIdentity, ConfigError, Launch, Manifest, Setup, StartError, check_data_directory, consensus,
         },
         platform::{Prober, Startup, System},
+        restore::{Machines as _, Progress, Source},
     },
     config::Config,
     data_dir::DataDir,
@@ -66,22 +68,14 @@ fn setup(program: Program, config: &Config) -> Result<Setup> {
     node.restore = node.restore.or(config.import.clone());
     let prober = Prober { platform: Arc::new(System), security: config.security(program)? };
     let (restore_flag, identify_backup) = match config.import {
-        Some(_) => ("--import", identify_import as fn(_, &Path) -> _),
-        None => ("--restore", identify_backup as _),
+        Some(_) => ("--import", None),
+        None => ("--restore", Some(identify_backup as _)),
     };
     Ok(Setup { program, config: node, groups: None, prober, restore_flag, identify_backup })
 }
 
-fn identify_backup(program: Program, file: &Path) -> Result<BackupIdentity, String> {
-    Ok(BackupIdentity { id: backup::open(program, file).map_err(|error| error.to_string())?.0.id, groups: 1 })
-}
-
-/// Only the first member needs the file, so its name identifies it.
-fn identify_import(_: Program, file: &Path) -> Result<BackupIdentity, String> {
-    Ok(BackupIdentity {
-        id: format!("import of {}", file.file_name().ok_or("it has no name")?.display()),
-        groups: 1,
-    })
+fn identify_backup(program: Program, from: &mut dyn Read) -> anyhow::Result<BackupIdentity> {
+    Ok(BackupIdentity { id: backup::open(program, from)?.0.id, groups: 1 })
 }
 
 /// Runs the startup checks that write nothing and contact no other node.
@@ -156,8 +150,9 @@ pub(super) async fn load<R: 'static>(
         move || -> Result<_> {
             let data = &claim.data;
             startup.begin("loading its initial data", 0);
-            let restored =
-                manifest.must_load_backup().then(|| restore(setup.program, &sources, &config, data));
+            let restored = manifest
+                .must_load_backup()
+                .then(|| restore(setup.program, &sources, &config, data, &startup));
             let restored = restored.transpose().inspect_err(|_| {
                 // No other node has seen the new cluster id, so the next attempt may use another file.
                 if is_new && data.discard_unfinished_restore().is_ok() {
@@ -187,27 +182,38 @@ fn origin(manifest: &Manifest) -> Origin {
     }
 }
 
-/// Loads the backup or the imported database. Blocks.
+/// Loads the backup, the archive or the imported database. Blocks.
 fn restore<R>(
     program: Program,
     sources: &Sources<R>,
     config: &Config,
     data: &DataDir,
+    startup: &Startup,
 ) -> Result<Box<dyn Opened<R>>> {
     let file = config.import.as_ref().or(config.node.restore.as_ref());
     let file = file.ok_or_else(|| ConfigError::RestoreInterrupted(data.root.clone()))?;
     tracing::info!("loading {}", file.display());
-    let load = || {
-        // Without the file, the earlier attempt's copy may be the only one.
-        file.metadata()?;
-        data.discard_unfinished_restore()?;
+    // The source is opened first: without it, an earlier attempt's copy may be the only one.
+    let load = || -> anyhow::Result<_> {
         if let (Some(_), Some(import)) = (&config.import, &sources.import) {
-            return import(file, data);
+            file.metadata()?;
+            data.discard_unfinished_restore()?;
+            return Ok(import(file, data)?);
         }
-        let mut opened = (sources.open)(data)?;
-        backup::restore(program, file, opened.machine()).map(|()| opened)
+        let mut machines = ReplayMachine { open: Arc::clone(&sources.open), data: data.clone() };
+        match Source::open(program, &config.node, file)? {
+            Source::Archive(archive) => {
+                Ok(archive.run(&mut machines, startup)?.pop().context("it has no group")?.0)
+            }
+            Source::Backup(from, bytes) => {
+                let mut opened = machines.open(GROUP)?;
+                let from = Progress::begin(startup, "restoring the backup", bytes).reading(from);
+                backup::restore(program, from, opened.machine())?;
+                Ok(opened)
+            }
+        }
     };
-    load().map_err(|error| Failure::error(format!("cannot load {}: {error}", file.display())))
+    load().map_err(|error| Failure::error(format!("cannot load {}: {error:#}", file.display())))
 }
 
 /// Lets handles in other processes connect to the peer port, by the program's or the cluster's name.

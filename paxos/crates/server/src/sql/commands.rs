@@ -142,7 +142,9 @@ async fn extract<S: SqlService>(
     let (sessions, database) =
         sql::open::<S>(scratch.path().join("restored.db"), options).with_context(failed)?;
     let mut machine = Machine::from(sessions);
-    backup::restore(program, backup, &mut machine).with_context(failed)?;
+    std::fs::File::open(backup)
+        .and_then(|from| backup::restore(program, from, &mut machine))
+        .with_context(failed)?;
     database.backup(file).await.with_context(failed)?;
     Ok(())
 }

@@ -33,18 +33,18 @@ impl TypedStateMachine for Counter {
     }
 }
 
-fn address() -> String {
+pub(crate) fn address() -> String {
     format!("127.0.0.1:{}", free_ports(1)[0])
 }
 
-fn alone(directory: &Path, peer: &str) -> Config {
+pub(crate) fn alone(directory: &Path, peer: &str) -> Config {
     let mut config = Config::new(1, directory);
     (config.http, config.password) = (Some("127.0.0.1:0".into()), Some(Secret("secret".into())));
     config.node.cluster = Some([(1, peer.into())].into());
     config
 }
 
-async fn start<R: Clone + Send + Sync + 'static>(server: Server<R>, config: Config) -> Node<R> {
+pub(crate) async fn start<R: Clone + Send + Sync + 'static>(server: Server<R>, config: Config) -> Node<R> {
     let node = server.start(config).await.unwrap();
     tokio::time::timeout(TIMEOUT, node.ready()).await.unwrap().unwrap();
     node

@@ -6,6 +6,7 @@ mod embedding;
 mod failures;
 mod leader_tasks;
 mod operations;
+mod point_in_time;
 mod processes;
 mod remote;
 mod sqlite;

@@ -27,7 +27,7 @@ pub(crate) fn eventually(expected: &str, mut attempt: impl FnMut() -> String) ->
 }
 
 pub(crate) struct Cluster {
-    program: PathBuf,
+    pub(crate) program: PathBuf,
     pub(crate) release: &'static str,
     is_secure: bool,
     ports: Vec<u16>,

@@ -51,6 +51,7 @@ impl ArchiveOptions {
 }
 
 #[derive(Clone, Debug, Args)]
+#[group(skip)]
 pub struct AccessOptions {
     /// The URL of an S3-compatible service [default: AWS_ENDPOINT_URL, or Amazon S3]
     #[arg(id = "archive-endpoint", long, env = "PROGRAM_ARCHIVE_ENDPOINT", value_name = "URL")]

@@ -10,6 +10,7 @@ use crate::common::{
     failure::{Failure, Result},
     net::is_address,
     node::{Automatic, NodeConfig, storage_engine},
+    restore::RestorePoint,
 };
 
 #[derive(Clone, Debug, Args)]
@@ -105,10 +106,17 @@ struct StorageOptions {
     /// The storage engine: wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
     #[arg(long = "storage", env = "PROGRAM_STORAGE")]
     engine: Option<String>,
-    /// Bootstrap the cluster from this backup; see '{program} backup'. Start every node in --cluster with the
-    /// same file: the one with the lowest id loads it, and the others replicate from that node
-    #[arg(long, env = "PROGRAM_RESTORE", value_name = "FILE", conflicts_with = "join")]
+    /// Bootstrap the cluster from this backup or archive: a file, s3://bucket/prefix or file:///path. Start every
+    /// node in --cluster with the same one: the node with the lowest id loads it, and the others replicate from it
+    #[arg(long, env = "PROGRAM_RESTORE", value_name = "FILE|URL", conflicts_with = "join")]
     restore: Option<PathBuf>,
+    /// The point to which an archive is restored: a time such as 2026-12-20T03:15:23Z, a slot, GROUP:SLOT,... or
+    /// what '{program} archive log' suggests [default: latest]
+    #[arg(long, env = "PROGRAM_RESTORE_TO", value_name = "POINT")]
+    restore_to: Option<RestorePoint>,
+    /// The history to restore, if several clusters have written to the archive; see '{program} archive list'
+    #[arg(long, env = "PROGRAM_RESTORE_HISTORY", value_name = "ID")]
+    restore_history: Option<String>,
     /// Take a snapshot of a group and trim its log after this many entries; 0: no limit [default: 100000
     /// divided by the number of groups, at least 10000]
     #[arg(long, env = "PROGRAM_SNAPSHOT_ENTRIES")]
@@ -159,6 +167,8 @@ impl NodeOptions {
             storage: storage_engine(program, storage.engine.as_deref())?,
             join,
             restore: storage.restore,
+            restore_to: storage.restore_to.unwrap_or_default(),
+            restore_history: storage.restore_history,
             cluster_name: cluster_id,
             peer,
             advertise_peer,

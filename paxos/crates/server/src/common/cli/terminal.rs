@@ -26,6 +26,11 @@ pub fn reader_is_gone() -> bool {
     QUEUE.get().is_some_and(Output::reader_is_gone)
 }
 
+/// Whether a write to standard output has failed, so that producing more is pointless.
+pub fn has_failed() -> bool {
+    FAILURE.get().is_some()
+}
+
 /// Waits up to `limit` for queued output. Returns the first write error, unless the reader has exited.
 pub fn finish(limit: Duration) -> Option<&'static io::Error> {
     if let Some(queue) = QUEUE.get() {

@@ -10,8 +10,9 @@ use super::{
 };
 use crate::common::{
     Program,
-    archive::ArchiveConfig,
+    archive::{ArchiveConfig, is_url},
     net::{is_address, is_wildcard},
+    restore::RestorePoint,
 };
 
 /// A node's identity, storage and replication settings. Each field corresponds to a flag of `serve`, whose
@@ -33,8 +34,12 @@ pub struct NodeConfig {
     pub archive: ArchiveConfig,
     /// Discovery and automatic membership.
     pub automatic: Automatic,
-    /// A backup with which to bootstrap [`cluster`](Self::cluster).
+    /// A backup file, or the URL of a backup or an archive, with which to bootstrap [`cluster`](Self::cluster).
     pub restore: Option<PathBuf>,
+    /// The point to which that archive is restored.
+    pub restore_to: RestorePoint,
+    /// Which of its histories is restored, if it has several.
+    pub restore_history: Option<String>,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
     pub cluster_name: Option<String>,
     /// The listener for other nodes. The default is this node's address in `cluster`.
@@ -73,6 +78,8 @@ impl NodeConfig {
             archive: ArchiveConfig::default(),
             automatic: Automatic::default(),
             restore: None,
+            restore_to: RestorePoint::default(),
+            restore_history: None,
             cluster_name: None,
             peer: None,
             advertise_peer: None,
@@ -95,6 +102,10 @@ impl NodeConfig {
         }
         if !self.join.is_empty() && (self.cluster.is_some() || self.restore.is_some()) {
             return Err(ConfigError::JoinAndBootstrap);
+        }
+        if self.selects_point() && !self.restore.as_deref().is_some_and(is_url) {
+            let needs = "--restore with the URL of an archive, such as file:///directory";
+            return Err(ConfigError::Requires("--restore-to or --restore-history", needs));
         }
         self.check_addresses()?;
         self.check_ranges()?;
@@ -170,6 +181,11 @@ impl NodeConfig {
             return Ok(());
         };
         Err(ConfigError::Duration(flag, given, expected))
+    }
+
+    /// Whether a setting is used that applies only to the restore of an archive.
+    pub(crate) fn selects_point(&self) -> bool {
+        self.restore_to != RestorePoint::default() || self.restore_history.is_some()
     }
 
     /// The peer address that other nodes connect to, if a setting other than `cluster` specifies it.

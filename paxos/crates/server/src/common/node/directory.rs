@@ -11,6 +11,7 @@ use super::{
     manifest::Manifest,
     setup::Setup,
 };
+use crate::common::archive::is_url;
 
 /// The stored manifest, if the directory has one. Fails if it contradicts the settings.
 pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
@@ -27,8 +28,10 @@ pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
         // All nodes share their settings, including those that join later.
         _ if config.automatic.discovers() => {}
         (Some(_), None) => return Err(mismatch(Mismatch::NotRestored(setup.restore_flag))),
-        (Some(file), Some(_)) if !stored.must_load_backup() && !file.exists() => {}
-        (Some(file), Some(backup)) if setup.backup(file)?.id == backup.id => {}
+        // An unfinished restore has served nothing, and may have failed because of the point that it was given.
+        (Some(url), Some(_)) if stored.must_load_backup() && is_url(url) => setup.check_backup(url)?,
+        (Some(file), Some(_)) if !stored.must_load_backup() && !is_url(file) && !file.exists() => {}
+        (Some(file), Some(backup)) if setup.backup_id(file)? == backup.id => {}
         (Some(_), Some(_)) => return Err(mismatch(Mismatch::OtherBackup(setup.restore_flag))),
     }
     check_members(setup, &stored).map_err(mismatch)?;
@@ -41,7 +44,7 @@ pub fn check_data_directory(setup: &Setup) -> Result<(), StartError> {
         && !setup.config.automatic.discovers()
         && let Origin::Restore(_, file) = Origin::of(&setup.config)?
     {
-        setup.backup(file)?;
+        setup.check_backup(file)?;
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ pub enum ConfigError {
          new cluster, give all its nodes the same settings"
     )]
     ClusterExists(u64, String),
-    #[error("the restore into the data directory {0} was interrupted; pass --restore FILE again")]
+    #[error("the restore into the data directory {0} was interrupted; pass --restore again")]
     RestoreInterrupted(PathBuf),
 }
 
@@ -123,7 +123,7 @@ pub enum StartError {
     Backup(PathBuf, String),
     #[error(
         "node {0} at {1} belongs to a cluster that was not restored from this backup; start this node with \
-         the same file as node {0}, or restart node {0} with this file and an empty --data-dir"
+         the same file or point as node {0}, or restart node {0} with this one and an empty --data-dir"
     )]
     OtherBackup(u64, String),
     #[error("the startup was interrupted: {0}")]
@@ -149,7 +149,7 @@ pub enum Mismatch {
     #[error("already holds a node whose cluster was not restored from a backup; omit {0} to start it")]
     NotRestored(&'static str),
     #[error(
-        "already holds a node whose cluster was restored from another backup or file; omit {0} to start it"
+        "already holds a node whose cluster was restored from another backup, point or file; omit {0} to start it"
     )]
     OtherBackup(&'static str),
 }

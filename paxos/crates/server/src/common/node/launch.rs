@@ -14,7 +14,7 @@ use super::{
     rebuild, rendezvous,
     setup::Setup,
 };
-use crate::common::{admin::Protocol, platform::Startup};
+use crate::common::{admin::Protocol, archive::is_url, platform::Startup};
 
 /// The limit on incoming peer connections: two per node, plus those that are closing.
 pub const MAX_PEER_CONNECTIONS: usize = 64;
@@ -53,7 +53,12 @@ impl Launch {
                 setup.restore_flag
             );
         }
-        let manifest = directory::with_new_addresses(config, &stored);
+        let mut manifest = directory::with_new_addresses(config, &stored);
+        if let Some(url) = config.restore.as_ref().filter(|name| stored.must_load_backup() && is_url(name))
+            && let Some(backup) = &mut manifest.backup
+        {
+            backup.id = setup.backup_id(url)?;
+        }
         let has_cluster_moved = directory::has_cluster_moved(config, &stored);
         Ok(Self { setup, manifest, stored: Some(stored), has_cluster_moved })
     }

@@ -172,7 +172,7 @@ pub(super) async fn new_manifest(setup: &Setup, startup: &Startup) -> Result<Man
         let permit =
             permits.0.borrow().filter(|(at, _)| at.elapsed() < PERMIT_LIFETIME).map(|(_, count)| count);
         match census.decide(config.id, token, config.automatic.bootstrap_expect.or(permit)) {
-            Decision::Bootstrap(initial) => break new_cluster(setup, with_members(base, &initial)),
+            Decision::Bootstrap(initial) => break new_cluster(setup, with_members(base, &initial)).await,
             Decision::Follow(cluster, found) => {
                 let backup = found.backup.clone().map(RestoreState::new);
                 break Ok(Manifest {
@@ -211,12 +211,12 @@ fn with_members(base: Manifest, initial: &BTreeMap<u64, Candidate>) -> Manifest 
     Manifest { members, tokens, ..base }
 }
 
-fn new_cluster(setup: &Setup, mut manifest: Manifest) -> Result<Manifest, StartError> {
+async fn new_cluster(setup: &Setup, mut manifest: Manifest) -> Result<Manifest, StartError> {
     manifest.cluster = ClusterId(fastrand::u64(1..));
     if let Some(file) = &setup.config.restore {
-        let backup = setup.backup(file)?;
-        manifest.groups = setup.groups.unwrap_or(backup.groups);
-        manifest.backup = Some(RestoreState { is_only_copy: true, ..RestoreState::new(backup.id) });
+        manifest.groups = setup.restored_groups(file).await?;
+        manifest.backup =
+            Some(RestoreState { is_only_copy: true, ..RestoreState::new(setup.backup_id(file)?) });
     }
     tracing::warn!(nodes = manifest.members.len(), "bootstrapping a new cluster, because no node has data");
     Ok(manifest)

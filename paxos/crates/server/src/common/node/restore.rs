@@ -21,12 +21,12 @@ pub(super) async fn new_manifest(
     file: &Path,
     mut manifest: Manifest,
 ) -> Result<Manifest, StartError> {
-    let header = setup.backup(file)?;
+    let backup = setup.backup_id(file)?;
     if let Some((first, address)) =
         manifest.members.first_key_value().filter(|(id, _)| **id != setup.config.id)
     {
         let (cluster, introduction) = wait_for_first_member(setup, *first, address).await?;
-        if introduction.backup.as_ref() != Some(&header.id) {
+        if introduction.backup.as_ref() != Some(&backup) {
             return Err(StartError::OtherBackup(*first, address.clone()));
         }
         introduction.check_groups(setup.groups)?;
@@ -36,14 +36,14 @@ pub(super) async fn new_manifest(
         // A first member that has lost its disk must not restore the old backup again and serve it alone.
         for (node, address) in manifest.members.iter().skip(1) {
             let answer = probe(setup, address).await;
-            if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&header.id)) {
+            if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&backup)) {
                 return Err(ConfigError::AlreadyRestored(*node, address.clone(), setup.restore_flag).into());
             }
         }
         (manifest.cluster, manifest.groups) =
-            (ClusterId(fastrand::u64(1..)), setup.groups.unwrap_or(header.groups));
+            (ClusterId(fastrand::u64(1..)), setup.restored_groups(file).await?);
     }
-    Ok(Manifest { backup: Some(RestoreState::new(header.id)), ..manifest })
+    Ok(Manifest { backup: Some(RestoreState::new(backup)), ..manifest })
 }
 
 async fn wait_for_first_member(

@@ -1,9 +1,22 @@
 //! What a program provides to start a node.
 
-use std::path::Path;
+use std::{io::Read, path::Path};
 
-use super::{config::NodeConfig, error::StartError};
-use crate::common::{Program, platform::Prober};
+use anyhow::Context as _;
+
+use super::{
+    config::NodeConfig,
+    error::{ConfigError, GroupCountError, StartError},
+};
+use crate::common::{
+    Program,
+    archive::{Store, is_url},
+    platform::Prober,
+    restore::{self, Source},
+};
+
+/// Reads the header of a backup.
+type Identify = fn(Program, &mut dyn Read) -> anyhow::Result<BackupIdentity>;
 
 #[derive(Clone, Debug)]
 pub struct Setup {
@@ -14,8 +27,8 @@ pub struct Setup {
     pub prober: Prober,
     /// The flag that has set `config.restore`.
     pub restore_flag: &'static str,
-    /// Reads the header of `config.restore`.
-    pub identify_backup: fn(Program, &Path) -> Result<BackupIdentity, String>,
+    /// `None` if `config.restore` is a database to import.
+    pub identify_backup: Option<Identify>,
 }
 
 #[derive(Clone, Debug)]
@@ -25,7 +38,44 @@ pub struct BackupIdentity {
 }
 
 impl Setup {
-    pub(super) fn backup(&self, file: &Path) -> Result<BackupIdentity, StartError> {
-        (self.identify_backup)(self.program, file).map_err(|why| StartError::Backup(file.into(), why))
+    /// The id of what is restored. Reads a file, but makes no request for a URL.
+    pub(super) fn backup_id(&self, name: &Path) -> Result<String, StartError> {
+        if is_url(name) { Ok(restore::identity(&self.config, name)) } else { Ok(self.read_backup(name)?.id) }
+    }
+
+    /// Checks what can be checked without a request.
+    pub(super) fn check_backup(&self, name: &Path) -> Result<(), StartError> {
+        if is_url(name) {
+            Store::open(&name.to_string_lossy(), &self.config.archive.access)
+                .map_err(ConfigError::Archive)?;
+        }
+        self.backup_id(name).map(drop)
+    }
+
+    /// The number of groups in the restored cluster. Fails if an archive does not cover the requested point.
+    pub(super) async fn restored_groups(&self, name: &Path) -> Result<u16, StartError> {
+        self.check_backup(name)?;
+        let (setup, name) = (self.clone(), name.to_owned());
+        let read = self.prober.platform.blocking(move || setup.read_backup(&name));
+        Ok(self.groups.unwrap_or(read.await.map_err(StartError::StartupAborted)??.groups))
+    }
+
+    fn read_backup(&self, name: &Path) -> Result<BackupIdentity, StartError> {
+        let read = || {
+            let Some(identify) = self.identify_backup else {
+                // Only the first member needs the file, so its name identifies it.
+                let file = name.file_name().context("it has no name")?;
+                return Ok(BackupIdentity { id: format!("import of {}", file.display()), groups: 1 });
+            };
+            match Source::open(self.program, &self.config, name)? {
+                Source::Backup(mut from, _) => identify(self.program, &mut from),
+                Source::Archive(archive) => {
+                    let groups = archive.groups().try_into().unwrap_or(u16::MAX);
+                    GroupCountError::check(groups)?;
+                    Ok(BackupIdentity { id: restore::identity(&self.config, name), groups })
+                }
+            }
+        };
+        read().map_err(|error| StartError::Backup(name.into(), format!("{error:#}")))
     }
 }

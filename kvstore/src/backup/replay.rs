@@ -1,0 +1,79 @@
+//! The state machines on which an archive is replayed.
+
+use std::{
+    io::{self, BufReader, BufWriter},
+    thread,
+};
+
+use kvstore_engine::{Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits};
+use paxos::{GroupId, Slot, StateMachine, sessions::Sessions};
+use paxos_server::common::restore::{Machines, Progress, Restore};
+
+use super::{
+    format::{Header, Reader},
+    states::{describe, read_states_through, write},
+};
+use crate::platform::Startup;
+
+#[derive(Debug)]
+pub(crate) struct ReplayMachines {
+    /// Backed by a temporary store. Without it, all values stay in memory.
+    cache: Option<ValueCache>,
+    /// Nothing reads it. It is shared, so that its bound holds for all groups together.
+    feed: Feed,
+}
+
+impl ReplayMachines {
+    pub(crate) fn new(cache: Option<ValueCache>) -> Self {
+        Self { cache, feed: Feed::default() }
+    }
+}
+
+impl Machines for ReplayMachines {
+    type Opened = Sessions<Machine>;
+
+    fn open(&mut self, group: GroupId) -> io::Result<Self::Opened> {
+        // The groups of the new cluster use the lower numbers in the same store.
+        let share = group.0.saturating_add(Shards::MAX_GROUPS.into());
+        let machine = match &self.cache {
+            Some(cache) => {
+                cache.erase(share).and_then(|()| Machine::open(cache, share, self.feed.clone()))?
+            }
+            None => Machine::with_feed(self.feed.clone()),
+        };
+        Ok(Sessions::with_limits(machine.with_reply_budget(ReplyBudget::OFFLINE), session_limits()))
+    }
+
+    fn machine(opened: &mut Self::Opened) -> &mut dyn StateMachine {
+        opened
+    }
+}
+
+/// Replays an archive, and returns the states that a backup taken at that point would restore to `shards`. Blocks.
+pub(crate) fn replay_states(
+    restore: &Restore,
+    cache: Option<&ValueCache>,
+    shards: Shards,
+    startup: &Startup,
+) -> anyhow::Result<Vec<Store>> {
+    let machines = restore.run(&mut ReplayMachines::new(cache.cloned()), startup)?;
+    let groups: Vec<(Slot, Store)> =
+        machines.into_iter().map(|(it, _)| (it.applied(), it.machine().store().clone())).collect();
+    // A backup omits what belongs to the old cluster, such as addresses, sessions and a running import. Its writer
+    // frees each key as it goes, so the data is in memory only once.
+    let mut header = Header::default();
+    describe(&mut header, &groups);
+    let (from, to) = io::pipe()?;
+    let from = Progress::begin(startup, "copying the keys to the new groups", header.bytes()).reading(from);
+    thread::scope(|scope| {
+        let writer =
+            thread::Builder::new().spawn_scoped(scope, || write(BufWriter::new(to), &header, groups))?;
+        let read =
+            Reader::open(BufReader::new(from)).map(|backup| read_states_through(cache, backup, shards));
+        match writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+            // A broken pipe only means that the reader has failed.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+            _ => Ok(read???),
+        }
+    })
+}

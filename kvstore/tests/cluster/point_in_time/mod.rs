@@ -1,0 +1,6 @@
+//! Restores from an archive.
+
+mod archive;
+mod chaos;
+mod points;
+mod starts;
