@@ -3,11 +3,14 @@
 //! A restored group starts from a snapshot at slot 1, stored only on the node that bootstraps the cluster.
 //! All other nodes fetch that snapshot, so they cannot diverge even if they were given different files.
 
-use std::io::{self, Read, Write};
+use std::{
+    io::{self, Read, Write},
+    time::UNIX_EPOCH,
+};
 
 use bytes::BytesMut;
 use kvstore_engine::{
-    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, parts, session_limits,
+    BackupRecord, Functions, Kind, Machine, Shards, Store, ValueCache, changes, parts, session_limits,
     try_restore_record,
 };
 use paxos::{
@@ -98,8 +101,9 @@ fn add_functions(backup: &Reader<impl Read>, mut states: Vec<Store>) -> Result<V
 pub fn save_initial_snapshots(
     store: &dyn SnapshotStore,
     voter: &Member,
-    states: Vec<Store>,
+    mut states: Vec<Store>,
 ) -> Result<(), SnapshotError> {
+    changes::restart(&mut states, UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
     for (group, state) in (0..).map(GroupId).zip(states) {
         store.remove_group(group)?;
         let header = SnapshotHeader {

@@ -55,7 +55,7 @@ impl Queue {
         match self.awaited {
             Awaited::List => Classes::LIST.and(Classes::GENERIC),
             Awaited::SortedSet => Classes::ZSET.and(Classes::GENERIC),
-            Awaited::Stream => Classes::STREAM.and(Classes::GENERIC),
+            Awaited::Stream => Classes::STREAM.and(Classes::GENERIC).and(Classes::CHANGE_STREAM),
             Awaited::ConsumerGroup(_) => Classes::ALL,
         }
     }

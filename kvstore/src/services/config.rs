@@ -10,10 +10,13 @@ use std::{
     time::Duration,
 };
 
-use kvstore_engine::{Operation, Reply, Settings as Stored, op};
+use kvstore_engine::{Operation, Reply, Settings as Stored, changes::ChangeSettings, op};
 use paxos::node::Read;
 
-use super::events::{Consumer, EventFilter};
+use super::{
+    changes,
+    events::{Consumer, EventFilter},
+};
 use crate::{
     cluster::{Cluster, LOCAL, VersionError},
     coordinator::{Caller, Coordinator, Quota, RequestError},
@@ -21,6 +24,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a leader checks whether a group has missed a setting of the change stream.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) const RELOAD_SETTINGS_REQUEST: &[u8] = b"reload-settings";
 
@@ -70,6 +76,13 @@ impl Config {
 
     /// Changes settings atomically. The values come from [`Setting::check`].
     pub(crate) async fn set(&self, changes: &[(&'static Setting, String)]) -> Result<(), RequestError> {
+        let of_stream = changes.iter().find(|(setting, _)| setting.is_of_change_stream());
+        if let Some((setting, _)) = of_stream {
+            self.coordinator.require(setting.name, &op::CONFIGURE_CHANGES).await?;
+        }
+        if changes.iter().any(|(setting, value)| setting.name == ChangeSettings::KEYS && !value.is_empty()) {
+            changes::check_names(&self.cluster, &self.coordinator).await?;
+        }
         let operands =
             changes.iter().flat_map(|(setting, value)| [setting.name.as_bytes(), value.as_bytes()]);
         let is_stored = self.store(&op::SET_SETTINGS, operands.collect()).await?;
@@ -77,17 +90,27 @@ impl Config {
             tracing::warn!("CONFIG SET changes only this node until the cluster reaches version 4");
             changes.iter().for_each(|(setting, value)| self.apply(&mut self.lock(), setting, Some(value)));
         }
+        if of_stream.is_some() {
+            changes::copy_to_all(&self.cluster, &self.coordinator).await?;
+        }
         Ok(())
     }
 
     /// Removes the overrides of `settings`, so that each node uses its flag or the default again.
     pub(crate) async fn reset(&self, settings: &[&'static Setting]) -> Result<(), RequestError> {
+        let of_stream = settings.iter().find(|setting| setting.is_of_change_stream());
+        if let Some(setting) = of_stream {
+            self.coordinator.require(setting.name, &op::CONFIGURE_CHANGES).await?;
+        }
         let markers: Vec<_> = settings.iter().map(|setting| setting.reset_marker()).collect();
         let operands = markers.iter().flat_map(|marker| [marker.as_bytes(), b"yes"]);
         if self.store(&op::SET_SETTINGS, operands.collect()).await? {
             self.store(&op::RESET_SETTINGS, settings.iter().map(|it| it.name.as_bytes()).collect()).await?;
         } else {
             settings.iter().for_each(|setting| self.apply(&mut self.lock(), setting, None));
+        }
+        if of_stream.is_some() {
+            changes::copy_to_all(&self.cluster, &self.coordinator).await?;
         }
         Ok(())
     }
@@ -109,8 +132,24 @@ impl Config {
         Ok(true)
     }
 
-    /// Polls for changes. Never returns.
+    /// Never returns.
     pub(crate) async fn run(&self) {
+        tokio::join!(self.poll(), self.repair_change_streams());
+    }
+
+    async fn repair_change_streams(&self) {
+        loop {
+            tokio::time::sleep(REPAIR_INTERVAL).await;
+            let stored = self.lock().stored.clone();
+            let was_set =
+                |it: &Setting| stored.get(it.name).or_else(|| stored.get(&it.reset_marker())).is_some();
+            if Setting::find(ChangeSettings::KEYS.as_bytes()).is_some_and(was_set) {
+                changes::repair(&self.cluster, &self.coordinator, &stored).await;
+            }
+        }
+    }
+
+    async fn poll(&self) {
         loop {
             // Read the local replica first, so that a node that cannot reach a majority still applies the
             // settings that it has stored.

@@ -10,7 +10,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use kvstore_engine::events::{Classes, Event, Feed, Notification};
+use kvstore_engine::{
+    DATABASES,
+    events::{Classes, Event, Feed, Notification},
+};
 
 use super::{
     blocking::BlockedClients,
@@ -123,6 +126,9 @@ impl Notifier {
                 self.monitors.observe_script_call(*database, arguments);
             }
             Event::Published { .. } | Event::ScriptCall { .. } => {}
+            Event::Key { class: Classes::CHANGE_STREAM, key, .. } => {
+                (0..DATABASES).for_each(|database| self.blocked.wake(Classes::CHANGE_STREAM, database, key));
+            }
             Event::Key { class, name, database, key, .. } => {
                 self.blocked.wake(*class, *database, key);
                 let setting = self.tuning.keyspace_events();

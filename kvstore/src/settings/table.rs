@@ -1,6 +1,6 @@
 //! The settings that `CONFIG` knows, under Redis' names.
 
-use kvstore_engine::eviction::EvictionPolicy;
+use kvstore_engine::{changes::ChangeSettings, eviction::EvictionPolicy};
 
 use super::{
     format::{
@@ -35,6 +35,8 @@ pub(crate) enum Effect {
     Live(fn(&Tuning) -> &Tuned),
     /// It changes [`Tuning::push_limits`] on every node.
     PushLimits,
+    /// It is copied to the log of every group.
+    ChangeStream,
     /// It changes the password of the default user.
     Password,
     /// The value is stored and reported, but it tunes a part of Redis that `kvstore` does not have.
@@ -103,6 +105,10 @@ const SETTINGS: &[Setting] = &[
     live("tracking-table-max-keys", LONG, "1000000", |it| &it.max_tracked_keys),
     row("client-output-buffer-limit", None, "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60", Effect::PushLimits),
     row("requirepass", None, "", Effect::Password).flag("password-file"),
+
+    row(ChangeSettings::KEYS, None, "", Effect::ChangeStream),
+    row(ChangeSettings::MAX_MEMORY, Some(Bytes(64 << 10, i64::MAX as u64)), ChangeSettings::DEFAULT_MAX_MEMORY, Effect::ChangeStream),
+    row(ChangeSettings::MAX_VALUE, Some(Bytes(0, 16 << 10)), "0", Effect::ChangeStream),
 
     startup("cluster-enabled", "cluster-mode"),
     startup("port", "resp"),
@@ -184,6 +190,9 @@ const SETTINGS: &[Setting] = &[
     no_effect("replica-lazy-flush", YES_NO, "no").alias("slave-lazy-flush"),
 ];
 
+/// Every write is matched against the patterns of `change-stream-keys`.
+const MAX_PATTERN_BYTES: usize = 4 << 10;
+
 /// Starts the name of a [reset marker](Setting::reset_marker).
 const RESET_MARKER: &str = "reset:";
 
@@ -195,6 +204,10 @@ impl Setting {
 
     pub(crate) fn is_reset_marker(name: &str) -> bool {
         name.starts_with(RESET_MARKER)
+    }
+
+    pub(crate) const fn is_of_change_stream(&self) -> bool {
+        matches!(self.effect, Effect::ChangeStream)
     }
 
     const fn alias(mut self, alias: &'static str) -> Self {
@@ -226,6 +239,12 @@ impl Setting {
         match (self.effect, self.format) {
             (_, Some(format)) => Ok(Some(format.display(format.parse(value)?))),
             (Effect::PushLimits, _) => Ok(PushLimits::parse(value)?.map(|limits| limits.to_string())),
+            (Effect::ChangeStream, _) if value.len() > MAX_PATTERN_BYTES => {
+                Err(format!("the patterns must have at most {MAX_PATTERN_BYTES} bytes in total"))
+            }
+            (Effect::ChangeStream, _) => {
+                Ok(Some(value.split_ascii_whitespace().collect::<Vec<_>>().join(" ")))
+            }
             (Effect::Fixed(_), _) if value.eq_ignore_ascii_case(self.default) => Ok(None),
             (Effect::Fixed(reason), _) => Err(format!("it is always '{}': {reason}", self.default)),
             (Effect::Startup, _) => Err(format!(

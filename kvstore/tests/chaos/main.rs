@@ -9,6 +9,8 @@
 //! | `KVSTORE_CHAOS_SEED` | one per storage engine | the first seed, which determines faults and requests |
 //! | `KVSTORE_CHAOS_SEEDS` | 1 | the number of consecutive seeds to run |
 
+#[cfg(feature = "wal")]
+mod changes;
 #[cfg(all(feature = "wal", feature = "fjall"))]
 mod checkpoints;
 #[cfg(feature = "wal")]

@@ -3,6 +3,7 @@
 mod bounded_reads;
 #[cfg(feature = "wal")]
 mod capacity;
+mod changes;
 mod crashes;
 mod damage;
 #[cfg(feature = "wal")]

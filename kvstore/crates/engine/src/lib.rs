@@ -105,6 +105,17 @@ pub mod acl {
     };
 }
 
+/// The change stream. The first group stores its settings, and a server copies them to every group with
+/// [`op::CONFIGURE_CHANGES`].
+#[doc(hidden)]
+pub mod changes {
+    pub use crate::{
+        spec::changes::{is_stream_name, stream_name},
+        store::changes::ChangeSettings,
+        types::changes::{is_outdated, position, restart},
+    };
+}
+
 /// Memory accounting and eviction. One node [samples](Store::sample) keys and proposes [`op::EVICT`] for the
 /// coldest, so all replicas remove the same keys at the same log position.
 pub mod eviction {

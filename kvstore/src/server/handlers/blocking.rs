@@ -208,9 +208,12 @@ impl BlockingCall<'_> {
         self.env.services.auth.users.check(cx.session, cx.spec, cx.args)?;
         self.check_route(cx)?;
         if self.awaits == Awaited::Stream {
-            // With one key, an error means that it now holds another type, which does not end the wait.
+            // With one key, a value of another type does not end the wait.
             let has_one_key = self.operation.command.keys.of(cx.args).count() == 1;
-            return Ok(self.read(cx, LOCAL).await?.filter(|reply| !(has_one_key && write::is_error(reply))));
+            return Ok(self
+                .read(cx, LOCAL)
+                .await?
+                .filter(|reply| !(has_one_key && reply.starts_with(b"-WRONGTYPE"))));
         }
         match self.probe(LOCAL).await? {
             // As in Redis, a value of another type at the key does not unblock a pop.

@@ -9,6 +9,7 @@
 mod acl;
 mod admin;
 pub(super) mod blocking;
+mod changes;
 mod client;
 mod client_admin;
 mod cluster;

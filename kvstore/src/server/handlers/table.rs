@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use kvstore_engine::{Flags, op};
 
 use super::{
-    acl, admin, blocking, client, cluster, command, config, connection, consistency, databases, diagnostics,
-    functions, import, info, keyspace, pubsub, scripting, sentinel, server, transaction,
+    acl, admin, blocking, changes, client, cluster, command, config, connection, consistency, databases,
+    diagnostics, functions, import, info, keyspace, pubsub, scripting, sentinel, server, transaction,
 };
 use crate::{
     resp::Args,
@@ -19,6 +19,7 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let mut rows = [
         acl::ROWS,
         admin::ROWS,
+        changes::ROWS,
         client::ROWS,
         cluster::ROWS,
         command::ROWS,

@@ -182,7 +182,9 @@ impl Selector {
         if !self.allows(spec.index, args.get(1)) {
             return Err(Denied::Command);
         }
-        self.patterns.check(&acl::call(&spec.resolved(args), args))
+        let command = spec.resolved(args);
+        let call = acl::call(&command, args);
+        self.patterns.check(&call).and_then(|()| self.patterns.check_change_streams(&call))
     }
 
     /// Whether it allows all commands on all keys.

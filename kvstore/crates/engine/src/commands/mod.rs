@@ -2,7 +2,7 @@
 //!
 //! A handler parses its operands, uses a data type through the context, and writes its reply. Families share
 //! code through `common` and `types`, and never import each other. A new operation takes the next free opcode
-//! from 552 on, which makes it require cluster version 4.
+//! from 700 on, which makes it require cluster version 5.
 
 #![allow(clippy::unnecessary_wraps, reason = "all handlers have the same type")]
 

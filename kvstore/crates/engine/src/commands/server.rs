@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use crate::spec::DATABASES;
+use crate::types::changes::Change;
 
 operations! {
     group = "server";
@@ -31,7 +32,7 @@ fn flushdb(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) 
     check_mode(operands)?;
     ctx.charge(cost::SLOT_SWEEP, 1);
     ctx.keyspace_mut().clear();
-    ctx.notify_reset();
+    ctx.notify_reset(Change { event: "flushdb", database: Some(ctx.database()), ..Change::default() });
     reply_ok(reply)
 }
 
@@ -39,7 +40,7 @@ fn flushall(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMut)
     check_mode(operands)?;
     ctx.charge(cost::SLOT_SWEEP, DATABASES.into());
     ctx.store_mut().clear();
-    ctx.notify_reset();
+    ctx.notify_reset(Change { event: "flushall", ..Change::default() });
     reply_ok(reply)
 }
 
@@ -51,6 +52,12 @@ fn swapdb(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let (one, other) = (number(operands.required()?, "first")?, number(operands.required()?, "second")?);
     let (one, other) = (existing_database(one)?, existing_database(other)?);
     ctx.store_mut().swap(one, other)?;
-    ctx.notify_reset();
+    let other = other.to_string();
+    ctx.notify_reset(Change {
+        event: "swapdb",
+        database: Some(one),
+        key: None,
+        value: Some(other.as_bytes()),
+    });
     reply_ok(reply)
 }

@@ -4,7 +4,7 @@ use std::iter;
 
 use bytes::BytesMut;
 
-use super::registry;
+use super::{changes, registry};
 use crate::exec::{Context, Dispatch, Handler, Operation};
 use crate::spec::{CommandError, Keys, Opcode, Operands, Outcome};
 
@@ -33,6 +33,9 @@ impl Dispatch for Dispatcher {
         // Servers never propose an operation that is too new. If one did, every replica would reject it.
         if operation.since > ctx.version() {
             return Err(CommandError::NotEnabled { required: operation.since, current: ctx.version() });
+        }
+        if let Some(stream) = ctx.store().changes.stream.as_ref().filter(|_| operation.is_write()) {
+            changes::protect(stream.record.key(), operation, &operands)?;
         }
         ctx.release_pins();
         let accessed = (ctx.accesses().is_some() && operation.touches_keys).then(|| operands.clone());

@@ -6,6 +6,7 @@ use super::{dispatcher::Dispatcher, import, memory, registry};
 use crate::exec::{Context, Dispatch, EventBuffer, LookupCounters, cost};
 use crate::spec::{ClusterVersion, CommandError, Opcode, codec, finish_reply, invalid};
 use crate::store::Store;
+use crate::types::changes;
 
 /// Applies one log entry and writes its reply to the empty buffer `reply`. Returns the cost units used.
 ///
@@ -32,9 +33,13 @@ pub(crate) fn apply_entry(
     };
     let operation = registry::by_opcode(code).ok_or_else(|| unknown_opcode(code))?;
     store.advance(header.time);
-    if let Err(error) = import::admit(store, operation) {
+    if let Err(error) = import::admit(store, operation, &operands) {
         finish_reply(Err(error), reply);
         return Ok(0);
+    }
+    let records_changes = store.changes.stream.is_some();
+    if records_changes {
+        store.forget_previous();
     }
     let mut ctx = Context::for_write(store, Some(events), header);
     let budget = ctx.budget();
@@ -47,6 +52,9 @@ pub(crate) fn apply_entry(
     };
     if ctx.version() > ClusterVersion::NEWEST {
         return Err(ctx.version().unsupported());
+    }
+    if records_changes {
+        changes::commit(ctx.store_mut());
     }
     finish_reply(outcome, reply);
     Ok(budget - ctx.budget())

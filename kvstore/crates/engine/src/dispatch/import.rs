@@ -3,6 +3,7 @@
 //! The importer numbers its commands, and sends a batch only after the previous one is complete. A group
 //! skips the numbers that it has executed, so a batch can be retried through any node.
 
+use super::changes;
 use crate::commands::prelude::*;
 use crate::exec::{Dispatch, Handler, Operation, writes_nested};
 use crate::op::{EXEC, FLUSHALL, FLUSHDB};
@@ -27,7 +28,7 @@ const LEASE_MILLIS: u64 = 10 * 60 * 1_000;
 /// Checks the operation of a log entry. From cluster version 5 on, clients cannot change keys during an
 /// import. A flush ends the import instead, so that the cluster can be reused after an importer was killed.
 #[inline]
-pub(super) fn admit(store: &mut Store, operation: &Operation) -> Outcome {
+pub(super) fn admit(store: &mut Store, operation: &Operation, operands: &Operands<'_>) -> Outcome {
     let Some(import) = store.import().filter(|_| store.behavior().import_locks_keys) else { return Ok(()) };
     if [FLUSHALL.code, FLUSHDB.code].contains(&operation.code) {
         store.set_import(Import { lease_end: 0, ..import });
@@ -36,7 +37,7 @@ pub(super) fn admit(store: &mut Store, operation: &Operation) -> Outcome {
     let concerns_keys = match operation.command.group {
         "" => operation.code == EXEC.code,
         "scripting" => matches!(operation.handler, Handler::Nested(_)),
-        _ => true,
+        _ => !changes::only_consumes(store, operation, operands),
     };
     if concerns_keys && operation.is_write() {
         return Err(CommandError::Verbatim(format!(

@@ -12,6 +12,7 @@ use crate::exec::{Allowance, Dispatch, Handler, Operation};
 use crate::op;
 use crate::spec::{Flags, codec};
 use crate::store::{MemoryLimit, Store};
+use crate::types::changes;
 
 operations! {
     group = "";
@@ -36,6 +37,7 @@ fn limit_memory(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut Bytes
             Some(numbers.try_into().ok().and_then(MemoryLimit::from_numbers).ok_or(CommandError::Malformed)?)
         }
     };
+    changes::trim(ctx.store_mut());
     reply_ok(reply)
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unnecessary_wraps, reason = "all handlers have the same type")]
 
 pub(crate) mod acl;
+pub(crate) mod changes;
 pub(crate) mod dispatcher;
 mod entry;
 pub(crate) mod import;

@@ -81,7 +81,7 @@ fn are_unchanged(ctx: &Context<'_>, operands: &mut Operands<'_>) -> Outcome<bool
         let database =
             u8::try_from(integer(operands.required()?)?).map_err(|_| CommandError::NotAnInteger)?;
         let (key, revision) = (operands.required()?, operands.required()?);
-        let current = ctx.store().database(database).get(key).map_or(0, Record::revision);
+        let current = ctx.store().get(database, key).map_or(0, Record::revision);
         if u64::try_from(integer(revision)?) != Ok(current) {
             return Ok(false);
         }

@@ -15,7 +15,10 @@ use crate::store::{
     Keyspace, Kind, Layout, Pins, Previous, Record, Store, StringRef, Tables, TablesRef, Totals,
     UsageTracker, mix, tier,
 };
-use crate::types::{Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut};
+use crate::types::{
+    Hash, HashMut, List, ListMut, Set, SetMut, SortedSet, SortedSetMut, Stream, StreamMut,
+    changes::{self, Change},
+};
 
 /// The store, as a command may use it.
 #[allow(clippy::large_enum_variant, reason = "lives on the stack for the duration of one command")]
@@ -306,7 +309,7 @@ impl<'a> Context<'a> {
 
     /// The record of a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
-        let record = self.keyspace().get(key);
+        let record = self.store().get(self.database(), key);
         self.lookups.record(key, record.is_some());
         record
     }
@@ -502,6 +505,11 @@ impl<'a> Context<'a> {
         key: &[u8],
         work: impl FnOnce(&mut StreamMut<'_>) -> T,
     ) -> Outcome<T> {
+        let store = self.store_mut();
+        let revision = store.revision();
+        if let Some(stream) = store.changes.stream.as_mut().filter(|stream| stream.record.key() == key) {
+            return Ok(stream.modify(revision, |tables| work(&mut StreamMut(tables))));
+        }
         self.update(key, Kind::Stream, |tables| work(&mut StreamMut(tables)))
     }
 
@@ -523,10 +531,15 @@ impl<'a> Context<'a> {
         self.events.as_ref().is_some_and(|events| events.classes != Classes::NONE)
     }
 
-    /// Emits the keyspace event that Redis calls `name`. Call this directly after the write.
+    fn records_changes(&self) -> bool {
+        self.store().changes.stream.is_some() && self.events.is_some()
+    }
+
+    /// Emits the keyspace event that Redis calls `name`. Call this directly after the write. Events also feed
+    /// the change stream, so from cluster version 5 on their names and order are replicated behavior.
     #[inline]
     pub(crate) fn notify(&mut self, class: Classes, name: &'static str, key: &[u8]) {
-        if self.has_subscribers() {
+        if self.has_subscribers() || self.records_changes() {
             self.notify_if_new(key);
             self.record(class, name, key);
         }
@@ -546,7 +559,7 @@ impl<'a> Context<'a> {
 
     /// Emits `del` if removing the last member deleted the key.
     pub(crate) fn notify_if_deleted(&mut self, key: &[u8]) {
-        if self.has_subscribers() && self.get(key).is_none() {
+        if (self.has_subscribers() || self.records_changes()) && self.get(key).is_none() {
             self.notify(Classes::GENERIC, "del", key);
         }
     }
@@ -562,10 +575,17 @@ impl<'a> Context<'a> {
     }
 
     /// Reports that any key may have changed.
-    pub(crate) fn notify_reset(&mut self) {
+    pub(crate) fn notify_reset(&mut self, change: Change<'_>) {
+        if self.records_changes() {
+            changes::stage(self.store_mut(), change);
+        }
         if self.has_subscribers() {
             self.events.iter_mut().for_each(|events| events.push(Event::Reset));
         }
+    }
+
+    pub(crate) fn notify_change_stream(&mut self, name: &[u8]) {
+        self.events.iter_mut().for_each(|events| events.push_change_stream(name));
     }
 
     pub(crate) fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {
@@ -587,8 +607,12 @@ impl<'a> Context<'a> {
         }
     }
 
-    #[cold]
+    #[inline(never)]
     fn record(&mut self, class: Classes, name: &'static str, key: &[u8]) {
+        if class != Classes::NEW && self.records_changes() {
+            let database = self.database();
+            changes::stage_key(self.store_mut(), name, database, key);
+        }
         if let Some(events) = self.events.as_mut().filter(|events| events.classes.intersects(class)) {
             // Expiry is not caused by the client whose command happens to notice it.
             let client = self.header.client.filter(|_| class != Classes::EXPIRED);

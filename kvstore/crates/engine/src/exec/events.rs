@@ -44,6 +44,8 @@ impl Classes {
     pub const SCRIPT_CALLS: Self = Self(1 << 15);
     /// The eviction of a key.
     pub const EVICTED: Self = Self(1 << 10);
+    /// Not a keyspace event: the change stream has changed, in every database. Reported once per batch.
+    pub const CHANGE_STREAM: Self = Self(1 << 11);
 
     /// The class of events on values of this kind.
     pub(crate) const fn of(kind: Kind) -> Self {
@@ -154,6 +156,14 @@ impl EventBuffer {
         }
         self.bytes += event.bytes();
         self.events.push(if self.bytes > MAX_BUFFERED_BYTES { Event::Reset } else { event });
+    }
+
+    /// Wakes the readers of the change stream `name`.
+    pub(crate) fn push_change_stream(&mut self, name: &[u8]) {
+        if self.classes.intersects(Classes::CHANGE_STREAM) {
+            let (class, key) = (Classes::CHANGE_STREAM, Bytes::copy_from_slice(name));
+            self.push(Event::Key { class, name: "changes", database: 0, key, client: None });
+        }
     }
 
     pub(crate) const fn len(&self) -> usize {

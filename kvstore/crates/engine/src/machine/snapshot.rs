@@ -20,6 +20,7 @@
 //! | settings | their revision, then `name value` for each; omitted if none was ever stored |
 //! | import (cluster version 4, during `import --follow`) | `id next-sequence clock lease-end` |
 //! | memory limit (cluster version 5, if there is one) | `total ceiling credit evictable` |
+//! | changes (cluster version 5, if ever configured) | `settings-revision epoch`, then, if the stream is on, `patterns max-memory max-value revision key kind value` |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -37,8 +38,8 @@ use paxos::SnapshotSource;
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    Functions, Import, Keyspace, Kind, MemoryLimit, NodeAddresses, Pins, Record, Store, StringBuf, StringRef,
-    Tables, Users,
+    ChangeSettings, ChangeStream, Changes, Functions, Import, Keyspace, Kind, MemoryLimit, NodeAddresses,
+    Pins, Record, Store, StringBuf, StringRef, Tables, Users,
     tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
 
@@ -71,6 +72,8 @@ const SETTINGS: u64 = 6;
 const IMPORT: u64 = 16;
 
 const MEMORY_LIMIT: u64 = 17;
+
+const CHANGES: u64 = 18;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -146,6 +149,7 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
             out.section(MEMORY_LIMIT, 1)?;
             limit.numbers().into_iter().try_for_each(|number| out.number(number))?;
         }
+        write_changes(&mut out, &store.changes)?;
         out.section(END, 0)?;
     }
     let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -184,6 +188,22 @@ fn write_functions(out: &mut Writer<impl Write>, functions: &Functions) -> io::R
     out.section(FUNCTIONS, functions.sources().len() as u64)?;
     out.number(functions.revision())?;
     functions.sources().try_for_each(|source| out.string(source))
+}
+
+fn write_changes(out: &mut Writer<impl Write>, changes: &Changes) -> io::Result<()> {
+    if changes.settings_revision == 0 {
+        return Ok(());
+    }
+    out.section(CHANGES, changes.stream.is_some().into())?;
+    out.number(changes.settings_revision)?;
+    out.number(changes.epoch)?;
+    let Some(ChangeStream { settings, record, .. }) = changes.stream.as_deref() else { return Ok(()) };
+    out.string(settings.patterns.as_bytes())?;
+    out.number(settings.max_memory)?;
+    out.number(settings.max_value_bytes)?;
+    out.number(record.revision())?;
+    out.string(record.key())?;
+    write_value(out, record)
 }
 
 fn write_nodes(out: &mut Writer<impl Write>, store: &Store) -> io::Result<()> {
@@ -284,6 +304,7 @@ fn read_sections(
                 }
             }
             FUNCTIONS => store.functions = read_functions(from, count)?,
+            CHANGES => store.changes = read_changes(from, count)?,
             USERS => {
                 let revision = from.take_varint()?;
                 let text = |from: &mut Checksummed<_>| {
@@ -392,6 +413,26 @@ fn read_functions(from: &mut Checksummed<impl Read>, libraries: u64) -> io::Resu
     let sources = (0..libraries).map(|_| from.take_string()).collect::<io::Result<Vec<_>>>()?;
     Functions::from_sources(revision, sources.iter().map(Vec::as_slice))
         .map_err(|error| invalid(&format!("a function library in the snapshot cannot be loaded: {error}")))
+}
+
+fn read_changes(from: &mut Checksummed<impl Read>, streams: u64) -> io::Result<Changes> {
+    let changes =
+        Changes { settings_revision: from.take_varint()?, epoch: from.take_varint()?, stream: None };
+    if streams == 0 {
+        return Ok(changes);
+    }
+    let settings = ChangeSettings {
+        patterns: String::from_utf8(from.take_string()?)
+            .map_err(|_| invalid("a key pattern is not UTF-8"))?,
+        max_memory: from.take_varint()?,
+        max_value_bytes: from.take_varint()?,
+    };
+    let (revision, name) = (from.take_varint()?, from.take_string()?);
+    if from.take_varint()? != u64::from(Kind::Stream.number()) {
+        return Err(invalid("the change stream in the snapshot is not a stream"));
+    }
+    let stream = ChangeStream::new(settings, &name, read_tables(from, Kind::Stream, None)?, revision);
+    Ok(Changes { stream: Some(Box::new(stream)), ..changes })
 }
 
 fn read_nodes(from: &mut Checksummed<impl Read>, nodes: u64, store: &mut Store) -> io::Result<()> {

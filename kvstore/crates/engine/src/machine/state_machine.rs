@@ -190,6 +190,7 @@ impl Machine {
         // Reads are registered before their writes are proposed.
         let has_reads = !self.interleaved.is_empty();
         let (mut budget, has_caught_up) = (self.reply_budget, self.has_caught_up.get());
+        let revision = self.store.revision();
         for commands in chosen.commands.chunks(PREFETCH_BATCH) {
             if commands.len() > 1 {
                 let keys = || commands.iter().filter_map(|command| likely_key(&command.payload));
@@ -219,6 +220,10 @@ impl Machine {
         }
         self.applied = chosen.upto;
         self.report_usage();
+        if let Some(stream) = self.store.changes.stream.as_ref().filter(|it| it.record.revision() > revision)
+        {
+            self.events.push_change_stream(stream.record.key());
+        }
         if self.events.has_overflowed() {
             self.feed.record_loss();
         }

@@ -67,6 +67,8 @@ pub(crate) struct Behavior {
     pub(crate) copy_unshares: bool,
     /// Clients cannot change keys during an import, and a flush ends it.
     pub(crate) import_locks_keys: bool,
+    /// `XREAD` and the ACL checks of scripts recognize the names of change streams.
+    pub(crate) has_change_stream: bool,
 }
 
 const V1: Behavior = Behavior {
@@ -108,6 +110,7 @@ const V1: Behavior = Behavior {
     counts_script_publish: false,
     copy_unshares: false,
     import_locks_keys: false,
+    has_change_stream: false,
 };
 
 const V2: Behavior = Behavior { has_ttl_options: true, has_only_strings: false, ..V1 };
@@ -166,6 +169,7 @@ const V5: Behavior = Behavior {
     counts_script_publish: true,
     copy_unshares: true,
     import_locks_keys: true,
+    has_change_stream: true,
     ..V4
 };
 

@@ -2,6 +2,7 @@
 //! errors.
 
 mod behavior;
+pub(crate) mod changes;
 pub mod codec;
 pub(crate) mod command;
 pub(crate) mod error;

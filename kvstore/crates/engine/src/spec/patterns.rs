@@ -4,6 +4,7 @@
 //! two cannot disagree. The results are replicated behavior from cluster version 4 on.
 
 use super::{
+    changes::is_stream_name,
     flags::Flags,
     glob,
     key_specs::{Call, Permission},
@@ -61,6 +62,19 @@ impl<P: AsRef<str>> Patterns<P> {
             Some(option) if !self.allows_all_keys(Permission::READ) => Err(Denied::SortOption(option)),
             _ => Ok(()),
         }
+    }
+
+    /// A change stream reveals the names and values of other keys, so any use of it also requires read
+    /// permission for all keys.
+    pub fn check_change_streams<'a>(
+        &self,
+        call: &Call<'_, impl Fn(usize) -> &'a [u8]>,
+    ) -> Result<(), Denied> {
+        if self.allows_all_keys(Permission::READ) {
+            return Ok(());
+        }
+        let streams = call.keys().map(|(position, _)| position).filter(|at| is_stream_name(call.get(*at)));
+        streams.min().map_or(Ok(()), |position| Err(Denied::Key(position)))
     }
 
     fn check_channels<'a>(&self, call: &Call<'_, impl Fn(usize) -> &'a [u8]>) -> Result<(), Denied> {

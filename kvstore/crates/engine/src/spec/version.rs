@@ -23,6 +23,7 @@ impl ClusterVersion {
     /// that admit whatever Redis finishes within a second.
     pub const V4: Self = Self(4);
     /// The memory limit is replicated. It applies to each command as it runs, and bounds the memory of scripts.
+    /// Adds the change stream.
     pub const V5: Self = Self(5);
     /// The newest version that this release knows.
     pub const NEWEST: Self = Self::V5;

@@ -5,6 +5,7 @@
 
 mod access;
 pub(crate) mod candidate;
+pub(crate) mod changes;
 mod chunks;
 pub(crate) mod cursor;
 pub(crate) mod digest;
@@ -34,6 +35,7 @@ pub(crate) mod users;
 pub(crate) use self::{
     access::Usage,
     candidate::Victim,
+    changes::{ChangeSettings, ChangeStream, Changes, Staged},
     chunks::{CHUNK_BYTES, is_zero},
     cursor::Cursor,
     digest::{key_hash, mix},
@@ -44,6 +46,7 @@ pub(crate) use self::{
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,
     record::{FIELD_EXPIRY_TABLE, POSITION_BITS, Record},
+    settings::Settings,
     state::{NodeAddresses, Store, Totals},
     string::{StringBuf, StringRef},
     table::{Choice, Edge, Layout, Row, Rows, Table},

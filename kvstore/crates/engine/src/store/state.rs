@@ -7,10 +7,11 @@ use std::{
 };
 
 use super::{
+    changes::{Changes, ChangesMark},
     digest::{key_hash, mix, record_digest},
     functions::Functions,
     import::Import,
-    keyspace::{Keyspace, Mark},
+    keyspace::{Keyspace, Mark, Previous},
     memory::MemoryLimit,
     record::Record,
     scripts::Scripts,
@@ -76,6 +77,7 @@ pub struct Store {
     pub(crate) shards: Shards,
     import: Option<Import>,
     pub(crate) memory: Option<MemoryLimit>,
+    pub(crate) changes: Changes,
     /// Not replicated. Clones share it, so that reads of a clone count as accesses.
     pub(crate) tracker: OnceLock<UsageTracker>,
 }
@@ -261,6 +263,17 @@ impl Store {
         if number == 0 { &self.space } else { self.others.get(&number).unwrap_or_else(|| &EMPTY) }
     }
 
+    /// The record of a key, unless it is missing or expired. The change stream is visible in every database.
+    #[inline]
+    pub(crate) fn get(&self, database: u8, key: &[u8]) -> Option<&Record> {
+        self.changes.named(key).or_else(|| self.database(database).get(key))
+    }
+
+    /// Resets [`Keyspace::previous`], which differs between replicas from one log entry to the next.
+    pub(crate) fn forget_previous(&mut self) {
+        self.databases_mut().for_each(|(_, keyspace)| keyspace.previous = Previous::Present);
+    }
+
     pub(crate) fn database_mut(&mut self, number: u8) -> &mut Keyspace {
         if number == 0 {
             return &mut self.space;
@@ -339,15 +352,18 @@ impl Store {
         }
     }
 
-    /// The bytes that count toward the limit: keys, values and function libraries.
+    /// The bytes that count toward the limit: keys, values, function libraries and the change stream.
     pub(crate) fn used_memory(&self) -> u64 {
-        self.databases().map(|(_, keyspace)| keyspace.footprint()).sum::<u64>() + self.functions.footprint()
+        self.databases().map(|(_, keyspace)| keyspace.footprint()).sum::<u64>()
+            + self.functions.footprint()
+            + self.changes.footprint()
     }
 
     /// What this store adds to the totals of its tracker.
     pub(crate) fn share(&self) -> Share {
-        let functions = Share { footprint: self.functions.footprint(), ..Share::default() };
-        self.databases().fold(functions, |sum, (_, keyspace)| Share {
+        let others =
+            Share { footprint: self.functions.footprint() + self.changes.footprint(), ..Share::default() };
+        self.databases().fold(others, |sum, (_, keyspace)| Share {
             footprint: sum.footprint + keyspace.footprint(),
             keys: sum.keys + keyspace.len(),
             expiring_keys: sum.expiring_keys + keyspace.expiring_keys(),
@@ -372,7 +388,8 @@ impl Store {
     /// Starts recording writes to keys, until [`commit`](Self::commit) or [`rollback`](Self::rollback).
     /// Savepoints can be nested.
     pub(crate) fn begin(&mut self) -> Savepoint {
-        Savepoint(self.databases_mut().map(|(number, keyspace)| (number, keyspace.begin())).collect())
+        let databases = self.databases_mut().map(|(number, keyspace)| (number, keyspace.begin())).collect();
+        Savepoint { databases, changes: self.changes.mark() }
     }
 
     pub(crate) fn commit(&mut self, savepoint: Savepoint) {
@@ -381,6 +398,7 @@ impl Store {
 
     pub(crate) fn rollback(&mut self, savepoint: Savepoint) {
         self.databases_mut().for_each(|(number, keyspace)| keyspace.rollback(savepoint.mark(number)));
+        self.changes.rollback(savepoint.changes);
     }
 
     /// A hash of the content, for comparing replicas.
@@ -403,20 +421,24 @@ impl Store {
         let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
         let rest = rest.wrapping_add(self.settings.digest()).wrapping_add(self.functions.digest());
         let rest = rest.wrapping_add(self.import.map_or(0, Import::digest));
-        let rest = rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest));
+        let rest =
+            rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest)).wrapping_add(self.changes.digest());
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }
 
-/// A position in the undo log of each database.
+/// A position in the undo log of each database, and in the change stream.
 #[derive(Debug)]
-pub(crate) struct Savepoint(Vec<(u8, Mark)>);
+pub(crate) struct Savepoint {
+    databases: Vec<(u8, Mark)>,
+    changes: Option<ChangesMark>,
+}
 
 impl Savepoint {
     fn mark(&self, database: u8) -> Mark {
-        let is_outermost = self.0.iter().any(|(_, mark)| *mark == Mark::OUTERMOST);
+        let is_outermost = self.databases.iter().any(|(_, mark)| *mark == Mark::OUTERMOST);
         // A database that was created after the savepoint has no earlier writes.
         let new = if is_outermost { Mark::OUTERMOST } else { Mark::BEGINNING };
-        self.0.iter().find(|(number, _)| *number == database).map_or(new, |(_, mark)| *mark)
+        self.databases.iter().find(|(number, _)| *number == database).map_or(new, |(_, mark)| *mark)
     }
 }

@@ -69,7 +69,7 @@ impl Tables {
         Self::of(tables.take(kind.tables()).collect())
     }
 
-    pub(super) const fn is_changed(&self) -> bool {
+    pub(crate) const fn is_changed(&self) -> bool {
         self.edits > 0
     }
 

@@ -3,6 +3,7 @@
 //! This layer knows nothing of arguments, replies, costs or events.
 
 pub(crate) mod bitfield;
+pub(crate) mod changes;
 mod dictionary;
 pub(crate) mod float;
 pub(crate) mod geohash;

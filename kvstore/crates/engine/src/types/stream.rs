@@ -173,7 +173,7 @@ pub(crate) struct Delivery {
 }
 
 fn encoded<const COUNT: usize>(numbers: [u64; COUNT]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(2 * COUNT);
+    let mut bytes = Vec::with_capacity(4 * COUNT);
     numbers.into_iter().for_each(|number| put_varint(&mut bytes, number));
     bytes
 }
@@ -460,9 +460,19 @@ impl StreamMut<'_> {
 
     /// Appends an entry. `id` must be greater than all existing IDs.
     pub(crate) fn add_entry(&mut self, id: Id, fields: &[u8]) {
-        self.0[ENTRIES].push(&id.key(), fields);
+        self.push_entry(id, fields);
         let metadata = self.view().metadata();
         self.set_metadata(&Metadata { last: id, added: metadata.added.wrapping_add(1), ..metadata });
+    }
+
+    /// Like [`add_entry`](Self::add_entry), but leaves the metadata to the caller.
+    pub(super) fn push_entry(&mut self, id: Id, fields: &[u8]) {
+        self.0[ENTRIES].push(&id.key(), fields);
+    }
+
+    /// The encoded size of all entries.
+    pub(super) fn entries_bytes(&self) -> usize {
+        self.0[ENTRIES].summary().bytes
     }
 
     pub(crate) fn remove_entry(&mut self, id: Id) {

@@ -98,6 +98,7 @@ fn restore(
         ctx.delete(key);
         return reply_ok(reply);
     }
+    let was_expired = ctx.keyspace().stored(key).is_some_and(|old| old.is_expired(ctx.clock()));
     match value {
         Value::String(string) => {
             ctx.charge(cost::STRING_BYTES, string.len());
@@ -113,7 +114,7 @@ fn restore(
         tracker.set_usage(ctx.database(), key, Usage::restored(idle, frequency));
     }
     // As in Redis, emit `new` even if a key was replaced.
-    ctx.keyspace_mut().previous = Previous::Missing;
+    ctx.keyspace_mut().previous = if was_expired { Previous::Expired } else { Previous::Missing };
     ctx.notify(Classes::GENERIC, "restore", key);
     reply_ok(reply)
 }

@@ -120,9 +120,12 @@ fn hdel(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let key = operands.required()?;
     ctx.try_charge(cost::MEMBER_WRITE, operands.clone().count())?;
 
-    let removed = ctx.update_hash(key, |hash| operands.filter(|name| hash.remove(name)).count())?;
-    if removed > 0 {
-        ctx.notify(Classes::HASH, "hdel", key);
+    let (removed, is_changed) = ctx.update_hash(key, |hash| {
+        (operands.filter(|name| hash.remove(name)).count(), hash.tables.is_changed())
+    })?;
+    if is_changed {
+        // Active expiry will not report the expired fields that this has removed.
+        ctx.notify(Classes::HASH, if removed > 0 { "hdel" } else { "hexpired" }, key);
         ctx.notify_if_deleted(key);
     }
     reply_count(reply, removed as u64)

@@ -6,7 +6,8 @@ use super::shared::{
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
-use crate::types::{Id, Stream, StreamMut, encode_fields, unsigned};
+use crate::spec::changes::is_stream_name;
+use crate::types::{Id, Stream, StreamMut, changes, encode_fields, unsigned};
 
 operations! {
     group = "stream";
@@ -360,6 +361,7 @@ fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
             }
             _ => exact_id(id, 0)?,
         };
+        check_continuity(ctx, key, stream, after)?;
         let positions = stream.entries().positions(stream.up_to(after), request.max);
         if !positions.is_empty() {
             found.push((key, stream.entries(), positions));
@@ -374,6 +376,17 @@ fn xread(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
         write::bulk(reply, key);
         write::array(reply, positions.len());
         entries.scan(positions, |entry| write_entry(reply, entry)).for_each(drop);
+    }
+    Ok(())
+}
+
+/// Fails if `key` names a change stream that cannot deliver every change after `position`.
+fn check_continuity(ctx: &Context<'_>, key: &[u8], stream: Stream<'_>, position: Id) -> Outcome {
+    if ctx.store().changes.named(key).is_some() {
+        return changes::check_position(stream, position);
+    }
+    if ctx.behavior().has_change_stream && is_stream_name(key) && ctx.keyspace().get(key).is_none() {
+        return Err(changes::gap("the change stream is off, or has another name in this cluster"));
     }
     Ok(())
 }

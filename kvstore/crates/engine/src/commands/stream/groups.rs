@@ -9,7 +9,7 @@ use super::shared::{
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
 use crate::spec::{Behavior, KeyFlags};
-use crate::types::{Consumer, Delivery, Group, Id, Pending, ReadProgress, Stream, StreamMut};
+use crate::types::{Consumer, Delivery, Group, Id, Pending, ReadProgress, Stream, StreamMut, changes};
 
 operations! {
     group = "stream";
@@ -227,7 +227,13 @@ fn summarize(ctx: &Context<'_>, stream: Stream<'_>, group: &Group, reply: &mut B
 /// The number of entries that have not been delivered to a group.
 pub(crate) fn undelivered(ctx: &Context<'_>, key: &[u8], name: &[u8]) -> Outcome<usize> {
     let (stream, group) = find_group(ctx, key, name, IN_XREADGROUP)?;
+    check_continuity(ctx, key, stream, &group)?;
     Ok(stream.entries().len() - stream.up_to(group.last))
+}
+
+/// Fails if `key` is the change stream and `group` has missed some of it.
+fn check_continuity(ctx: &Context<'_>, key: &[u8], stream: Stream<'_>, group: &Group) -> Outcome {
+    ctx.store().changes.named(key).map_or(Ok(()), |_| changes::check_group(stream, group))
 }
 
 /// The suffix of the `NOGROUP` error.
@@ -251,6 +257,7 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
     let mut named = BTreeSet::new();
     for (key, id) in &request.streams {
         let (stream, found) = find_group(ctx, key, group, IN_XREADGROUP)?;
+        check_continuity(ctx, key, stream, &found)?;
         ctx.try_charge(cost::MEMBER_BYTES, group.len() + consumer.len())?;
         if behavior.charges_repeated_streams && !named.insert(key) {
             // An earlier read of this key changes what this one returns, so charge for the whole stream.

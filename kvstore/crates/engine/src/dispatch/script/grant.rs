@@ -28,6 +28,7 @@ pub(super) struct Grant<'a> {
     /// `None` in the legacy format.
     user: Option<&'a str>,
     selectors: Vec<Selector<'a>>,
+    has_change_stream: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,18 +53,23 @@ impl<'a> Grant<'a> {
                 _ => selectors.last_mut().ok_or_else(malformed)?.add(word),
             }
         }
-        Ok(Self { user: user.and_then(|word| word.strip_prefix("user=")), selectors })
+        let user = user.and_then(|word| word.strip_prefix("user="));
+        Ok(Self { user, selectors, has_change_stream: behavior.has_change_stream })
     }
 
     /// Checks one call of a script. `arguments` starts with the command's name.
     pub(super) fn check(&self, command: &Command, access: KeyAccess, arguments: &[&[u8]]) -> Outcome {
         let call = access.call(command, arguments.len(), |position: usize| arguments[position]);
+        let check_streams = |selector: &Selector<'_>| {
+            if self.has_change_stream { selector.patterns.check_change_streams(&call) } else { Ok(()) }
+        };
         let Some(user) = self.user else {
-            return self.check_legacy(command, arguments);
+            let selectors = self.selectors.iter().filter(|selector| check_streams(selector).is_ok());
+            return Self::check_legacy(selectors, command, arguments);
         };
         let mut denied = Denied::Command;
         for selector in self.selectors.iter().filter(|selector| selector.allows(command.name, call.get(1))) {
-            match selector.patterns.check(&call) {
+            match selector.patterns.check(&call).and_then(|()| check_streams(selector)) {
                 Ok(()) => return Ok(()),
                 Err(reason) => denied = denied.max(reason),
             }
@@ -73,9 +79,13 @@ impl<'a> Grant<'a> {
     }
 
     /// A write command requires write permission for all its keys, any other command read permission.
-    fn check_legacy(&self, command: &Command, arguments: &[&[u8]]) -> Outcome {
+    fn check_legacy<'s>(
+        selectors: impl Iterator<Item = &'s Selector<'s>> + Clone,
+        command: &Command,
+        arguments: &[&[u8]],
+    ) -> Outcome {
         let denied = |what| Err(invalid(format!("The user executing the script can't {what}")));
-        let allowing = self.selectors.iter().filter(|selector| selector.allows(command.name, b""));
+        let allowing = selectors.filter(|selector| selector.allows(command.name, b""));
         let any = |allows: &dyn Fn(&Patterns<&str>) -> bool| allowing.clone().any(|it| allows(&it.patterns));
         if !any(&|_| true) {
             return denied("run this command or subcommand");
@@ -183,6 +193,15 @@ mod tests {
             ("XGROUP Destroy out g", "User app has no permissions to run the 'xgroup|destroy' command"),
         ] {
             assert_eq!(check(grant, line), format!("ERR ACL failure in script: {error}"));
+        }
+    }
+
+    #[test]
+    fn the_change_stream_requires_read_permission_for_all_keys() {
+        let read = "XRANGE __kvstore__:changes - +";
+        for user in ["", "user=app "] {
+            assert_eq!(check(&format!("{user}+ %R~*"), read), "");
+            assert_ne!(check(&format!("{user}+ ~__kvstore__:changes ~app:* %W~*"), read), "");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::workload::Workload;
+use super::{changes::recording_store, workload::Workload};
 use crate::{
     LookupCounters, Machine, Store,
     dispatch::{answer_query, apply_entry},
@@ -63,5 +63,9 @@ fn cluster_version_5_behaves_as_recorded() {
     assert_eq!(
         fingerprint(5),
         [0xccd1_71a0_030e_b5a8, 0xd811_4867_4e3d_3050, 0x0d29_7098_4e46_7a89, 0x81b6_44e5_4b92_1996]
+    );
+    assert_eq!(
+        fingerprint_of(recording_store(50_000), 5, 4_000, || {}),
+        [0xf7f0_f0d6_3a19_6300, 0x2eef_133d_473f_95f8, 0x5e0f_a6cd_3591_fc63, 0xaaf7_cc18_bec0_e788]
     );
 }

@@ -2,6 +2,7 @@
 
 mod bounded;
 mod budgets;
+mod changes;
 mod databases;
 mod events;
 mod eviction;

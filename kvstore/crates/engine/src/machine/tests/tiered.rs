@@ -9,7 +9,11 @@ use paxos::{
     testing::{database::Database, sim::Random, state_machine::check_database},
 };
 
-use super::{golden::fingerprint_of, workload::Workload};
+use super::{
+    changes::{configure, recording_store},
+    golden::fingerprint_of,
+    workload::Workload,
+};
 use crate::{
     ClusterVersion, Machine, Store, ValueCache, catch_disk_errors,
     events::Feed,
@@ -161,6 +165,28 @@ fn unloading_everything_after_each_command_changes_no_reply_cost_digest_or_snaps
         assert!(stats.misses > 500, "{stats:?}");
         assert_eq!((stats.resident_bytes, stats.disk_blobs, stats.disk_bytes), (0, 0, 0));
     }
+}
+
+#[test]
+fn the_change_stream_does_not_depend_on_where_values_are() {
+    let cache = ValueCache::new(Arc::new(MemoryBlobs::new()), 0).unwrap();
+    let mut store = recording_store(50_000);
+    store.spill_to(&cache, 0).unwrap();
+    let tiered = fingerprint_of(store, 5, 1_500, || cache.inner().trim().unwrap());
+    assert_eq!(tiered, fingerprint_of(recording_store(50_000), 5, 1_500, || {}));
+}
+
+#[test]
+fn the_change_stream_survives_a_checkpoint_and_omits_prefetches() {
+    let mut tiered = Tiered::new(0);
+    configure(&mut tiered.replica, 1, "*", 1 << 20);
+    tiered.fill("k", 200);
+    let mut tiered = tiered.restart(0);
+    let append = tiered.encode("APPEND k0 x");
+    tiered.machine().prefetch(&[append]).unwrap().run();
+    tiered.ask("APPEND k0 x");
+    assert_eq!(tiered.ask("XLEN __kvstore__:changes"), ":201");
+    assert_eq!(tiered.reads_of("XRANGE __kvstore__:changes - +"), 0);
 }
 
 #[test]

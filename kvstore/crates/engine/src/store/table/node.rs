@@ -178,10 +178,12 @@ impl Node {
     /// Inserts or replaces a row and updates `summary`. Returns the row's position in its leaf and whether it
     /// replaced one. May leave the node overfull.
     pub(super) fn put(&mut self, target: Target<'_>, row: Row<'_>, summary: &mut Summary) -> (usize, bool) {
+        let appends = matches!(target, Target::Before(at) if at >= summary.rows);
         match self {
             Self::Leaf(run) => {
                 let run = run.make_mut();
-                let (at, from, replaced) = target.within(run);
+                let (at, from, replaced) =
+                    if appends { (summary.rows, run.len(), None) } else { target.within(run) };
                 let replaces = replaced.is_some();
                 let (is_first, is_last) = (at == 0, at + usize::from(replaces) == summary.rows);
                 let is_incremental = summary.is_order_independent(row) || is_first || is_last;
@@ -199,7 +201,8 @@ impl Node {
             }
             Self::Branch(children) => {
                 let children = Arc::make_mut(children);
-                let (index, target) = target.among(children);
+                let (index, target) =
+                    if appends { (children.len() - 1, target) } else { target.among(children) };
                 let child = &mut children[index];
                 // Give the new row its own leaf, so that an oversized neighbour is neither copied nor
                 // rehashed.
