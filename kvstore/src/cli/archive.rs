@@ -92,5 +92,7 @@ impl Filter {
 /// A misspelled name must not look like a command that was never sent.
 fn logged_name(text: &str) -> Result<String, &'static str> {
     let operation = op::named(text.trim().as_bytes()).filter(|operation| operation.is_write());
-    operation.map(|operation| operation.command.name.into()).ok_or("it is not a command that changes data")
+    // An alias such as `UNLINK` is logged as the command whose opcode it shares.
+    let logged = operation.and_then(|operation| op::by_opcode(operation.code));
+    logged.map(|operation| operation.command.name.into()).ok_or("it is not a command that changes data")
 }

@@ -40,7 +40,7 @@ pub(super) fn load(
 ) -> Result<(), Error> {
     let file =
         config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
-    let unusable = |error: anyhow::Error| StartError::Backup(file.clone(), format!("{error:#}"));
+    let unusable = |error: anyhow::Error| StartError::restoring(file, &error);
     let shards = Shards::new(manifest.groups);
     let mut states = match Source::open(KVSTORE, &config.node(), file).map_err(unusable)? {
         Source::Archive(archive) => {

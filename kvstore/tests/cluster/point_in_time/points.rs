@@ -132,7 +132,7 @@ fn the_log_finds_keys_in_transactions_and_scripts_and_hides_passwords() {
     let old = archive.cluster(1, &[]);
     let mut client = old.connect(1);
     let lines = "ACL SETUSER app on >secret ~user:* +@all; MSET other user:1; WATCH user:9; MULTI; GET user:2; \
-        DEL other user:2; EXEC; SELECT 2; FLUSHDB; SELECT 0; AUTH app secret; EVAL 'return 1' 1 user:3";
+        UNLINK other user:2; EXEC; SELECT 2; FLUSHDB; SELECT 0; AUTH app secret; EVAL 'return 1' 1 user:3";
     for line in lines.split(';') {
         everything::ask(&mut client, &everything::words(line));
     }
@@ -149,6 +149,7 @@ fn the_log_finds_keys_in_transactions_and_scripts_and_hides_passwords() {
     ];
     assert_eq!(commands(&[]), all);
     assert_eq!(commands(&["--key", "user:*"]), all[1..]);
+    assert_eq!(commands(&["--command", "unlink"]), all[1..2]);
     assert!(archive.run(&["log", "--command", "hset"]).unwrap_err().contains("no archived command matches"));
     assert!(
         archive.run(&["log", "--command", "get"]).unwrap_err().contains("not a command that changes data")

@@ -1,11 +1,16 @@
 //! Why a node cannot start. The messages say what to do, and name settings by the flags of `serve`.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 
 use crate::common::{
-    Program, archive,
+    Program,
+    archive::{self, is_url},
     failure::{Exit, Failure},
 };
 
@@ -121,6 +126,8 @@ pub enum StartError {
     Peer(u64, String, PeerError),
     #[error("the backup {0} cannot be used: {1}")]
     Backup(PathBuf, String),
+    #[error("cannot restore {0}: {1}")]
+    Restore(PathBuf, String),
     #[error(
         "node {0} at {1} belongs to a cluster that was not restored from this backup; start this node with \
          the same file or point as node {0}, or restart node {0} with this one and an empty --data-dir"
@@ -128,6 +135,14 @@ pub enum StartError {
     OtherBackup(u64, String),
     #[error("the startup was interrupted: {0}")]
     StartupAborted(tokio::task::JoinError),
+}
+
+impl StartError {
+    /// With a URL, the fault may be in the point or the store, so the message does not blame the backup.
+    pub fn restoring(name: &Path, error: &anyhow::Error) -> Self {
+        let why = format!("{error:#}");
+        if is_url(name) { Self::Restore(name.into(), why) } else { Self::Backup(name.into(), why) }
+    }
 }
 
 /// How an existing data directory contradicts the configuration.

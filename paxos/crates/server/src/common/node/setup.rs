@@ -76,6 +76,6 @@ impl Setup {
                 }
             }
         };
-        read().map_err(|error| StartError::Backup(name.into(), format!("{error:#}")))
+        read().map_err(|error| StartError::restoring(name, &error))
     }
 }

@@ -55,9 +55,12 @@ pub fn run(
             );
         }
         for range in catalog.ranges() {
-            if let Err(error) = search.scan(&history, &catalog, &range) {
-                eprint_line!("note: {error}");
-                is_complete = false;
+            match search.scan(&history, &catalog, &range) {
+                Err(error) if error.is_loss() => {
+                    eprint_line!("note: {error}");
+                    is_complete = false;
+                }
+                scanned => scanned?,
             }
         }
     }

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::common::{
     Program,
-    archive::{Catalog, History, Object, Target},
+    archive::{self, Catalog, History, Object, Target},
     cli::{
         archive::SourceOptions,
         options::OutputFormat,
@@ -86,12 +86,20 @@ impl Findings {
             restore.scrutiny = Scrutiny::Verify;
             findings.replayed.extend(restore.run(machines, &Startup::default())?.iter().map(|(_, it)| it));
         } else {
-            history.catalogs()?.iter().for_each(|catalog| findings.check_group(&history, catalog, machines));
+            for catalog in history.catalogs()? {
+                findings.check_group(&history, &catalog, machines)?;
+            }
         }
         Ok(findings)
     }
 
-    fn check_group(&mut self, history: &History, catalog: &Catalog, machines: &mut impl Machines) {
+    /// Fails if the store is unreachable, which says nothing about the archive.
+    fn check_group(
+        &mut self,
+        history: &History,
+        catalog: &Catalog,
+        machines: &mut impl Machines,
+    ) -> anyhow::Result<()> {
         let group = catalog.group;
         if catalog.bases.is_empty() {
             self.errors.push(format!("group {group} has no base"));
@@ -107,9 +115,13 @@ impl Findings {
         for base in &catalog.bases {
             match self.check_base(history, catalog, base, machines) {
                 Ok(replayed) => self.replayed.push(replayed),
+                Err(error) if matches!(error.downcast_ref(), Some(archive::Error::Store(..))) => {
+                    return Err(error);
+                }
                 Err(error) => self.errors.push(format!("group {group}, from slot {}: {error:#}", base.last)),
             }
         }
+        Ok(())
     }
 
     /// Replays from `base` to the next one, or to the end of its range.
