@@ -1,15 +1,17 @@
-# An image that contains only the static binary. Build it from the repository's root:
+# An image that contains only the static binary and CA certificates. Build it from the repository's root:
 #   docker build -f kvstore/packaging/Dockerfile -t kvstore .
 FROM rust:1-alpine AS build
 # An optimized build takes minutes; --build-arg PROFILE=dev is quicker.
 ARG PROFILE=dist
-RUN apk add --no-cache build-base
+RUN apk add --no-cache build-base ca-certificates
 WORKDIR /build
 COPY . .
-RUN cargo install --locked --profile "$PROFILE" --path kvstore --root /built && mkdir /data
+RUN cargo install --locked --profile "$PROFILE" --features archive --path kvstore --root /built && mkdir /data
 
 FROM scratch
 COPY --from=build /built/bin/kvstore /kvstore
+# For an archive over HTTPS.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build --chown=1000:1000 /data /data
 USER 1000:1000
 VOLUME /data

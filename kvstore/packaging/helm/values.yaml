@@ -28,9 +28,19 @@ bootstrap:
   # How long the Job waits for the pods.
   within: 1h
 
+# Continuous backup. The Secrets also apply to a URL in restore.file.
+archive:
+  # s3://bucket/prefix
+  url: ""
+  # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and,
+  # for services other than Amazon S3, AWS_ENDPOINT_URL.
+  credentialsSecret: ""
+  # A Secret with the encryption keys in archive.key.
+  keySecret: ""
+
 # The initial data of a new release. Only the first pod reads the file, and only at bootstrap.
 restore:
-  # The path in the container, such as /restore/monday.backup.
+  # The path in the container, such as /restore/monday.backup, or the URL of a backup or an archive.
   file: ""
   # backup, or database for the unreplicated SQLite file of a service.
   format: backup

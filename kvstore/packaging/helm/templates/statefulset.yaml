@@ -61,7 +61,17 @@ spec:
             - name: {{ include "kvstore.envPrefix" . }}_ENDPOINTS
               value: {{ include "kvstore.endpoint" (list . "$(POD_NAME)") }}
             {{- include "kvstore.credentialEnv" . | trim | nindent 12 }}
+            {{- with .Values.archive.url }}
+            - {name: {{ include "kvstore.envPrefix" $ }}_ARCHIVE, value: {{ quote . }}}
+            {{- end }}
+            {{- if .Values.archive.keySecret }}
+            - {name: {{ include "kvstore.envPrefix" . }}_ARCHIVE_KEY_FILE, value: /archive-key/archive.key}
+            {{- end }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with .Values.archive.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: client, containerPort: {{ include "kvstore.clientPort" . }}}
             - {name: peer, containerPort: 7101}
@@ -85,6 +95,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             {{- include "kvstore.credentialMounts" . | trim | nindent 12 }}
+            {{- if .Values.archive.keySecret }}
+            - {name: archive-key, mountPath: /archive-key, readOnly: true}
+            {{- end }}
             {{- if .Values.restore.volume }}
             - {name: restore, mountPath: /restore, readOnly: true}
             {{- end }}
@@ -93,6 +106,10 @@ spec:
         # For temporary files, such as SQLite's.
         - {name: tmp, emptyDir: {}}
         {{- include "kvstore.credentialVolumes" . | trim | nindent 8 }}
+        {{- with .Values.archive.keySecret }}
+        - name: archive-key
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
         {{- with .Values.restore.volume }}
         - name: restore
           {{- toYaml . | nindent 10 }}
