@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::{event::Event, group::Group};
 use crate::{
     core::batch,
+    host::unwind::lock,
     poison::Skip,
     snapshot::Origins,
     state_machine::ApplyCommand,
@@ -135,6 +136,15 @@ impl Group {
         self.ask_log(slot, Wanted::Applied).await
     }
 
+    /// The highest commit index that this node has recently heard of, even if it lacks those entries. `None`
+    /// unless it leads or follows a leader.
+    #[doc(hidden)]
+    pub fn known_chosen(&self) -> Option<Slot> {
+        let (has_leader, applied) =
+            (self.0.leader.borrow().is_some(), Slot(self.0.metrics.applied_index.get()));
+        has_leader.then(|| lock(&self.0.last_status).replica.known.max(applied))
+    }
+
     async fn ask_log<T>(&self, slot: Slot, wanted: fn(Reply<T>) -> Wanted) -> Result<T, SubscribeError> {
         let (reply, answer) = oneshot::channel();
         self.0.notify(Event::Subscriber(Box::new((slot, wanted(reply)))));
@@ -195,4 +205,27 @@ impl Position {
 
 fn checksum(entry: &Entry) -> u32 {
     crc32c::crc32c(&entry.payload)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        core::Command,
+        types::{Ballot, ProposalId},
+    };
+
+    #[test]
+    fn a_proposal_that_is_in_the_log_twice_or_too_early_is_returned_once() {
+        let mut position = Position::default();
+        for (logged, returned) in [([1, 2], &[1, 2][..]), ([2, 3], &[3]), ([5, 6], &[]), ([4, 5], &[4, 5])] {
+            let command = |sequence| Command {
+                id: ProposalId { sequence, ..ProposalId::default() },
+                payload: "".into(),
+            };
+            let entry =
+                position.advance(&batch::encode(Ballot::ZERO, &logged.map(command)), &BTreeSet::new());
+            assert!(entry.commands.iter().map(|command| &command.id.sequence).eq(returned));
+        }
+    }
 }

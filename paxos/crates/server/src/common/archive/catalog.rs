@@ -177,9 +177,9 @@ impl Catalog {
         Error::Unrestorable(format!("group {} cannot be restored to {target}: {why}", self.group))
     }
 
-    /// The base from which a restore to `time` starts.
-    pub(super) fn base_at(&self, time: u64) -> Option<Object> {
-        self.bases.iter().take_while(|base| base.time <= time).last().copied()
+    /// The bases from which a restore to `time` may start.
+    pub(super) fn bases_until(&self, time: u64) -> &[Object] {
+        self.bases.split_at(self.bases.iter().take_while(|base| base.time <= time).count()).0
     }
 
     /// What no restore from `base` or a later base reads. Bases come first, so that an interrupted deletion leaves
@@ -257,7 +257,8 @@ mod tests {
             let segments =
                 [(); 12].map(|()| (random.u64(1..40), random.u64(..8))).map(|(at, more)| (at, at + more));
             let (all, cutoff) = (catalog(&bases, &segments, &[]), random.u64(..500));
-            let expired = all.base_at(cutoff).map(|base| all.superseded_by(&base)).unwrap_or_default();
+            let expired =
+                all.bases_until(cutoff).last().map(|base| all.superseded_by(base)).unwrap_or_default();
             let mut kept = all.clone();
             kept.bases.retain(|object| !expired.contains(object));
             kept.segments.retain(|object| !expired.contains(object));

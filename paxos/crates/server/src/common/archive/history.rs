@@ -17,7 +17,7 @@ use crate::common::{Program, cli::terminal::utc};
 
 /// Describes a history. Every node writes the same bytes. It is never encrypted, so that histories with different
 /// keys can share a URL.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Manifest {
     pub program: String,
     /// The cluster's name, or its id if it has none.
@@ -31,6 +31,7 @@ pub struct Manifest {
 /// Precedes the snapshot in a base.
 #[derive(Serialize, Deserialize)]
 pub(super) struct BaseHeader {
+    pub(super) manifest: Manifest,
     pub(super) digest: Option<Digest>,
 }
 
@@ -55,7 +56,9 @@ impl History {
     /// Oldest first.
     pub fn all(store: &Store) -> Result<Vec<Self>> {
         let ids = store.directories()?.into_iter().filter(|name| is_id(name));
-        let mut all = ids.map(|id| Self::open(store, &id)).collect::<Result<Vec<_>>>()?;
+        // Deleting a history may leave its empty directories.
+        let opened = ids.map(|id| Self::open(store, &id)).filter(|it| !matches!(it, Err(Error::Missing(_))));
+        let mut all = opened.collect::<Result<Vec<_>>>()?;
         all.sort_by_key(|history| history.manifest.created_at);
         Ok(all)
     }
@@ -82,7 +85,24 @@ impl History {
         format!("{} (cluster {}, since {})", self.id, self.manifest.cluster, utc(self.manifest.created_at))
     }
 
+    /// Falls back to the copy of the manifest in a base.
     pub fn open(store: &Store, id: &str) -> Result<Self> {
+        let lost = match Self::from_manifest(store, id) {
+            Err(error) if error.is_loss() => error,
+            opened => return opened,
+        };
+        let unknown = Self { store: store.clone(), id: id.into(), manifest: Manifest::default() };
+        // Programs number their groups from 0 or from 1.
+        for group in [0, 1].map(GroupId) {
+            if let Some(base) = unknown.list(group, Kind::Base, Slot::ZERO)?.pop() {
+                let BaseHeader { manifest, .. } = unknown.read(&base, |mut from| read_header(&mut from))?;
+                return Ok(Self { manifest: Manifest { created_at: base.time, ..manifest }, ..unknown });
+            }
+        }
+        Err(lost)
+    }
+
+    fn from_manifest(store: &Store, id: &str) -> Result<Self> {
         let name = manifest_name(id);
         let manifest = read_header(&mut store.without_keys().read(&name)?);
         let manifest = manifest.map_err(|error| Error::reading(&store.url(&name), error))?;
@@ -92,7 +112,7 @@ impl History {
 
     /// Writes the manifest, unless it is there and intact.
     pub(super) fn create(&self) -> io::Result<()> {
-        match Self::open(&self.store, &self.id) {
+        match Self::from_manifest(&self.store, &self.id) {
             Err(error) if error.is_loss() => {
                 let mut to = self.store.without_keys().create(&manifest_name(&self.id))?;
                 write_header(&mut to, &self.manifest)?;
@@ -165,7 +185,7 @@ impl History {
 
     pub fn base(&self, base: &Object) -> Result<Base> {
         self.read(base, |mut reader| {
-            let BaseHeader { digest } = read_header(&mut reader)?;
+            let BaseHeader { digest, .. } = read_header(&mut reader)?;
             Ok(Base { digest, reader, url: self.url(base) })
         })
     }

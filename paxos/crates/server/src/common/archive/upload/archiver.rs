@@ -99,7 +99,7 @@ impl Archiver {
             |leader: &Option<Ballot>| leader.is_some_and(|ballot| ballot.node == source.group.node());
         // Without a successor, as after the loss of a majority, this node keeps uploading what it has.
         let is_other = |leader: &Option<Ballot>| leader.is_some() && !is_own(leader);
-        while stop.run_until_cancelled(leader.wait_for(is_own)).await.is_some() {
+        while stop.run_until_cancelled(leader.wait_for(is_own)).await.is_some_and(|it| it.is_ok()) {
             let Some(history) = self.history() else {
                 sleep(POLL_INTERVAL).await;
                 continue;

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{digests::FrozenDigest, progress::Progress, source::Source, timeline::Point};
-use crate::common::archive::{Catalog, History, Object, history::BaseHeader, object::Kind};
+use crate::common::archive::{Catalog, Error, History, Object, history::BaseHeader, object::Kind};
 
 /// A new base is due when the log after the newest one is this many times its size, which limits the duration of a
 /// restore.
@@ -92,7 +92,13 @@ async fn upload(source: &Source, history: &History) -> Result<()> {
     let (base, cancel) = (source.object(Kind::Base, slot, source.point(slot)), CancellationToken::new());
     let _guard = cancel.clone().drop_guard();
     let write = move |history: History| {
-        let (_permit, header) = (permit, BaseHeader { digest: digest.and_then(|it| it.compute(&cancel)) });
+        let (_permit, header) = (
+            permit,
+            BaseHeader {
+                manifest: history.manifest.clone(),
+                digest: digest.and_then(|it| it.compute(&cancel)),
+            },
+        );
         history.write(&base, &header, |to| {
             let mut to = BufWriter::with_capacity(64 << 10, Cancellable(to, cancel));
             snapshot.write_to(&mut to).and_then(|()| to.flush())
@@ -130,23 +136,35 @@ async fn expire(source: &Source, history: &History, mut listings: watch::Receive
     while retention > 0 && listings.changed().await.is_ok() {
         let (bases, now) = (listings.borrow().clone(), source.shared.clock.now());
         let delete = move |history: History| {
-            let Some(newest) = bases.bases.last() else { return Ok(None) };
-            // The store's clock has to agree, so that a clock that jumps ahead deletes nothing.
-            let now = now.min(history.store.modified(&history.name(newest))?);
-            let needed = bases.base_at(now.saturating_sub(retention));
-            needed
-                .filter(|_| needed != oldest)
-                .map_or(Ok(()), |base| delete_before(&history, &base))
-                .map(|()| needed)
+            let needed = oldest_needed(&history, &bases, now, retention)?;
+            if let Some(base) = needed.filter(|_| needed != oldest) {
+                delete_before(&history, &base)?;
+            }
+            anyhow::Ok(needed)
         };
         match source.call(history, delete).await {
             Ok(needed) => {
                 oldest = needed;
                 source.progress.send_modify(|progress| progress.retention_error = None);
             }
+            // Another uploader has already deleted more.
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Missing(_))) => {}
             Err(error) => source.fail(|progress| &mut progress.retention_error, &error),
         }
     }
+}
+
+/// The newest base that is older than `retention`. The store's clock has to agree, so that one wrong clock deletes
+/// nothing.
+fn oldest_needed(history: &History, catalog: &Catalog, now: u64, retention: u64) -> Result<Option<Object>> {
+    let modified = |base| history.store.modified(&history.name(base));
+    let Some(newest) = catalog.bases.last() else { return Ok(None) };
+    for base in catalog.bases_until(now.saturating_sub(retention)).iter().rev() {
+        if modified(newest)?.saturating_sub(modified(base)?) >= retention {
+            return Ok(Some(*base));
+        }
+    }
+    Ok(None)
 }
 
 /// Safe with any number of uploaders: whoever deletes `base` has verified a later one.

@@ -1,6 +1,6 @@
 //! Records state digests, with which a replay is verified.
 
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use paxos::{DigestSource, Group, Slot, StateMachine};
 use tokio::{task::spawn_blocking, time::Instant};
@@ -24,42 +24,30 @@ impl FrozenDigest {
     }
 }
 
-pub(super) struct Digests {
-    due: Instant,
-}
+/// When the next digest of a group may be taken.
+#[derive(Clone, Default)]
+pub(super) struct Digests(Arc<Mutex<Option<Instant>>>);
 
 impl Digests {
-    pub(super) fn new() -> Self {
-        Self { due: Instant::now() }
-    }
-
-    /// The digest of the current state, unless it is too early for one, or it takes longer than `limit`.
-    pub(super) async fn take(&mut self, group: &Group, limit: Duration) -> Option<(Slot, Digest)> {
-        if Instant::now() < self.due {
+    /// The digest of the current state, unless it is too early for one. Dropping the future cancels it.
+    pub(super) async fn take(&self, group: &Group) -> Option<(Slot, Digest)> {
+        if Some(Instant::now()) < *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             return None;
         }
-        let cancel = CancellationToken::new();
+        let (freezing, computing, cancel) = (self.clone(), self.clone(), CancellationToken::new());
         let _guard = cancel.clone().drop_guard();
-        let compute = async {
-            let frozen = group.inspect_any(|machine| {
-                let began = Instant::now();
-                let slot = Some(machine.applied()).filter(|slot| *slot == machine.reaches())?;
-                Some((slot, FrozenDigest::of(machine)?, began.elapsed()))
-            });
-            let (slot, frozen, cost) = frozen.await.ok()??;
-            let computed = spawn_blocking(move || {
-                let began = Instant::now();
-                Some((slot, frozen.compute(&cancel)?, cost + began.elapsed()))
-            });
-            computed.await.ok()?
-        };
-        let Ok(computed) = tokio::time::timeout(limit, compute).await else {
-            // The cost is unknown, and may be far above the limit.
-            self.due = Instant::now() + 10 * PAUSE_FACTOR * limit;
-            return None;
-        };
-        let (slot, digest, cost) = computed?;
-        self.due = Instant::now() + PAUSE_FACTOR * cost;
-        Some((slot, digest))
+        let frozen = group.inspect_any(move |machine| {
+            let slot = Some(machine.applied()).filter(|slot| *slot == machine.reaches())?;
+            Some((slot, freezing.charge(|| FrozenDigest::of(machine))?))
+        });
+        let (slot, frozen) = frozen.await.ok()??;
+        Some((slot, spawn_blocking(move || computing.charge(|| frozen.compute(&cancel))).await.ok()??))
+    }
+
+    fn charge<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (began, result) = (Instant::now(), work());
+        let mut due = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *due = Some(due.unwrap_or(began).max(began) + PAUSE_FACTOR * began.elapsed());
+        result
     }
 }

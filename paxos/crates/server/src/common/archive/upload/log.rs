@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use paxos::{
-    Group, Slot,
+    Slot,
     node::{AppliedEntry, SubscribeError, Subscription},
 };
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{digests::Digests, source::Source, timeline::Point};
+use super::{source::Source, timeline::Point};
 use crate::common::archive::{
     History, Object,
     object::Kind,
@@ -59,14 +59,13 @@ async fn upload(source: &Source, history: &History, stop: &CancellationToken) ->
     });
     let (sender, mut segments) = mpsc::channel(1);
     let collect = async move {
-        let mut digests = Digests::new();
         // The permit limits the segments in memory to this one and the one that is being uploaded.
         while let Ok(permit) = sender.reserve().await {
             stop.run_until_cancelled(source.group.wait_applied(cursor.done.slot.next())).await.transpose()?;
             if source.applied().await? <= cursor.done.slot {
                 break;
             }
-            permit.send(cursor.collect(source, &mut digests, stop).await?);
+            permit.send(cursor.collect(source, stop).await?);
             // A deposed leader keeps applying entries, which its successor uploads.
             if cursor.end.is_some_and(|end| cursor.done.slot >= end) {
                 break;
@@ -193,7 +192,7 @@ impl Cursor {
     async fn collect(
         &mut self,
         source: &Source,
-        digests: &mut Digests,
+
         stop: &CancellationToken,
     ) -> Result<(Object, Header, Builder)> {
         let (first, shared, mut content) = (self.done.slot.next(), &source.shared, Builder::default());
@@ -210,16 +209,14 @@ impl Cursor {
         }
         let mut header = Header::default();
         if is_current
-            && let Some((slot, digest)) = digests.take(&source.group, DIGEST_TIMEOUT).await
+            && let Ok(Some((slot, digest))) =
+                timeout(DIGEST_TIMEOUT, source.digests.take(&source.group)).await
             && self.fetch(source, slot, &mut content, full + MIN_SEGMENT_BYTES).await?
         {
             header.digests.insert(slot, digest);
         }
-        let chosen = |group: &Group| {
-            let (metrics, _) = (group.metrics(), (*group.leader().borrow())?);
-            Some((group.id(), Slot(metrics.commit_index.get().max(metrics.applied_index.get()))))
-        };
-        header.chosen = shared.groups.iter().filter_map(chosen).collect();
+        header.chosen =
+            shared.groups.iter().filter_map(|group| Some((group.id(), group.known_chosen()?))).collect();
         header.position = self.subscription.position();
         Ok((source.object(Kind::Segment, first, self.done), header, content))
     }

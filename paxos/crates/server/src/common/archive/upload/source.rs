@@ -15,6 +15,7 @@ use tokio::{
 
 use super::{
     clock::Clock,
+    digests::Digests,
     progress::Progress,
     timeline::{Point, Timeline},
 };
@@ -50,12 +51,19 @@ pub(super) struct Source {
     pub(super) shared: Arc<Shared>,
     pub(super) group: Group,
     pub(super) progress: watch::Sender<Progress>,
+    pub(super) digests: Digests,
     timeline: Mutex<Timeline>,
 }
 
 impl Source {
     pub(super) fn new(shared: Arc<Shared>, group: Group) -> Self {
-        Self { shared, group, progress: watch::Sender::default(), timeline: Mutex::default() }
+        Self {
+            shared,
+            group,
+            progress: watch::Sender::default(),
+            digests: Digests::default(),
+            timeline: Mutex::default(),
+        }
     }
 
     pub(super) fn timeline(&self) -> MutexGuard<'_, Timeline> {
