@@ -259,3 +259,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} received peer traffic that was malformed or came from another cluster"
           action: "Check that --cluster-id and --cluster are the same on all nodes."
+      - alert: KvstoreArchiveBehind
+        expr: paxos_archive_lag_seconds{job=~"kvstore.*"} > 60 and paxos_archive_alarm == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The last {{ $value | humanizeDuration }} of group {{ $labels.group }} cannot be restored from the archive"
+          action: "`kvstore status` shows the newest restorable time and the cause. Fix it before the log is trimmed."
+      - alert: KvstoreArchiveFailing
+        expr: paxos_archive_alarm{job=~"kvstore.*"} == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot maintain the archive of group {{ $labels.group }}"
+          action: "`kvstore status` gives the reason."
+      - alert: KvstoreArchiveGap
+        expr: >
+          increase(paxos_archive_gaps_total{job=~"kvstore.*"}[1h]) > 0
+          or (paxos_archive_gaps_total{job=~"kvstore.*"} > 0 and on (job, instance) process_uptime_seconds < 3600)
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} trimmed log entries before it could archive them"
+          action: "`kvstore archive list` shows the gap. Raise --archive-log-bytes to bridge longer outages."

@@ -228,3 +228,28 @@ tests:
     promql_expr_test:
       - expr: ALERTS
         eval_time: 10m
+
+  - name: the archive of one group falls behind and gets a gap, while another group is idle
+    interval: 1m
+    input_series:
+      - { series: 'paxos_archive_lag_seconds{job="kvstore", instance="a1", group="0"}', values: "0+60x10" }
+      - { series: 'paxos_archive_lag_seconds{job="kvstore", instance="a1", group="1"}', values: "0x10" }
+      - { series: 'paxos_archive_alarm{job="kvstore", instance="a1", group="0"}', values: "0 1x9" }
+      - { series: 'paxos_archive_gaps_total{job="kvstore", instance="a1"}', values: "0x8 1x2" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: KvstoreArchiveBehind }
+      - eval_time: 5m
+        alertname: KvstoreArchiveBehind
+        exp_alerts:
+          - exp_labels: { severity: critical, job: kvstore, instance: a1, group: "0" }
+            exp_annotations:
+              summary: "The last 5m 0s of group 0 cannot be restored from the archive"
+              action: "`kvstore status` shows the newest restorable time and the cause. Fix it before the log is trimmed."
+      - { eval_time: 5m, alertname: KvstoreArchiveGap }
+      - eval_time: 10m
+        alertname: KvstoreArchiveGap
+        exp_alerts:
+          - exp_labels: { severity: warning, job: kvstore, instance: a1 }
+            exp_annotations:
+              summary: "a1 trimmed log entries before it could archive them"
+              action: "`kvstore archive list` shows the gap. Raise --archive-log-bytes to bridge longer outages."

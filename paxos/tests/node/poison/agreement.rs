@@ -295,3 +295,14 @@ async fn an_offline_replay_stops_before_a_poison_command_until_it_is_skipped() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_gets_a_poisoned_entry_only_after_the_skip() {
+    let (cluster, command) = Cluster::poisoned().await;
+    let mut subscription = cluster.group(2).subscribe(command.slot);
+    assert!(tokio::time::timeout(Duration::from_secs(1), subscription.next()).await.is_err());
+    cluster.group(1).skip(&command, false).await.unwrap();
+    let entry = subscription.next().await.unwrap().remove(0);
+    assert!(entry.commands.into_iter().map(|command| command.payload).eq(["a", "b"].map(word)));
+    assert_eq!(entry.skipped, [command]);
+}

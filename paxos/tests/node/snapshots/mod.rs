@@ -2,6 +2,7 @@
 
 mod failures;
 mod restoring;
+mod subscriptions;
 mod taking;
 mod transfers;
 

@@ -1,0 +1,316 @@
+//! Writing an archive: failovers, outages of the store, retention and encryption.
+
+mod s3;
+
+use std::{
+    fs,
+    ops::Range,
+    path::Path,
+    thread::sleep,
+    time::{Duration, SystemTime},
+};
+
+use kvstore_testkit::{Cluster, eventually, http, run};
+use paxos_server::{
+    ArchiveAccess,
+    common::archive::{Catalog, History, Store, Target},
+};
+use serde_json::{Value, json};
+
+use self::s3::{S3, SECRET, URL};
+
+const FAST: &str = "--archive-interval=20ms";
+/// The node's own snapshots would retain no log.
+const TRIMMED: [&str; 2] = ["--snapshot-entries=10", "--snapshot-tail=0"];
+
+/// Standard output, or standard error after a failure.
+fn kvstore(words: &[&str]) -> Result<String, String> {
+    let (output, text) = (run(words), |bytes| String::from_utf8(bytes).unwrap());
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn endpoint(cluster: &Cluster) -> String {
+    format!("--endpoints=127.0.0.1:{}", cluster.resp[0])
+}
+
+fn write(cluster: &Cluster, node: usize, numbers: Range<u32>) {
+    let mut client = cluster.connect(node);
+    for number in numbers {
+        eventually("a write", || {
+            redis::cmd("SET").arg(format!("key-{number}")).arg("plaintext").exec(&mut client)
+        });
+    }
+}
+
+/// Waits until all that `node` leads can be restored, and returns the slot of its first group.
+fn archived(cluster: &Cluster, node: usize) -> Value {
+    eventually("an up-to-date archive", || {
+        let archive = cluster.status(node).unwrap_or_default()["archive"].take();
+        let groups = archive["groups"].as_array().filter(|groups| !groups.is_empty());
+        let is_done =
+            groups.is_some_and(|all| all.iter().all(|it| it["lag_ms"] == 0 && it["alarm"].is_null()));
+        if is_done { Ok(archive["groups"][0]["slot"].clone()) } else { Err(archive) }
+    })
+}
+
+fn wait_for_alarm(cluster: &Cluster, node: usize, text: &str) {
+    eventually(text, || {
+        let alarms = cluster.status(node).unwrap_or_default()["alarms"].to_string();
+        if alarms.contains(text) { Ok(()) } else { Err(alarms) }
+    });
+}
+
+/// The first group of the first history.
+fn listed(s3: &S3) -> Value {
+    let list = kvstore(&s3.with(&["archive", "list", URL, "-o", "json"])).unwrap();
+    serde_json::from_str::<Value>(&list).unwrap()[0]["groups"][0].take()
+}
+
+fn file_url(directory: &Path) -> String {
+    format!("file://{}", directory.display())
+}
+
+fn open(url: &str) -> (History, Vec<Catalog>) {
+    let history = History::all(&Store::open(url, &ArchiveAccess::default()).unwrap()).unwrap().remove(0);
+    let catalogs = history.catalogs().unwrap();
+    (history, catalogs)
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    String::from_utf8_lossy(bytes).contains(text)
+}
+
+/// Whether a restore of the first group from its first base replays the write of `number`.
+fn replays(url: &str, target: Target, number: u32) -> bool {
+    let (history, catalogs) = open(url);
+    let entries = history.entries(&catalogs[0].plan_from(&catalogs[0].bases[0], target).unwrap());
+    entries
+        .flat_map(|entry| entry.unwrap().commands)
+        .any(|it| contains(&it.payload, &format!("key-{number}")))
+}
+
+#[test]
+fn a_new_leader_uploads_what_the_old_one_could_not_and_an_idle_cluster_makes_no_requests() {
+    let s3 = S3::start();
+    let mut cluster = Cluster::start(3, &s3.with(&["--archive", URL, FAST, TRIMMED[0], TRIMMED[1]]));
+    let old = cluster.leader();
+    archived(&cluster, old);
+    s3.bucket().hangs = true;
+    write(&cluster, old, 0..60);
+    cluster.kill(old);
+    let new = cluster.leader();
+    write(&cluster, new, 60..70);
+    redis::cmd("EXPIRE").arg("key-0").arg(3_600).exec(&mut cluster.connect(new)).unwrap();
+    s3.bucket().hangs = false;
+    let (slot, group) = (archived(&cluster, new), listed(&s3));
+    assert!(slot.as_u64() > Some(70) && group["ranges"][0]["last"].as_u64() >= slot.as_u64(), "{group}");
+    assert_eq!((&group["gaps"], s3.bucket().overwritten.len()), (&json!([]), 0));
+    eventually("50 intervals without a request", || {
+        s3.bucket().requests = 0;
+        sleep(Duration::from_secs(1));
+        Some(s3.bucket().requests).filter(|requests| *requests > 0).map_or(Ok(()), Err)
+    });
+}
+
+#[test]
+fn a_long_outage_raises_an_alarm_bounds_the_log_and_leaves_a_recorded_gap() {
+    let s3 = S3::start();
+    let cluster = Cluster::start(
+        1,
+        &s3.with(&["--archive", URL, FAST, "--archive-log-bytes=8192", TRIMMED[0], TRIMMED[1]]),
+    );
+    archived(&cluster, 1);
+    s3.bucket().fails = true;
+    write(&cluster, 1, 0..100);
+    wait_for_alarm(&cluster, 1, "cannot be archived");
+    assert!(http::metrics(cluster.http[0]).unwrap().contains("paxos_archive_alarm{group=\"0\"} 1"));
+    eventually("a trimmed log", || {
+        let first = cluster.status(1).unwrap()["groups"][0]["first_slot"].as_u64();
+        (first > Some(70)).then_some(()).ok_or(first)
+    });
+    s3.bucket().fails = false;
+    let (slot, group) = (archived(&cluster, 1), listed(&s3));
+    assert_eq!(
+        (&group["gaps"][0]["is_recorded"], &group["ranges"][1]["last"]),
+        (&json!(true), &slot),
+        "{group}"
+    );
+    assert!(http::metrics(cluster.http[0]).unwrap().contains("paxos_archive_gaps_total 1"));
+    assert!(kvstore(&["status", &endpoint(&cluster)]).unwrap().contains("archive: restorable to 2"));
+    assert!(!cluster.log(1).contains(SECRET));
+}
+
+#[test]
+fn a_restarted_node_continues_from_its_log_and_repairs_lost_objects() {
+    let s3 = S3::start();
+    let mut cluster = Cluster::start(1, &s3.with(&["--archive", URL, FAST, TRIMMED[0], TRIMMED[1]]));
+    archived(&cluster, 1);
+    s3.bucket().fails = true;
+    write(&cluster, 1, 0..40);
+    assert!(cluster.terminate(1).success());
+    s3.bucket().fails = false;
+    cluster.start_node(1);
+    for number in 40..42 {
+        write(&cluster, 1, number..number + 1);
+        archived(&cluster, 1);
+    }
+    cluster.kill(1);
+    assert_eq!((&listed(&s3)["gaps"], &listed(&s3)["bases"][1]), (&json!([]), &Value::Null));
+
+    s3.bucket().objects.retain(|name, _| !name.ends_with("/manifest"));
+    let last_but_one = s3.bucket().objects.keys().nth_back(1).unwrap().clone();
+    s3.bucket().objects.remove(&last_but_one);
+    assert_eq!(listed(&s3)["gaps"][0]["is_recorded"], false);
+    cluster.start_node(1);
+    assert!(archived(&cluster, 1).as_u64() <= listed(&s3)["ranges"][1]["last"].as_u64());
+    assert!(s3.bucket().objects.keys().any(|name| name.ends_with("/manifest")));
+}
+
+#[test]
+fn entries_keep_their_times_until_a_graceful_shutdown_uploads_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = file_url(directory.path());
+    let mut cluster = Cluster::start(1, &["--archive", &url, "--archive-interval=1h"]);
+    eventually("a base", || cluster.log(1).contains("archived a base").then_some(()).ok_or(()));
+    write(&cluster, 1, 1..2);
+    sleep(Duration::from_secs(1));
+    let between = Target::Time(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    write(&cluster, 1, 2..3);
+    assert!(cluster.terminate(1).success());
+    assert!(replays(&url, between, 1) && !replays(&url, between, 2) && replays(&url, Target::Latest, 2));
+}
+
+#[test]
+fn an_idle_group_is_restorable_to_later_times_but_one_that_lacks_entries_is_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = file_url(directory.path());
+    let mut cluster = Cluster::start(1, &["--archive", &url, FAST, "--groups=2"]);
+    for numbers in [0..0, 0..20, 0..1, 0..1] {
+        write(&cluster, 1, numbers);
+        archived(&cluster, 1);
+    }
+    cluster.kill(1);
+    let (history, mut catalogs) = open(&url);
+    catalogs.sort_by_key(|catalog| catalog.segments.last().unwrap().time);
+    let [idle, busy] = [0, 1].map(|index| *catalogs[index].segments.last().unwrap());
+    assert!(catalogs[0].plan(Target::Time(busy.time)).is_ok());
+    assert!(catalogs[0].plan(Target::Time(busy.time + 1)).is_err());
+    fs::remove_file(history.url(&idle).trim_start_matches("file://")).unwrap();
+    assert!(open(&url).1[idle.group.0 as usize].plan(Target::Time(busy.time)).is_err());
+}
+
+#[test]
+fn retention_deletes_only_behind_an_intact_base() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = file_url(directory.path());
+    let flags = |bases, retention| {
+        ["--archive", &url, FAST, "--archive-base-interval", bases, "--archive-retention", retention]
+    };
+    let mut cluster = Cluster::start(1, &flags("50ms", "0"));
+    archived(&cluster, 1);
+    eventually("four bases", || {
+        write(&cluster, 1, 0..1);
+        (open(&url).1[0].bases.len() >= 4).then_some(()).ok_or(())
+    });
+    assert!(cluster.terminate(1).success());
+    let (history, before) = open(&url);
+    let needed = *before[0].bases.iter().nth_back(1).unwrap();
+    let file = history.url(&needed).replace("file://", "");
+    let (content, modified) = (fs::read(&file).unwrap(), fs::metadata(&file).unwrap().modified().unwrap());
+    let replace = |content: &[u8]| {
+        fs::write(&file, content).and_then(|()| fs::File::open(&file)?.set_modified(modified))
+    };
+    replace(&content[..content.len() - 1]).unwrap();
+    cluster.restart_with(1, &flags("1h", "1ms"));
+    wait_for_alarm(&cluster, 1, "keeps its expired archive objects");
+    assert_eq!(open(&url).1[0].bases[0], before[0].bases[0]);
+
+    replace(&content).unwrap();
+    cluster.restart_with(1, &flags("1h", "1ms"));
+    eventually("the deletion", || cluster.log(1).contains("deleted expired").then_some(()).ok_or(()));
+    write(&cluster, 1, 7..8);
+    archived(&cluster, 1);
+    let after = open(&url).1.remove(0);
+    assert!(
+        after.bases[0] == needed && after.segments[0].last >= needed.last && replays(&url, Target::Latest, 7)
+    );
+}
+
+#[test]
+fn a_node_with_a_wrong_key_uploads_nothing_and_keys_can_be_rotated() {
+    let (s3, file) = (S3::start(), tempfile::NamedTempFile::new().unwrap());
+    let flags = s3.with(&["--archive", URL, FAST, "--archive-key-file", file.path().to_str().unwrap()]);
+    let [old, new] = ["1", "2"].map(|digit| digit.repeat(64) + "\n");
+    fs::write(&file, &old).unwrap();
+    let mut cluster = Cluster::start(1, &flags);
+    write(&cluster, 1, 0..5);
+    archived(&cluster, 1);
+    assert!(cluster.terminate(1).success());
+    let before = s3.bucket().objects.clone();
+    fs::write(&file, &new).unwrap();
+    for (flags, alarm) in [(&flags, "another key"), (&s3.with(&["--archive", URL]), "is encrypted; pass")] {
+        cluster.restart_with(1, flags);
+        write(&cluster, 1, 5..10);
+        wait_for_alarm(&cluster, 1, alarm);
+    }
+    assert!(s3.bucket().objects == before);
+    fs::write(&file, new + &old).unwrap();
+    cluster.restart_with(1, &flags);
+    archived(&cluster, 1);
+    assert_eq!(listed(&s3)["gaps"], json!([]));
+    assert!(!s3.bucket().objects.values().any(|content| contains(content, "plaintext")));
+}
+
+#[test]
+fn neither_a_rolled_back_disk_nor_a_second_bootstrap_writes_into_the_history() {
+    let s3 = S3::start();
+    let mut cluster = Cluster::start(1, &s3.with(&["--archive", URL, FAST]));
+    archived(&cluster, 1);
+    cluster.kill(1);
+    let (data, image) = (cluster.data_dir(1), cluster.directory.path().join("image"));
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &image]).status().unwrap().success());
+    cluster.start_node(1);
+    write(&cluster, 1, 0..10);
+    archived(&cluster, 1);
+    assert!(cluster.terminate(1).success());
+    let before = s3.bucket().objects.clone();
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&image, &data)).unwrap();
+    // First behind the archive, then beyond it.
+    for _ in 0..2 {
+        cluster.start_node(1);
+        wait_for_alarm(&cluster, 1, "rolled back");
+        write(&cluster, 1, 100..120);
+        cluster.kill(1);
+    }
+    assert!(s3.bucket().objects == before);
+    fs::remove_dir_all(&data).unwrap();
+    cluster.start_node(1);
+    archived(&cluster, 1);
+    assert_eq!(kvstore(&s3.with(&["archive", "list", URL])).unwrap().matches("history ").count(), 2);
+}
+
+#[test]
+fn a_backup_is_saved_to_a_url_and_verified_there() {
+    let (s3, cluster, key) = (S3::start(), Cluster::start(1, &[]), tempfile::NamedTempFile::new().unwrap());
+    fs::write(&key, "1".repeat(64)).unwrap();
+    let (key, endpoint) = (format!("--archive-key-file={}", key.path().display()), endpoint(&cluster));
+    write(&cluster, 1, 0..3);
+    let saved = kvstore(&["backup", "save", &file_url(cluster.directory.path()), &endpoint, &key]).unwrap();
+    let url = saved.strip_prefix("saved ").unwrap().split(": ").next().unwrap();
+    assert!(kvstore(&["backup", "verify", url, &key]).unwrap().contains("3 keys"));
+    assert!(kvstore(&["backup", "show", url]).unwrap_err().contains("is encrypted"));
+
+    // More than one part of an upload.
+    for number in 0..11 {
+        redis::cmd("SET").arg(number).arg("x".repeat(1 << 20)).exec(&mut cluster.connect(1)).unwrap();
+    }
+    let (save, verify) = (s3.with(&["backup", "save", URL, &endpoint]), s3.with(&["backup", "verify", URL]));
+    assert!(kvstore(&verify).unwrap_err().contains("no such object"));
+    kvstore(&save).unwrap();
+    assert!(
+        kvstore(&verify).unwrap().contains("14 keys")
+            && s3.bucket().objects["prefix"].starts_with(b"kvbackup")
+    );
+    s3.bucket().fails = true;
+    assert!(kvstore(&save).unwrap_err().contains("403"));
+}
