@@ -5,7 +5,9 @@ use std::{
     thread,
 };
 
-use kvstore_engine::{Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits};
+use kvstore_engine::{
+    ClusterVersion, Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits,
+};
 use paxos::{GroupId, Slot, StateMachine, sessions::Sessions};
 use paxos_server::common::restore::{Machines, Progress, Restore};
 
@@ -57,10 +59,29 @@ pub(crate) fn replay_states(
     startup: &Startup,
 ) -> anyhow::Result<Vec<Store>> {
     let machines = restore.run(&mut ReplayMachines::new(cache.cloned()), startup)?;
-    let groups: Vec<(Slot, Store)> =
+    let mut groups: Vec<(Slot, Store)> =
         machines.into_iter().map(|(it, _)| (it.applied(), it.machine().store().clone())).collect();
-    // A backup omits what belongs to the old cluster, such as addresses, sessions and a running import. Its writer
-    // frees each key as it goes, so the data is in memory only once.
+    if groups.len() != usize::from(shards.groups())
+        || groups.iter().any(|(_, old)| old.version() != ClusterVersion::NEWEST)
+    {
+        return through_backup(groups, cache, shards, startup);
+    }
+    // The keys keep their groups and their encoding, so they need not be copied.
+    let mut keys = vec![Store::default(); groups.len()];
+    groups.iter_mut().zip(&mut keys).for_each(|((_, old), keys)| old.swap_keys(keys));
+    let mut states = through_backup(groups, None, shards, startup)?;
+    states.iter_mut().zip(&mut keys).for_each(|(new, keys)| new.swap_keys(keys));
+    Ok(states)
+}
+
+/// A backup omits what belongs to the old cluster, such as addresses and a running import. Its writer frees each
+/// key as it goes, so the data is in memory only once.
+fn through_backup(
+    groups: Vec<(Slot, Store)>,
+    cache: Option<&ValueCache>,
+    shards: Shards,
+    startup: &Startup,
+) -> anyhow::Result<Vec<Store>> {
     let mut header = Header::default();
     describe(&mut header, &groups);
     let (from, to) = io::pipe()?;

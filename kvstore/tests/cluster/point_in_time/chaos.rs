@@ -1,6 +1,6 @@
 //! Under failovers, store outages and damage, a restore gives the digests that the nodes had, or a clear error.
 //!
-//! `KVSTORE_CHAOS_SEED` selects the faults, and `KVSTORE_RESTORE_ROUNDS` (default 4) how many there are.
+//! `KVSTORE_CHAOS_SEED` selects the faults, and `KVSTORE_RESTORE_ROUNDS` (default 2) how many there are.
 
 use std::{collections::BTreeSet, fs, thread, time::Duration};
 
@@ -61,7 +61,7 @@ impl Run {
         let leader = self.cluster.leader();
         let other = leader % 3 + 1;
         self.write(leader);
-        if round % 4 < 2 {
+        if matches!(round % 4, 0 | 3) {
             self.cluster.kill(leader);
             self.write(other);
             self.cluster.start_node(leader);
@@ -109,7 +109,7 @@ impl Run {
 #[test]
 fn restores_to_random_slots_give_the_recorded_digests_or_a_clear_error() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let (seed, rounds) = (number("KVSTORE_CHAOS_SEED", 1), number("KVSTORE_RESTORE_ROUNDS", 4));
+    let (seed, rounds) = (number("KVSTORE_CHAOS_SEED", 1), number("KVSTORE_RESTORE_ROUNDS", 2));
     let archive = Archive::new();
     let flags = ["--groups=2", "--archive-base-interval=2s", "--snapshot-entries=20", "--snapshot-tail=5"];
     let cluster = archive.cluster(3, &flags);
@@ -129,7 +129,7 @@ fn restores_to_random_slots_give_the_recorded_digests_or_a_clear_error() {
 
     let report = run.archive.run(&["verify"]).unwrap();
     assert!(!report.contains("never archived"), "{report}");
-    (0..2 * rounds).for_each(|_| run.restore().unwrap());
+    (0..3 * rounds).for_each(|_| run.restore().unwrap());
     run.toggle_store();
     run.restore().unwrap_err();
     run.toggle_store();

@@ -50,15 +50,19 @@ fn a_flushall_of_several_groups_is_undone_into_another_number_of_groups_and_node
     let archive = Archive::new();
     let old = archive.cluster(1, &["--groups", "3"]);
     for key in 0..30 {
-        ask::<()>(&old, &format!("SET key{key} 1 PXAT FAR"));
+        ask::<()>(&old, &format!("SET key{key} {key:05000} PXAT FAR"));
     }
     ask::<()>(&old, "FLUSHALL");
     ask::<()>(&old, "SET later 1");
     archive.catch_up(&old);
 
     let point = archive.before(&["--command", "FLUSHALL"]);
-    let new = Cluster::start(3, &["--restore", &archive.url, "--restore-to", &point, "--groups", "2"]);
+    let new = Cluster::start(
+        3,
+        &["--restore", &archive.url, "--restore-to", &point, "--groups=2", "--value-cache=1"],
+    );
     new.wait_for_same_digests();
+    assert_eq!(ask::<String>(&new, "GET key7"), format!("{:05000}", 7));
     assert_eq!([ask::<u64>(&new, "DBSIZE"), ask(&new, "PEXPIRETIME key7")], [30, 4_000_000_000_000]);
     assert_eq!(ask::<Vec<String>>(&archive.restore("latest", &[]).unwrap(), "KEYS *"), ["later"]);
     for (point, why) in [

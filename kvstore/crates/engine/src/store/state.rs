@@ -161,6 +161,17 @@ impl Store {
         &self.settings
     }
 
+    /// Exchanges all keys with `other`, and nothing else. Keys are valid only in a store of their own group and
+    /// cluster version, whose clock and revision are at least those of the store that they came from.
+    #[doc(hidden)]
+    pub fn swap_keys(&mut self, other: &mut Self) {
+        mem::swap(&mut self.space, &mut other.space);
+        mem::swap(&mut self.others, &mut other.others);
+        let (clock, revision) = (self.clock(), self.revision());
+        self.set_clock_and_revision(other.clock(), other.revision());
+        other.set_clock_and_revision(clock, revision);
+    }
+
     /// Adds the users of a backup.
     pub fn restore_users(&mut self, users: BTreeMap<String, String>) {
         if !users.is_empty() {
