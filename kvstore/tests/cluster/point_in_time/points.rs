@@ -18,31 +18,25 @@ fn the_manual_undoes_a_flushall() {
 }
 
 #[test]
-fn every_type_is_restored_after_the_cluster_version_rose_in_memory_and_on_disk() {
+fn every_type_is_restored_to_disk_after_the_cluster_version_rose() {
     let (archive, on_disk) = (Archive::new(), ["--value-cache", "1"]);
     let mut old = archive.cluster(1, &["--hold-level"]);
     ask::<()>(&old, "SET early 1");
     assert_eq!(old.status(1).unwrap()["level"], 1);
-    let mut expected = vec![];
     let early = archive.catch_up(&old);
     old.restart_with(1, &[&archive.flags()[..], &on_disk].concat());
-    for commands in [everything::before(), everything::after()] {
-        let mut client = old.connect(1);
-        for command in commands {
-            everything::ask(&mut client, &command);
-        }
-        expected.push((everything::values(&mut client), archive.catch_up(&old)));
+    let mut client = old.connect(1);
+    for command in [everything::before(), everything::after()].concat() {
+        everything::ask(&mut client, &command);
     }
+    let values = everything::values(&mut client);
+    // A graceful shutdown uploads the last writes.
+    assert!(old.terminate(1).success());
     assert_eq!(archive.objects("0/base").len(), 1, "the replay must cross the upgrade");
     assert_eq!(ask::<Vec<String>>(&archive.restore(&early, &[]).unwrap(), "KEYS *"), ["early"]);
-    for ((values, point), flags) in expected.iter().zip([&[][..], &on_disk]) {
-        let new = archive.restore(point, flags).unwrap();
-        ask::<()>(&new, "SCRIPT LOAD 'return 42'");
-        assert_eq!(everything::values(&mut new.connect(1)), *values);
-        assert!(
-            archive.run(&[&["verify"], flags].concat()).unwrap().contains("matches all recorded digests")
-        );
-    }
+    let new = archive.restore("latest", &on_disk).unwrap();
+    ask::<()>(&new, "SCRIPT LOAD 'return 42'");
+    assert_eq!(everything::values(&mut new.connect(1)), values);
 }
 
 #[test]

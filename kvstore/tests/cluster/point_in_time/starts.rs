@@ -98,7 +98,11 @@ fn a_point_in_a_recorded_gap_is_refused_and_those_around_it_are_restored() {
         [before, after].map(|point| ask::<u8>(&archive.restore(&point, &[]).unwrap(), "GET a")),
         [1, 100]
     );
-    assert!(archive.run(&["verify"]).unwrap().contains("were never archived"));
+    let report = archive.run(&["verify", "--value-cache", "1"]).unwrap();
+    assert!(
+        report.contains("were never archived") && report.contains("matches all recorded digests"),
+        "{report}"
+    );
 }
 
 #[test]
