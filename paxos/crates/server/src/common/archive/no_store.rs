@@ -14,8 +14,9 @@ use super::{
 #[derive(Clone, Debug)]
 pub struct Store(Infallible);
 
-pub(super) type Reader = Store;
-pub(super) type Writer = Store;
+pub(super) struct Reader(Infallible);
+
+pub(super) struct Writer(Infallible);
 
 impl Store {
     pub fn open(_: &str, _: &ArchiveAccess) -> Result<Self> {
@@ -62,11 +63,15 @@ impl Store {
     pub(super) fn delete(&self, _: &[String]) -> Result<()> {
         match self.0 {}
     }
+}
 
+impl Reader {
     pub(super) fn read_bytes(&self) -> u64 {
         match self.0 {}
     }
+}
 
+impl Writer {
     pub(super) fn finish(self) -> Result<u64> {
         match self.0 {}
     }
