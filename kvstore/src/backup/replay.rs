@@ -61,7 +61,7 @@ pub(crate) fn replay_states(
     let machines = restore.run(&mut ReplayMachines::new(cache.cloned()), startup)?;
     let mut groups: Vec<(Slot, Store)> =
         machines.into_iter().map(|(it, _)| (it.applied(), it.machine().store().clone())).collect();
-    if groups.len() != usize::from(shards.groups())
+    if groups.len() != shards.groups()
         || groups.iter().any(|(_, old)| old.version() != ClusterVersion::NEWEST)
     {
         return through_backup(groups, cache, shards, startup);
