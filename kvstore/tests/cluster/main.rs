@@ -24,5 +24,3 @@ mod threads;
 mod upgrade;
 #[cfg(all(feature = "wal", feature = "fjall"))]
 mod value_cache;
-#[cfg(feature = "wal")]
-mod witness;

@@ -62,7 +62,6 @@ mod reads;
 mod run;
 pub(crate) mod scrub;
 mod snapshots;
-mod stateless;
 mod status;
 mod steps;
 pub(crate) mod store;
@@ -78,7 +77,6 @@ pub(crate) use self::{
     job::{Done, Job, JobKind},
     query::{Failure, Inspection, Query},
     run::Run,
-    stateless::Stateless,
 };
 pub use self::{
     query::Read,

@@ -35,4 +35,3 @@ mod session_client;
 mod snapshot_stores;
 mod snapshots;
 mod storm;
-mod witnesses;

@@ -15,8 +15,6 @@ pub struct Cluster {
     pub flags: Vec<String>,
     /// A program and its arguments, through which nodes are started from now on.
     pub wrapper: Vec<&'static str>,
-    /// The nodes that are started as witnesses from now on.
-    pub witnesses: Vec<usize>,
     pub peers: Vec<u16>,
     pub resp: Vec<u16>,
     pub http: Vec<u16>,
@@ -44,7 +42,6 @@ impl Cluster {
             directory: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             wrapper: Vec::new(),
-            witnesses: Vec::new(),
             peers: ports,
             resp,
             http,
@@ -95,7 +92,6 @@ impl Cluster {
             .map(str::to_owned)
             .collect();
         args.extend(self.flags.clone());
-        args.extend(self.witnesses.contains(&node).then(|| "--witness".into()));
         args
     }
 
@@ -116,9 +112,8 @@ impl Cluster {
         format!("127.0.0.1:{}", self.peers[node - 1])
     }
 
-    /// The running nodes with data.
     fn running(&self) -> impl Iterator<Item = usize> + '_ {
-        (1..=self.size()).filter(|node| self.nodes[node - 1].is_some() && !self.witnesses.contains(node))
+        (1..=self.size()).filter(|node| self.nodes[node - 1].is_some())
     }
 
     pub fn start_node(&mut self, node: usize) {

@@ -128,8 +128,7 @@ fn sender(node: &Node, peer: NodeId) -> impl FnMut(&Bytes) -> bool {
 
 impl State {
     fn update_peers(&mut self, node: &Node) {
-        let mut peers = node.peers();
-        peers.retain(|peer| !peer.is_witness);
+        let peers = node.peers();
         self.links.retain(|id, _| peers.iter().any(|peer| peer.node == *id));
         for peer in peers {
             self.links.entry(peer.node).or_default().is_down = peer.alive == Some(false);

@@ -13,7 +13,6 @@
 //! | [`membership`], [`drain`] | nodes that join, leave, move or lose their disks |
 //! | [`quiescence`] | quiescence of idle groups |
 //! | [`snapshots`] | taking snapshots, trimming the log, and catching up |
-//! | [`witnesses`] | voters without state |
 //! | [`slow_links`] | the time and the bytes that transfers take at limited bandwidth |
 //! | [`damage`] | unreadable records and snapshots |
 //! | [`divergence`] | disks that were altered or rolled back |
@@ -38,7 +37,6 @@ mod reads;
 mod regressions;
 mod slow_links;
 mod snapshots;
-mod witnesses;
 
 use paxos::{
     Ballot, Change, NodeId, Slot,

@@ -12,4 +12,3 @@ mod remote;
 mod sqlite;
 mod tally;
 mod upgrades;
-mod witness;
