@@ -98,6 +98,13 @@ groups:
         annotations:
           summary: "A snapshot of group {{ $labels.group }} on {{ $labels.instance }} was corrupt or could not be saved"
           action: "Check for a full or failing disk. The log cannot be trimmed until a snapshot succeeds."
+      - alert: KvstoreWitnessOutrun
+        expr: max by (job, instance) (paxos_uncovered_voters{job=~"kvstore.*"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The witness {{ $labels.instance }} may no longer have all entries that a node with data has missed"
+          action: "Start or replace that node. Until it has caught up, some writes may exist on one disk only, so stop no other node."
       - alert: KvstoreDiskStalled
         expr: max by (job, instance) (paxos_disk_stalled{job=~"kvstore.*"}) == 1 unless on (job, instance) paxos_log_waits_for_room == 1
         for: 15s

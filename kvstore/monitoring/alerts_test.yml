@@ -202,6 +202,18 @@ tests:
           - { labels: '{alertname="KvstoreCertificateAuthorityExpires", instance="a3"}', value: 1 }
           - { labels: '{alertname="KvstoreCertificateAuthorityExpired", instance="a3"}', value: 1 }
 
+  - name: a witness that no longer covers a node raises one alert for all groups
+    interval: 1m
+    input_series:
+      - { series: 'paxos_uncovered_voters{job="kvstore", instance="a1", group="0"}', values: "0x20" }
+      - { series: 'paxos_uncovered_voters{job="kvstore", instance="a3", group="0"}', values: "0x5 1x15" }
+      - { series: 'paxos_uncovered_voters{job="kvstore", instance="a3", group="1"}', values: "0x5 1x15" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing", alertname="KvstoreWitnessOutrun"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{instance="a3"}', value: 1 }
+
   - name: a hung disk raises one alert for all groups, and a full disk its own
     interval: 1m
     input_series:

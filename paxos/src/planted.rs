@@ -69,6 +69,9 @@ mod switch {
         "slow_leader_stays",
         "load_rotates_leaders",
         "flapping_is_forgiven",
+        "witness_retains_nothing",
+        "witness_sends_snapshots",
+        "stored_before_sync",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -69,6 +69,15 @@ pub(crate) fn open(
     log: LogState,
     machine: &mut dyn StateMachine,
 ) -> Result<Opened, OpenError> {
+    if own.identity.storage.is_witness()
+        && let Some(checkpoints) = store.and_then(SnapshotStore::checkpoints)
+        && checkpoints.open_checkpoint(own.group)?.is_some()
+    {
+        return Err(OpenError::Foreign(format!(
+            "group {} has state on this node; start a witness with empty stores",
+            own.group
+        )));
+    }
     let reaches = machine.reaches();
     let Some(database) = machine.persistent() else {
         return open_snapshot(store, own, Found::default(), machine);

@@ -82,6 +82,23 @@ impl fmt::Display for ClusterId {
 #[serde(transparent)]
 pub struct StorageId(pub u64);
 
+impl StorageId {
+    /// The upper half of a witness's id. Every frame and every membership therefore shows who is a witness.
+    const WITNESS: u64 = u32::from_be_bytes(*b"witn") as u64;
+
+    /// Whether the store belongs to a witness, which keeps the log but no state; see
+    /// `paxos/book/internals/protocol.md#witnesses`.
+    pub const fn is_witness(self) -> bool {
+        self.0 >> 32 == Self::WITNESS
+    }
+
+    /// The id under which this store acts as a witness.
+    #[must_use]
+    pub const fn to_witness(self) -> Self {
+        Self(Self::WITNESS << 32 | self.0 & 0xffff_ffff)
+    }
+}
+
 impl fmt::Display for StorageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

@@ -60,6 +60,9 @@ impl config::Rules for Rules {
         for warning in config.warnings() {
             eprint_line!("note: {warning}");
         }
+        if has_id && options.node.witness {
+            return Ok(node::witness::config(config).map(drop)?);
+        }
         if has_id {
             config.check()?;
             return Ok(node::check_data_directory(&config)?);

@@ -15,10 +15,11 @@ use paxos_server::common::cli::{
     node_options::{NodeOptions, listener},
     serve::{ProcessOptions, Stop, Supervised},
 };
+use paxos_server::common::witness::Witness;
 
 use super::{credentials::TlsOptions, failure::Result};
 use crate::{
-    node::{Config, Node, ValueStorage},
+    node::{Config, Node, ValueStorage, witness},
     program::KVSTORE,
     settings::{
         Options, Route, Shutdown, cgroup, max_memory_within,
@@ -47,7 +48,7 @@ const MIN_DERIVED_BUFFER_BYTES: u64 = 64 << 20;
 #[command(mut_arg("max_memory", |flag| flag.value_parser(max_memory).default_value("auto").help(MAX_MEMORY_HELP)))]
 pub(super) struct ServeOptions {
     #[command(flatten)]
-    node: NodeOptions,
+    pub(super) node: NodeOptions,
     /// The listener for Redis clients; off: only --tls-resp
     #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     resp: String,
@@ -217,6 +218,10 @@ fn fit_to_cgroup(config: &mut Config) {
 pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result {
     options.process.start_logging(config_warnings)?;
     let mut config = options.node_config()?;
+    if options.node.witness {
+        disable_huge_pages();
+        return options.process.run(KVSTORE, 1, Box::pin(Witness::start(witness::config(config)?)));
+    }
     fit_to_cgroup(&mut config);
     if config.value_cache > 0 {
         disable_huge_pages();
@@ -224,7 +229,7 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result 
     options.process.run(KVSTORE, options.threads.into(), async { Ok(Node::start(config).await?) })
 }
 
-/// The value cache and its storage engine constantly replace their buffers. With transparent huge pages, the
+/// A witness, the value cache and its engine constantly replace their buffers. With transparent huge pages, the
 /// gaps between them stay resident, which adds up to 100 MB.
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]

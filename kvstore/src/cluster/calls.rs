@@ -136,7 +136,7 @@ impl Calls {
         // Only a live peer has an announcement.
         let supports_calls = |announced: &Bytes| Announcement::parse(announced).version >= ClusterVersion::V4;
         peers
-            .filter(|peer| peer.announced.as_ref().is_some_and(supports_calls))
+            .filter(|peer| !peer.is_witness && peer.announced.as_ref().is_some_and(supports_calls))
             .map(|peer| Callee {
                 node: peer.node,
                 incarnation: peer.incarnation,

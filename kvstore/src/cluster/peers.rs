@@ -20,7 +20,7 @@ pub(crate) struct Peers {
     pub(crate) activity: Activity,
     /// Weak, because the node's owner can only shut it down when it holds the last reference.
     node: OnceLock<Weak<Node>>,
-    /// The announcements of this node and of the peers that are alive.
+    /// The announcements of this node and of the peers with data that are alive.
     announced: RwLock<BTreeMap<NodeId, Announcement>>,
 }
 
@@ -87,7 +87,7 @@ impl Peers {
         if let Err(error) = node.announce(own.to_string()) {
             tracing::error!(%error, "cannot announce this node's status to its peers");
         }
-        let alive = node.peers().into_iter().filter(|peer| peer.alive == Some(true));
+        let alive = node.peers().into_iter().filter(|peer| peer.alive == Some(true) && !peer.is_witness);
         let announced =
             alive.map(|peer| (peer.node, Announcement::parse(&peer.announced.unwrap_or_default())));
         *self.announced.write().unwrap_or_else(PoisonError::into_inner) =

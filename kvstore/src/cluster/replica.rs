@@ -83,8 +83,9 @@ impl Replica {
         self.group.membership()
     }
 
+    /// The members that have data, which excludes witnesses.
     pub(crate) fn members(&self) -> Vec<NodeId> {
-        self.membership().borrow().members.iter().map(|member| member.node).collect()
+        self.membership().borrow().members.iter().filter(|it| !it.is_witness()).map(|it| it.node).collect()
     }
 
     pub(crate) fn voters(&self) -> Vec<NodeId> {

@@ -131,7 +131,7 @@ impl VersionGate {
 /// so it counts only during startup.
 fn announcements(replica: &Replica, peers: &Peers, is_starting: bool) -> Vec<(NodeId, Option<Announcement>)> {
     let members = replica.membership().borrow().members.clone();
-    let counted = members.into_iter().filter_map(|member| {
+    let counted = members.into_iter().filter(|member| !member.is_witness()).filter_map(|member| {
         let announced = peers.announcement(member.node);
         (announced.is_some() || member.storage.is_some() || is_starting).then_some((member.node, announced))
     });

@@ -22,6 +22,7 @@ pub(super) fn setup(config: &Config) -> Result<Setup, Error> {
         program: KVSTORE,
         config: config.node(),
         groups: config.groups,
+        is_witness: false,
         prober,
         restore_flag: "--restore",
         identify_backup: Some(restore::identify),

@@ -34,6 +34,7 @@ mod server;
 mod store;
 mod stranded;
 mod values;
+pub(crate) mod witness;
 
 pub use kvstore_blobs::Engine as ValueStorage;
 pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, RestorePoint};

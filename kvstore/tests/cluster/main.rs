@@ -24,3 +24,5 @@ mod threads;
 mod upgrade;
 #[cfg(all(feature = "wal", feature = "fjall"))]
 mod value_cache;
+#[cfg(feature = "wal")]
+mod witness;

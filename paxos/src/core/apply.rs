@@ -102,7 +102,7 @@ impl Base {
         let frees_window = !self.leads() && self.requests.proposals.has_unforwarded();
         self.needs_flush |= frees_window || self.requests.is_draining();
         self.applying.history.add(slot, &accepted.entry, chosen.commands.len());
-        self.witness.on_applied(&chosen);
+        self.observer.on_applied(&chosen);
         self.outputs.push_back(Output::Apply(chosen));
         true
     }

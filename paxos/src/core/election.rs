@@ -35,7 +35,7 @@ impl PreVote {
     /// Starts a pre-vote if this node is eligible to lead. `is_retry` means that the previous pre-vote did
     /// not produce a leader.
     pub(super) fn begin(base: &mut Base, is_retry: bool) -> Option<Self> {
-        if !base.is_voter() {
+        if !base.is_voter() || base.is_witness() {
             base.announce_membership();
             return None;
         }

@@ -4,7 +4,7 @@
 //! A model checker steps with a constant time. Timers then never expire on their own, and stored timestamps
 //! do not depend on the path that led to a state.
 
-use super::{Output, Replica, evidence::Witness, role::Role, serving::Serving};
+use super::{Output, Replica, evidence::Observer, role::Role, serving::Serving};
 
 /// A timer of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,6 +49,6 @@ impl Replica {
             .forget_times(self.base.now, self.base.now.plus(self.base.config.election_timeout));
         self.base.log.renumber_writes();
         self.base.serving = Serving::default();
-        self.base.witness = Witness::new(self.base.log.members());
+        self.base.observer = Observer::new(self.base.log.members());
     }
 }

@@ -55,12 +55,21 @@ extensions! {
     11 Wait "wait"
     /// A follower's [vote](super::requests::Endorsement) for its next `ReadIndex`.
     20 Endorsement "endorsement"
+    /// A [witness](super::witness) asks how much of the log the receiver has stored.
+    30 AskStored "ask_stored"
+    /// The answer: a snapshot header at a slot up to which the sender's commit index is durable.
+    31 Stored "stored"
 }
 
 impl Extension {
-    /// Whether this only paces a transfer. A node that may not vote yet needs these to catch up.
-    pub(crate) const fn is_flow_control(self) -> bool {
-        matches!(self, Self::Window | Self::Wait)
+    /// Whether the receiver would obey this or store its contents.
+    pub(crate) const fn has_authority(self) -> bool {
+        !matches!(self, Self::Window | Self::Wait | Self::AskStored)
+    }
+
+    /// Whether a node that may not vote yet needs this to catch up.
+    pub(super) const fn serves_catch_up(self) -> bool {
+        !self.has_authority() || matches!(self, Self::Stored)
     }
 
     /// Wraps `payload` in a message of this kind.

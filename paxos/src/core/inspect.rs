@@ -36,6 +36,12 @@ impl Replica {
         self.base.applying.is_held() != is_held && self.base.log.quarantine().is_none()
     }
 
+    /// On a witness, the number of data voters that may be unable to catch up from its log.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn uncovered_voters(&self) -> usize {
+        self.base.uncovered_voters()
+    }
+
     /// The replica's current status.
     pub fn status(&self, now: Time) -> Status {
         let base = &self.base;

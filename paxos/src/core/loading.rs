@@ -56,7 +56,7 @@ impl Base {
     /// Whether storage can supply slot `first`. If not, replies with `Trimmed` or an empty `Learned`.
     fn can_send_learned(&mut self, peer: NodeId, first: Slot) -> bool {
         let is_trimmed = first <= self.log.trimmed();
-        if is_trimmed && !self.lacks_snapshot() {
+        if is_trimmed && !self.lacks_snapshot() && self.may_send_snapshots() {
             self.send(peer, Message::Trimmed { snapshot: self.offered_snapshot() });
         } else if is_trimmed || self.log.damage.has(first) {
             self.send_learned(peer, first, Vec::new());

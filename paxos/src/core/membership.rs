@@ -52,7 +52,7 @@ impl Base {
         // instead. That does not apply to a sole member.
         let has_lost = self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot();
         let has_log = !has_lost || self.other_members().next().is_none();
-        self.is_voter() && !self.is_replaying() && has_log && !self.is_disk_stalled()
+        self.is_voter() && !self.is_witness() && !self.is_replaying() && has_log && !self.is_disk_stalled()
     }
 
     /// Resets the driver's peer addresses to the newest known chosen membership, because a membership that is
@@ -93,7 +93,7 @@ impl Base {
     /// Reacts to a new membership taking effect.
     pub(super) fn on_new_membership(&mut self) {
         self.hints.informed.clear();
-        self.witness.on_membership(self.log.members());
+        self.observer.on_membership(self.log.members());
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         let leads_no_more = |leader: NodeId| !membership.voters().any(|voter| voter == leader);
         let has_to_go = self.leader_elsewhere().is_some_and(|leader| leads_no_more(leader.node));

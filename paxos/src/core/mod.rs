@@ -36,6 +36,9 @@
 //!
 //! **Snapshots** are used only if the driver stores them ([`Config::snapshots`]).
 //!
+//! **Witnesses** are replicas whose [storage id](crate::StorageId::to_witness) says so. Their driver applies
+//! nothing, and stores only the header of an [`Output::TakeSnapshot`], which may be for any slot.
+//!
 //! **Crash recovery**: the driver builds a new replica from the stored state with [`Replica::new`].
 //!
 //! # State ownership
@@ -56,6 +59,7 @@
 //! | pending reads from storage, and transfers to peers | `loading`, `serving` |
 //! | hints about memberships not yet learned from the log | `membership` |
 //! | requests to peers for missing or damaged entries | `catch_up` |
+//! | on a witness: how much of the log the other voters have stored | `witness` |
 //! | the role | `Replica::transition`, which performs the transition that a role returns (`transition`) |
 //!
 //! A module calls only the modules above it in this table, except that any module may query the current
@@ -116,8 +120,9 @@ mod tail;
 mod timeout;
 mod transition;
 mod waking;
+mod witness;
 
-use alloc::{collections::VecDeque, sync::Arc};
+use alloc::{boxed::Box, collections::VecDeque, sync::Arc};
 use core::time::Duration;
 
 #[cfg(feature = "runtime")]
@@ -141,7 +146,7 @@ pub use self::{
 use self::{
     apply::Applying,
     catch_up::CatchUp,
-    evidence::Witness,
+    evidence::Observer,
     follower::Following,
     leader::{ChangeRequest, Leader},
     loading::Loading,
@@ -155,6 +160,7 @@ use self::{
     serving::Serving,
     snapshots::Snapshots,
     transition::Transition,
+    witness::Witness,
 };
 use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};
 
@@ -208,7 +214,7 @@ struct Base {
     penalties: Penalties,
     handovers: Handovers,
     probe: Option<Probe>,
-    witness: Witness,
+    observer: Observer,
     hints: MembershipHints,
     applying: Applying,
     catch_up: CatchUp,
@@ -216,6 +222,8 @@ struct Base {
     serving: Serving,
     snapshots: Snapshots,
     requests: Requests,
+    /// Set if this replica is a witness.
+    witness: Option<Box<Witness>>,
     /// Another `flush` pass is needed: an input arrived, or the last pass created work for a stage that had
     /// already run.
     needs_flush: bool,
@@ -293,7 +301,10 @@ impl Replica {
             }
             Input::Loaded { from, entries } => base.on_loaded(from, entries),
             Input::TakeSnapshot => base.on_take_snapshot(),
-            Input::SnapshotTaken { upto } => base.on_snapshot_taken(upto),
+            Input::SnapshotTaken { upto } => match base.end_header_save(upto) {
+                Some(adopted) => self.on_snapshot_received(adopted),
+                None => base.on_snapshot_taken(upto),
+            },
             Input::SnapshotFailed { upto } => base.on_snapshot_failed(upto),
             Input::SnapshotGap(bytes) => base.snapshots.set_gap(bytes),
             Input::HoldApply(is_held) => base.applying.hold(is_held),
@@ -402,6 +413,7 @@ impl Replica {
             Transition::Stay
         });
         self.base.poll_checkpoints();
+        self.base.poll_witness();
         if self.base.snapshots.take_trim_due() {
             let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
             self.base.trim(&peers.unwrap_or_default());
@@ -425,6 +437,7 @@ impl Replica {
             base.probe_deadline(),
             base.catch_up_deadline(),
             base.checkpoints_deadline(),
+            base.witness_deadline(),
             base.foreign_at().filter(|at| *at > base.now),
         ];
         times.into_iter().flatten().min()
@@ -448,14 +461,15 @@ impl Base {
             penalties: Penalties::default(),
             handovers: Handovers::default(),
             probe: None,
-            witness: Witness::new(log.members()),
+            observer: Observer::new(log.members()),
             hints: MembershipHints::default(),
             applying: Applying::new(group, snapshot),
             catch_up: CatchUp::default(),
             loading: Loading::default(),
             serving: Serving::default(),
-            snapshots: Snapshots::new(upto, log.damage.count() > 0),
+            snapshots: Snapshots::new(upto, log.damage.count() > 0 || identity.storage.is_witness()),
             requests: Requests::new(incarnation),
+            witness: identity.storage.is_witness().then(Box::default),
             needs_flush: true,
             outputs: VecDeque::new(),
             config,

@@ -68,4 +68,10 @@ pub enum TransferRejection {
     /// Too many transfer requests are pending on this node.
     #[error("too many transfer requests are pending; retry later")]
     TooMany,
+    /// The target is a witness.
+    #[error("node {node} is a witness, which cannot lead; choose a voter with data")]
+    Witness {
+        /// The target.
+        node: NodeId,
+    },
 }

@@ -21,10 +21,10 @@ impl Replica {
         }
         let is_barred = base.is_barred(sender, &message);
         if let Some((kind, payload)) = message.as_extension() {
-            if !is_barred || kind.is_flow_control() {
+            if !is_barred || kind.serves_catch_up() {
                 self.on_extension(sender, kind, payload);
             }
-        } else if base.witness.excludes(sender) {
+        } else if base.observer.excludes(sender) {
             base.answer_excluded(sender, &message);
         } else if !(is_barred && base.reject_barred(from, &message)) {
             let next = self.on_message(sender, message);
@@ -39,13 +39,16 @@ impl Replica {
             (Extension::Endorsement, _, Role::Leader(leader)) => leader.on_endorsement(sender, payload),
             (Extension::Window, [window], _) => self.base.on_window(sender.0, window),
             (Extension::Wait, ..) => self.on_wait(sender.0),
+            (Extension::AskStored | Extension::Stored, ..) if self.base.observer.excludes(sender) => {}
+            (Extension::AskStored, ..) => self.base.report_stored(sender.0),
+            (Extension::Stored, [header], _) => self.base.on_stored(sender.0, header),
             _ => Signal::decode(kind, payload).into_iter().for_each(|signal| self.on_signal(sender, signal)),
         }
     }
 
     fn on_signal(&mut self, sender: AcceptorId, signal: Signal) {
         let (from, base) = (sender.0, &mut self.base);
-        if base.witness.excludes(sender) {
+        if base.observer.excludes(sender) {
             return;
         }
         match signal {
@@ -166,7 +169,7 @@ impl Replica {
                 leader.on_accepted(base, sender, upto, chosen);
             }
             Message::HeartbeatReply { ballot, pulse } if ballot == own => {
-                if leader.witness_reply(base, sender, &pulse) {
+                if leader.observe_reply(base, sender, &pulse) {
                     base.answer_excluded(sender, &message);
                     return self.exclude(sender);
                 }

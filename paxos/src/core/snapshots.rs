@@ -153,7 +153,8 @@ impl Base {
         let newest = self.snapshots.newest;
         let by_entries = Slot(newest.0.saturating_sub(self.config.keep_entries));
         let by_bytes = self.snapshots.applied.behind(newest, self.config.keep_bytes);
-        let limit = by_entries.max(by_bytes).min(newest);
+        // A witness retains entries by delaying its snapshots instead.
+        let limit = if self.is_witness() { newest } else { by_entries.max(by_bytes).min(newest) };
         let checkpoints = self.snapshots.checkpoints.as_ref();
         let pinned = checkpoints.and_then(|checkpoints| checkpoints.pinned(self.log.trimmed()));
         let mut needed = pinned.map_or(limit, |pinned| pinned.min(limit));
@@ -197,8 +198,12 @@ impl Base {
     /// Selects the snapshot to read for a peer that requested slot `upto`, where zero means the newest.
     pub(super) fn snapshot_for(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
         let is_on_disk = self.snapshots.checkpoints.is_some();
-        if (is_on_disk || self.distrusts_state()) && self.is_beyond_log(upto) {
+        if (is_on_disk || self.distrusts_state() || self.is_witness()) && self.is_beyond_log(upto) {
             self.send(peer, NoChunk::BeyondLog.message(upto));
+            return None;
+        }
+        if !self.may_send_snapshots() {
+            self.send(peer, NoChunk::Gone.message(upto));
             return None;
         }
         if is_on_disk {
@@ -212,6 +217,11 @@ impl Base {
             return None;
         }
         (newest > Slot::ZERO).then_some(if upto == Slot::ZERO { newest } else { upto })
+    }
+
+    /// A witness's snapshots hold no state.
+    pub(super) fn may_send_snapshots(&self) -> bool {
+        !self.is_witness() || planted::is("witness_sends_snapshots")
     }
 
     fn is_beyond_log(&self, slot: Slot) -> bool {
@@ -281,22 +291,12 @@ impl Base {
         if !own.is_wanted && !is_urgent && (!due || self.is_newest_being_fetched()) {
             return;
         }
-        let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
-        let Some(membership) = self.log.memberships.as_of(applied).filter(known).cloned() else {
-            // The membership at `applied` is unknown on a joining node, and after a restart until replay
-            // reaches the slot of the latest membership.
-            return;
-        };
-        let forgets = planted::is("origins_not_in_snapshot");
-        let header = SnapshotHeader {
-            group: self.log.group(),
-            upto: applied,
-            membership,
-            origins: if forgets { Origins::default() } else { self.applying.origins().clone() },
-            hash: self.applying.history.latest().hash,
-        };
-        self.snapshots.saving = Some(applied);
+        let Some(header) = self.applied_header() else { return };
         self.snapshots.count_from(applied);
+        if let Some(witness) = &mut self.witness {
+            return if due { witness.end_interval(header) } else { witness.want_trim(header) };
+        }
+        self.snapshots.saving = Some(applied);
         if let Some(checkpoints) = &mut self.snapshots.checkpoints {
             checkpoints.begin_save();
         }
@@ -304,6 +304,21 @@ impl Base {
         if planted::is("trim_before_snapshot") {
             self.snapshots.note_newest(applied);
         }
+    }
+
+    /// The header of a snapshot at the applied slot. `None` if the membership there is unknown: on a joining
+    /// node, and after a restart until replay reaches the slot of the latest membership.
+    pub(super) fn applied_header(&self) -> Option<SnapshotHeader> {
+        let upto = self.applying.applied();
+        let known = |chosen: &&ChosenMembership| chosen.membership.version > 0;
+        let forgets = planted::is("origins_not_in_snapshot");
+        Some(SnapshotHeader {
+            group: self.log.group(),
+            upto,
+            membership: self.log.memberships.as_of(upto).filter(known)?.clone(),
+            origins: if forgets { Origins::default() } else { self.applying.origins().clone() },
+            hash: self.applying.history.latest().hash,
+        })
     }
 
     /// Whether a local snapshot that covers `slot` is requested or being saved.

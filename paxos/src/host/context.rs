@@ -96,6 +96,10 @@ impl GroupView {
         self.leader.is_some_and(|ballot| ballot.node == self.identity.node)
     }
 
+    pub(super) const fn is_witness(&self) -> bool {
+        self.identity.storage.is_witness()
+    }
+
     /// Whether this node has been removed from the group.
     pub(super) fn has_left(&self) -> bool {
         let own = self.identity.node;
@@ -122,6 +126,7 @@ impl<C> Base<C> {
             is_quiesced: self.replica.is_quiesced(),
             is_paused: self.machine.steps.is_paused,
             is_disk_stalled: self.replica.is_disk_stalled(),
+            uncovered_voters: self.replica.uncovered_voters(),
             handover: self.replica.last_handover().map(|handover| handover.to),
         }
     }

@@ -23,7 +23,7 @@ use super::{
     machine::Machine,
     offload::Offload,
     poison::Guard,
-    query::Read,
+    query::{Query, Read},
     reads::Reads,
     snapshots::Snapshots,
     status::{Gauges, GroupStatus, Outline},
@@ -94,6 +94,9 @@ impl<C> Host<C> {
             replica.restore_evidence(evidence);
         }
         replica.propose_identity(proposed);
+        if identity.storage.is_witness() {
+            guard.set_witness();
+        }
         if machine.persistent().is_some() {
             replica.apply_after_first_write();
             if has_checkpoints {
@@ -253,6 +256,9 @@ impl<C> Host<C> {
 
     /// Answers a read between two cycles, if it has nothing to wait for.
     pub(crate) fn try_read(&mut self, read: Read, query: &Bytes, clock: impl Fn() -> Time) -> Option<Bytes> {
+        if self.base.group.is_witness() {
+            return None;
+        }
         self.parts.reads.answer_directly(&self.base, read, query, clock)
     }
 
@@ -444,7 +450,10 @@ impl Parts {
                 cx.io.persist(id, ops, sync, std::iter::from_fn(|| cx.replica.message_after(id)));
             }
             Output::Load { from, upto, max_bytes } => cx.io.load(from, upto, max_bytes),
-            Output::Apply(entry) => {
+            Output::Apply(mut entry) => {
+                if cx.group.is_witness() {
+                    entry.commands.clear();
+                }
                 if !entry.commands.is_empty() {
                     cx.group.metrics.batch_entries.record_value(entry.commands.len() as u64);
                 }
@@ -546,10 +555,18 @@ impl Parts {
     }
 }
 
-/// The answer to a request that would wait for a paused machine, or for the leader of a group that this node
-/// has left.
+/// The answer to a request that a witness cannot serve, or that would wait for a paused machine or for the
+/// leader of a group that this node has left.
 fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
+    let needs_state = || match request {
+        Request::Propose { .. } => true,
+        Request::Read { query, .. } => !matches!(query, Query::Barrier),
+        _ => false,
+    };
     match request {
+        _ if cx.group.is_witness() && needs_state() => {
+            Some(Answer::Stopped("this node is a witness, which has no state; use another node".into()))
+        }
         Request::Propose { .. } => cx.pause_reason().map(Answer::Stopped),
         Request::Read { read: Read::Linearizable | Read::Lease | Read::Bounded { .. }, .. } => {
             cx.pause_reason().map(Answer::Stopped).or_else(|| cx.group.has_left().then_some(Answer::Left))

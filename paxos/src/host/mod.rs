@@ -62,6 +62,7 @@ mod reads;
 mod run;
 pub(crate) mod scrub;
 mod snapshots;
+mod stateless;
 mod status;
 mod steps;
 pub(crate) mod store;
@@ -77,6 +78,7 @@ pub(crate) use self::{
     job::{Done, Job, JobKind},
     query::{Failure, Inspection, Query},
     run::Run,
+    stateless::Stateless,
 };
 pub use self::{
     query::Read,

@@ -82,6 +82,9 @@ impl Snapshots {
             let why = "the node has no snapshot store; give it one with Node::builder(..).snapshots(..)";
             return Some(SnapshotError::Off(why.into()));
         }
+        if cx.group.is_witness() {
+            return Some(SnapshotError::Off("this node is a witness, which has no state".into()));
+        }
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
@@ -137,7 +140,8 @@ impl Snapshots {
         if let Some(why) = &self.off {
             return Err(SnapshotError::Off(why.clone()));
         }
-        let is_at_slot = cx.machine.is_at(upto) || planted::is("freeze_overtakes_apply");
+        let is_at_slot =
+            cx.machine.is_at(upto) || cx.group.is_witness() || planted::is("freeze_overtakes_apply");
         let Some(machine) = cx.machine.get_mut().filter(|_| is_at_slot) else {
             // The machine, or part of it, started ahead of the log.
             return Err(SnapshotError::Unready { upto });

@@ -146,6 +146,7 @@ pub(super) struct Outline {
     pub(super) is_quiesced: bool,
     pub(super) is_paused: bool,
     pub(super) is_disk_stalled: bool,
+    pub(super) uncovered_voters: usize,
     /// The ballot that the last handover led to.
     pub(super) handover: Option<Ballot>,
 }
@@ -173,6 +174,7 @@ impl Gauges {
     ) {
         self.0 = Some((now, outline));
         metrics.disk_stalled.set(u64::from(outline.is_disk_stalled));
+        metrics.uncovered_voters.set(outline.uncovered_voters as u64);
         let replica = &status.replica;
         let leads = replica.leader.is_some_and(|ballot| ballot.node == own);
         metrics.has_leader.set(u64::from(replica.leader.is_some()));

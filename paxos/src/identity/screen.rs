@@ -218,7 +218,7 @@ fn is_new(own: &ChosenMembership) -> bool {
 /// Whether the receiver would obey the message or store its contents. The others are requests and replies of
 /// a follower, which has verified the receiver. A replica with a new disk needs them to catch up.
 fn has_authority(message: &Message) -> bool {
-    message.as_extension().is_some_and(|(kind, _)| !kind.is_flow_control())
+    message.as_extension().is_some_and(|(kind, _)| kind.has_authority())
         || !matches!(
             message,
             Message::CanvassReply { .. }

@@ -89,6 +89,8 @@ pub struct GroupMetrics {
     pub repaired_slots: Counter,
     /// 1 while the [disk is stalled](crate::Group::is_disk_stalled), else 0.
     pub disk_stalled: Gauge,
+    /// On a witness, the voters with data that may need entries that it has trimmed.
+    pub uncovered_voters: Gauge,
     /// Alarms raised (see [`Alarm`](crate::core::Alarm)).
     pub alarms: Counter,
     /// 1 if the group has halted, else 0.
@@ -143,6 +145,7 @@ impl Default for GroupMetrics {
             damaged_slots: Gauge::default(),
             repaired_slots: Counter::default(),
             disk_stalled: Gauge::default(),
+            uncovered_voters: Gauge::default(),
             alarms: Counter::default(),
             halted: Gauge::default(),
             quarantined: Gauge::default(),

@@ -117,6 +117,9 @@ const NUMBERS: &[Number] = &[
     ("paxos_disk_stalled", Kind::Gauge, "1 while log writes are pending and none completes", |m| {
         m.disk_stalled.get()
     }),
+    ("paxos_uncovered_voters", Kind::Gauge, "Voters that may be unable to catch up from this witness", |m| {
+        m.uncovered_voters.get()
+    }),
     ("paxos_alarms_total", Kind::Counter, "Alarms raised for conditions that should never occur", |m| {
         m.alarms.get()
     }),

@@ -18,6 +18,7 @@ pub struct NodeBuilder<S, T> {
     pub(super) throttled: Throttled,
     pub(super) discovery: Option<Arc<dyn Discovery>>,
     pub(super) is_strict: bool,
+    pub(super) is_witness: bool,
     pub(super) wall_clock: WallClock,
 }
 
@@ -32,6 +33,7 @@ impl Node {
             throttled: Throttled::Always,
             discovery: None,
             is_strict: false,
+            is_witness: false,
             wall_clock: Arc::new(SystemTime::now),
         }
     }
@@ -104,6 +106,16 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
     ///   that contacts it, which may be another cluster that still lists this node's address.
     pub const fn strict_bootstrap(mut self) -> Self {
         self.is_strict = true;
+        self
+    }
+
+    /// Makes the node a witness, which votes and keeps the log, but has no state machines and never leads. Start its
+    /// groups with [`Node::witness_group`]. See `paxos/book/kvstore/witnesses.md` for the failures that it tolerates.
+    ///
+    /// A witness needs a [snapshot store](Self::snapshots), for headers only, and all members need release 0.2.2
+    /// or later. Stores cannot change between a witness and a node with data: start with empty ones.
+    pub const fn witness(mut self) -> Self {
+        self.is_witness = true;
         self
     }
 

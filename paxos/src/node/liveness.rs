@@ -65,6 +65,8 @@ pub struct PeerHealth {
     /// The node that relays the groups' messages to the peer, because the direct link is broken. All other
     /// fields describe the direct link, so the peer may not count as [`alive`](Self::alive).
     pub relay: Option<NodeId>,
+    /// Whether the peer's latest heartbeat came from a [witness](super::NodeBuilder::witness).
+    pub is_witness: bool,
     /// The incarnation in the peer's latest heartbeat.
     pub incarnation: Option<Incarnation>,
     /// The time since the peer's latest heartbeat arrived.
@@ -97,6 +99,7 @@ pub(crate) struct Liveness {
     relays: Arc<SharedRelays>,
     addresses: Mutex<BTreeMap<NodeId, String>>,
     connected: Mutex<BTreeSet<NodeId>>,
+    witnesses: Mutex<BTreeSet<NodeId>>,
     /// The service's metadata, sent with every beat (node-level heartbeat).
     pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
@@ -121,6 +124,7 @@ impl Liveness {
             relays,
             addresses: Mutex::default(),
             connected: Mutex::default(),
+            witnesses: Mutex::default(),
             metadata: Mutex::default(),
             events: broadcast::Sender::new(MAX_WAITING_EVENTS),
         }
@@ -128,6 +132,7 @@ impl Liveness {
 
     pub(super) fn watch(&self, addresses: BTreeMap<NodeId, String>) {
         lock(&self.peers).watch(addresses.keys().copied(), self.clock.now());
+        lock(&self.witnesses).retain(|node| addresses.contains_key(node));
         *lock(&self.addresses) = addresses;
     }
 
@@ -163,6 +168,11 @@ impl Liveness {
         }
         if !heard.is_peer {
             return Ok(heard.echo);
+        }
+        if storage.is_witness() {
+            lock(&self.witnesses).insert(from);
+        } else {
+            lock(&self.witnesses).remove(&from);
         }
         let changes = peers.heard(from, beat, now);
         if frame.takes_announcements() {
@@ -248,6 +258,14 @@ impl Liveness {
         lock(&self.addresses).keys().copied().collect()
     }
 
+    /// The peers that run a service, as far as is known.
+    pub(super) fn peers_with_data(&self) -> Vec<NodeId> {
+        let mut peers = self.peers();
+        let witnesses = lock(&self.witnesses);
+        peers.retain(|peer| !witnesses.contains(peer));
+        peers
+    }
+
     /// The peers that are both alive and connected.
     pub(super) fn reachable(&self) -> BTreeSet<NodeId> {
         let reachable = self.health().into_iter().filter(|peer| peer.connected && peer.alive == Some(true));
@@ -313,6 +331,7 @@ impl Liveness {
                 connected: connected.contains(&node),
                 alive: health.alive,
                 relay: relays.get(&node).copied(),
+                is_witness: lock(&self.witnesses).contains(&node),
                 incarnation: health.incarnation,
                 heard_before: health.heard_before,
                 round_trip: health.round_trip,

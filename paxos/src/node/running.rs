@@ -44,6 +44,8 @@ use crate::{
 pub struct Node {
     pub(super) environment: Arc<Environment>,
     pub(super) router: Arc<Router>,
+    /// The store's own id, which differs from the identity's on a witness.
+    pub(super) store_id: crate::StorageId,
     pub(super) incarnation: Incarnation,
     pub(super) findings: Vec<Finding>,
     pub(super) metrics: Arc<NodeMetrics>,
@@ -136,7 +138,7 @@ impl Node {
     /// Never waits. Messages arrive at most once, in the order in which this node sent them. Peers that are
     /// disconnected or not keeping up are skipped, and their number is returned.
     pub fn broadcast(&self, message: impl Into<Bytes>) -> usize {
-        let peers = self.environment.liveness.peers();
+        let peers = self.environment.liveness.peers_with_data();
         if peers.is_empty() {
             return 0;
         }

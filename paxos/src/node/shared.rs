@@ -30,6 +30,7 @@ use crate::{
 pub(super) struct Shared {
     pub(super) id: GroupId,
     pub(super) node: NodeId,
+    pub(super) is_witness: bool,
     pub(super) clock: Clock,
     pub(super) admissions: Admissions,
     /// Limits the number of pending administrative requests.

@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod duplicates;
+mod witness;
 
 use std::{
     boxed::Box,
@@ -98,10 +99,14 @@ impl Node {
             throttled,
             discovery,
             is_strict,
+            is_witness,
             wall_clock,
         } = builder;
         config.replica.snapshots = snapshots.is_some();
         config.check().map_err(NodeError::Configuration)?;
+        if is_witness {
+            witness::check_config(&config)?;
+        }
         let frame = config.replica.max_frame_bytes().saturating_add(FRAME_HEADROOM);
         if frame > transport.max_frame_bytes() {
             return Err(NodeError::Configuration(format!(
@@ -118,7 +123,10 @@ impl Node {
         let sender = Arc::downgrade(&transport);
         let (storage, recovered) =
             storage::start(&config, storage, sender, metrics.clone(), halt.clone()).await?;
-        let identity = recovered.identity;
+        let mut identity = recovered.identity;
+        if is_witness {
+            identity.storage = identity.storage.to_witness();
+        }
         for finding in &recovered.findings {
             tracing::warn!(node = %identity.node, ?finding, "the store found an anomaly during recovery");
         }
@@ -196,6 +204,7 @@ impl Node {
             environment,
             background,
             router,
+            store_id: recovered.identity.storage,
             incarnation: recovered.incarnation,
             findings: recovered.findings,
             metrics,
@@ -269,6 +278,7 @@ impl Node {
         membership: Membership,
         machine: M,
     ) -> Result<Group, NodeError> {
+        self.check_machine::<M>(group)?;
         let (_changing, recovered) = self.reserve_group(group)?;
         let (own, log) = (Provenance::new(self.environment.identity, group), LogState::of(&recovered));
         let began = Instant::now();
@@ -338,6 +348,7 @@ impl Node {
     ) -> Result<Group, NodeError> {
         let mut damaged = recovered.damaged.iter().copied().collect();
         let in_force = self.load_membership(group, &membership, recovered, &opened, &mut damaged).await?;
+        self.check_store(group, &in_force.membership)?;
         let (found, distrusted) = (&opened.found, opened.distrusted);
         let newest = newest_slot(found);
         if let Some(slot) = distrusted {
@@ -585,6 +596,7 @@ impl Node {
         let group = Arc::new(Shared {
             id,
             node: self.environment.identity.node,
+            is_witness: self.environment.identity.storage.is_witness(),
             clock: self.environment.clock,
             admissions: Admissions {
                 commands: admission(bounds.max_pending_commands, bounds.max_pending_bytes),

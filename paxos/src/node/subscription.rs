@@ -93,7 +93,7 @@ pub struct Subscription {
 }
 
 impl Group {
-    /// Follows the entries that this node has applied, starting with `from_slot`. Works on any member.
+    /// Follows the entries that this node has applied, starting with `from_slot`. A witness has none.
     ///
     /// A subscription reads the log on demand. It has no queue, and never delays the group or the trimming of
     /// its log: a subscriber that falls too far behind gets [`Truncated`](SubscribeError::Truncated). It can
@@ -146,6 +146,12 @@ impl Group {
     }
 
     async fn ask_log<T>(&self, slot: Slot, wanted: fn(Reply<T>) -> Wanted) -> Result<T, SubscribeError> {
+        // A witness cannot know whether a command will be skipped.
+        if self.0.is_witness {
+            return Err(SubscribeError::Stopped(
+                "this node is a witness, which applies nothing; use another node".into(),
+            ));
+        }
         let (reply, answer) = oneshot::channel();
         self.0.notify(Event::Subscriber(Box::new((slot, wanted(reply)))));
         answer.await.unwrap_or_else(|_| Err(SubscribeError::Stopped(self.0.stop_reason())))

@@ -28,12 +28,15 @@ impl Versions {
     pub(super) fn of((own, own_version): (NodeId, u32), members: &Membership, peers: &[PeerHealth]) -> Self {
         // An initial member that is never started must not block a new group.
         let are_disks_recorded = members.members.iter().any(|member| member.storage.is_some());
-        let counted = members.members.iter().filter(|member| member.node != own).filter_map(|member| {
-            let peer = peers.iter().find(|peer| peer.node == member.node);
-            let version = peer.and_then(|peer| announced(peer.announced.as_ref()?));
-            let has_never_joined = are_disks_recorded && member.storage.is_none();
-            (version.is_some() || !has_never_joined).then_some((member.node, version))
-        });
+        let counted =
+            members.members.iter().filter(|member| member.node != own && !member.is_witness()).filter_map(
+                |member| {
+                    let peer = peers.iter().find(|peer| peer.node == member.node);
+                    let version = peer.and_then(|peer| announced(peer.announced.as_ref()?));
+                    let has_never_joined = are_disks_recorded && member.storage.is_none();
+                    (version.is_some() || !has_never_joined).then_some((member.node, version))
+                },
+            );
         // Until it knows the members, a node must assume that they are older.
         let own_version = (!members.members.is_empty()).then_some(own_version);
         Self(counted.chain([(own, own_version)]).collect())

@@ -64,6 +64,11 @@ impl Member {
         Self { priority, ..self }
     }
 
+    /// Whether the member's recorded disk is that of a [witness](StorageId::is_witness).
+    pub fn is_witness(&self) -> bool {
+        self.storage.is_some_and(StorageId::is_witness)
+    }
+
     /// Whether `storage` is the member's admitted disk, or none is recorded yet.
     pub fn admits(&self, storage: StorageId) -> bool {
         self.storage.is_none_or(|admitted| admitted == storage) || planted::is("unadmitted_disk_counts")
@@ -130,6 +135,13 @@ impl Membership {
             with += usize::from(has(voter));
         }
         with > voters / 2
+    }
+
+    /// Whether the change from `before` lets witnesses form a quorum alone, or adds to their lead if they already
+    /// do. They could then choose an entry that no node with data has stored.
+    pub(crate) fn favors_witnesses(&self, before: &Self) -> bool {
+        let lead = |of: &Self| of.voting().map(|voter| if voter.is_witness() { 1 } else { -1 }).sum::<i32>();
+        lead(self) > lead(before).max(0) || self.voting().all(Member::is_witness)
     }
 
     /// The highest value `v` such that `reached(voter) >= v` for a quorum of the voters.

@@ -35,3 +35,4 @@ mod session_client;
 mod snapshot_stores;
 mod snapshots;
 mod storm;
+mod witnesses;

@@ -309,7 +309,12 @@ impl Service {
     fn view(&self) -> View {
         let leader = self.group.leader().borrow().map(|ballot| ballot.node);
         let membership = self.group.membership().borrow().clone();
-        let members = membership.members.into_iter().map(|member| (member.node, member.address)).collect();
+        let members = membership
+            .members
+            .into_iter()
+            .filter(|member| !member.is_witness())
+            .map(|member| (member.node, member.address))
+            .collect();
         View { node: self.group.node(), leader, version: membership.version, members }
     }
 }

@@ -15,6 +15,8 @@ pub struct Cluster {
     pub flags: Vec<String>,
     /// A program and its arguments, through which nodes are started from now on.
     pub wrapper: Vec<&'static str>,
+    /// The nodes that are started as witnesses from now on.
+    pub witnesses: Vec<usize>,
     pub peers: Vec<u16>,
     pub resp: Vec<u16>,
     pub http: Vec<u16>,
@@ -42,6 +44,7 @@ impl Cluster {
             directory: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             wrapper: Vec::new(),
+            witnesses: Vec::new(),
             peers: ports,
             resp,
             http,
@@ -92,6 +95,7 @@ impl Cluster {
             .map(str::to_owned)
             .collect();
         args.extend(self.flags.clone());
+        args.extend(self.witnesses.contains(&node).then(|| "--witness".into()));
         args
     }
 
@@ -112,8 +116,9 @@ impl Cluster {
         format!("127.0.0.1:{}", self.peers[node - 1])
     }
 
+    /// The running nodes with data.
     fn running(&self) -> impl Iterator<Item = usize> + '_ {
-        (1..=self.size()).filter(|node| self.nodes[node - 1].is_some())
+        (1..=self.size()).filter(|node| self.nodes[node - 1].is_some() && !self.witnesses.contains(node))
     }
 
     pub fn start_node(&mut self, node: usize) {

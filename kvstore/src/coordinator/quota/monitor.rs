@@ -179,7 +179,14 @@ fn successors(cluster: &Cluster, replica: &Replica) -> Vec<NodeId> {
     if !replica.is_leader() || !replica.membership().borrow().is_quorum(|member| has_space(&member.node)) {
         return Vec::new();
     }
-    replica.voters().into_iter().filter(has_space).collect()
+    replica
+        .membership()
+        .borrow()
+        .voting()
+        .filter(|it| !it.is_witness())
+        .map(|it| it.node)
+        .filter(has_space)
+        .collect()
 }
 
 async fn transfer_leadership(cluster: Arc<Cluster>) {

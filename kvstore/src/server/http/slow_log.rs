@@ -64,7 +64,7 @@ pub(super) async fn slow_log(
     let login = Login { user, secret: Secret(password) };
     let mut others = BTreeSet::new();
     for replica in &server.cluster.replicas {
-        others.extend(replica.membership().borrow().members.iter().map(|member| member.node));
+        others.extend(replica.members());
     }
     others.remove(&server.cluster.settings.node);
     let fetched = join_all(others.iter().map(|node| fetch(&server, *node, &login))).await;

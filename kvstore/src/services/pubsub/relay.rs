@@ -128,7 +128,8 @@ fn sender(node: &Node, peer: NodeId) -> impl FnMut(&Bytes) -> bool {
 
 impl State {
     fn update_peers(&mut self, node: &Node) {
-        let peers = node.peers();
+        let mut peers = node.peers();
+        peers.retain(|peer| !peer.is_witness);
         self.links.retain(|id, _| peers.iter().any(|peer| peer.node == *id));
         for peer in peers {
             self.links.entry(peer.node).or_default().is_down = peer.alive == Some(false);

@@ -132,7 +132,7 @@ impl PubSub {
 
     fn tick(&self, node: &Node) {
         self.unsent.add(self.relay.tick(node, Instant::now()));
-        let live = node.peers().into_iter().filter(|peer| peer.alive != Some(false));
+        let live = node.peers().into_iter().filter(|peer| peer.alive != Some(false) && !peer.is_witness);
         let loss = self.losses().record_peers(&live.map(|peer| (peer.node, peer.incarnation)).collect());
         self.report(&loss);
     }

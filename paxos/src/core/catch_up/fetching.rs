@@ -145,7 +145,7 @@ impl Base {
         }
         let mut offers = core::mem::take(&mut self.catch_up.missing.offers);
         offers.extend(for_damage);
-        offers.retain(|_, upto| self.is_wanted(*upto));
+        offers.retain(|_, upto| self.needs_snapshot_at(*upto));
         let leader = self.leader().map(|ballot| ballot.node);
         let Fetching { failed, partial, .. } = &self.catch_up.fetching;
         // Avoid the peer that failed last. Then prefer resuming, then the newest snapshot, then a peer other
@@ -169,6 +169,7 @@ impl Base {
         if !self.lacks_snapshot()
             || self.protects_state()
             || fetching.open.is_some()
+            || self.is_skipping_ahead()
             || self.now < fetching.not_before
         {
             return;
@@ -191,12 +192,15 @@ impl Base {
 
     fn open_fetch(&mut self, fetch: Fetch) {
         self.catch_up.missing.offers.clear();
+        if self.is_witness() {
+            return self.skip_ahead(fetch.peer);
+        }
         self.catch_up.fetching.open = Some(fetch);
         self.ask_for_chunk();
     }
 
     /// Whether this replica needs a peer's snapshot at slot `upto`.
-    fn is_wanted(&self, upto: Slot) -> bool {
+    pub(crate) fn needs_snapshot_at(&self, upto: Slot) -> bool {
         let in_place_of_lost = self.lacks_snapshot() && upto >= self.lowest_replacement();
         if self.distrusts_state() {
             return in_place_of_lost && !self.protects_state();
@@ -220,7 +224,7 @@ impl Base {
         let Some(fetch) = &self.catch_up.fetching.open else {
             return;
         };
-        let is_wanted = fetch.upto == Slot::ZERO || self.is_wanted(fetch.upto);
+        let is_wanted = fetch.upto == Slot::ZERO || self.needs_snapshot_at(fetch.upto);
         let is_overdue = fetch.deadline().is_some_and(|at| self.now >= at);
         let fetching = &mut self.catch_up.fetching;
         if !is_wanted {
@@ -244,12 +248,15 @@ impl Base {
         offset: u64,
         data: Bytes,
     ) {
+        if self.is_witness() {
+            return;
+        }
         match NoChunk::from_total(total) {
             Some(NoChunk::Preparing) => return self.on_preparing(from),
             Some(NoChunk::BeyondLog) => return self.on_beyond_log(from, upto),
             Some(NoChunk::Gone) | None => {}
         }
-        let is_wanted = self.is_wanted(upto);
+        let is_wanted = self.needs_snapshot_at(upto);
         let Partial { peer, upto: begun, bytes } = self.catch_up.fetching.partial;
         if self.catch_up.fetching.open.is_none() && (from, upto, offset) == (peer, begun, bytes) && is_wanted
         {
@@ -334,6 +341,7 @@ impl Base {
         if self.catch_up.fetching.open.as_ref().is_some_and(|fetch| fetch.upto == upto) {
             self.fail_fetch();
         }
+        self.on_header_save_failed(upto);
         self.on_save_failed(upto);
     }
 
@@ -384,7 +392,7 @@ impl Base {
         })
     }
 
-    /// Handles a fetched snapshot that is now durable. It is installed only if `is_wanted`, so the state
+    /// Handles a fetched snapshot that is now durable. It is installed only if it is needed, so the state
     /// machine never moves backwards, and is not restored when the log suffices.
     pub(crate) fn on_snapshot_received(&mut self, header: SnapshotHeader) {
         let upto = header.upto;
@@ -402,7 +410,7 @@ impl Base {
         if header.group != self.log.group() {
             return;
         }
-        if self.is_wanted(upto) || planted::is("install_moves_back") {
+        if self.needs_snapshot_at(upto) || planted::is("install_moves_back") {
             self.install(header);
         } else {
             self.on_spare_snapshot(upto);

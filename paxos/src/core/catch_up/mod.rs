@@ -170,7 +170,7 @@ impl Base {
 
     /// Whether catch-up must wait for the disk or for a snapshot fetch.
     fn is_busy(&self) -> bool {
-        self.disk_lags() || self.catch_up.fetching.open.is_some()
+        self.disk_lags() || self.catch_up.fetching.open.is_some() || self.is_skipping_ahead()
     }
 
     pub(super) fn catch_up_deadline(&self) -> Option<Time> {

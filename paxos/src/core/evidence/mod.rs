@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     lineage::Lineage,
-    voters::{Voters, Witnessed},
+    voters::{Observed, Voters},
 };
 use super::{
     Base, Replica,
@@ -72,7 +72,7 @@ struct Fork {
 
 /// A replica's evidence, and its progress in sharing and saving it.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Witness {
+pub(super) struct Observer {
     /// Has no report of this replica itself, which a rollback would roll back too.
     evidence: Evidence,
     /// The membership version with which this incarnation started.
@@ -101,11 +101,11 @@ impl Throttle {
     }
 }
 
-impl Witness {
+impl Observer {
     pub(super) fn new(members: &Membership) -> Self {
-        let mut witness = Self { began_in: members.version, ..Self::default() };
-        witness.evidence.voters.on_membership(members);
-        witness
+        let mut observer = Self { began_in: members.version, ..Self::default() };
+        observer.evidence.voters.on_membership(members);
+        observer
     }
 
     pub(super) fn on_applied(&mut self, entry: &ChosenEntry) {
@@ -121,7 +121,7 @@ impl Witness {
 
     /// Everything that a voter has reported, in the name of its newest incarnation.
     pub(super) fn reported_by(&self, voter: AcceptorId) -> IncarnationState {
-        self.evidence.voters.get(voter).map(|witnessed| witnessed.state).unwrap_or_default()
+        self.evidence.voters.get(voter).map(|observed| observed.state).unwrap_or_default()
     }
 
     fn lost_by(&self, voter: AcceptorId) -> Option<DurableState> {
@@ -152,10 +152,10 @@ impl Base {
 
     /// The evidence, with this replica's own report.
     fn evidence(&self) -> Evidence {
-        let mut evidence = self.witness.evidence.clone();
+        let mut evidence = self.observer.evidence.clone();
         // A replica that lags may be replaying a membership in which it voted before it discarded its state.
         if self.is_voter() && !self.log.lags() {
-            evidence.voters.add(Witnessed { voter: self.own(), state: self.incarnation_state(), lost: None });
+            evidence.voters.add(Observed { voter: self.own(), state: self.incarnation_state(), lost: None });
         }
         evidence
     }
@@ -177,7 +177,7 @@ impl Base {
 
     /// Answers a message from an excluded peer, so that the peer reaches the same conclusion.
     pub(super) fn answer_excluded(&mut self, peer: AcceptorId, message: &Message) {
-        match (message, self.witness.lost_by(peer)) {
+        match (message, self.observer.lost_by(peer)) {
             // Releases before 0.2.2 ignore evidence, but understand this.
             (Message::HeartbeatReply { ballot, pulse }, Some(lost)) if self.leader() == Some(*ballot) => {
                 let (ballot, incarnation) = (*ballot, pulse.life.incarnation);
@@ -194,20 +194,20 @@ impl Base {
 impl Base {
     /// Adds a voter's report. `lost` is the state that the caller knows it to have lost. Returns whether the
     /// voter is newly found to be rolled back.
-    pub(super) fn witness(
+    pub(super) fn observe(
         &mut self,
         voter: AcceptorId,
         state: IncarnationState,
         lost: Option<DurableState>,
     ) -> bool {
-        let voters = &mut self.witness.evidence.voters;
+        let voters = &mut self.observer.evidence.voters;
         let before = voters.get(voter).copied();
-        voters.add(Witnessed { voter, state, lost });
+        voters.add(Observed { voter, state, lost });
         let after = voters.get(voter).copied();
         if after != before {
-            self.witness.note_change();
+            self.observer.note_change();
         }
-        match [before, after].map(|witnessed| witnessed?.lost) {
+        match [before, after].map(|observed| observed?.lost) {
             [None, Some(lost)] => {
                 self.alarm(Alarm::RolledBack { peer: voter.0, slot: lost.slot });
                 self.broadcast_evidence();
@@ -219,37 +219,37 @@ impl Base {
 
     /// The state that this replica has lost according to a peer.
     fn own_loss(&self, theirs: &Voters) -> Option<DurableState> {
-        let (witnessed, own) = (theirs.get(self.own())?, self.incarnation_state());
+        let (observed, own) = (theirs.get(self.own())?, self.incarnation_state());
         // A replica may discard its state while it is not a voter. It then starts without a membership, or
         // with one that is newer than any in which it reported that state.
-        let may_have_discarded = witnessed.state.incarnation != own.incarnation
-            && (self.witness.began_in == 0 || theirs.version() < self.witness.began_in);
-        witnessed.lost.or_else(|| own.lost_since(witnessed.state)).filter(|_| !may_have_discarded)
+        let may_have_discarded = observed.state.incarnation != own.incarnation
+            && (self.observer.began_in == 0 || theirs.version() < self.observer.began_in);
+        observed.lost.or_else(|| own.lost_since(observed.state)).filter(|_| !may_have_discarded)
     }
 
     /// Records that `peer` has another entry in `slot`, and names the voter that is to blame.
     fn on_fork(&mut self, peer: AcceptorId, slot: Slot, theirs: &Voters) {
-        self.witness.forked.retain(|(node, _)| *node != peer.0);
-        self.witness.forked.insert(peer);
+        self.observer.forked.retain(|(node, _)| *node != peer.0);
+        self.observer.forked.insert(peer);
         self.alarm(Alarm::HashesDiffer { slot, peer: peer.0 });
         let blamed = self.evidence().voters.contradicted_by(theirs);
-        let fork = self.witness.evidence.fork.get_or_insert(Fork { slot, rolled_back: None });
+        let fork = self.observer.evidence.fork.get_or_insert(Fork { slot, rolled_back: None });
         if fork.rolled_back.is_none()
             && let Some((node, lost)) = blamed
         {
             fork.rolled_back = Some(node);
             self.alarm(Alarm::RolledBack { peer: node, slot: lost.slot });
         }
-        self.witness.note_change();
+        self.observer.note_change();
         // The replies show how many voters are on the other side.
         self.broadcast_evidence();
     }
 
     /// The slot of a fork, if the voters on this replica's side of it cannot form a quorum.
     fn lost_fork(&self) -> Option<Slot> {
-        let Witness { evidence, forked, .. } = &self.witness;
-        let rolled_back = evidence.voters.iter().filter(|witnessed| witnessed.lost.is_some());
-        let excluded: Vec<_> = rolled_back.map(|witnessed| &witnessed.voter).chain(forked).collect();
+        let Observer { evidence, forked, .. } = &self.observer;
+        let rolled_back = evidence.voters.iter().filter(|observed| observed.lost.is_some());
+        let excluded: Vec<_> = rolled_back.map(|observed| &observed.voter).chain(forked).collect();
         let has_quorum = self.log.members().is_quorum(|voter| {
             !excluded.iter().any(|(node, storage)| *node == voter.node && voter.admits(*storage))
         });
@@ -263,10 +263,10 @@ impl Replica {
         let base = &mut self.base;
         let Ok(Evidence { addressee, voters, lineage, .. }) = ciborium::from_reader(encoded) else { return };
         let is_misdirected = addressee.is_some_and(|disk| disk != base.identity.storage);
-        if is_misdirected || base.witness.forked.contains(&sender) {
+        if is_misdirected || base.observer.forked.contains(&sender) {
             return;
         }
-        if let Some(slot) = base.witness.evidence.lineage.first_difference(&lineage)
+        if let Some(slot) = base.observer.evidence.lineage.first_difference(&lineage)
             && base.log.members().member(sender.0).is_some()
             && !planted::is("fork_ignored")
         {
@@ -277,10 +277,10 @@ impl Replica {
             return self.transition(Transition::Quarantine(Quarantine::RolledBack { slot: lost.slot }));
         }
         if base.leader().is_some_and(|leader| leader.node == sender.0) {
-            base.witness.evidence.lineage.fill_gaps(&lineage, base.applying.applied());
+            base.observer.evidence.lineage.fill_gaps(&lineage, base.applying.applied());
         }
         let version = base.log.members().version;
-        if voters.version() < version || base.witness.excludes(sender) {
+        if voters.version() < version || base.observer.excludes(sender) {
             // Let the sender check itself.
             base.send_evidence(sender.0);
         }
@@ -288,11 +288,11 @@ impl Replica {
             // A voter may have discarded its state between the two memberships.
             return;
         }
-        for &Witnessed { voter, state, lost } in voters.iter() {
+        for &Observed { voter, state, lost } in voters.iter() {
             let base = &mut self.base;
             let is_other_voter =
                 voter.0 != base.identity.node && base.log.members().may_vote(voter.0, voter.1);
-            if is_other_voter && base.log.quarantine().is_none() && base.witness(voter, state, lost) {
+            if is_other_voter && base.log.quarantine().is_none() && base.observe(voter, state, lost) {
                 self.exclude(voter);
             }
         }
@@ -300,7 +300,7 @@ impl Replica {
 
     /// Stops relying on what a newly excluded peer has said.
     pub(super) fn exclude(&mut self, peer: AcceptorId) {
-        if !self.base.witness.excludes(peer) {
+        if !self.base.observer.excludes(peer) {
             return;
         }
         self.wake();
@@ -309,7 +309,7 @@ impl Replica {
         let next = match (base.lost_fork(), &mut self.role) {
             (Some(slot), _) => Transition::Quarantine(Quarantine::Diverged { slot }),
             (None, Role::Leader(leader)) => {
-                let lost = base.witness.lost_by(peer);
+                let lost = base.observer.lost_by(peer);
                 leader.on_excluded(base, node, lost)
             }
             (None, Role::Follower) if base.leader().is_none_or(|leader| leader.node != node) => {
@@ -328,8 +328,8 @@ impl Replica {
     pub(crate) fn restore_evidence(&mut self, saved: Evidence) {
         let base = &mut self.base;
         if saved.addressee == Some(base.identity.storage) && !planted::is("evidence_not_restored") {
-            base.witness.evidence = saved;
-            base.witness.evidence.voters.on_membership(base.log.members());
+            base.observer.evidence = saved;
+            base.observer.evidence.voters.on_membership(base.log.members());
         }
     }
 
@@ -337,18 +337,18 @@ impl Replica {
     pub(crate) fn evidence_to_save(&mut self) -> Option<Evidence> {
         // A quiesced or quarantined replica may not be polled again.
         let is_last_chance = self.is_quiesced() || self.base.log.quarantine().is_some();
-        let Base { witness, now, config, identity, .. } = &mut self.base;
+        let Base { observer, now, config, identity, .. } = &mut self.base;
         if is_last_chance {
-            witness.saving.not_before = *now;
+            observer.saving.not_before = *now;
         }
-        let is_due = witness.saving.take(*now, config.heartbeat_interval / 2);
-        is_due.then(|| Evidence { addressee: Some(identity.storage), ..witness.evidence.clone() })
+        let is_due = observer.saving.take(*now, config.heartbeat_interval / 2);
+        is_due.then(|| Evidence { addressee: Some(identity.storage), ..observer.evidence.clone() })
     }
 
     /// Explains a quarantine to an operator.
     pub(crate) fn explain(&self, why: Quarantine) -> alloc::string::String {
         use alloc::format;
-        let fork = self.base.witness.evidence.fork;
+        let fork = self.base.observer.evidence.fork;
         let Some(Fork { slot, rolled_back }) =
             fork.filter(|fork| why == Quarantine::Diverged { slot: fork.slot })
         else {

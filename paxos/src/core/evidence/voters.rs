@@ -14,7 +14,7 @@ use crate::types::{Membership, NodeId};
 
 /// The reports of one voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Witnessed {
+pub(super) struct Observed {
     pub(super) voter: AcceptorId,
     /// The newest incarnation, with `holds` set to the field-wise maximum over all incarnations.
     pub(super) state: IncarnationState,
@@ -22,7 +22,7 @@ pub(super) struct Witnessed {
     pub(super) lost: Option<DurableState>,
 }
 
-impl Witnessed {
+impl Observed {
     /// Combines two reports of the same disk, which may have been made in either order.
     fn merge(self, other: Self) -> Self {
         let (earlier, later) = match self.state.incarnation.cmp(&other.state.incarnation) {
@@ -40,7 +40,7 @@ impl Witnessed {
 pub(super) struct Voters {
     /// The membership's version. Each voter has been one ever since its reports.
     version: u64,
-    reports: Vec<Witnessed>,
+    reports: Vec<Observed>,
 }
 
 impl Voters {
@@ -48,15 +48,15 @@ impl Voters {
         self.version
     }
 
-    pub(super) fn iter(&self) -> slice::Iter<'_, Witnessed> {
+    pub(super) fn iter(&self) -> slice::Iter<'_, Observed> {
         self.reports.iter()
     }
 
-    pub(super) fn get(&self, voter: AcceptorId) -> Option<&Witnessed> {
+    pub(super) fn get(&self, voter: AcceptorId) -> Option<&Observed> {
         self.iter().find(|known| known.voter == voter)
     }
 
-    pub(super) fn add(&mut self, new: Witnessed) {
+    pub(super) fn add(&mut self, new: Observed) {
         match self.reports.iter_mut().find(|known| known.voter.0 == new.voter.0) {
             None => self.reports.push(new),
             Some(known) if known.voter == new.voter => *known = known.merge(new),
@@ -90,12 +90,12 @@ mod tests {
         DurableState { slot: Slot(slot), promised: Ballot { round, node: NodeId(1) } }
     }
 
-    const fn report(number: u64, began: DurableState, holds: DurableState) -> Witnessed {
+    const fn report(number: u64, began: DurableState, holds: DurableState) -> Observed {
         let state = IncarnationState { incarnation: Incarnation(number), began, holds };
-        Witnessed { voter: VOTER, state, lost: None }
+        Observed { voter: VOTER, state, lost: None }
     }
 
-    fn after(reports: &[Witnessed]) -> Voters {
+    fn after(reports: &[Observed]) -> Voters {
         let mut voters = Voters { version: 1, reports: Vec::new() };
         for report in reports {
             voters.add(*report);
@@ -103,7 +103,7 @@ mod tests {
         voters
     }
 
-    fn lost_after(reports: &[Witnessed]) -> Option<DurableState> {
+    fn lost_after(reports: &[Observed]) -> Option<DurableState> {
         after(reports).reports[0].lost
     }
 
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_new_disk_is_not_mistaken_for_a_rollback() {
         let old = report(1, holding(0, 0), holding(7, 3));
-        let new = Witnessed { voter: (NodeId(1), StorageId(2)), ..report(2, holding(0, 0), holding(1, 3)) };
+        let new = Observed { voter: (NodeId(1), StorageId(2)), ..report(2, holding(0, 0), holding(1, 3)) };
         assert_eq!(after(&[old, new, old]).reports, [new]);
     }
 

@@ -41,6 +41,9 @@ impl Leader {
         }
         let mut next = current.changed(&change.changes, next_first_round(base))?;
         self.pin(base, &mut next);
+        if next.favors_witnesses(current) {
+            return Err(ChangeRejection::TooManyWitnesses);
+        }
         if !change.force {
             self.check_voters(base, &next)?;
         }
@@ -101,20 +104,12 @@ impl Leader {
         if has_waited || current.members.iter().all(is_known) {
             self.pin(base, &mut next);
         }
-        for member in &mut next.members {
-            let Some(storage) = self.disk_of(base, member.node) else {
-                continue;
-            };
-            let caught_up = self.has_caught_up(base, member.node);
-            if base.config.readmit && caught_up && !member.admits(storage) {
-                member.storage = Some(storage);
-                if !planted::is("first_round_ignored") {
-                    member.first_round = next_first_round(base);
-                }
-            }
-            let admitted = member.storage == Some(storage) || !base.config.pin_storages;
-            if base.config.promote_learners && caught_up && admitted && member.role == Role::Learner {
-                member.role = Role::Voter;
+        for place in 0..next.members.len() {
+            let Some(admitted) = self.admitted(base, &next.members[place]) else { continue };
+            let mut with = next.clone();
+            with.members[place] = admitted;
+            if !with.favors_witnesses(&next) {
+                next = with;
             }
         }
         if next == *current {
@@ -122,6 +117,22 @@ impl Leader {
         }
         next.version += 1;
         Some(next)
+    }
+
+    /// The member after its readmission or automatic promotion, if either is due.
+    fn admitted(&self, base: &Base, before: &Member) -> Option<Member> {
+        let storage = self.disk_of(base, before.node).filter(|_| self.has_caught_up(base, before.node))?;
+        let mut member = before.clone();
+        if base.config.readmit && !member.admits(storage) {
+            member.storage = Some(storage);
+            if !planted::is("first_round_ignored") {
+                member.first_round = next_first_round(base);
+            }
+        }
+        if base.config.promote_learners && (member.storage == Some(storage) || !base.config.pin_storages) {
+            member.role = Role::Voter;
+        }
+        (member != *before).then_some(member)
     }
 
     /// The current storage id of a member, if it is this node or a live peer.

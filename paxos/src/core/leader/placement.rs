@@ -80,7 +80,7 @@ impl Leader {
             config: &base.config,
             group: base.log.group(),
             own: base.identity.node,
-            voters: base.log.members().voting().map(voter).collect(),
+            voters: base.log.members().voting().filter(|it| !it.is_witness()).map(voter).collect(),
             penalties: &base.penalties,
             disk: self.disk(base),
             in_flight_bytes: self.in_flight_bytes,
@@ -101,7 +101,10 @@ impl Leader {
         }
         // The other disks may hang too, and not know it yet. They must have stored what this one has not.
         let stuck = self.own_matched.next().min(self.next.previous());
-        let works = |voter: &Member| self.may_succeed(base, voter.node).is_ok_and(|holds| holds >= stuck);
+        let works = |voter: &Member| match self.counting_voter(voter) {
+            Some(peer) if voter.is_witness() => peer.contact.is_alive(base) && peer.holds() >= stuck,
+            _ => self.may_succeed(base, voter.node).is_ok_and(|holds| holds >= stuck),
+        };
         if base.is_disk_stalled() && base.log.members().is_quorum(works) {
             Disk::Stalled
         } else {

@@ -6,7 +6,8 @@
 //! optimization (Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian Parliaments*, SOSP
 //! 2013), which never sends to the other peers.
 //!
-//! The quorum is selected again for each send, by latency and then by node id ([`quorum_order`]). A voter
+//! The quorum is selected again for each send, by latency and then by node id ([`quorum_order`]). A
+//! witness is selected only if it is clearly quicker than the others. A voter
 //! that was slow is therefore left out next time, even after it has caught up. Until its slowness is
 //! measured, an entry is delayed by at most [`max_vote_delay`](crate::core::Config::max_vote_delay), after
 //! which it is sent to all peers.
@@ -99,8 +100,9 @@ impl Leader {
                 let peer = self.counting_voter(voter)?;
                 let is_near = end.since(peer.sending.next) < max_copy_entries;
                 let is_free = is_prompt(peer) && peer.sending.left_out && is_near;
-                let order = quorum_order(peer.sending.accepts_after(now), quickest, voter.node, own);
-                is_free.then_some((order, voter.node))
+                let (lateness, place) =
+                    quorum_order(peer.sending.accepts_after(now), quickest, voter.node, own);
+                is_free.then_some(((lateness, voter.is_witness(), place), voter.node))
             });
             let best = others.min().map(|(_, node)| node);
             let Some(peer) = best.and_then(|node| self.peers.get_mut(node)) else {

@@ -11,7 +11,7 @@ use crate::types::NodeId;
 
 impl Leader {
     /// Adds a voter's heartbeat reply to the evidence. Returns whether that reveals a rollback.
-    pub(crate) fn witness_reply(
+    pub(crate) fn observe_reply(
         &mut self,
         base: &mut Base,
         from: AcceptorId,
@@ -22,15 +22,15 @@ impl Leader {
         let Some(reported) = peer.filter(|reported| votes && pulse.round > reported.since) else {
             return false;
         };
-        let is_revealed = base.witness(from, pulse.life, reported.lost_in(pulse.life, pulse.round));
-        reported.note(base.witness.reported_by(from), pulse.round, self.heartbeats.round);
+        let is_revealed = base.observe(from, pulse.life, reported.lost_in(pulse.life, pulse.round));
+        reported.note(base.observer.reported_by(from), pulse.round, self.heartbeats.round);
         is_revealed
     }
 
     /// Sends the evidence ahead of a periodic heartbeat: to all peers if a change is due, and otherwise to those
     /// that are absent, which may return from the other side of a fork.
     pub(super) fn share_evidence(&self, base: &mut Base) {
-        let is_due = base.witness.take_change(base.now, base.config.election_timeout);
+        let is_due = base.observer.take_change(base.now, base.config.election_timeout);
         for peer in self.peers.iter() {
             if is_due || !peer.contact.is_alive(base) {
                 base.send_evidence(peer.node);

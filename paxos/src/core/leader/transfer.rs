@@ -131,6 +131,9 @@ impl Leader {
     pub(super) fn may_succeed(&self, base: &Base, node: NodeId) -> Result<Slot, TransferRejection> {
         let voter = base.log.members().member(node).filter(|member| member.role == Role::Voter);
         let voter = voter.ok_or(TransferRejection::NotVoter { node })?;
+        if voter.is_witness() {
+            return Err(TransferRejection::Witness { node });
+        }
         match self.peers.get(node).filter(|peer| peer.contact.is_alive(base) && peer.is_admitted_as(voter)) {
             None => Err(TransferRejection::NotAlive { node }),
             Some(peer) if !peer.contact.is_ready => Err(TransferRejection::NotReady { node }),

@@ -89,12 +89,14 @@ struct State {
     running: Option<(Attempt, Duration)>,
     /// The machine pauses before this repeated failure.
     pause_at: Option<Attempt>,
+    /// A witness applies no command, so it agrees to every skip.
+    is_witness: bool,
 }
 
 impl State {
     /// Whether the command is, or may soon be, part of the machine's state.
     fn objection(&self, skip: Skip) -> Option<Vote> {
-        if self.skips.decided.contains(&skip) {
+        if self.is_witness || self.skips.decided.contains(&skip) {
             None
         } else if skip.slot <= self.reached {
             Some(Vote::Applied)
@@ -138,12 +140,24 @@ impl Guard {
             } else {
                 Slot::ZERO
             },
-            state: Mutex::new(State { progress, stored_applied, skips, reached, running: None, pause_at }),
+            state: Mutex::new(State {
+                progress,
+                stored_applied,
+                skips,
+                reached,
+                running: None,
+                pause_at,
+                is_witness: false,
+            }),
             is_open: Mutex::new(true),
             executing: Default::default(),
             records_commands: AtomicBool::new(false),
             poison: watch::Sender::new(None),
         })
+    }
+
+    pub(crate) fn set_witness(&self) {
+        lock(&self.state).is_witness = true;
     }
 
     pub(crate) fn poison(&self) -> watch::Receiver<Option<Poison>> {
@@ -314,6 +328,9 @@ impl Guard {
         }
         let is_open = lock(&self.is_open);
         let mut state = lock(&self.state);
+        if state.is_witness {
+            return Vote::Confirmed;
+        }
         if let Some(objection) = state.objection(skip) {
             return objection;
         }

@@ -50,6 +50,7 @@ impl Node {
         address: impl Into<String>,
         machine: M,
     ) -> Result<Group, NodeError> {
+        self.check_machine::<M>(group)?;
         let (_changing, recovered) = self.reserve_group(group)?;
         if !LogState::of(&recovered).is_empty {
             return Err(NodeError::Configuration(format!(

@@ -176,6 +176,9 @@ events! {
     BootstrappedAgain = "a member bootstrapped its group again on a new disk",
     MajorityStartedEmpty = "a majority started with empty disks beside a member with data",
     GroupRemoved = "a node removed its replica of a group",
+    WitnessSkipped = "a witness skipped ahead to a peer's header",
+    WitnessBridged = "a group with a witness survived the failure of its nodes with data in turn",
+    WitnessOutrun = "a group waited because its witness had trimmed what the only running node with data lacked",
 }
 
 /// How often each event occurred.

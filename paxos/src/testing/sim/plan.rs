@@ -60,6 +60,8 @@ pub(super) struct Plan {
     pub(super) nodes: usize,
     /// Nodes that are not initial members.
     pub(super) spares: usize,
+    /// How many of the initial members are witnesses. They have the highest ids.
+    pub(super) witnesses: usize,
     pub(super) groups: usize,
     pub(super) config: Config,
     pub(super) faults: FaultSet,
@@ -151,6 +153,7 @@ impl Plan {
         let mut plan = Self {
             nodes,
             spares,
+            witnesses: 0,
             groups,
             config,
             faults,
@@ -188,6 +191,17 @@ impl Plan {
             plan.faults = plan.faults.with(Fault::Alteration);
         }
         plan
+    }
+
+    /// Gives witnesses to a quarter of the runs that can have them.
+    pub(super) fn draw_witnesses(&mut self, random: &mut Random) {
+        if self.nodes >= 3 && self.config.snapshots && self.config.pin_storages && random.chance(250) {
+            self.witnesses = 1 + random.index((self.nodes - 1) / 2);
+        }
+    }
+
+    pub(super) fn is_witness(&self, node: usize) -> bool {
+        (self.nodes - self.witnesses..self.nodes).contains(&node)
     }
 
     pub(super) const fn heartbeat(&self) -> u64 {

@@ -29,6 +29,7 @@ impl<'w> Simulation<'w> {
     pub(super) fn new(seed: u64, options: &Options, workload: &'w dyn AnyWorkload) -> Self {
         let mut random = Random::new(seed);
         let mut plan = Plan::draw(&mut random, options);
+        plan.draw_witnesses(&mut Random::new(!seed));
         plan.fit_commands(largest_sampled_command(workload));
         let cluster = Cluster::new(World::new(workload, plan, random, options.trace));
         let clients = Clients::new(&cluster.world);

@@ -159,6 +159,11 @@ pub enum ChangeRejection {
         /// The lagging voters.
         nodes: Vec<NodeId>,
     },
+    /// Witnesses would form a majority. Forcing the change does not help.
+    #[error(
+        "witnesses would form a majority of the voters; promote a node with data, or remove a witness first"
+    )]
+    TooManyWitnesses,
 }
 
 /// Applying changes.

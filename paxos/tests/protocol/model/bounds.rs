@@ -35,6 +35,8 @@ pub(crate) struct Bounds {
     /// The nodes whose writes are asynchronous and can be lost in a crash. On the others, writes are durable
     /// immediately. If any disk lags, only nodes with a lagging disk restart.
     pub(crate) disks_lag: [bool; 3],
+    /// Whether node 3 is a witness. Every command then gets its own slot, and every slot is a snapshot interval.
+    pub(crate) has_witness: bool,
 }
 
 impl Bounds {
@@ -53,7 +55,7 @@ impl Bounds {
             Message::Refuse { .. } => self.refusals,
             Message::Learn { .. } | Message::Learned { .. } => self.learning,
             Message::Heartbeat { round, .. } => self.heartbeats.is_some() || (self.read_rounds && *round > 1),
-            _ => message.name() == "endorsement",
+            _ => matches!(message.name(), "endorsement" | "ask_stored" | "stored"),
         }
     }
 }
@@ -74,6 +76,7 @@ pub(crate) const BASE: Bounds = Bounds {
     refusals: false,
     learning: false,
     disks_lag: [false; 3],
+    has_witness: false,
 };
 
 /// The size of the explorations, from `PAXOS_MODEL`.

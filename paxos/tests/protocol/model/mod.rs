@@ -236,8 +236,7 @@ impl Model for Exploration {
     fn init_states(&self) -> Vec<Cluster> {
         let mut tables = self.tables();
         vec![Cluster {
-            model_nodes: [1, 2, 3]
-                .map(|node| tables.add_node(ModelNode::new(node, self.bounds.proposals[node as usize - 1]))),
+            model_nodes: [1, 2, 3].map(|node| tables.add_node(ModelNode::new(node, &self.bounds))),
             packets: Vec::new(),
             votes: Vec::new(),
             restarts: 0,
@@ -422,5 +421,29 @@ fn overlapping_reads_at_a_follower() {
 fn overlapping_reads_at_a_deposed_leader() {
     let small = Bounds { proposals: [0, 1, 0], reads: [2, 0, 0], ..READING };
     let large = Bounds { restarts: 1, disks_lag: [false, false, true], ..small };
+    explore(small_or_large(small, large));
+}
+
+/// Node 3 is a witness. Its election timer fires too, without effect.
+const WITNESS: Bounds = Bounds {
+    has_witness: true,
+    candidacies: [1, 1, 1],
+    proposals: [1, 0, 0],
+    is_split: true,
+    learning: true,
+    ..BASE
+};
+
+#[test]
+fn a_witness_connects_two_leaders_that_never_meet() {
+    let small = Bounds { restarts: 1, ..WITNESS };
+    let large = Bounds { disks_lag: [true; 3], ..small };
+    explore(small_or_large(small, large));
+}
+
+#[test]
+fn a_witness_bounds_its_log_while_a_replica_is_away() {
+    let small = Bounds { proposals: [5, 0, 0], restarts: 1, ..WITNESS };
+    let large = Bounds { disks_lag: [true; 3], ..small };
     explore(small_or_large(small, large));
 }

@@ -15,6 +15,7 @@ use paxos::{
     core::{
         ChosenEntry, Command, Config, Input, Message, Output, PersistId, Phase, Replica, Start, Timer, Token,
     },
+    snapshot::SnapshotHeader,
 };
 
 use crate::model::Bounds;
@@ -97,7 +98,11 @@ pub(crate) struct ModelNode {
     node: u64,
     replica: Replica,
     incarnations: u64,
+    has_witness: bool,
     pub(crate) durable: HardState,
+    /// The header that a witness has saved last, and the slot up to which its log is trimmed.
+    header: Option<SnapshotHeader>,
+    trimmed: Slot,
     entries: BTreeMap<Slot, Accepted>,
     /// Pending writes, oldest first.
     writing: VecDeque<Vec<Change>>,
@@ -129,42 +134,54 @@ fn in_force(hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> Chosen
     stored.unwrap_or_else(|| ChosenMembership::first(initial_members()))
 }
 
-fn replica(
-    node: u64,
-    incarnations: u64,
-    hard_state: HardState,
-    entries: &BTreeMap<Slot, Accepted>,
-) -> Replica {
+const fn storage(node: u64, has_witness: bool) -> StorageId {
+    if has_witness && node == 3 { StorageId(node).to_witness() } else { StorageId(node) }
+}
+
+/// The replica of a fresh node, or of one that restarts from the disk of `before`.
+fn replica(node: u64, has_witness: bool, before: Option<&ModelNode>) -> Replica {
+    let storage = storage(node, has_witness);
+    let (hard_state, entries) = before.map(|it| (it.durable, it.entries.clone())).unwrap_or_default();
     let config = Config {
         // Send the commit index as soon as it advances, without a timer.
         max_watermark_delay: Duration::ZERO,
         max_copy_delay: Duration::ZERO,
         // The minimum gap between read rounds is a hundredth of this, so that they overlap without a timer.
         heartbeat_interval: Duration::from_nanos(99),
+        snapshots: storage.is_witness(),
+        snapshot_entries: 1,
+        keep_entries: 0,
+        max_laggard_entries: 0,
         ..Config::default()
     };
+    let config =
+        if has_witness { Config { max_batch_commands: 1, max_cache_bytes: 0, ..config } } else { config };
     let tail = entries.range(hard_state.chosen.next()..);
     let start = Start {
         group: GroupId(1),
-        identity: Identity { cluster: ClusterId(1), node: NodeId(node), storage: StorageId(node) },
-        incarnation: Incarnation(incarnations),
+        identity: Identity { cluster: ClusterId(1), node: NodeId(node), storage },
+        incarnation: Incarnation(before.map_or(1, |it| it.incarnations)),
         seed: 0,
-        membership: in_force(hard_state, entries),
+        membership: in_force(hard_state, &entries),
         hard_state,
-        trimmed: Slot::ZERO,
+        trimmed: before.map_or(Slot::ZERO, |it| it.trimmed),
         tail: tail.map(|(slot, accepted)| (*slot, accepted.clone())).collect(),
         damaged: Vec::new(),
-        snapshot: None,
+        snapshot: before.and_then(|it| it.header.clone()),
     };
     Replica::new(config, start, NOW)
 }
 
 impl ModelNode {
-    /// A fresh node on which `proposals` commands have been proposed.
-    pub(crate) fn new(node: u64, proposals: usize) -> Self {
+    /// A fresh node on which its commands have been proposed.
+    pub(crate) fn new(node: u64, bounds: &Bounds) -> Self {
+        let (proposals, has_witness) = (bounds.proposals[node as usize - 1], bounds.has_witness);
         let mut model_node = Self {
             node,
-            replica: replica(node, 1, HardState::default(), &BTreeMap::new()),
+            replica: replica(node, has_witness, None),
+            has_witness,
+            header: None,
+            trimmed: Slot::ZERO,
             incarnations: 1,
             durable: HardState::default(),
             entries: BTreeMap::new(),
@@ -185,6 +202,11 @@ impl ModelNode {
 
     pub(crate) fn phase(&self) -> Phase {
         self.replica.status(NOW).phase
+    }
+
+    /// The slot up to which a witness may have dropped its entries.
+    pub(crate) fn given_up(&self) -> Slot {
+        self.header.as_ref().map_or(Slot::ZERO, |header| header.upto)
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -229,9 +251,9 @@ impl ModelNode {
             }
             Event::Restart => {
                 self.writing.clear();
-                self.applied.clear();
+                self.applied.truncate(self.given_up().0 as usize);
                 self.incarnations += 1;
-                self.replica = replica(self.node, self.incarnations, self.durable, &self.entries);
+                self.replica = replica(self.node, self.has_witness, Some(self));
                 self.step(Input::Tick, effects);
             }
         }
@@ -262,7 +284,7 @@ impl ModelNode {
     }
 
     fn receive(&mut self, from: u64, message: Message, effects: &mut Effects) {
-        let input = Input::Message { from: NodeId(from), storage: StorageId(from), message };
+        let input = Input::Message { from: NodeId(from), storage: storage(from, self.has_witness), message };
         self.step(input, effects);
     }
 
@@ -333,6 +355,10 @@ impl ModelNode {
                 let entries = entries.map(|(slot, accepted)| (*slot, accepted.clone())).collect();
                 self.replica.step(NOW, Input::Loaded { from, entries });
             }
+            Output::TakeSnapshot(header) if self.has_witness => {
+                self.replica.step(NOW, Input::SnapshotTaken { upto: header.upto });
+                self.header = Some(header);
+            }
             Output::TakeSnapshot(_)
             | Output::InstallSnapshot { .. }
             | Output::LoadChunk { .. }
@@ -382,6 +408,10 @@ impl ModelNode {
                         effects.votes.push(Vote { slot, ballot, value: value(&entry), voter: self.node });
                     }
                     self.entries.insert(slot, Accepted { ballot, entry });
+                }
+                WriteOp::Trim { upto, .. } if upto <= self.given_up() => {
+                    self.entries.retain(|slot, _| *slot > upto);
+                    self.trimmed = upto;
                 }
                 WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. } => {
                     effects.fault = Some(format!("n{} deletes entries unexpectedly", self.node));

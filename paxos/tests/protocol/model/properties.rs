@@ -47,6 +47,19 @@ impl Exploration {
                 let mut values = chosen.values().flatten();
                 values.all(|value| commands(value).is_some_and(|all| all.into_iter().all(proposed)))
             }),
+            Property::always("a witness does not run for election", |model: &Self, cluster: &Cluster| {
+                !model.bounds.has_witness || model.model_nodes(cluster)[2].phase() == Phase::Follower
+            }),
+            Property::always(
+                "a witness drops what both replicas store, or beyond four intervals what one does",
+                |model: &Self, cluster: &Cluster| {
+                    let [one, other, witness] = model.model_nodes(cluster);
+                    let copies =
+                        [one, other].iter().filter(|it| it.durable.chosen >= witness.given_up()).count();
+                    copies == 2
+                        || (copies == 1 && model.chosen(cluster).contains_key(&witness.given_up().plus(4)))
+                },
+            ),
             Property::always("every applied value is chosen", |model: &Self, cluster: &Cluster| {
                 let chosen = model.chosen(cluster);
                 let is_chosen = |slot: u64, applied: &[Command]| {
@@ -77,6 +90,19 @@ impl Exploration {
 
     /// States that an exploration must reach, or it would prove nothing.
     pub(crate) fn reachable(&self) -> Vec<Property<Self>> {
+        if self.bounds.has_witness {
+            return vec![
+                Property::sometimes("the witness trims its log", |model: &Self, cluster| {
+                    let [_, absent, witness] = model.model_nodes(cluster);
+                    let is_beyond_bound = model.bounds.proposals[0] > 4;
+                    witness.given_up() > if is_beyond_bound { absent.durable.chosen } else { Slot::ZERO }
+                }),
+                Property::sometimes("the absent replica leads with all commands", |model: &Self, cluster| {
+                    let [_, absent, _] = model.model_nodes(cluster);
+                    absent.phase() == Phase::Leader && absent.applied.len() == model.bounds.proposals[0]
+                }),
+            ];
+        }
         if self.bounds.reads != [0; 3] {
             return vec![
                 Property::sometimes("a read is answered", |model: &Self, cluster| {

@@ -13,6 +13,7 @@
 //! | [`membership`], [`drain`] | nodes that join, leave, move or lose their disks |
 //! | [`quiescence`] | quiescence of idle groups |
 //! | [`snapshots`] | taking snapshots, trimming the log, and catching up |
+//! | [`witnesses`] | voters without state |
 //! | [`slow_links`] | the time and the bytes that transfers take at limited bandwidth |
 //! | [`damage`] | unreadable records and snapshots |
 //! | [`divergence`] | disks that were altered or rolled back |
@@ -37,6 +38,7 @@ mod reads;
 mod regressions;
 mod slow_links;
 mod snapshots;
+mod witnesses;
 
 use paxos::{
     Ballot, Change, NodeId, Slot,

@@ -1,6 +1,6 @@
 //! `serve`: runs one node until it is stopped.
 
-use std::{num::NonZero, path::PathBuf};
+use std::{num::NonZero, path::PathBuf, sync::Arc};
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
@@ -16,10 +16,12 @@ use crate::{
         },
         failure::{Failure, Result},
         net::PeerTls,
+        witness::{Witness, WitnessConfig},
     },
     config::{Config, DEFAULT_HTTP, DEFAULT_LISTEN},
     definition::Definition,
     node::{self, Node},
+    state::GROUP,
 };
 
 /// The flags that a first cluster needs. `-h` shows only these.
@@ -35,7 +37,7 @@ pub(super) struct ServeOptions {
     ///
     /// Pass the flag to every node in --cluster. Only the one with the lowest id needs the file, and the others
     /// replicate from that node
-    #[arg(long, env = "PROGRAM_IMPORT", value_name = "FILE", conflicts_with_all = ["join", "restore"])]
+    #[arg(long, env = "PROGRAM_IMPORT", value_name = "FILE", conflicts_with_all = ["join", "restore", "witness"])]
     import: Option<PathBuf>,
     /// The listener for the service's own routes, or off [default: 127.0.0.1:7001, or off with --tls-listen]
     #[arg(long, env = "PROGRAM_LISTEN", value_name = "HOST:PORT")]
@@ -118,6 +120,20 @@ pub(super) fn run<R: Clone + Send + Sync + 'static>(
     warnings: &[String],
 ) -> Result {
     options.process.start_logging(warnings)?;
+    if options.node.witness {
+        let config = options.config(http.clone())?;
+        let witness = WitnessConfig {
+            setup: node::witness_setup(definition.program, &config)?,
+            version: definition.version,
+            first_group: GROUP,
+            protocol: Arc::new(http),
+            http: config.http,
+            tls_http: config.tls_http,
+            password: config.password,
+            certificates: config.certificates,
+        };
+        return options.process.run(definition.program, 1, Box::pin(Witness::start(witness)));
+    }
     let threads = options
         .threads
         .map_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get), usize::from);
@@ -155,6 +171,9 @@ impl config::Rules for Rules {
         options.process.log_filter()?;
         let mut config =
             options.config(Credentials::from_arg_matches(matches).map_err(Failure::usage)?.load(self.0)?)?;
+        if has_id && options.node.witness {
+            return node::witness_setup(self.0, &config).map(drop);
+        }
         if has_id {
             return node::check(self.0, &config);
         }

@@ -15,5 +15,6 @@ pub mod platform;
 pub mod process;
 mod program;
 pub mod restore;
+pub mod witness;
 
 pub use self::program::Program;

@@ -71,7 +71,15 @@ fn setup(program: Program, config: &Config) -> Result<Setup> {
         Some(_) => ("--import", None),
         None => ("--restore", Some(identify_backup as _)),
     };
-    Ok(Setup { program, config: node, groups: None, prober, restore_flag, identify_backup })
+    Ok(Setup {
+        program,
+        config: node,
+        groups: None,
+        is_witness: false,
+        prober,
+        restore_flag,
+        identify_backup,
+    })
 }
 
 fn identify_backup(program: Program, from: &mut dyn Read) -> anyhow::Result<BackupIdentity> {
@@ -85,6 +93,17 @@ pub(crate) fn check(program: Program, config: &Config) -> Result<()> {
         check_data_directory(&setup(program, config)?)?;
     }
     Ok(())
+}
+
+/// Runs the same checks for a witness.
+pub(crate) fn witness_setup(program: Program, config: &Config) -> Result<Setup> {
+    config.check(program)?;
+    if is_adopted(program, config)? {
+        return Err(Failure::usage("--witness needs a --data-dir without data"));
+    }
+    let setup = Setup { is_witness: true, ..setup(program, config)? };
+    check_data_directory(&setup)?;
+    Ok(setup)
 }
 
 /// Whether the directory is that of a program that has assembled its node from the library's parts. Fails if it

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use paxos::metrics::{Exposition, Kind};
 
 use super::status::Instance;
-use crate::common::process;
+use crate::common::{net::Reloader, process};
 
 pub(super) fn render(node: &Instance) -> String {
     let mut to = Exposition::default();
@@ -33,13 +33,8 @@ pub(super) fn render(node: &Instance) -> String {
     }
     to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
     to.value(&[("version", &node.version)], 1);
-    let names = [
-        "paxos_server_tls_certificate_expiry_seconds",
-        "paxos_server_tls_ca_expiry_seconds",
-        "paxos_server_tls_certificate_refused",
-    ];
-    node.reloader.expose(&mut to, node.http.certificates.as_ref(), names);
     node.archiver.iter().for_each(|archiver| archiver.expose(&mut to));
+    node.reloader.expose(&mut to, node.http.certificates.as_ref(), Reloader::METRICS);
     process::expose(&mut to);
     node.running.expose(&mut to);
     (node.own_metrics)(&mut to);

@@ -8,4 +8,4 @@ mod routes;
 mod status;
 
 pub use self::lifecycle::Node;
-pub(crate) use self::loading::check;
+pub(crate) use self::loading::{check, witness_setup};

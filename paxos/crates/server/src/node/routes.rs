@@ -13,7 +13,7 @@ use axum::{
 };
 use paxos::NodeId;
 use serde_json::{Value, json};
-use subtle::ConstantTimeEq as _;
+
 use tokio::sync::Semaphore;
 
 use super::{metrics, status::Instance};
@@ -29,9 +29,9 @@ use crate::{
 type Node = State<Arc<Instance>>;
 
 pub(super) fn monitoring(node: &Arc<Instance>) -> Router {
-    Router::new()
-        .route("/metrics", get(async |State(node): Node| http::metrics(metrics::render(&node))))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(node), authenticate))
+    let private =
+        Router::new().route("/metrics", get(async |State(node): Node| http::metrics(metrics::render(&node))));
+    http::require_password(private, node.setup.program, node.http.password.clone())
         .route("/livez", get(async |State(node): Node| http::livez(node.halted())))
         .route(
             "/readyz",
@@ -50,14 +50,13 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
         .with_state(Arc::clone(node))
         .merge(node.running.routes())
         .route_layer(middleware::from_fn(reject_browsers));
-    Router::new()
+    let private = Router::new()
         .route("/", get(http::page(node.setup.program, include_str!("page.js"))))
         .route("/status", get(status))
         .route("/cluster", get(overview))
         .with_state(Arc::clone(node))
-        .nest(node.http.path("").trim_end_matches('/'), administration)
-        .route_layer(middleware::from_fn_with_state(Arc::clone(node), authenticate))
-        .merge(monitoring(node))
+        .nest(node.http.path("").trim_end_matches('/'), administration);
+    http::require_password(private, node.setup.program, node.http.password.clone()).merge(monitoring(node))
 }
 
 /// A removed node would hold each request until it times out. Closing the connection moves the client elsewhere.
@@ -74,15 +73,6 @@ pub(super) fn unless_removed(node: &Instance, routes: Router) -> Router {
             (StatusCode::SERVICE_UNAVAILABLE, [(header::CONNECTION, "close")], why).into_response()
         }
     }))
-}
-
-async fn authenticate(State(node): Node, request: Request, next: Next) -> Response {
-    let (_, given) = http::credentials(request.headers()).unwrap_or_default();
-    if node.http.password.as_ref().is_none_or(|password| password.0.as_bytes().ct_eq(given.as_bytes()).into())
-    {
-        return next.run(request).await;
-    }
-    http::challenge(node.setup.program, "log in with any user name and the administrator's password\n")
 }
 
 /// Any web page could otherwise use an operator's browser, which reaches loopback ports and remembers passwords.

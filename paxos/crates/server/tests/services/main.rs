@@ -12,3 +12,4 @@ mod remote;
 mod sqlite;
 mod tally;
 mod upgrades;
+mod witness;

@@ -96,6 +96,11 @@ impl<'w> Cluster<'w> {
         (0..self.nodes.len()).filter(|node| self.is_member(*node, group)).collect()
     }
 
+    /// The members that are not witnesses.
+    pub(super) fn data_members(&self, group: usize) -> Vec<usize> {
+        self.members(group).into_iter().filter(|node| !self.nodes[*node].hardware.is_witness()).collect()
+    }
+
     /// Whether any disk holds a damaged record of the group.
     pub(super) fn has_damage(&self, group: usize) -> bool {
         self.nodes.iter().any(|node| !node.durable(group).damaged.is_empty())

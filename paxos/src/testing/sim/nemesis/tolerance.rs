@@ -25,12 +25,15 @@ pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usiz
         node.filter(|node| node.hardware.index() != victim && voter.admits(node.hardware.storage))
             .is_some_and(|node| {
                 let disk = node.durable(group);
-                let covered = slot <= disk.trimmed && node.hardware.files[group].covered() >= disk.trimmed;
+                let covered = slot <= disk.trimmed
+                    && !node.hardware.is_witness()
+                    && node.hardware.files[group].covered() >= disk.trimmed;
                 let held = covered || disk.entries.contains_key(&slot);
                 !disk.damaged.contains(&slot) && (held || (is_later && slot > disk.trimmed))
             })
     };
     oracle.membership().is_quorum(is_intact)
+        && has_other_copy(cluster, victim, group)
         && oracle.proposed_memberships().all(|next| next.is_quorum(is_intact))
 }
 
@@ -74,9 +77,34 @@ pub(crate) fn can_lose_disk(cluster: &Cluster<'_>, victim: usize, group: usize) 
     let latest = known.last().map_or(Slot::ZERO, |(at, _)| *at);
     oracle.membership().is_quorum(|voter| knows(voter.node, latest))
         && can_find_group(cluster, victim, group)
+        && has_other_copy(cluster, victim, group)
         && !known.iter().any(forgets)
         && has_quorum(oracle.membership())
         && oracle.proposed_memberships().all(|next| has_quorum(&next))
+}
+
+/// Whether a voter with data other than `victim` can get every entry that the witnesses have given up, or may
+/// give up because `victim` has confirmed it.
+fn has_other_copy(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
+    let node = &cluster.nodes[victim];
+    if cluster.world.plan.witnesses == 0 {
+        return true;
+    }
+    let confirmed = node.status(group).map_or(node.durable(group).hard.chosen, |status| status.chosen);
+    let has_copy = |voter: &Member| {
+        cluster.node(voter.node).is_some_and(|other| {
+            let (hardware, disk) = (&other.hardware, other.durable(group));
+            other.id() != node.id()
+                && !hardware.is_witness()
+                && voter.admits(hardware.storage)
+                && disk.hard.chosen >= confirmed
+                && disk.damaged.is_empty()
+                && hardware.files[group].covered() >= disk.trimmed
+        })
+    };
+    let oracle = &cluster.groups[group].oracle;
+    oracle.membership().voting().any(has_copy)
+        && oracle.proposed_memberships().all(|next| next.voting().any(has_copy))
 }
 
 /// Whether the node, once it is empty, still has the address of another member in its initial membership.

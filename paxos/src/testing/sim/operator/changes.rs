@@ -25,7 +25,8 @@ pub(super) fn request_at(cluster: &mut Cluster<'_>, node: usize, group: usize) {
     let present = cluster.membership(group).clone();
     let (changes, force) = draw_changes(cluster, &present);
     // Force may leave only voters without the state, and the one peer that they learn from may be damaged.
-    let force = force && !cluster.has_damage(group);
+    // It also admits a node whose disk is unknown, which may be a witness.
+    let force = force && !cluster.has_damage(group) && cluster.world.plan.witnesses == 0;
     let expected = present.version + u64::from(cluster.world.random.chance(50));
     request(cluster, (node, group), expected, changes, force);
 }

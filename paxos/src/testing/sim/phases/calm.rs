@@ -137,7 +137,7 @@ pub(super) fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Vio
 
 pub(super) fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
     let mut tokens: Vec<(Token, bool)> = Vec::new();
-    for node in sim.cluster.members(group) {
+    for node in sim.cluster.data_members(group) {
         let command = admissible_command(&mut sim.cluster)?;
         tokens.extend(sim.cluster.request(node, group, Request::Write(command)).map(|token| (token, true)));
         tokens.extend(sim.cluster.request(node, group, Request::Read).map(|token| (token, false)));
@@ -185,6 +185,11 @@ fn probe_transfer(sim: &mut Simulation<'_>) -> Check {
         outcome = sim.operator.transfers.outcome(token);
         match outcome {
             Some(Ok(leader)) if leader == to => return Ok(()),
+            Some(Err(TransferRejection::Witness { .. }))
+                if sim.cluster.nodes[index_of(to)].hardware.is_witness() =>
+            {
+                return Ok(());
+            }
             // The leader has just started a transfer of its own, to its preferred node. Or the last
             // heartbeat found the target's machine busy.
             Some(Err(

@@ -10,6 +10,7 @@ mod recovery;
 mod removal;
 mod restored_image;
 mod second_bootstrap;
+mod witness;
 
 use std::{
     format,
@@ -65,12 +66,20 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     for node in 0..sim.cluster.nodes.len() {
         sim.cluster.start(node)?;
     }
-    placement::challenge(sim)?;
+    let has_witness = sim.cluster.world.plan.witnesses > 0;
+    if has_witness {
+        witness::fail_in_turn(sim)?;
+    } else {
+        placement::challenge(sim)?;
+    }
     for _ in 0..sim.cluster.world.plan.storms {
         storm(sim)?;
         calm::calm(sim)?;
     }
     cut_link::serve_through_relay(sim)?;
+    if has_witness {
+        return calm::converge(sim);
+    }
     finale(sim)?;
     calm::converge(sim)?;
     // After a skip, nodes that restart would have to exchange the decision again.

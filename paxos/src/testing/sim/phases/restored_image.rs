@@ -64,11 +64,11 @@ pub(super) fn restore(sim: &mut Simulation<'_>) -> Check {
     aware.iter().for_each(|node| leave(cluster, *node));
     // The frames in flight may carry evidence.
     sim.run_for_elections(1)?;
-    let witnesses: Vec<usize> =
+    let observers: Vec<usize> =
         aware.iter().copied().filter(|_| sim.cluster.world.random.chance(300)).collect();
     let side = [&[victim], &unaware[..]].concat();
-    if !witnesses.is_empty() {
-        meet(sim, &[&[victim], &witnesses[..]].concat())?;
+    if !observers.is_empty() {
+        meet(sim, &[&[victim], &observers[..]].concat())?;
     } else if is_quorum(&sim.cluster, &side) {
         return fork(sim, &side, &aware);
     } else {

@@ -23,6 +23,7 @@ pub(super) struct Host {
     pub(super) disks_lost: u64,
     /// Whether the node starts without an initial membership.
     pub(super) joins: bool,
+    pub(super) is_witness: bool,
     pub(super) disk_held: bool,
     pub(super) writes: u64,
     pub(super) replica: Option<Replica>,

@@ -215,12 +215,21 @@ impl Rig {
     /// The node's id and the id of its current disk.
     fn acceptor(&self, node: u64) -> (NodeId, StorageId) {
         let lost = self.hosts.get(&node).map_or(0, |host| host.disks_lost);
-        (NodeId(node), StorageId(node + 1_000 * lost))
+        let storage = StorageId(node + 1_000 * lost);
+        let is_witness = self.hosts.get(&node).is_some_and(|host| host.is_witness);
+        (NodeId(node), if is_witness { storage.to_witness() } else { storage })
     }
 
     /// Starts a node without an initial membership, as one that joins an existing group.
     pub fn join(&mut self, node: u64) {
         self.hosts.entry(node).or_default().joins = true;
+        self.restart(node);
+    }
+
+    /// Restarts a node as a witness, with an empty disk.
+    pub fn make_witness(&mut self, node: u64) {
+        self.lose_disk(node);
+        self.host(node).is_witness = true;
         self.restart(node);
     }
 

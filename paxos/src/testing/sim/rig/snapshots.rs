@@ -30,6 +30,10 @@ impl Rig {
     pub(super) fn execute_snapshot(&mut self, node: u64, output: Output) {
         let host = self.host(node);
         match output {
+            Output::TakeSnapshot(header) if host.is_witness => {
+                host.snapshots.saving = Some((header, Vec::new()));
+                self.save(node);
+            }
             Output::TakeSnapshot(header) => {
                 assert_eq!(header.upto, host.applied_upto, "a snapshot is taken at the applied slot");
                 host.snapshots.saving = Some((header, freeze(&host.applied)));

@@ -167,9 +167,10 @@ impl Client {
                 "no member has an id of {last} or less, so none would remain"
             )));
         }
-        let mut spares = kept.into_iter().filter(|it| it.role == "learner" && it.alive != Some(false));
+        let mut spares =
+            kept.into_iter().filter(|it| !it.votes() && !it.is_witness() && it.alive != Some(false));
         for member in leaving.iter().rev() {
-            let spare = if member.role == "voter" { spares.next() } else { None };
+            let spare = if member.votes() { spares.next() } else { None };
             let goal = spare.map_or(Goal::Removed, |it| Goal::Replaced(NodeId(it.id), it.address));
             outcomes = self.change_within(member.id, goal, limit).await?;
             // A node may have joined only some of the groups.

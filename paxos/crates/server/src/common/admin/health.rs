@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{GroupReport, Report};
+use super::{
+    report::{GroupReport, Report},
+    witnesses,
+};
 use crate::common::Program;
 
 /// The end of the alarm of a group that has halted at a poison command.
@@ -44,7 +47,7 @@ impl Verdict {
         }
         let worst = groups
             .values()
-            .filter_map(|replicas| assess_group(program, replicas))
+            .filter_map(|replicas| assess_group(program, reports, replicas))
             .max_by_key(|(health, _)| *health);
         let alarms = || reports.iter().flat_map(|it| it.alarms.iter().map(|alarm| (it.node_id, alarm)));
         let poison = alarms().find(|(_, alarm)| alarm.ends_with(&skip_advice(program)));
@@ -64,9 +67,14 @@ impl Verdict {
 }
 
 /// The health of one group, given each answering node's ID and report.
-fn assess_group(program: Program, replicas: &[(u64, &GroupReport)]) -> Option<(Health, String)> {
+fn assess_group(
+    program: Program,
+    reports: &[&Report],
+    replicas: &[(u64, &GroupReport)],
+) -> Option<(Health, String)> {
     let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
-    let voters: Vec<u64> = newest.members.iter().filter(|it| it.role == "voter").map(|it| it.id).collect();
+    let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
+    let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
     let (mut down, mut unreachable) = (Vec::new(), Vec::new());
     for voter in &voters {
         let mut members = replicas.iter().flat_map(|(_, group)| &group.members);
@@ -74,7 +82,7 @@ fn assess_group(program: Program, replicas: &[(u64, &GroupReport)]) -> Option<(H
             Some((_, group)) if !group.halted => {}
             // The voter's client port did not answer, but its peers still get its heartbeats.
             None if members.any(|member| member.id == *voter && member.alive == Some(true)) => {
-                unreachable.push(*voter);
+                unreachable.extend(Some(*voter).filter(|voter| !is_witness(*voter)));
             }
             _ => down.push(*voter),
         }
@@ -87,6 +95,12 @@ fn assess_group(program: Program, replicas: &[(u64, &GroupReport)]) -> Option<(H
         .iter()
         .filter(|(node, group)| voters.contains(node) && is_behind(group))
         .map(|(node, _)| *node)
+        .chain(
+            voters
+                .iter()
+                .copied()
+                .filter(|voter| !down.contains(voter) && witnesses::is_behind(reports, *voter)),
+        )
         .collect();
     let spare = up.saturating_sub(behind.len() + needed);
     let tolerance = match spare {
@@ -103,8 +117,15 @@ fn assess_group(program: Program, replicas: &[(u64, &GroupReport)]) -> Option<(H
         );
         (Health::Down, format!("{status}, {needed} are needed: start {}; {advice}", list(&down, "or")))
     } else if replicas.iter().all(|(_, group)| group.leader.is_none()) {
-        let advice =
-            "an election takes a moment; if this persists, check that the nodes can reach each other";
+        let lags = replicas.iter().all(|(_, group)| group.lag > 0);
+        let advice = if lags && !down.is_empty() && voters.iter().copied().any(is_witness) {
+            &format!(
+                "no running node has the latest data; unless one catches up from the witness, start {}",
+                list(&down, "or")
+            )
+        } else {
+            "an election takes a moment; if this persists, check that the nodes can reach each other"
+        };
         (Health::Down, format!("group {} has no leader: {advice}", newest.group))
     } else if !down.is_empty() {
         let tolerance = if spare == 0 { "one more failure stops writes" } else { &tolerance };

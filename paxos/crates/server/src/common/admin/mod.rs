@@ -15,6 +15,7 @@ mod request;
 pub(crate) mod skipping;
 mod status;
 mod warnings;
+pub(crate) mod witnesses;
 
 pub(crate) use self::protocol::from_json;
 pub use self::{

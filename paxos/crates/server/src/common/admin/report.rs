@@ -180,7 +180,7 @@ pub struct MemberReport {
     pub id: u64,
     /// Its peer address.
     pub address: String,
-    /// `voter` or `learner`.
+    /// `voter`, `witness` (a voter without data) or `learner`.
     pub role: String,
     /// Its match index. Only the leader reports it.
     pub matched: Option<u64>,
@@ -192,6 +192,20 @@ pub struct MemberReport {
     /// The ID of its disk. Until this is recorded, a replacement disk would be mistaken for the original one.
     #[serde(default)]
     pub disk: Option<String>,
+}
+
+impl MemberReport {
+    pub(crate) fn votes(&self) -> bool {
+        self.role != "learner"
+    }
+
+    /// Whether it runs as a witness, with or without a vote.
+    pub(crate) fn is_witness(&self) -> bool {
+        self.disk
+            .as_ref()
+            .and_then(|disk| u64::from_str_radix(disk, 16).ok())
+            .is_some_and(|disk| paxos::StorageId(disk).is_witness())
+    }
 }
 
 impl Report {

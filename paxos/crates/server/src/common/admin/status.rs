@@ -12,6 +12,7 @@ use super::{
     local::LocalNode,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
     warnings::{identity_warnings, link_alarms},
+    witnesses,
 };
 use crate::common::Program;
 
@@ -29,6 +30,7 @@ pub async fn groups_and_alarms(local: &LocalNode<'_>) -> (Vec<GroupReport>, Vec<
     }
     alarms.extend(identity_warnings(local));
     alarms.extend(link_alarms(local));
+    alarms.extend(witnesses::alarms(local));
     (groups, alarms)
 }
 
@@ -59,6 +61,8 @@ fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
         (replica.metrics().digest_mismatches.get() > 0)
             .then(|| "has different data here than on another node; see 'Quarantine' in the recovery manual".into()),
+        (replica.metrics().uncovered_voters.get() > 0).then(|| "may no longer have all entries that a node with data has missed; do not stop another node until it has caught up".into()),
+        status.replica.membership.is_quorum(Member::is_witness).then(|| "has a majority of witnesses, so one lost disk can lose writes; add nodes with data".into()),
         lacks_snapshot.then(|| "has lost its snapshots, and is fetching one from another node".into()),
         (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired from other nodes")),
         undecided.map(|slot| {
@@ -78,10 +82,16 @@ pub(super) fn members(local: &LocalNode<'_>, replica: &Group, status: &Status) -
         MemberReport {
             id: member.node.0,
             address: member.address.clone(),
-            role: if member.role == Role::Voter { "voter" } else { "learner" }.into(),
+            role: match member.role {
+                Role::Voter if member.is_witness() => "witness",
+                Role::Voter => "voter",
+                Role::Learner => "learner",
+            }
+            .into(),
             matched: if is_own_leader { Some(status.last.0) } else { peer.map(|peer| peer.matched.0) },
             alive: peer.map(|peer| peer.alive).or_else(|| local.is_alive(member.node)),
-            resp: (local.endpoint_of)(member.node),
+            resp: (local.endpoint_of)(member.node)
+                .filter(|endpoint| !endpoint.is_empty() && !member.is_witness()),
             disk: member.storage.map(|storage| storage.to_string()),
         }
     };

@@ -41,6 +41,11 @@ pub struct NodeOptions {
     /// to look for the other nodes if all of them have moved
     #[arg(long, env = "PROGRAM_JOIN", value_delimiter = ',', conflicts_with = "cluster")]
     join: Vec<String>,
+    /// Run as a witness, which votes and keeps the log, but has no data and serves no clients
+    ///
+    /// Two nodes with data and a witness tolerate one failure. Its data directory must be new
+    #[arg(long, env = "PROGRAM_WITNESS", conflicts_with = "restore", help_heading = "Replication")]
+    pub witness: bool,
     /// The listener for other nodes; required with --join [default: this node's address in --cluster]
     #[arg(long, env = "PROGRAM_PEER", value_name = "HOST:PORT")]
     peer: Option<String>,

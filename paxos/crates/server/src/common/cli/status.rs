@@ -12,6 +12,7 @@ use crate::common::{
     admin::{
         CallFailure, FailureKind, GroupReport, Protocol, Verdict,
         client::{Answer, Client, reports},
+        witnesses,
     },
     archive,
     failure::{Exit, Failure, Result},
@@ -86,6 +87,9 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
             notes.extend(group.out_of_sync.iter().map(|why| format!("node {node}, group {id}: {why}")));
         }
         notes.extend(report.alarms.iter().map(|alarm| format!("alarm: node {node}: {alarm}")));
+    }
+    for (node, state) in witnesses::states(&reports(answers).collect::<Vec<_>>()) {
+        nodes.row([&node.to_string(), "(witness)", state]);
     }
     if reports(answers).next().is_none() {
         return nodes.to_string();

@@ -5,6 +5,7 @@ mod login;
 mod responses;
 mod site;
 
+pub(crate) use self::login::require_password;
 pub use self::{
     connections::{Limits, MAX_CONNECTIONS, acceptor, serve},
     login::{challenge, credentials},

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::common::{
     Program,
-    admin::{Report, Verdict},
+    admin::{Report, Verdict, witnesses},
 };
 
 /// How long to wait for another node's report.
@@ -62,7 +62,11 @@ pub async fn overview<F: Future<Output = Result<Report, String>>>(
     fetch: impl Fn(NodeId, Duration) -> F,
 ) -> Value {
     let (asked, members) = (own.node_id, own.groups.iter().flat_map(|group| &group.members));
-    let others: BTreeSet<u64> = members.map(|member| member.id).filter(|id| *id != asked).collect();
+    let others: BTreeSet<u64> = members
+        .filter(|member| !member.is_witness())
+        .map(|member| member.id)
+        .filter(|id| *id != asked)
+        .collect();
     let fetch = &fetch;
     let fetch = |id: u64| async move {
         let report = fetch(NodeId(id), REPORT_TIMEOUT).await?;
@@ -75,10 +79,13 @@ pub async fn overview<F: Future<Output = Result<Report, String>>>(
     let fetched = join_all(others.iter().copied().map(fetch)).await;
     let nodes: BTreeMap<u64, Result<Report, String>> =
         others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
-    let verdict = Verdict::of(program, &nodes.values().flatten().collect::<Vec<_>>());
+    let reports: Vec<_> = nodes.values().flatten().collect();
+    let verdict = Verdict::of(program, &reports);
+    let witnesses =
+        witnesses::states(&reports).into_iter().map(|(id, state)| json!({"id": id, "witness": state}));
     let nodes = nodes.iter().map(|(id, result)| match result {
         Ok(report) => json!({"id": id, "report": report}),
         Err(error) => json!({"id": id, "error": error}),
     });
-    json!({"verdict": verdict, "asked": asked, "nodes": nodes.collect::<Vec<_>>()})
+    json!({"verdict": verdict, "asked": asked, "nodes": nodes.chain(witnesses).collect::<Vec<_>>()})
 }

@@ -41,6 +41,13 @@ pub struct Reloader {
 }
 
 impl Reloader {
+    /// The names for [`expose`](Self::expose), unless the program has its own.
+    pub(crate) const METRICS: [&str; 3] = [
+        "paxos_server_tls_certificate_expiry_seconds",
+        "paxos_server_tls_ca_expiry_seconds",
+        "paxos_server_tls_certificate_refused",
+    ];
+
     /// Reloads the certificates when their files change, and immediately on `SIGHUP`, and logs when they are
     /// about to expire. Runs until it is dropped.
     pub async fn run(&self, certificates: Option<&Certificates>) {

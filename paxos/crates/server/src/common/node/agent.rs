@@ -105,6 +105,7 @@ impl Agent<'_> {
         Some(Observed {
             id: member.node,
             is_voter: member.role == Role::Voter,
+            is_witness: member.is_witness(),
             priority: member.priority,
             zone,
             health,

@@ -90,6 +90,7 @@ pub(super) fn initial_member(setup: &Setup, members: &BTreeMap<u64, String>) -> 
         join: Vec::new(),
         backup: None,
         tokens: Vec::new(),
+        witness: setup.is_witness,
     }
 }
 

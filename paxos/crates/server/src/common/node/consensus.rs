@@ -82,6 +82,7 @@ pub async fn spawn(
         async move { discovery::find_peers(&prober, &seeds, owner).await }
     });
     let builder = builder.strict_bootstrap().wall_clock(move || platform.wall_clock());
+    let builder = if setup.is_witness { builder.witness() } else { builder };
     let node = builder.snapshots(stores.snapshots).throttle_snapshots_only_under_load().spawn().await;
     node.map_err(StartError::Consensus)
 }

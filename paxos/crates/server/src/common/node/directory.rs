@@ -57,6 +57,9 @@ fn check_settings(setup: &Setup, stored: &Manifest) -> Result<(), Mismatch> {
     if stored.storage != config.storage.name() {
         return differs("--storage", &stored.storage, &config.storage.name());
     }
+    if stored.witness != setup.is_witness {
+        return Err(if stored.witness { Mismatch::Witness } else { Mismatch::NotWitness });
+    }
     if stored.node != config.id {
         return differs("--id", &stored.node, &config.id);
     }

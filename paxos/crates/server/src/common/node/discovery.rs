@@ -30,7 +30,7 @@ pub(crate) struct Introduction {
     pub(super) groups: u16,
     /// The cluster's name, if it has one.
     pub(super) name: Option<String>,
-    /// The node's endpoint for administrative requests.
+    /// The node's endpoint for administrative requests. Empty on a witness.
     pub(crate) clients: String,
     /// The id of the backup that the cluster was restored from, if the node is an initial member.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -98,6 +98,8 @@ pub enum StartError {
     DirectoryIo(&'static str, PathBuf, io::Error),
     #[error("{0} does not exist; pass the --data-dir of a node, or a copy of it")]
     NoManifest(PathBuf),
+    #[error("{0} belongs to a witness, which has no data; pass the --data-dir of another node")]
+    NoData(PathBuf),
     #[error("{0} cannot be read: {1}; was it written by another version?")]
     Manifest(PathBuf, serde_json::Error),
     #[error(
@@ -154,6 +156,10 @@ pub enum Mismatch {
     Setting { flag: &'static str, stored: String, given: String },
     #[error("belongs to a node that joined a running cluster; omit --cluster")]
     Joined,
+    #[error("belongs to a witness; start with --witness")]
+    Witness,
+    #[error("holds data, which a witness would discard; omit --witness")]
+    NotWitness,
     #[error("was created for a cluster of the nodes {}, not {}; omit --cluster (new nodes use --join)", list(.0), list(.1))]
     Members(Vec<u64>, Vec<u64>),
     #[error(
@@ -189,6 +195,8 @@ pub enum PeerError {
     Incompatible,
     #[error("it is waiting for its cluster to be bootstrapped")]
     Waiting,
+    #[error("it is a witness, which takes no requests; pass --join a node with data")]
+    Witness,
     #[error(transparent)]
     Groups(#[from] GroupCountError),
     #[error("it is node {0} itself")]

@@ -44,6 +44,9 @@ pub struct Manifest {
     /// With `--discover`, identifies the empty disks that have agreed to bootstrap the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<u64>,
+    /// The directory holds only a log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
 }
 
 /// This node's part in restoring a backup.
@@ -72,9 +75,13 @@ impl Manifest {
         directory.join(format!("{program}.json"))
     }
 
-    /// Like [`read`](Self::read), for a directory that must belong to a node.
+    /// Like [`read`](Self::read), for a directory that must belong to a node with data.
     pub fn read_existing(program: Program, directory: &Path) -> Result<Self, StartError> {
-        Self::read(program, directory)?.ok_or_else(|| StartError::NoManifest(Self::path(program, directory)))
+        match Self::read(program, directory)? {
+            None => Err(StartError::NoManifest(Self::path(program, directory))),
+            Some(Self { witness: true, .. }) => Err(StartError::NoData(directory.into())),
+            Some(manifest) => Ok(manifest),
+        }
     }
 
     /// Reads and validates the manifest in `directory`, if there is one.

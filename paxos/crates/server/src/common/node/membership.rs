@@ -306,6 +306,7 @@ impl MembershipTask {
     /// A seed's endpoint, or this node's if there are no seeds.
     async fn find_endpoint(&self) -> Result<String, SeedErrors> {
         let Manifest { join, cluster, .. } = &self.manifest;
+        let join = &if self.manifest.witness { self.manifest.seeds() } else { join.clone() };
         if join.is_empty() {
             return Ok(self.endpoint.clone());
         }
@@ -355,6 +356,9 @@ fn check_seed(
 ) -> Result<(), PeerError> {
     if theirs != ours {
         return Err(PeerError::OtherCluster { theirs, ours });
+    }
+    if peer.clients.is_empty() {
+        return Err(PeerError::Witness);
     }
     if is_loopback(peer.clients.rsplit("://").next().unwrap_or_default()) && !is_loopback(seed) {
         return Err(PeerError::Loopback(peer.clients.clone(), program.admin_flag));

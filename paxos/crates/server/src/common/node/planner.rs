@@ -24,6 +24,7 @@ pub(super) enum Health {
 pub(super) struct Observed<'a> {
     pub(super) id: NodeId,
     pub(super) is_voter: bool,
+    pub(super) is_witness: bool,
     pub(super) priority: u8,
     pub(super) zone: &'a str,
     pub(super) health: Health,
@@ -68,12 +69,18 @@ pub(super) fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
     let is_stable = |it: &Observed<'_>| it.health == Health::Stable;
     let voters_in = |zone: &str| voters.iter().filter(|it| it.zone == zone && !is_dead(it)).count();
     let spares = || learners.iter().filter(|it| is_stable(it));
-    let best = spares().min_by_key(|it| (voters_in(it.zone), Reverse(it.priority), it.id));
-    let worst = voters.iter().max_by_key(|it| (voters_in(it.zone), Reverse(it.priority), it.id));
+    // A witness is the last to get a vote and the first to lose it, and never takes the place of a copy of the data.
+    let rank = |it: &&&Observed<'_>| (it.is_witness, voters_in(it.zone), Reverse(it.priority), it.id);
+    let (best, worst) = (spares().min_by_key(rank), voters.iter().max_by_key(rank));
+    let successor = |voter: &Observed<'_>| {
+        spares()
+            .filter(|it| voter.is_witness || !it.is_witness)
+            .min_by_key(|it| (voters_in(it.zone), rank(it)))
+    };
 
     if let Some(dead) = voters.iter().find(|it| is_dead(it)) {
         let has_majority = voters.iter().filter(|it| is_stable(it)).count() > voters.len() / 2;
-        return match best {
+        return match successor(dead) {
             Some(spare) if has_majority => {
                 Plan::Take(Step::Swap { voter: dead.id, learner: spare.id }, "the voter is dead")
             }
@@ -86,10 +93,12 @@ pub(super) fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
     if let Some(unstable) = voters.iter().find(|it| !is_stable(it)) {
         return wait_for(policy, unstable);
     }
-    let available = policy.voters.min(voters.len() + spares().count());
+    let with_data = voters.iter().chain(spares()).filter(|it| !it.is_witness).count();
+    let available = policy.voters.min(voters.len() + spares().count()).min(2 * with_data);
     let target = available.saturating_sub(1) | 1;
     // Two voters keep two copies of every write, so they are not reduced just to be odd.
-    let is_even = voters.len() > target.max(3) && learners.iter().all(|it| it.health != Health::Settling);
+    let has_useless_voter =
+        voters.len() > target.max(3) && learners.iter().all(|it| it.health != Health::Settling);
     match (best, worst, learners.iter().find(|it| is_dead(it)), learners.iter().find(|it| !is_stable(it))) {
         (Some(best), ..) if voters.len() < target => {
             Plan::Take(Step::Promote(best.id), "there are too few voters")
@@ -97,13 +106,18 @@ pub(super) fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
         (_, Some(worst), ..) if voters.len() > policy.voters => {
             Plan::Take(Step::Demote(worst.id), "there are too many voters")
         }
-        (_, Some(worst), ..) if is_even => Plan::Take(Step::Demote(worst.id), "the number of voters is even"),
+        (_, Some(worst), ..) if has_useless_voter => {
+            Plan::Take(Step::Demote(worst.id), "the number of voters is even")
+        }
         (_, _, Some(dead), _) => Plan::Take(Step::Remove(dead.id), "it is dead"),
         (.., Some(unstable)) => wait_for(policy, unstable),
-        (Some(best), Some(worst), ..) if voters_in(worst.zone) > voters_in(best.zone) + 1 => {
-            Plan::Take(Step::Swap { voter: worst.id, learner: best.id }, "its zone has fewer voters")
+        _ => {
+            let swaps = voters.iter().filter_map(|voter| Some((voter, successor(voter)?)));
+            let spreading = swaps.filter(|(voter, spare)| voters_in(voter.zone) > voters_in(spare.zone) + 1);
+            spreading.max_by_key(|(voter, _)| rank(voter)).map_or(Plan::Steady, |(voter, spare)| {
+                Plan::Take(Step::Swap { voter: voter.id, learner: spare.id }, "its zone has fewer voters")
+            })
         }
-        _ => Plan::Steady,
     }
 }
 
@@ -174,14 +188,18 @@ mod tests {
     const HEALTHS: [Health; 4] = [Health::Stable, Health::Settling, Health::Down(Duration::ZERO), DEAD];
 
     /// Each word is a zone, in upper case for a voter. `~` marks a settling node, `?` one that is down, and `!` a
-    /// dead one.
+    /// dead one. A witness ends in `w`.
     fn parse(text: &str) -> Vec<Observed<'static>> {
         let member = |(id, word): (u64, &str)| Observed {
             id: NodeId(id),
             is_voter: word.starts_with(char::is_uppercase),
+            is_witness: word.ends_with('w'),
             priority: 0,
             zone: ["a", "b", "c"].into_iter().find(|zone| word[..1].eq_ignore_ascii_case(zone)).unwrap(),
-            health: HEALTHS[["", "~", "?", "!"].iter().position(|mark| *mark == &word[1..]).unwrap()],
+            health: HEALTHS[["", "~", "?", "!"]
+                .iter()
+                .position(|mark| *mark == word[1..].trim_end_matches('w'))
+                .unwrap()],
         };
         (1..).zip(text.split(' ')).map(member).collect()
     }
@@ -231,6 +249,14 @@ mod tests {
             (5, "A A A a a", &[1, 2, 3, 4, 5]),
             (5, "A A A A", &[1, 2, 3]),
             (5, "A A", &[1, 2]),
+            (3, "A bw c", &[1, 2, 3]),
+            (3, "A bw cw", &[1]),
+            (3, "A bw c c", &[1, 3, 4]),
+            (3, "A B! Cw bw", &[1, 2, 3]),
+            (3, "A B! Cw b", &[1, 3, 4]),
+            (3, "A B C!w a cw", &[1, 2, 5]),
+            (3, "A A Cw b", &[1, 3, 4]),
+            (1, "Aw B C", &[2]),
             (3, "A B B C C", &[1, 2, 4]),
             (3, "A A A b c", &[1, 4, 5]),
             (3, "A B? C b", &[1, 2, 3]),

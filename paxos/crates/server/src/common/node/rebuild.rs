@@ -15,7 +15,7 @@ use super::{
     manifest::Manifest,
     setup::Setup,
 };
-use crate::common::admin::{Protocol, Report};
+use crate::common::admin::{MemberReport, Protocol, Report, witnesses};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Its existence makes the next start move the data into it, and then rename it to [`KEPT`].
@@ -65,7 +65,9 @@ pub(super) async fn wait_until_due(
 /// Whether the other members say that each group has a majority in sync without this node.
 async fn is_dispensable(setup: &Setup, cluster: ClusterId, group: &Group, protocol: &dyn Protocol) -> bool {
     let (members, mut reports) = (group.membership().borrow().members.clone(), Vec::new());
-    for Member { node, address, .. } in members.into_iter().filter(|member| member.node != group.node()) {
+    for Member { node, address, .. } in
+        members.into_iter().filter(|member| member.node != group.node() && !member.is_witness())
+    {
         if let Ok((owner, introduction)) = probe(setup, &address).await
             && owner == (Owner { cluster, node })
             && let Ok(full) = protocol.status(&introduction.clients, PEER_TIMEOUT).await
@@ -77,9 +79,17 @@ async fn is_dispensable(setup: &Setup, cluster: ClusterId, group: &Group, protoc
     let ready: Vec<&Report> = reports.iter().filter(|report| report.ready).collect();
     !ready.is_empty()
         && ready.iter().flat_map(|report| &report.groups).all(|group| {
-            let voters = || group.members.iter().filter(|member| member.role == "voter");
-            voters().filter(|voter| ready.iter().any(|report| report.node_id == voter.id)).count()
-                > voters().count() / 2
+            let voters = || group.members.iter().filter(|member| member.votes());
+            let is_ready = |voter: &&MemberReport| {
+                if voter.is_witness() {
+                    voter.id != setup.config.id
+                        && voter.alive == Some(true)
+                        && !witnesses::is_behind(&ready, voter.id)
+                } else {
+                    ready.iter().any(|report| report.node_id == voter.id)
+                }
+            };
+            voters().filter(is_ready).count() > voters().count() / 2
         })
 }
 

@@ -24,6 +24,7 @@ pub struct Setup {
     pub config: NodeConfig,
     /// The number of groups, if it is configured.
     pub groups: Option<u16>,
+    pub is_witness: bool,
     pub prober: Prober,
     /// The flag that has set `config.restore`.
     pub restore_flag: &'static str,

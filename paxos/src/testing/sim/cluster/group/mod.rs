@@ -36,6 +36,8 @@ pub(crate) struct Group {
     pub(crate) history: History,
     pub(crate) results: Results,
     pub(crate) promotions: Promotions,
+    /// The highest commit index that was ever durable on a node with data.
+    pub(super) stored: Slot,
     pub(super) leases: Leases,
     pub(super) observer: Observer,
     /// Digests may differ, now and in reports that are still around.
@@ -53,6 +55,7 @@ impl Group {
             history: History::default(),
             results: Results::new(workload),
             promotions: Promotions::default(),
+            stored: Slot::ZERO,
             leases: Leases::default(),
             observer: Observer::default(),
             has_had_altered_replica: false,
@@ -115,6 +118,9 @@ impl Group {
         (disk, mut hard): (&DiskState, HardState),
         ops: impl Iterator<Item = &'a WriteOp> + Clone,
     ) -> Check {
+        if !acceptor.1.is_witness() {
+            self.stored = self.stored.max(disk.hard.chosen);
+        }
         let removes = ops.clone().any(|op| matches!(op, WriteOp::RemoveGroup { .. }));
         // `disk` no longer shows what a hard state before a removal referred to.
         for op in ops.filter(|op| !removes || !matches!(op, WriteOp::HardState { .. })) {

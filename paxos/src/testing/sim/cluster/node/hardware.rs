@@ -108,6 +108,9 @@ impl Hardware {
             ],
             defects: (0..world.plan.groups).map(|_| Arc::default()).collect(),
         };
+        if world.plan.is_witness(index_of(id)) {
+            hardware.storage = hardware.storage.to_witness();
+        }
         hardware.create_databases(world.workload);
         hardware
     }
@@ -128,13 +131,17 @@ impl Hardware {
         Provenance::new(self.identity(), group_id(group))
     }
 
+    pub(crate) const fn is_witness(&self) -> bool {
+        self.storage.is_witness()
+    }
+
     pub(crate) const fn has_databases(&self) -> bool {
         !self.databases.is_empty()
     }
 
     /// Creates an empty database for each group, if the workload's machine is on disk.
     pub(crate) fn create_databases(&mut self, workload: &dyn AnyWorkload) {
-        let databases = self.files.iter().map_while(|_| workload.database());
+        let databases = self.files.iter().filter(|_| !self.is_witness()).map_while(|_| workload.database());
         self.databases = databases.map(|current| NodeDatabase { current, backup: None }).collect();
     }
 
@@ -148,6 +155,7 @@ impl Hardware {
     /// Opens the disk and the user's storage, if any. Returns the new incarnation.
     pub(super) fn open(&mut self, workload: &dyn AnyWorkload) -> Result<Incarnation, Violation> {
         if self.store.is_none()
+            && !self.is_witness()
             && let Some(place) = workload.place()
         {
             self.store = Some(Store::new(CLUSTER, self.id, place)?);

@@ -64,11 +64,11 @@ pub(crate) struct Instance {
 
 impl Instance {
     pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Result<Self, Violation> {
-        let Started { host, witness, probe, guard, store } = start(cx, incarnation)?;
+        let Started { host, monitor, probe, guard, store } = start(cx, incarnation)?;
         cx.event_loop.wake(cx.world);
         Ok(Self {
             host,
-            outputs: Outputs::new(witness, Jobs::new(probe.clone())),
+            outputs: Outputs::new(monitor, Jobs::new(probe.clone())),
             probe,
             guard,
             _store: store,
@@ -80,21 +80,26 @@ impl Instance {
     }
 
     pub(crate) const fn incarnation(&self) -> Incarnation {
-        self.outputs.witness.incarnation
+        self.outputs.monitor.incarnation
     }
 
     pub(super) const fn status(&self) -> &Status {
-        &self.outputs.witness.status
+        &self.outputs.monitor.status
     }
 
     /// The last slot that the state machine has applied.
     pub(super) const fn applied(&self) -> Slot {
-        self.outputs.witness.machine.applied
+        self.outputs.monitor.machine.applied
+    }
+
+    /// The slot of the snapshot that the machine was last restored from.
+    pub(crate) const fn restored_at(&self) -> Slot {
+        self.outputs.monitor.machine.restored_at
     }
 
     /// Whether a comparison of digests has shown a difference.
     pub(crate) const fn has_seen_mismatch(&self) -> bool {
-        self.outputs.witness.has_seen_mismatch
+        self.outputs.monitor.has_seen_mismatch
     }
 
     /// Whether a job or its result is on its way.
@@ -185,7 +190,7 @@ impl Instance {
                     self.call(cx, |host, now, port| host.handle(now, port, event))?;
                 }
                 Item::Request(caller, request) => {
-                    self.outputs.requests.begin(cx, &self.outputs.witness, caller.token, &request);
+                    self.outputs.requests.begin(cx, &self.outputs.monitor, caller.token, &request);
                     self.call(cx, |host, now, port| {
                         port.is_request = true;
                         host.request(now, port, caller, request);
@@ -193,12 +198,12 @@ impl Instance {
                     })?;
                 }
             }
-            if let Some(waker) = self.outputs.witness.waker.take() {
+            if let Some(waker) = self.outputs.monitor.waker.take() {
                 cx.world.coverage.record_if(was_quiesced && !self.host.replica().is_quiesced(), waker);
             }
         }
         self.call(cx, |host, now, port| host.flush(now, port))?;
-        self.outputs.witness.flushed(cx, self.host.replica())?;
+        self.outputs.monitor.flushed(cx, self.host.replica())?;
         let (id, now) = (cx.hardware.id, cx.now());
         match self.host.replica().deadline().filter(|deadline| is_ticked && *deadline <= now) {
             None => Ok(()),
@@ -269,6 +274,7 @@ impl Instance {
         let (id, world) = (cx.hardware.id, &mut *cx.world);
         if !world.has(Fault::SnapshotSwap)
             || cx.hardware.has_databases()
+            || cx.hardware.is_witness()
             || world.is_altered(id)
             || !world.random.chance(8)
         {
@@ -277,7 +283,7 @@ impl Instance {
         let machine = self.host.machine_mut().and_then(|machine| (machine as &mut dyn Any).downcast_mut());
         let Some(Probed { machine, .. }) = machine else { return Ok(()) };
         world.coverage.record(Sometimes::SnapshotSwapped);
-        let position = &mut self.outputs.witness.machine;
+        let position = &mut self.outputs.monitor.machine;
         position.restored_at = position.applied;
         let Some(difference) = replace_with_restored_copy(world.workload, id, machine)? else {
             return Ok(());

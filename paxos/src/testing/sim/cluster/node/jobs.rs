@@ -84,7 +84,7 @@ impl Jobs {
     fn check_spawn(&self, cx: &Context<'_, '_>, kind: JobKind) -> Check {
         let id = cx.hardware.id;
         match kind {
-            JobKind::SaveSnapshot(upto) => {
+            JobKind::SaveSnapshot(upto) if !cx.hardware.is_witness() => {
                 let frozen_at = self.probe.frozen_at();
                 ensure!(
                     frozen_at == upto,

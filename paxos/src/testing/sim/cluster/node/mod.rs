@@ -4,12 +4,12 @@ mod event_loop;
 mod hardware;
 mod instance;
 mod jobs;
+mod monitor;
 mod port;
 mod probe;
 mod process;
 mod requests;
 mod start;
-mod witness;
 
 use std::format;
 

@@ -6,8 +6,8 @@ use std::{collections::VecDeque, vec::Vec};
 use super::{
     event_loop::Context,
     jobs::Jobs,
+    monitor::Monitor,
     requests::{Caller, Requests},
-    witness::Witness,
 };
 use crate::{
     core::{Input, Message, Output, PersistId},
@@ -25,7 +25,7 @@ pub(super) enum Timer {
 
 /// What a host's outputs have left behind.
 pub(super) struct Outputs {
-    pub(super) witness: Witness,
+    pub(super) monitor: Monitor,
     pub(super) requests: Requests,
     pub(super) jobs: Jobs,
     pub(super) timers: Timers<Timer>,
@@ -34,9 +34,9 @@ pub(super) struct Outputs {
 }
 
 impl Outputs {
-    pub(super) fn new(witness: Witness, jobs: Jobs) -> Self {
+    pub(super) fn new(monitor: Monitor, jobs: Jobs) -> Self {
         Self {
-            witness,
+            monitor,
             requests: Requests::default(),
             jobs,
             timers: Timers::default(),
@@ -53,7 +53,7 @@ impl Outputs {
     }
 
     fn send(&mut self, cx: &mut Context<'_, '_>, to: &[NodeId], message: Message) -> Check {
-        self.witness.sent(cx, to, &message)?;
+        self.monitor.sent(cx, to, &message)?;
         let Identity { cluster, node: from, storage } = cx.hardware.identity();
         let frame = Outgoing::encode(&Envelope { cluster, from, storage, group: cx.group.id(), message });
         cx.event_loop.send(to, Some(cx.group.index), frame)
@@ -109,7 +109,7 @@ impl Io for Port<'_, '_, '_> {
     ) {
         self.outputs.messages.extend(then.map(|(to, message)| (id, to, message)));
         self.check(|cx, outputs| {
-            outputs.witness.submitted(cx, &ops)?;
+            outputs.monitor.submitted(cx, &ops)?;
             cx.hardware.disk.submit(cx.group.id(), id, ops, sync, cx.world.events);
             Ok(())
         });
@@ -120,12 +120,12 @@ impl Io for Port<'_, '_, '_> {
     }
 
     fn spawn(&mut self, job: Job) {
-        self.check(|cx, outputs| outputs.jobs.spawn(cx, &outputs.witness.status, job));
+        self.check(|cx, outputs| outputs.jobs.spawn(cx, &outputs.monitor.status, job));
     }
 
     fn answer(&mut self, caller: Caller, answer: Answer<'_>) {
         self.check(|cx, outputs| {
-            let ended = outputs.requests.end(cx, &outputs.witness, &caller, answer);
+            let ended = outputs.requests.end(cx, &outputs.monitor, &caller, answer);
             cx.world.require_unless_altered(cx.hardware.id, ended)
         });
     }
@@ -143,26 +143,26 @@ impl Io for Port<'_, '_, '_> {
             Notice::Peers(membership) => cx.update_book(|book| book.hear_of(group, membership)),
             Notice::Departed { node, address } => cx.update_book(|book| book.note_departed(node, address)),
             Notice::Compared(comparison) => {
-                self.check(|cx, outputs| outputs.witness.compared(cx, &comparison));
+                self.check(|cx, outputs| outputs.monitor.compared(cx, &comparison));
             }
         }
     }
 
     fn applied(&mut self, run: &Run, machine: &dyn AnyMachine, _: Duration, _: Time) {
-        self.check(|cx, outputs| outputs.witness.applied(cx, run, machine));
+        self.check(|cx, outputs| outputs.monitor.applied(cx, run, machine));
     }
 
     fn restored(&mut self, upto: Slot, machine: &dyn AnyMachine) {
-        self.check(|cx, outputs| outputs.witness.restored(cx, upto, machine));
+        self.check(|cx, outputs| outputs.monitor.restored(cx, upto, machine));
     }
 
     fn stepping(&mut self, input: &Input) {
         let is_repeated_read = matches!(input, Input::Read { .. }) && !self.is_request;
         self.cx.world.coverage.record_if(is_repeated_read, Sometimes::LeaseOver);
-        self.outputs.witness.input(self.cx, input);
+        self.outputs.monitor.input(self.cx, input);
     }
 
     fn polled(&mut self, output: &Output) {
-        self.check(|cx, outputs| outputs.witness.output(cx, output));
+        self.check(|cx, outputs| outputs.monitor.output(cx, output));
     }
 }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, format};
 
 use super::{
     event_loop::Context,
+    monitor::Monitor,
     probe::{Probed, slot_of},
-    witness::Witness,
 };
 use crate::{
     core::{Phase, Token},
@@ -78,7 +78,7 @@ impl Requests {
     pub(super) fn begin(
         &mut self,
         cx: &mut Context<'_, '_>,
-        witness: &Witness,
+        monitor: &Monitor,
         token: Token,
         request: &Request,
     ) {
@@ -93,7 +93,7 @@ impl Requests {
             }
             Request::ChangeMembership { .. } => Kind::Change,
             Request::Transfer { .. } => Kind::Transfer,
-            Request::SaveSnapshot => Kind::Snapshot(witness.machine.applied),
+            Request::SaveSnapshot => Kind::Snapshot(monitor.machine.applied),
         };
         cx.trace(|| format!("request #{}: {kind:?}", token.0));
         self.open.insert(token, kind);
@@ -102,7 +102,7 @@ impl Requests {
     pub(super) fn end(
         &mut self,
         cx: &mut Context<'_, '_>,
-        witness: &Witness,
+        monitor: &Monitor,
         caller: &Caller,
         answer: Answer<'_>,
     ) -> Check {
@@ -116,12 +116,12 @@ impl Requests {
         match (kind, answer) {
             (Kind::Write, Answer::Applied { command, reply, .. }) => {
                 world.notify(Notice::Ended { token, reply: Some(reply), leader: None });
-                group.history.write_answered(id, witness.incarnation, token, command)
+                group.history.write_answered(id, monitor.incarnation, token, command)
             }
             (Kind::Write, Answer::Skipped) => group.history.skipped(id, token),
             (Kind::Write, Answer::Unknown) => {
                 group.unknown(world, id, token)?;
-                if self.is_stopping { Ok(()) } else { witness.unknown(cx) }
+                if self.is_stopping { Ok(()) } else { monitor.unknown(cx) }
             }
             (Kind::Write | Kind::Read(_), Answer::Rejected(reason)) => {
                 group.rejected(world, id, token, Some(reason))
@@ -140,7 +140,7 @@ impl Requests {
             (Kind::Read(read), Answer::Read { result: Ok(answers), applied, by_lease, now, .. }) => {
                 let seen = answers.first().map_or(applied, slot_of);
                 ensure!(
-                    answers.is_empty() || !witness.machine.is_distrusted,
+                    answers.is_empty() || !monitor.machine.is_distrusted,
                     "host",
                     "{id} answers {token:?} from a database that was written from another log"
                 );
@@ -160,7 +160,7 @@ impl Requests {
                     );
                     return group.history.stale_read_answered(id, token);
                 }
-                world.coverage.record_if(witness.status.phase != Phase::Leader, Event::ReadOnFollower);
+                world.coverage.record_if(monitor.status.phase != Phase::Leader, Event::ReadOnFollower);
                 group.history.read_answered(id, token, seen)
             }
             (

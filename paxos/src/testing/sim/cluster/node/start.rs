@@ -5,13 +5,13 @@ use std::{boxed::Box, format, string::ToString, sync::Arc};
 use super::{
     event_loop::Context,
     hardware::Startup,
+    monitor::{Monitor, Position},
     probe::{Probe, Probed},
     requests::Caller,
-    witness::{Position, Witness},
 };
 use crate::{
     core::Start,
-    host::{Host, Settings, Setup, poison::Guard},
+    host::{Host, Settings, Setup, Stateless, poison::Guard},
     recovery::{self, LogState, Opened},
     snapshot::SnapshotStore,
     state_machine::MachineError,
@@ -26,7 +26,7 @@ use crate::{
 
 pub(super) struct Started {
     pub(super) host: Host<Caller>,
-    pub(super) witness: Witness,
+    pub(super) monitor: Monitor,
     pub(super) probe: Arc<Probe>,
     pub(super) guard: Arc<Guard>,
     /// The guard's store, which it holds only weakly.
@@ -38,7 +38,11 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     let store = cx.open_store(None).map(|store| Arc::new(store) as Arc<dyn SnapshotStore>);
     let (machine, opened) = open_machine(cx, store.as_deref())?;
     let position = Position::at_start(&*machine, &opened);
-    if position.applied > Slot::ZERO && position.applied == machine.reaches() && !cx.world.is_altered(id) {
+    if position.applied > Slot::ZERO
+        && position.applied == machine.reaches()
+        && !cx.world.is_altered(id)
+        && !cx.hardware.is_witness()
+    {
         let subject = position.subject(cx, &*machine);
         cx.group.results.restored(&cx.group.history, subject)?;
     }
@@ -46,7 +50,9 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     let (promised, chosen) = (start.hard_state.promised, start.hard_state.chosen.max(position.restored_at));
     let stored = start.tail.last().map_or(chosen, |(slot, _)| *slot);
     let reached = if position.is_distrusted { Slot::ZERO } else { machine.reaches() };
-    cx.group.results.reopened(&cx.group.history, reached);
+    if !cx.hardware.is_witness() {
+        cx.group.results.reopened(&cx.group.history, reached);
+    }
     let guard = Guard::open(store.as_ref(), (group, id), reached, stored);
     let guard =
         Arc::new(guard.map_err(|error| Violation::new("host", format!("{id} cannot start: {error}")))?);
@@ -73,7 +79,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     cx.world.require_unless_altered(id, cx.group.oracle.status(id, &status, None))?;
     ensure!(status.promised >= promised, "I6", "{id} restarted with a lower promise than its disk holds");
     cx.update_book(|book| book.put_in_force(group, status.membership.clone()));
-    Ok(Started { host, witness: Witness::new(incarnation, status, position), probe, guard, store })
+    Ok(Started { host, monitor: Monitor::new(incarnation, status, position), probe, guard, store })
 }
 
 /// Opens or creates the machine, and runs the node's own recovery code on it.
@@ -82,9 +88,12 @@ fn open_machine(
     store: Option<&dyn SnapshotStore>,
 ) -> Result<(Machine, Opened), Violation> {
     let (id, group) = (cx.hardware.id, cx.group.index);
-    let database = cx.hardware.databases.get_mut(group);
-    let mut machine =
-        database.map_or_else(|| cx.world.workload.machine(), |database| database.current.open());
+    let is_witness = cx.hardware.is_witness();
+    let mut machine: Machine = match cx.hardware.databases.get_mut(group) {
+        Some(database) => database.current.open(),
+        None if is_witness => Box::new(Stateless::default()),
+        None => cx.world.workload.machine(),
+    };
     ensure!(
         !cx.hardware.has_databases() || machine.persistent().is_some(),
         "machine",

@@ -62,7 +62,7 @@ impl Position {
     }
 }
 
-pub(super) struct Witness {
+pub(super) struct Monitor {
     pub(super) incarnation: Incarnation,
     /// The replica's status after its last cycle.
     pub(super) status: Status,
@@ -82,7 +82,7 @@ pub(super) struct Witness {
     pub(super) has_seen_mismatch: bool,
 }
 
-impl Witness {
+impl Monitor {
     pub(super) const fn new(incarnation: Incarnation, status: Status, machine: Position) -> Self {
         Self {
             incarnation,
@@ -149,6 +149,17 @@ impl Witness {
                 if !cx.world.is_altered(id) {
                     cx.group.history.emitted(id, entry)?;
                 }
+            }
+            Output::TakeSnapshot(header) if cx.hardware.is_witness() => {
+                if header.upto > emitted {
+                    coverage.record_machine(MachineEvent::WitnessSkipped);
+                }
+                let (upto, stored) = (header.upto, cx.group.stored);
+                ensure!(
+                    upto <= stored,
+                    "witness",
+                    "{id} gives up slot {upto}; nodes with data have stored {stored}"
+                );
             }
             Output::TakeSnapshot(header) => {
                 let upto = header.upto;
@@ -244,7 +255,7 @@ impl Witness {
             "{id} applies slot {} to a database from another log",
             run.upto
         );
-        if cx.world.is_altered(id) {
+        if cx.world.is_altered(id) || cx.hardware.is_witness() {
             return Ok(());
         }
         let subject = self.machine.subject(cx, machine);
@@ -260,6 +271,9 @@ impl Witness {
         cx.world.coverage.record(Event::SnapshotInstalled);
         self.machine =
             Position { applied: upto, restored_at: upto, reached: Slot::ZERO, is_distrusted: false };
+        if cx.hardware.is_witness() {
+            return Ok(());
+        }
         let subject = self.machine.subject(cx, machine);
         let restored = cx.group.results.restored(&cx.group.history, subject);
         cx.world.require_unless_altered(cx.hardware.id, restored)
@@ -292,6 +306,11 @@ impl Witness {
             oracle.snapshots(cx.hardware.acceptor(), status, cx.hardware.files[group].covered())?;
             oracle.hashed(id, status.checkpoint)?;
         }
+        ensure!(
+            !cx.hardware.is_witness() || status.phase == Phase::Follower,
+            "witness",
+            "{id} runs for election"
+        );
         within_bounds(id, status, &before, &cx.world.plan.config)?;
         self.is_drained &=
             status.draining || (status.standing == Standing::Removed && status.leader.is_none());
