@@ -214,9 +214,9 @@ fn with_members(base: Manifest, initial: &BTreeMap<u64, Candidate>) -> Manifest 
 async fn new_cluster(setup: &Setup, mut manifest: Manifest) -> Result<Manifest, StartError> {
     manifest.cluster = ClusterId(fastrand::u64(1..));
     if let Some(file) = &setup.config.restore {
-        manifest.groups = setup.restored_groups(file).await?;
-        manifest.backup =
-            Some(RestoreState { is_only_copy: true, ..RestoreState::new(setup.backup_id(file)?) });
+        let backup = setup.plan_restore(file).await?;
+        manifest.groups = backup.groups;
+        manifest.backup = Some(RestoreState { is_only_copy: true, ..RestoreState::new(backup.id) });
     }
     tracing::warn!(nodes = manifest.members.len(), "bootstrapping a new cluster, because no node has data");
     Ok(manifest)

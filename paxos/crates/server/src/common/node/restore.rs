@@ -12,38 +12,37 @@ use super::{
     discovery::{Introduction, RETRY_DELAY, probe},
     error::{ConfigError, PeerError, StartError},
     manifest::{Manifest, RestoreState},
-    setup::Setup,
+    setup::{BackupIdentity, Setup},
 };
 
 /// Adapts the manifest of an initial member to a cluster that is restored from `file`.
 pub(super) async fn new_manifest(
     setup: &Setup,
     file: &Path,
-    mut manifest: Manifest,
+    manifest: Manifest,
 ) -> Result<Manifest, StartError> {
-    let backup = setup.backup_id(file)?;
     if let Some((first, address)) =
         manifest.members.first_key_value().filter(|(id, _)| **id != setup.config.id)
     {
+        let backup = setup.backup_id(file)?;
         let (cluster, introduction) = wait_for_first_member(setup, *first, address).await?;
         if introduction.backup.as_ref() != Some(&backup) {
             return Err(StartError::OtherBackup(*first, address.clone()));
         }
         introduction.check_groups(setup.groups)?;
-        (manifest.cluster, manifest.groups, manifest.join) =
-            (cluster, introduction.groups, vec![address.clone()]);
-    } else {
-        // A first member that has lost its disk must not restore the old backup again and serve it alone.
-        for (node, address) in manifest.members.iter().skip(1) {
-            let answer = probe(setup, address).await;
-            if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&backup)) {
-                return Err(ConfigError::AlreadyRestored(*node, address.clone(), setup.restore_flag).into());
-            }
-        }
-        (manifest.cluster, manifest.groups) =
-            (ClusterId(fastrand::u64(1..)), setup.restored_groups(file).await?);
+        let (join, backup) = (vec![address.clone()], Some(RestoreState::new(backup)));
+        return Ok(Manifest { cluster, groups: introduction.groups, join, backup, ..manifest });
     }
-    Ok(Manifest { backup: Some(RestoreState::new(backup)), ..manifest })
+    let BackupIdentity { id, groups } = setup.plan_restore(file).await?;
+    // A first member that has lost its disk must not restore the old backup again and serve it alone.
+    for (node, address) in manifest.members.iter().skip(1) {
+        let answer = probe(setup, address).await;
+        if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&id)) {
+            return Err(ConfigError::AlreadyRestored(*node, address.clone(), setup.restore_flag).into());
+        }
+    }
+    let cluster = ClusterId(fastrand::u64(1..));
+    Ok(Manifest { cluster, groups, backup: Some(RestoreState::new(id)), ..manifest })
 }
 
 async fn wait_for_first_member(

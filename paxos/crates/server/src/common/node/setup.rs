@@ -53,12 +53,16 @@ impl Setup {
         self.backup_id(name).map(drop)
     }
 
-    /// The number of groups in the restored cluster. Fails if an archive does not cover the requested point.
-    pub(super) async fn restored_groups(&self, name: &Path) -> Result<u16, StartError> {
-        self.check_backup(name)?;
+    /// The id of what is restored, and the number of groups in the restored cluster. Opens a file only once. Fails
+    /// if an archive does not cover the requested point.
+    pub(super) async fn plan_restore(&self, name: &Path) -> Result<BackupIdentity, StartError> {
+        if is_url(name) {
+            self.check_backup(name)?;
+        }
         let (setup, name) = (self.clone(), name.to_owned());
         let read = self.prober.platform.blocking(move || setup.read_backup(&name));
-        Ok(self.groups.unwrap_or(read.await.map_err(StartError::StartupAborted)??.groups))
+        let backup = read.await.map_err(StartError::StartupAborted)??;
+        Ok(BackupIdentity { groups: self.groups.unwrap_or(backup.groups), ..backup })
     }
 
     fn read_backup(&self, name: &Path) -> Result<BackupIdentity, StartError> {
