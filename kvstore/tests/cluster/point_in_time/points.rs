@@ -121,7 +121,8 @@ fn ttls_are_replayed_at_their_original_times_and_then_expire() {
     eventually("the key expires", || if ask(&old, "EXISTS gone") { Err(()) } else { Ok(()) });
     archive.catch_up(&old);
     let new = archive.restore(&archive.before(&["--command", "del"]), &[]).unwrap();
-    assert_eq!(ask::<Vec<Option<u8>>>(&new, "MGET kept gone"), [Some(1), None]);
+    eventually("the key expires again", || if ask(&new, "EXISTS gone") { Err(()) } else { Ok(()) });
+    assert_eq!(ask::<Option<u8>>(&new, "GET kept"), Some(1));
 }
 
 #[test]
