@@ -413,11 +413,11 @@ impl Replica {
             Transition::Stay
         });
         self.base.poll_checkpoints();
-        self.base.poll_witness();
         if self.base.snapshots.take_trim_due() {
             let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
             self.base.trim(&peers.unwrap_or_default());
         }
+        self.base.poll_witness();
         self.base.log.write_commit_index(self.base.now, self.base.config.heartbeat_interval);
         self.base.log.gate.note_waiting(self.base.now);
     }

@@ -102,6 +102,14 @@ impl Snapshots {
         self.is_trim_due = true;
     }
 
+    /// Records that `peer` has the log up to `has`, if it has been catching up from this node.
+    pub(super) fn advance_reader(&mut self, peer: NodeId, has: Slot) {
+        if let Some(reader) = self.readers.get_mut(&peer).filter(|reader| reader.has < has) {
+            reader.has = has;
+            self.is_trim_due = true;
+        }
+    }
+
     pub(super) const fn set_gap(&mut self, bytes: u64) {
         self.gap = bytes;
     }

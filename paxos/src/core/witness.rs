@@ -119,6 +119,7 @@ impl Base {
         let is_needed = self.needs_snapshot_at(header.upto);
         let Some(Witness { confirmed, skip, .. }) = self.witness.as_deref_mut() else { return };
         confirmed.insert(from, header.upto);
+        self.snapshots.advance_reader(from, header.upto);
         confirmed.retain(|node, _| self.log.members().member(*node).is_some());
         if let Some(Skip::Asking { peers, lowest, .. }) = skip {
             peers.remove(&from);

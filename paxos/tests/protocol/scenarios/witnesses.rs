@@ -57,6 +57,20 @@ fn a_lagging_replica_wins_the_election_with_the_entries_of_the_witness() {
 }
 
 #[test]
+fn a_replica_that_has_caught_up_from_the_witness_does_not_hold_back_its_trimming() {
+    let mut rig = start(Rig::with_storage_pinning(3, Config { max_laggard_entries: 1_000, ..config() }));
+    rig.crash(2);
+    write(&mut rig, 1, INTERVAL);
+    rig.crash(1);
+    rig.restart(2);
+    while rig.leader() != Some(2) {
+        rig.pass(100);
+    }
+    write(&mut rig, 2, 10 * INTERVAL);
+    assert_eq!(rig.chosen().since(rig.status(3).trimmed), 4 * INTERVAL);
+}
+
+#[test]
 fn beyond_the_retained_log_the_group_waits_for_the_replica_that_has_the_writes() {
     let mut rig = fail_in_turn(100);
     assert_eq!(rig.status(3).chosen.since(rig.status(3).trimmed), 4 * INTERVAL);
