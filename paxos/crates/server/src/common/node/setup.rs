@@ -59,10 +59,11 @@ impl Setup {
         if is_url(name) {
             self.check_backup(name)?;
         }
-        let (setup, name) = (self.clone(), name.to_owned());
-        let read = self.prober.platform.blocking(move || setup.read_backup(&name));
+        let (setup, owned) = (self.clone(), name.to_owned());
+        let read = self.prober.platform.blocking(move || setup.read_backup(&owned));
         let backup = read.await.map_err(StartError::StartupAborted)??;
-        Ok(BackupIdentity { groups: self.groups.unwrap_or(backup.groups), ..backup })
+        let id = if is_url(name) { self.backup_id(name)? } else { backup.id };
+        Ok(BackupIdentity { id, groups: self.groups.unwrap_or(backup.groups) })
     }
 
     fn read_backup(&self, name: &Path) -> Result<BackupIdentity, StartError> {
