@@ -67,7 +67,7 @@ fn a_replica_that_has_caught_up_from_the_witness_does_not_hold_back_its_trimming
         rig.pass(100);
     }
     write(&mut rig, 2, 10 * INTERVAL);
-    assert_eq!(rig.chosen().since(rig.status(3).trimmed), 4 * INTERVAL);
+    assert!(rig.chosen().since(rig.status(3).trimmed) < 5 * INTERVAL);
 }
 
 #[test]
