@@ -14,7 +14,6 @@ use super::{
 };
 use crate::{
     core::{Input, Message, Output, PersistId, Rejection, TransferRejection},
-    fence::Fence,
     identity::Sighting,
     snapshot::SnapshotError,
     state_machine::ApplyCommand,
@@ -124,7 +123,7 @@ pub(crate) enum Notice {
     /// See [`Output::Leader`].
     Leader(Option<Ballot>),
     /// See [`Output::Membership`].
-    Membership(Membership, Option<GroupIdentity>, Fence),
+    Membership(Membership, Option<GroupIdentity>),
     /// A message was dropped because of its sender.
     Stranger(Sighting),
     /// See [`Output::Peers`].

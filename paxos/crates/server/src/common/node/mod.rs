@@ -23,6 +23,7 @@ mod listeners;
 mod manifest;
 mod membership;
 pub mod offline;
+mod planner;
 mod rebuild;
 mod rendezvous;
 mod restore;
