@@ -44,6 +44,10 @@ impl Node {
     /// If this node is a voter, demote it or remove it from the membership *first*, and do not add the group
     /// again with the old membership. A voter that has forgotten its promises can violate safety.
     ///
+    /// For the same reason, join the group again only after every other replica has learned that this node
+    /// left, or has been deleted. A stale replica still counts this disk as a voter, and could form a quorum
+    /// with the empty replica.
+    ///
     /// Once started, the removal completes even if the future is dropped.
     ///
     /// # Errors

@@ -263,7 +263,7 @@ impl Node {
     /// way.
     ///
     /// Unlike [`add_group`](Self::add_group), this never bootstraps a new group, even if the node has lost
-    /// its data.
+    /// its data. See [`remove_group`](Self::remove_group) before joining a group that this node has removed.
     ///
     /// # Errors
     ///
