@@ -59,11 +59,10 @@ impl Setup {
         if is_url(name) {
             self.check_backup(name)?;
         }
-        let (setup, owned) = (self.clone(), name.to_owned());
-        let read = self.prober.platform.blocking(move || setup.read_backup(&owned));
+        let (setup, name) = (self.clone(), name.to_owned());
+        let read = self.prober.platform.blocking(move || setup.read_backup(&name));
         let backup = read.await.map_err(StartError::StartupAborted)??;
-        let id = if is_url(name) { self.backup_id(name)? } else { backup.id };
-        Ok(BackupIdentity { id, groups: self.groups.unwrap_or(backup.groups) })
+        Ok(BackupIdentity { groups: self.groups.unwrap_or(backup.groups), ..backup })
     }
 
     fn read_backup(&self, name: &Path) -> Result<BackupIdentity, StartError> {
@@ -73,14 +72,16 @@ impl Setup {
                 let file = name.file_name().context("it has no name")?;
                 return Ok(BackupIdentity { id: format!("import of {}", file.display()), groups: 1 });
             };
-            match Source::open(self.program, &self.config, name)? {
-                Source::Backup(mut from, _) => identify(self.program, &mut from),
+            let groups = match Source::open(self.program, &self.config, name)? {
+                Source::Backup(mut from, _) if !is_url(name) => return identify(self.program, &mut from),
+                Source::Backup(mut from, _) => identify(self.program, &mut from)?.groups,
                 Source::Archive(archive) => {
                     let groups = archive.groups().try_into().unwrap_or(u16::MAX);
                     GroupCountError::check(groups)?;
-                    Ok(BackupIdentity { id: restore::identity(&self.config, name), groups })
+                    groups
                 }
-            }
+            };
+            Ok(BackupIdentity { id: restore::identity(&self.config, name), groups })
         };
         read().map_err(|error| StartError::restoring(name, &error))
     }
