@@ -63,9 +63,12 @@ fn a_replica_that_has_caught_up_from_the_witness_does_not_hold_back_its_trimming
     write(&mut rig, 1, INTERVAL);
     rig.crash(1);
     rig.restart(2);
-    while rig.leader() != Some(2) {
+    // The witness forgets a reader after four election timeouts, so write as soon as there is a leader.
+    let is_elected = (0..50).any(|_| {
         rig.pass(100);
-    }
+        rig.leader() == Some(2)
+    });
+    assert!(is_elected, "{}", rig.transcript());
     write(&mut rig, 2, 10 * INTERVAL);
     assert!(rig.chosen().since(rig.status(3).trimmed) < 5 * INTERVAL);
 }
