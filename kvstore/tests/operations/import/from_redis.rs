@@ -273,11 +273,14 @@ pub(super) fn redis_cluster() -> Vec<Redis> {
         shards[from].run(&format!("CLUSTER MEET 127.0.0.1 {} {}", shards[to].port, buses[to]));
     }
     for shard in &shards {
+        // Without required full coverage, the state is `ok` before a shard has heard of the others' slots.
+        shard.wait_for(&["CLUSTER", "INFO"], "cluster_slots_assigned:16384");
         shard.wait_for(&["CLUSTER", "INFO"], "cluster_state:ok");
         let mut client = shard.connect();
         for key in 0..300 {
-            let stored = redis::cmd("RPUSH").arg(key).arg(&[shard.port, key]).exec(&mut client);
-            assert!(stored.is_ok() || stored.is_err_and(|error| error.code() == Some("MOVED")));
+            if let Err(error) = redis::cmd("RPUSH").arg(key).arg(&[shard.port, key]).exec(&mut client) {
+                assert_eq!(error.code(), Some("MOVED"), "{error}");
+            }
         }
     }
     shards
