@@ -20,6 +20,7 @@
 //! | [`service`] | one handle with exactly-once commands, the time in `apply`, and rolling upgrades |
 //! | [`typed`] | the traits of a service with typed commands |
 //! | [`node`] | [`Node`] and [`Group`]: membership, leadership, status, and requests as bytes |
+//! | [`placement`] | more data than one machine holds: many groups, each on a few nodes, moved and repaired automatically |
 //! | [`StateMachine`], [`sessions`], [`router`] | the lower level: your own formats, exactly-once retries, and several machines in one group |
 //! | [`snapshot`], [`replay`] | snapshot stores, and offline recovery from one node's storage |
 //! | [`metrics`] | counters, gauges and histograms in the Prometheus text format |
@@ -65,6 +66,8 @@ pub mod core;
 pub mod directory;
 mod error;
 #[cfg(feature = "runtime")]
+mod fence;
+#[cfg(feature = "runtime")]
 mod host;
 pub mod peers;
 #[cfg(paxos_planted)]
@@ -82,6 +85,8 @@ pub mod metrics;
 pub mod node;
 #[cfg(feature = "std")]
 mod persistent;
+#[cfg(feature = "runtime")]
+pub mod placement;
 #[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 mod poison;

@@ -72,6 +72,13 @@ mod switch {
         "witness_retains_nothing",
         "witness_sends_snapshots",
         "stored_before_sync",
+        "placement_bootstraps_again",
+        "placement_trusts_stale_map",
+        "placement_without_fence",
+        "placement_does_not_seal",
+        "placement_promotes_first",
+        "placement_forgets_moves",
+        "placement_fills_target",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     core::{Alarm, Input, Message, Output, PersistId, Replica, Start},
+    fence::Fence,
     identity::{Screen, Verdict},
     metrics::GroupMetrics,
     planted,
@@ -599,7 +600,7 @@ fn note_membership<I: Io>(cx: &mut Context<'_, I>, mut membership: Membership) {
     let identity = membership.take_identity();
     log!(info, cx, version = membership.version, members = ?membership.members, "the membership changed");
     cx.group.membership = membership.clone();
-    cx.io.notify(Notice::Membership(membership, identity));
+    cx.io.notify(Notice::Membership(membership, identity, Fence::at(cx.replica.chosen_membership())));
     if cx.group.has_left() {
         // No leader would answer these reads.
         for token in cx.waiting.reads_without_slot() {

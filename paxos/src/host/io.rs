@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     core::{Input, Message, Output, PersistId, Rejection, TransferRejection},
+    fence::Fence,
     identity::Sighting,
     snapshot::SnapshotError,
     state_machine::ApplyCommand,
@@ -123,7 +124,7 @@ pub(crate) enum Notice {
     /// See [`Output::Leader`].
     Leader(Option<Ballot>),
     /// See [`Output::Membership`].
-    Membership(Membership, Option<GroupIdentity>),
+    Membership(Membership, Option<GroupIdentity>, Fence),
     /// A message was dropped because of its sender.
     Stranger(Sighting),
     /// See [`Output::Peers`].

@@ -28,6 +28,7 @@ use super::{
 use crate::{
     core::Handover,
     error::{ChangeError, ProposeError, ReadError, TransferError},
+    fence::Fence,
     host::{
         self, DigestComparison, GroupStatus, InSync, Inspection, Obstacle, Query, Read, Request,
         poison::Poison, unwind::lock,
@@ -396,6 +397,11 @@ impl Group {
     /// until this node has learned it from the log.
     pub fn identity(&self) -> Option<GroupIdentity> {
         *lock(&self.0.identity)
+    }
+
+    /// The fence at the latest membership that this node knows.
+    pub(crate) fn fence(&self) -> Fence {
+        *lock(&self.0.fence)
     }
 
     /// Watches the membership as this node knows it. Receivers are notified only of changes. The version is 0

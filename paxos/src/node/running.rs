@@ -32,8 +32,9 @@ use crate::{
     },
     metrics::NodeMetrics,
     peers::Announcement,
+    recovery::LogState,
     storage::{Finding, RecoveredGroup},
-    types::{GroupId, Identity, Incarnation, NodeId},
+    types::{GroupId, Identity, Incarnation, NodeId, Slot},
     wire::Outgoing,
 };
 
@@ -78,6 +79,21 @@ impl Node {
     /// The handles of all added groups, ordered by id.
     pub fn groups(&self) -> Vec<Group> {
         lock(&self.groups).values().map(|served| served.handle.clone()).collect()
+    }
+
+    /// The groups that have a log in this node's store, but have not been added since it started.
+    pub fn stored_groups(&self) -> Vec<GroupId> {
+        let recovered = lock(&self.recovered);
+        recovered.iter().filter(|(_, log)| !LogState::of(log).is_empty).map(|(group, _)| *group).collect()
+    }
+
+    /// Whether the log of a [stored group](Self::stored_groups) makes its initial membership irrelevant.
+    pub(crate) fn stores_membership(&self, group: GroupId) -> bool {
+        lock(&self.recovered).get(&group).is_some_and(|log| log.hard_state.membership > Slot::ZERO)
+    }
+
+    pub(crate) fn replica_config(&self) -> &crate::core::Config {
+        &self.environment.replica_config
     }
 
     /// The cluster, node and storage ids, as recorded in the store.

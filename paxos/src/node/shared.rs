@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     error::{ProposeError, ReadError},
+    fence::Fence,
     host::{DigestComparison, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
     types::{Ballot, GroupId, GroupIdentity, Membership, NodeId},
@@ -44,6 +45,8 @@ pub(super) struct Shared {
     pub(super) leader: watch::Sender<Option<Ballot>>,
     pub(super) membership: watch::Sender<Membership>,
     pub(super) identity: Mutex<Option<GroupIdentity>>,
+    /// Updated before `membership`.
+    pub(super) fence: Mutex<Fence>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
     pub(super) metrics: Arc<GroupMetrics>,
     /// Why the group stopped.

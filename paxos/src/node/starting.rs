@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod duplicates;
+mod fence;
 mod witness;
 
 use std::{
@@ -50,6 +51,7 @@ use super::{
 };
 use crate::{
     core::Start,
+    fence::Fence,
     host::{
         AnyMachine, Host, Loaded, Settings, Setup,
         poison::Guard,
@@ -351,15 +353,23 @@ impl Node {
         self.check_store(group, &in_force.membership)?;
         let (found, distrusted) = (&opened.found, opened.distrusted);
         let newest = newest_slot(found);
+        let awaits_first_snapshot = self.environment.snapshots.is_some()
+            && Fence::begins(recovered)
+            && (newest, machine.reaches()) == (Slot::ZERO, Slot::ZERO)
+            && found.damaged.is_empty();
         if let Some(slot) = distrusted {
             self.report_distrusted_state(group, slot, &in_force.membership)?;
+        } else if awaits_first_snapshot {
+            tracing::info!(%group, node = %self.environment.identity.node, "waiting for a member's snapshot");
         } else if newest < recovered.trimmed {
             let database = machine.persistent().is_some().then(|| machine.reaches());
             self.report_lost_state(group, recovered.trimmed, found, database, &in_force.membership)?;
         }
         let chosen = recovered.hard_state.chosen.max(newest);
         let tail = self.load_tail(group, recovered, chosen, &mut damaged).await?;
-        self.log_damage(group, &damaged, &in_force);
+        if !awaits_first_snapshot {
+            self.log_damage(group, &damaged, &in_force);
+        }
         let reached = if distrusted.is_some() { Slot::ZERO } else { machine.reaches() };
         let guard = self.open_guard(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
         let start = Start {
@@ -611,6 +621,7 @@ impl Node {
             leader: watch::Sender::new(None),
             membership: watch::Sender::new(status.replica.membership.clone()),
             identity: Mutex::new(host.group_identity()),
+            fence: Mutex::new(Fence::at(host.replica().chosen_membership())),
             metrics,
             comparison: watch::Sender::new(None),
             stopped: OnceLock::new(),

@@ -17,6 +17,7 @@ use crate::{
     error::ProposeError,
     node::{Group, Node, NodeError, Read},
     sessions::{ClientOptions, Proposer, SessionClient},
+    state_machine::StateMachine,
     typed::{Service, decode_command},
     types::{GroupId, Membership, NodeId, Slot},
 };
@@ -34,6 +35,22 @@ pub enum Origin {
         /// This node's address.
         address: String,
     },
+}
+
+impl Origin {
+    /// Starts any state machine as a group of `node`, with the method that the variant names.
+    pub async fn start(
+        self,
+        node: &Node,
+        group: GroupId,
+        machine: impl StateMachine,
+    ) -> Result<Group, NodeError> {
+        match self {
+            Self::Members(members) => node.add_group(group, members, machine).await,
+            Self::Join => node.join_group(group, machine).await,
+            Self::Import { address } => node.bootstrap_group(group, address, machine).await,
+        }
+    }
 }
 
 /// The service `S` on one node. Clones are cheap. It runs until its group stops, also without any clone.
@@ -73,11 +90,7 @@ impl<S: Service> Replica<S> {
         }
         node.announce(announcement)?;
         let (active_version, applied) = (machine.version.subscribe(), machine.applied.subscribe());
-        let group = match origin {
-            Origin::Members(members) => node.add_group(group, members, machine).await,
-            Origin::Join => node.join_group(group, machine).await,
-            Origin::Import { address } => node.bootstrap_group(group, address, machine).await,
-        }?;
+        let group = origin.start(node, group, machine).await?;
         let gate =
             Gate { group, liveness, active_version, own_version: S::VERSION, version_of: version_of::<S> };
         tokio::spawn(gate.clone().raise_version());

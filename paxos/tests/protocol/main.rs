@@ -1,8 +1,9 @@
-//! The protocol without a runtime: scenarios, golden traces, model checking, simulation, and formats.
+//! The protocol and placement on virtual time: scenarios, golden traces, model checking, simulation, and formats.
 #![cfg(feature = "testing")]
 
 mod golden;
 mod model;
+mod placement;
 mod record;
 mod scenarios;
 mod sessions;

@@ -11,7 +11,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use paxos::{
-    ClusterId, Group, GroupId, ProposeError, Read,
+    ClusterId, Group, GroupId, NodeId, ProposeError, Read,
+    placement::{Map, Placement},
     service::Replica,
     sessions::{Answer, Command, Proposer},
     typed::{self, TypedError, decode_command},
@@ -21,7 +22,7 @@ use serde_bytes::ByteBuf;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::JoinSet,
     time::{MissedTickBehavior, interval},
 };
@@ -58,6 +59,8 @@ struct Inner {
     config: ServerConfig,
     connection_slots: Arc<Semaphore>,
     services: Mutex<BTreeMap<GroupId, Service>>,
+    /// This node's id, and its copy of the placement map.
+    placement: Mutex<Option<(NodeId, watch::Receiver<Arc<Map>>)>>,
 }
 
 /// Checks a client's command, and proposes it within a timeout.
@@ -100,6 +103,12 @@ impl Server {
         self.add(Service::validating(group, |_| Ok(())));
     }
 
+    /// Redirects the clients of a group that this node does not serve to the voters in the placement map. A client
+    /// then reaches every group from any seed.
+    pub fn redirect_with(&self, placement: &Placement) {
+        *locked(&self.0.placement) = Some((placement.home().node(), placement.watch()));
+    }
+
     /// The number of connected clients.
     pub fn connections(&self) -> usize {
         self.0.config.max_connections - self.0.connection_slots.available_permits()
@@ -108,7 +117,12 @@ impl Server {
     pub(crate) fn new(config: ServerConfig, peers: Option<&MutualTls>) -> Result<Self, String> {
         config.check(peers)?;
         let connection_slots = Arc::new(Semaphore::new(config.max_connections));
-        Ok(Self(Arc::new(Inner { config, connection_slots, services: Mutex::default() })))
+        Ok(Self(Arc::new(Inner {
+            config,
+            connection_slots,
+            services: Mutex::default(),
+            placement: Mutex::default(),
+        })))
     }
 
     pub(crate) fn tls(&self) -> Option<&MutualTls> {
@@ -133,19 +147,40 @@ impl Server {
         }
     }
 
-    fn admit(&self, hello: &Hello, cluster: ClusterId) -> Result<(Service, OwnedSemaphorePermit), String> {
+    fn admit(&self, hello: &Hello, cluster: ClusterId) -> Result<Admission, String> {
         if hello.cluster != cluster && !self.0.config.aliases.contains(&hello.cluster) {
             return Err(format!("the client wants cluster {}, this is cluster {cluster}", hello.cluster));
         }
         let service = locked(&self.0.services).get(&hello.group).cloned();
+        if !service.as_ref().is_some_and(Service::is_member)
+            && let Some(view) = self.redirection(hello.group)
+        {
+            return Ok(Admission::Redirected(view));
+        }
         let service = service.ok_or_else(|| format!("group {} is not served to clients", hello.group))?;
         service.check_running()?;
         let slot =
             self.0.connection_slots.clone().try_acquire_owned().map_err(|_| {
                 format!("too many clients: max_connections is {}", self.0.config.max_connections)
             })?;
-        Ok((service, slot))
+        Ok(Admission::Served(service, slot))
     }
+
+    /// A view that lacks this node, which makes a client of any release try the listed members instead.
+    fn redirection(&self, group: GroupId) -> Option<View> {
+        let (node, map) =
+            locked(&self.0.placement).as_ref().map(|(node, map)| (*node, map.borrow().clone()))?;
+        let entry = map.groups.get(&group)?;
+        let others = entry.voters.iter().filter(|voter| **voter != node);
+        let members =
+            others.filter_map(|voter| Some((*voter, map.nodes.get(voter)?.address.clone()))).collect();
+        Some(View { node, leader: None, version: entry.version, members })
+    }
+}
+
+enum Admission {
+    Served(Service, OwnedSemaphorePermit),
+    Redirected(View),
 }
 
 /// Whether an incoming connection is from a client rather than a peer. Consumes nothing.
@@ -165,12 +200,13 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    /// Performs the handshake. `server` is `None` on a node that does not accept clients.
+    /// Performs the handshake. `server` is `None` on a node that does not accept clients. Returns `None` if the
+    /// client was redirected.
     pub(crate) async fn handshake(
         server: Option<&Server>,
         mut socket: TcpStream,
         cluster: ClusterId,
-    ) -> Result<Self, HandshakeError> {
+    ) -> Result<Option<Self>, HandshakeError> {
         let mut preamble = [0; 6];
         socket.read_exact(&mut preamble).await?;
         let Some(server) = server else {
@@ -185,24 +221,32 @@ impl Accepted {
             None => Stream::from(socket),
         };
         let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
-        let (service, slot) = match server.admit(&reader.receive(0).await?, cluster) {
-            Ok(admitted) => admitted,
-            Err(why) => {
-                writer.send(&Err::<Welcome, _>(&why)).await?;
-                return Err(HandshakeError::Refused(why));
-            }
-        };
         let ServerConfig { max_request_bytes, max_response_bytes, max_requests_in_flight, .. } =
             server.0.config;
-        let welcome = Welcome {
-            max_request_bytes,
-            max_response_bytes,
-            max_requests_in_flight,
-            view: service.view(),
-            cluster: Some(cluster),
+        let welcome = |view| {
+            let cluster = Some(cluster);
+            Ok::<_, String>(Welcome {
+                max_request_bytes,
+                max_response_bytes,
+                max_requests_in_flight,
+                view,
+                cluster,
+            })
         };
-        writer.send(&Ok::<_, String>(welcome)).await?;
-        Ok(Self { server: server.clone(), service, reader, writer, _slot: slot })
+        match server.admit(&reader.receive(0).await?, cluster) {
+            Ok(Admission::Served(service, slot)) => {
+                writer.send(&welcome(service.view())).await?;
+                Ok(Some(Self { server: server.clone(), service, reader, writer, _slot: slot }))
+            }
+            Ok(Admission::Redirected(view)) => {
+                writer.send(&welcome(view)).await?;
+                Ok(None)
+            }
+            Err(why) => {
+                writer.send(&Err::<Welcome, _>(&why)).await?;
+                Err(HandshakeError::Refused(why))
+            }
+        }
     }
 
     /// Serves requests until the connection ends. `InvalidData` means that the client broke the protocol.
@@ -300,6 +344,10 @@ impl Service {
         };
         let answer = self.group.query(read, payload).await?;
         if answer.len() > max { Err(Failure::TooLarge { bytes: answer.len(), max }) } else { Ok(answer) }
+    }
+
+    fn is_member(&self) -> bool {
+        self.group.halted().is_none() && self.group.membership().borrow().member(self.group.node()).is_some()
     }
 
     fn check_running(&self) -> Result<(), String> {

@@ -64,8 +64,8 @@ enum End {
 enum Admitted {
     Peer(Stream, Caller),
     Client(client::Accepted),
-    /// The caller only asked for this node's introduction.
-    Probe,
+    /// The caller only asked for this node's introduction, or is a client that was redirected.
+    Answered,
 }
 
 async fn serve(
@@ -93,7 +93,7 @@ async fn serve(
                 debug!(%remote, "client connection ended: {error}");
             }
         }
-        Ok(Ok(Admitted::Probe)) => {}
+        Ok(Ok(Admitted::Answered)) => {}
         Ok(Err(HandshakeError::Refused(why))) => shared.reject_connection(remote, &why),
         Ok(Err(HandshakeError::Io(error))) => {
             shared.reject_connection(remote, &format!("the handshake failed: {error}"));
@@ -112,14 +112,14 @@ async fn admit(
     if client::is_client(&socket).await? {
         return client::Accepted::handshake(clients, socket, inbox.identity.cluster)
             .await
-            .map(Admitted::Client);
+            .map(|client| client.map_or(Admitted::Answered, Admitted::Client));
     }
     let me = shared.identities.me(inbox.identity);
     let verify_caller =
         async |caller: Caller| shared.verify_caller(inbox.identity.node, caller, remote).await;
     let mut stream = shared.security.admit(socket, clients.and_then(client::Server::tls)).await?;
     let caller = handshake::answer(&mut stream, me, &shared.config.introduction, verify_caller).await?;
-    Ok(caller.map_or(Admitted::Probe, |caller| Admitted::Peer(stream, caller)))
+    Ok(caller.map_or(Admitted::Answered, |caller| Admitted::Peer(stream, caller)))
 }
 
 async fn serve_peer(

@@ -135,11 +135,7 @@ impl<M: StateMachine> Opened<Group> for M {
         node: &Node,
         origin: Origin,
     ) -> Result<(Group, Box<dyn Running>), NodeError> {
-        let group = match origin {
-            Origin::Members(members) => node.add_group(GROUP, members, *self).await,
-            Origin::Import { address } => node.bootstrap_group(GROUP, address, *self).await,
-            _ => node.join_group(GROUP, *self).await,
-        }?;
+        let group = origin.start(node, GROUP, *self).await?;
         Ok((group.clone(), Box::new(Untyped::<M>(group, PhantomData))))
     }
 }

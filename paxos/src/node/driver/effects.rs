@@ -198,7 +198,8 @@ impl Io for Effects<'_> {
                 shared.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
             }
             Notice::Stranger(sighting) => environment.liveness.sighted(shared, sighting),
-            Notice::Membership(membership, identity) => {
+            Notice::Membership(membership, identity, fence) => {
+                *lock(&shared.fence) = fence;
                 *lock(&shared.identity) = identity;
                 shared.membership.send_replace(membership.clone());
                 environment.update_peers(|book| book.put_in_force(shared.id, membership));

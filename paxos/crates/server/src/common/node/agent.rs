@@ -1,4 +1,4 @@
-//! Observes the members and executes the [planner](super::planner)'s steps, on the leader of the first group.
+//! Observes the members and executes the [planner]'s steps, on the leader of the first group.
 //!
 //! It stores nothing: a new leader starts its observations over, which can only delay a step. Every change is
 //! conditional on the version that it was planned for, and is never forced.
@@ -6,15 +6,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use paxos::{ClusterId, Group, Member, Membership, NodeId, Role, Slot, core::Status, storage::Owner};
+use paxos::{
+    ClusterId, Group, Member, Membership, NodeId, Role, Slot,
+    core::Status,
+    placement::voters::{self as planner, Health, Observed, Plan, Policy},
+    storage::Owner,
+};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    activity::Line,
-    discovery::probe,
-    planner::{self, Health, Observed, Plan, Policy},
-    setup::Setup,
-};
+use super::{activity::Line, discovery::probe, setup::Setup};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member must have kept up to count as stable.

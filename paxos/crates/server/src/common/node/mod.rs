@@ -23,7 +23,6 @@ mod listeners;
 mod manifest;
 mod membership;
 pub mod offline;
-mod planner;
 mod rebuild;
 mod rendezvous;
 mod restore;

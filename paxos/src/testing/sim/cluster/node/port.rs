@@ -139,7 +139,7 @@ impl Io for Port<'_, '_, '_> {
             Notice::Stranger(sighting) => {
                 _ = cx.event_loop.contacts.sighted(group, sighting, cx.hardware.clock.read(cx.world.now));
             }
-            Notice::Membership(membership, _) => cx.update_book(|book| book.put_in_force(group, membership)),
+            Notice::Membership(membership, ..) => cx.update_book(|book| book.put_in_force(group, membership)),
             Notice::Peers(membership) => cx.update_book(|book| book.hear_of(group, membership)),
             Notice::Departed { node, address } => cx.update_book(|book| book.note_departed(node, address)),
             Notice::Compared(comparison) => {

@@ -1,18 +1,22 @@
 //! Automatic membership as a pure function: from the members and their health to the next change.
+//!
+//! It maintains the voters of the home group, and those of `paxos-server`'s groups. Not a stable interface.
 
-use std::{cmp::Reverse, fmt, time::Duration};
+#![allow(missing_docs)]
 
-use paxos::{Change, Membership, NodeId, Role};
+use std::{cmp::Reverse, fmt, format, string::String, time::Duration, vec, vec::Vec};
+
+use crate::types::{Change, Membership, NodeId, Role};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Policy {
+pub struct Policy {
     /// The target number of voters, which is odd.
-    pub(super) voters: usize,
-    pub(super) replace_after: Duration,
+    pub voters: usize,
+    pub replace_after: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Health {
+pub enum Health {
     /// Has been up and in sync for some time.
     Stable,
     /// Is catching up, or came up only recently.
@@ -21,17 +25,17 @@ pub(super) enum Health {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Observed<'a> {
-    pub(super) id: NodeId,
-    pub(super) is_voter: bool,
-    pub(super) is_witness: bool,
-    pub(super) priority: u8,
-    pub(super) zone: &'a str,
-    pub(super) health: Health,
+pub struct Observed<'a> {
+    pub id: NodeId,
+    pub is_voter: bool,
+    pub is_witness: bool,
+    pub priority: u8,
+    pub zone: &'a str,
+    pub health: Health,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     Promote(NodeId),
     Demote(NodeId),
     /// Atomic, so that the number of voters stays odd.
@@ -44,7 +48,7 @@ pub(super) enum Step {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Plan {
+pub enum Plan {
     Steady,
     Wait(String),
     /// A step, and its reason.
@@ -53,14 +57,14 @@ pub(super) enum Plan {
 
 /// The reason to suspend all changes, if a third of the nodes are down. That suggests a partition or an outage
 /// rather than dead machines.
-pub(super) fn outage(members: &[Observed<'_>]) -> Option<String> {
+pub fn outage(members: &[Observed<'_>]) -> Option<String> {
     let (down, all) =
         (members.iter().filter(|it| matches!(it.health, Health::Down(_))).count(), members.len());
     (3 * down >= all).then(|| format!("a third or more of the nodes are down ({down} of {all})"))
 }
 
 /// Repairs first, then adjusts the number of voters, then spreads them over the zones.
-pub(super) fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
+pub fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
     if let Some(why) = outage(members) {
         return Plan::Wait(why);
     }
@@ -131,11 +135,7 @@ fn wait_for(policy: Policy, member: &Observed<'_>) -> Plan {
 }
 
 /// The next step that gives the group `other` the roles of the `first` group. Nodes add themselves.
-pub(super) fn follow(
-    first: &Membership,
-    other: &Membership,
-    is_stable: impl Fn(NodeId) -> bool,
-) -> Option<Step> {
+pub fn follow(first: &Membership, other: &Membership, is_stable: impl Fn(NodeId) -> bool) -> Option<Step> {
     let role = |group: &Membership, node| group.member(node).map(|member| member.role);
     let learner = first.voters().find(|node| role(other, *node) == Some(Role::Learner) && is_stable(*node));
     let voter = other
@@ -155,7 +155,7 @@ pub(super) fn follow(
 }
 
 impl Step {
-    pub(super) fn changes(self) -> Vec<Change> {
+    pub fn changes(self) -> Vec<Change> {
         match self {
             Self::Promote(node) => vec![Change::Promote { node }],
             Self::Demote(node) => vec![Change::Demote { node }],
@@ -180,7 +180,7 @@ impl fmt::Display for Step {
 
 #[cfg(test)]
 mod tests {
-    use paxos::Member;
+    use crate::Member;
 
     use super::*;
 

@@ -1,0 +1,157 @@
+//! The map and the planner, without any node.
+
+use std::{collections::BTreeSet, format, time::Duration, vec::Vec};
+
+use super::{
+    map::Map,
+    planner::{self, Healths},
+    record::Record,
+    voters::Health,
+};
+use crate::{
+    fence::Fence,
+    types::{GroupId, NodeId, StorageId},
+};
+
+const GROUP: GroupId = GroupId(1);
+
+/// A map, with every record that it has accepted.
+#[derive(Default)]
+struct History {
+    map: Map,
+    healths: Healths,
+    records: Vec<Record>,
+}
+
+impl History {
+    fn new(groups: u32, zones: u64) -> Self {
+        let mut history = Self::default();
+        history.add_nodes(3, zones);
+        let up = history.healths.keys().copied().collect();
+        history
+            .apply(Record::Create(planner::place(&history.map, &up, 3, (1..=groups).map(GroupId)).unwrap()));
+        history
+    }
+
+    fn apply(&mut self, record: Record) {
+        self.map.apply(record.clone()).unwrap();
+        self.records.push(record);
+    }
+
+    fn add_nodes(&mut self, total: u64, zones: u64) {
+        for id in self.map.nodes.len() as u64 + 1..=total {
+            let (node, address, zone) = (NodeId(id), format!("node-{id}"), format!("zone-{}", id % zones));
+            self.apply(Record::Node { node, storage: StorageId(id), address, zone, free_bytes: u64::MAX });
+            self.healths.insert(node, Health::Stable);
+        }
+    }
+
+    fn plan(&mut self) -> bool {
+        let plan = planner::plan(&self.map, &self.healths);
+        let changes = plan.changes(&self.map);
+        if changes {
+            self.apply(Record::Planned { revision: self.map.revision, plan });
+        }
+        changes
+    }
+
+    fn finish(&mut self, group: GroupId) {
+        let entry = self.map.groups[&group].clone();
+        let (moving, version) = (entry.moving.unwrap(), entry.version + 3);
+        let voters =
+            entry.voters.into_iter().filter(|it| Some(*it) != moving.from).chain(moving.to).collect();
+        self.apply(Record::Ready { group, id: moving.id });
+        self.apply(Record::Done { group, id: Some(moving.id), version, voters, fence: Fence::default() });
+        self.apply(Record::Released { group, node: moving.from.unwrap(), version });
+    }
+
+    /// Finishes the moves in a random order until none is planned, and returns their number.
+    fn settle(&mut self, random: &mut fastrand::Rng) -> usize {
+        for moves in 0..2_000 {
+            self.plan();
+            let moving = self.map.groups.iter().filter(|(_, entry)| entry.moving.is_some());
+            let Some(group) = random.choice(moving.map(|(group, _)| *group).collect::<Vec<_>>()) else {
+                assert!(!self.plan(), "{}", self.map);
+                return moves;
+            };
+            self.finish(group);
+        }
+        panic!("the planner does not come to a standstill\n{}", self.map);
+    }
+
+    fn loads(&self) -> BTreeSet<usize> {
+        self.map.nodes.keys().map(|node| self.map.groups_on(*node).count()).collect()
+    }
+}
+
+#[test]
+fn growth_balances_the_nodes_and_moves_little_more_than_the_shares_of_the_new_ones() {
+    for seed in 0..12 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (groups, mut nodes) = (random.u32(16..=64), 3);
+        let mut history = History::new(groups, 1);
+        while nodes < 30 {
+            let added = random.u64(1..=9);
+            nodes += added;
+            history.add_nodes(nodes, 1);
+            let (moves, share) =
+                (history.settle(&mut random), (3 * u64::from(groups)).div_ceil(nodes) * added);
+            assert!(moves as u64 * 10 <= share * 12, "seed {seed}: {moves} moves for a share of {share}");
+            assert!(
+                history.loads().last().unwrap() - history.loads().first().unwrap() <= 1,
+                "{}",
+                history.map
+            );
+        }
+    }
+}
+
+#[test]
+fn a_group_never_gives_up_a_zone_for_balance() {
+    let (mut history, mut random) = (History::new(24, 3), fastrand::Rng::with_seed(1));
+    history.add_nodes(4, 3);
+    assert_eq!((history.settle(&mut random), history.loads()), (12, [12, 24].into()));
+}
+
+#[test]
+fn a_node_that_is_down_is_not_replaced_early_and_stops_the_balancing() {
+    let mut history = History::new(8, 1);
+    history.add_nodes(5, 1);
+    history.healths.insert(NodeId(1), Health::Down(Duration::from_mins(9)));
+    assert_eq!(history.settle(&mut fastrand::Rng::with_seed(1)), 0);
+    assert_eq!(history.map.waiting.as_deref(), Some("node 1 is down"));
+    history.healths.insert(NodeId(1), Health::Down(Duration::from_mins(10)));
+    history.settle(&mut fastrand::Rng::with_seed(1));
+    assert_eq!(history.loads(), [0, 6].into());
+}
+
+#[test]
+fn a_late_record_of_a_move_changes_nothing() {
+    let mut history = History::new(1, 1);
+    history.add_nodes(4, 1);
+    // The replica of node 1 moves away, back, and away again.
+    for (draining, returning) in [(1, 4), (4, 1), (1, 4)] {
+        history.apply(Record::Draining { node: NodeId(returning), is_draining: false });
+        history.apply(Record::Draining { node: NodeId(draining), is_draining: true });
+        history.plan();
+        for late in &history.records {
+            if !matches!(late, Record::Node { .. } | Record::Draining { .. }) {
+                let mut map = history.map.clone();
+                let _ = map.apply(late.clone());
+                assert_eq!(map.groups, history.map.groups, "{late:?}");
+            }
+        }
+        history.finish(GROUP);
+    }
+}
+
+#[test]
+fn stored_records_of_format_1_still_yield_the_map_that_was_stored_with_them() {
+    let (records, stored): (Vec<Record>, Map) =
+        ciborium::from_reader(&include_bytes!("format-1.cbor")[..]).unwrap();
+    let mut history = History::default();
+    for record in records {
+        history.apply(record);
+    }
+    assert_eq!((history.map, stored.groups.len()), (stored.clone(), 2));
+}
