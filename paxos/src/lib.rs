@@ -65,7 +65,8 @@ pub mod core;
 #[doc(hidden)]
 pub mod directory;
 mod error;
-#[cfg(feature = "runtime")]
+#[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 mod fence;
 #[cfg(feature = "runtime")]
 mod host;
@@ -85,7 +86,8 @@ pub mod metrics;
 pub mod node;
 #[cfg(feature = "std")]
 mod persistent;
-#[cfg(feature = "runtime")]
+#[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub mod placement;
 #[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]

@@ -42,13 +42,11 @@ impl Node {
     ///
     /// Other members are not notified, and see this node as unresponsive; each node removes its own replica.
     /// If this node is a voter, demote it or remove it from the membership *first*, and do not add the group
-    /// again with the old membership. A voter that has forgotten its promises can violate safety. For the
-    /// same reason, join it again only once every other replica has learned that this node left, or has been
-    /// deleted. [`placement`](crate::placement) moves replicas without that condition.
+    /// again with the old membership. A voter that has forgotten its promises can violate safety.
     ///
     /// For the same reason, join the group again only after every other replica has learned that this node
     /// left, or has been deleted. A stale replica still counts this disk as a voter, and could form a quorum
-    /// with the empty replica.
+    /// with the empty replica. [`placement`](crate::placement) moves replicas without that condition.
     ///
     /// Once started, the removal completes even if the future is dropped.
     ///

@@ -32,7 +32,7 @@ use crate::{
     node::{Group, Node},
     planted,
     service::Origin,
-    types::{GroupId, Membership},
+    types::{Change, GroupId, Membership},
 };
 
 /// How often leaderships and memberships are compared with the map.
@@ -97,7 +97,7 @@ impl Agent {
             while tasks.try_join_next().is_some() {}
             tended.retain(|_, task| !task.is_finished());
             let map = changes.borrow_and_update().clone();
-            for &group in map.groups.keys() {
+            for &group in map.groups.keys().filter(|_| map.is_enabled()) {
                 if !tended.contains_key(&group) && self.next_step(&map, group, self.led(group)).is_some() {
                     tended.insert(group, tasks.spawn(self.clone().tend(group)));
                 }
@@ -133,6 +133,9 @@ impl Agent {
     /// Keeps this node's entry, and the sizes of the groups that it leads, up to date.
     async fn report(&self) {
         while self.client.home.halted().is_none() {
+            if self.client.map.clone().wait_for(|map| map.is_enabled()).await.is_err() {
+                return;
+            }
             let mut delay = REPORT_INTERVAL;
             for record in [self.registration().await, self.sizes().await].into_iter().flatten() {
                 if self.client.write(record).await.is_err() {
@@ -156,17 +159,21 @@ impl Agent {
     }
 
     fn next_step(&self, map: &Map, group: GroupId, led: Option<(Group, Membership)>) -> Option<Step> {
-        let (entry, own) = (map.groups.get(&group)?, self.node.identity());
+        let (entry, own) = (map.groups.get(&group).filter(|_| map.is_enabled())?, self.node.identity());
         let state = match self.node.group(group).map(|replica| replica.halted()) {
             None => ReplicaState::Closed,
             Some(None) => ReplicaState::Running,
             Some(Some(_)) => ReplicaState::Halted,
         };
-        steps::for_replica(entry, (own.node, own.storage), state).map(Step::Replica).or_else(|| {
-            let (group, members) = led?;
-            let step = steps::for_leader(map, entry, &members)?;
-            Some(Step::Leader(group, members, step))
-        })
+        let step = steps::for_replica(entry, (own.node, own.storage), state);
+        // A node that has left the cluster keeps what it has.
+        step.filter(|step| *step != ReplicaStep::Disown || map.nodes.contains_key(&own.node))
+            .map(Step::Replica)
+            .or_else(|| {
+                let (group, members) = led?;
+                let step = steps::for_leader(map, entry, &members)?;
+                Some(Step::Leader(group, members, step))
+            })
     }
 
     async fn step(&self, group: GroupId) -> Result<(), Failure> {
@@ -179,7 +186,9 @@ impl Agent {
         };
         match (self.next_step(&map, group, led), map.groups.get(&group)) {
             (Some(Step::Replica(step)), Some(entry)) => self.replica_step(group, entry, step).await,
-            (Some(Step::Leader(group, members, step)), _) => self.leader_step(&group, members, step).await,
+            (Some(Step::Leader(group, members, step)), Some(entry)) => {
+                self.leader_step(&group, entry, members, step).await
+            }
             _ => Ok(()),
         }
     }
@@ -205,7 +214,11 @@ impl Agent {
             ReplicaStep::Refuse { id } => {
                 self.refuse(group, id, &self.node.group(group).and_then(|it| it.halted()).unwrap_or_default())
             }
+            ReplicaStep::Disown => {
+                Record::Stray { group, node: self.node.identity().node, version: entry.version }
+            }
             ReplicaStep::Release => {
+                self.host.close(group).await?;
                 self.node.remove_group(group).await.map_err(HostError::from)?;
                 self.host.delete(group).await?;
                 Record::Released { group, node: self.node.identity().node, version: entry.version }
@@ -233,9 +246,23 @@ impl Agent {
         Record::Refused { group, id, free_bytes: 0 }
     }
 
-    async fn leader_step(&self, group: &Group, members: Membership, step: LeaderStep) -> Result<(), Failure> {
+    async fn leader_step(
+        &self,
+        group: &Group,
+        entry: &GroupEntry,
+        members: Membership,
+        step: LeaderStep,
+    ) -> Result<(), Failure> {
         let (id, sealed) = match step {
             LeaderStep::Change(changes) => {
+                let removes_leader = changes.iter().any(|change| {
+                    matches!(change, Change::Replace { node, .. } | Change::Remove { node } if *node == group.node())
+                });
+                if let Some(successor) = entry.preferred_leader.filter(|_| removes_leader)
+                    && group.transfer_leadership(successor).await.is_ok()
+                {
+                    return Ok(());
+                }
                 return Ok(group.change_membership(members.version, changes, false).await.map(drop)?);
             }
             LeaderStep::Seal { id, .. } if planted::is("placement_does_not_seal") => (id, members),

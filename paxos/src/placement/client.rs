@@ -1,21 +1,18 @@
 //! Reads and changes the map through this node's replica of the home group.
 
-use std::{
-    string::{String, ToString},
-    sync::Arc,
-    time::Duration,
-};
+use std::{string::String, sync::Arc};
 
 use tokio::sync::watch;
 
-use super::{machine::State, map::Map, record::Record};
+use super::{
+    home::Home,
+    map::Map,
+    record::{Record, encode},
+};
 use crate::{
     error::{ProposeError, ReadError},
     node::Group,
-    typed::{TypedError, TypedGroup},
 };
-
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a request to a [`Placement`](super::Placement) failed. Every request is idempotent, and can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,9 +33,14 @@ pub enum Error {
 pub(super) struct Client {
     pub(super) home: Group,
     pub(super) map: watch::Receiver<Arc<Map>>,
+    writer: Arc<dyn Home>,
 }
 
 impl Client {
+    pub(super) fn new(home: impl Home) -> Self {
+        Self { home: home.group().clone(), map: home.map(), writer: Arc::new(home) }
+    }
+
     /// The local copy, which may be stale.
     pub(super) fn local(&self) -> Arc<Map> {
         self.map.borrow().clone()
@@ -50,10 +52,6 @@ impl Client {
     }
 
     pub(super) async fn write(&self, record: Record) -> Result<(), Error> {
-        match TypedGroup::<State>::new(self.home.clone()).propose_within(&record, PROPOSAL_TIMEOUT).await {
-            Ok(result) => result.map_err(Error::Rejected),
-            Err(TypedError::Propose(error)) => Err(error.into()),
-            Err(error) => Err(Error::Rejected(error.to_string())),
-        }
+        self.writer.propose(encode(&record).into()).await
     }
 }

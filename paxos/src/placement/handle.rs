@@ -18,8 +18,9 @@ use tokio::{
 use super::{
     agent::Agent,
     client::{Client, Error},
+    home::Home,
     host::Host,
-    machine::Machine,
+    machine::{Dedicated, Machine},
     map::{MAX_GROUPS, Map, Policy},
     planner,
     record::Record,
@@ -72,15 +73,98 @@ impl Placement {
     ) -> Result<Self, NodeError> {
         check(node, &config).map_err(NodeError::Configuration)?;
         let (machine, map) = Machine::new();
-        let client = Client { home: origin.start(node, config.home, machine).await?, map };
-        let agent = Arc::new(Agent::new(node.clone(), client.clone(), config.zone, Box::new(host)));
+        let client = Client::new(Dedicated(origin.start(node, config.home, machine).await?, map));
+        let agent = Agent::new(node.clone(), client.clone(), config.zone, Box::new(host));
         agent.open_stored().await;
+        Ok(Self::spawn(node, client, agent))
+    }
+
+    /// Like [`start`](Self::start), for a service that keeps the map in one of its own groups, and has opened its
+    /// [stored groups](Node::stored_groups) itself. Nothing happens until a node calls [`enable`](Self::enable).
+    /// [`Config::home`] is ignored.
+    ///
+    /// A node that has deleted a replica must never again start that group with its initial members. Record that
+    /// durably in [`Host::close`].
+    ///
+    /// # Errors
+    ///
+    /// The node has no snapshot store, or its settings conflict with placement.
+    pub fn embed(
+        node: &Arc<Node>,
+        home: impl Home,
+        config: Config,
+        host: impl Host,
+    ) -> Result<Self, NodeError> {
+        check(node, &config).map_err(NodeError::Configuration)?;
+        let client = Client::new(home);
+        Ok(Self::spawn(node, client.clone(), Agent::new(node.clone(), client, config.zone, Box::new(host))))
+    }
+
+    fn spawn(node: &Arc<Node>, client: Client, agent: Agent) -> Self {
         let ((stop, mut stopped), (ended, running)) = (watch::channel(false), mpsc::channel(1));
         tokio::spawn(async move {
-            agent.run(async move { _ = stopped.wait_for(|stop| *stop).await }).await;
+            Arc::new(agent).run(async move { _ = stopped.wait_for(|stop| *stop).await }).await;
             drop(running);
         });
-        Ok(Self { client, node: Arc::downgrade(node), stop, ended })
+        Self { client, node: Arc::downgrade(node), stop, ended }
+    }
+
+    /// Takes over `groups`, which are running on the members of the home group. Does nothing if placement is enabled.
+    ///
+    /// # Errors
+    ///
+    /// One of `groups` is the home group, or the cluster has a witness.
+    pub async fn enable(
+        &self,
+        policy: Policy,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> Result<(), Error> {
+        let (groups, home) = (self.new_groups(groups)?, &self.client.home);
+        home.read_barrier().await?;
+        let members = home.membership().borrow().members.clone();
+        if let Some(witness) = members.iter().find(|member| member.is_witness()) {
+            let why = format!("node {} is a witness; replace it with a node that has data", witness.node);
+            return Err(Error::Rejected(why));
+        }
+        let nodes = members.iter().map(|member| member.node).collect();
+        self.client.write(Record::Enable { policy, groups, nodes }).await
+    }
+
+    /// Leaves the memberships to the service again.
+    ///
+    /// # Errors
+    ///
+    /// Some node does not vote in every group.
+    pub async fn disable(&self) -> Result<(), Error> {
+        self.client.write(Record::Disable).await
+    }
+
+    /// Like [`create_groups`](Self::create_groups), for groups that start from existing state, such as a backup.
+    ///
+    /// Each group begins on one of `nodes`, whose [`Host::open`] receives [`Origin::Members`], and calls
+    /// [`Node::bootstrap_group`] unless it has stored the group. The other voters then get copies.
+    ///
+    /// # Errors
+    ///
+    /// None of `nodes` is in the map.
+    pub async fn restore_groups(
+        &self,
+        groups: impl IntoIterator<Item = GroupId>,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Result<(), Error> {
+        let (groups, map) = (self.new_groups(groups)?, self.client.read().await?);
+        let placed = planner::place(&map, nodes, 1, groups.into_iter());
+        let placed = placed.ok_or_else(|| Error::Rejected("none of the nodes has registered".into()))?;
+        self.client.write(Record::Restore(placed)).await
+    }
+
+    fn new_groups(&self, groups: impl IntoIterator<Item = GroupId>) -> Result<BTreeSet<GroupId>, Error> {
+        let (groups, home): (BTreeSet<_>, _) =
+            (groups.into_iter().take(MAX_GROUPS + 1).collect(), self.client.home.id());
+        if groups.contains(&home) {
+            return Err(Error::Rejected(format!("group {home} is the home group; choose other ids")));
+        }
+        Ok(groups)
     }
 
     /// Creates those of `groups` that do not exist yet. Any node may call it, at any time. The groups elect their
@@ -92,11 +176,7 @@ impl Placement {
     ///
     /// One of `groups` is the home group, there would be more than [`MAX_GROUPS`], or the home group has stopped.
     pub async fn create_groups(&self, groups: impl IntoIterator<Item = GroupId>) -> Result<(), Error> {
-        let mut missing: BTreeSet<_> = groups.into_iter().take(MAX_GROUPS + 1).collect();
-        let home = &self.client.home;
-        if missing.contains(&home.id()) {
-            return Err(Error::Rejected(format!("group {} is the home group; choose other ids", home.id())));
-        }
+        let (mut missing, home) = (self.new_groups(groups)?, &self.client.home);
         loop {
             let map = self.client.local();
             missing.retain(|group| !map.groups.contains_key(group));

@@ -1,57 +1,28 @@
-//! The next change to the home group's own membership, as a pure function.
+//! How placement reaches its map.
 
-use std::{string::String, vec, vec::Vec};
+use std::{boxed::Box, fmt::Debug, sync::Arc};
 
-use super::{
-    map::Map,
-    planner::Healths,
-    voters::{self, Health, Observed, Plan, Policy},
-};
-use crate::types::{Change, Membership, Role};
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::watch;
 
-/// The home group should outlast the failures that stop a group of three.
-const VOTERS: usize = 5;
+use super::{client::Error, map::Map};
+use crate::node::Group;
 
-/// Removes a node that has been drained, or else maintains the voters. A dead node stays a learner, so that it can
-/// return.
-pub(super) fn next_change(map: &Map, home: &Membership, healths: &Healths) -> Option<Vec<Change>> {
-    if map.policy.paused {
-        return None;
-    }
-    let observed = home.members.iter().map(|member| {
-        Some(Observed {
-            id: member.node,
-            is_voter: member.role == Role::Voter,
-            is_witness: member.is_witness(),
-            priority: member.priority,
-            zone: map.zone(member.node),
-            health: *healths.get(&member.node)?,
-        })
-    });
-    let mut members: Vec<_> = observed.collect::<Option<_>>()?;
-    let is_drained = |it: &&Observed<'_>| {
-        let has_released = || map.groups.values().all(|entry| !entry.unreleased.contains(&it.id));
-        map.is_draining(it.id)
-            && !map.needs(it.id)
-            && (matches!(it.health, Health::Down(_)) || has_released())
-    };
-    let is_spare = |it: &&Observed<'_>| {
-        !it.is_voter && !it.is_witness && it.health == Health::Stable && !map.is_draining(it.id)
-    };
-    // A node that is down goes first, so that the remaining voters keep their quorum.
-    if let Some(drained) =
-        members.iter().filter(is_drained).max_by_key(|it| matches!(it.health, Health::Down(_)))
-    {
-        return Some(vec![match members.iter().find(is_spare).filter(|_| drained.is_voter) {
-            Some(spare) => Change::Replace { node: drained.id, by: spare.id, address: String::new() },
-            None => Change::Remove { node: drained.id },
-        }]);
-    }
-    let replace_after = map.policy.replace_after;
-    let is_dead = |it: &Observed<'_>| matches!(it.health, Health::Down(time) if time >= replace_after);
-    members.retain(|it| it.is_voter || !(is_dead(it) || map.is_draining(it.id)));
-    match voters::plan(Policy { voters: VOTERS, replace_after }, &members) {
-        Plan::Take(step, _) => Some(step.changes()),
-        Plan::Steady | Plan::Wait(_) => None,
-    }
+/// A group of the service whose state machine also holds the [`Map`], for [`Placement::embed`](super::Placement::embed).
+///
+/// The machine starts with [`Map::disabled`], changes it only with [`Map::apply_record`], and includes
+/// [`Map::to_bytes`] in its snapshots.
+#[async_trait]
+pub trait Home: Debug + Send + Sync + 'static {
+    /// This node's replica of the group.
+    fn group(&self) -> &Group;
+
+    /// That replica's map. A change must be published before it counts as applied, so that the map is current after
+    /// a read barrier.
+    fn map(&self) -> watch::Receiver<Arc<Map>>;
+
+    /// Has every replica pass `record` to [`Map::apply_record`], whose error becomes [`Error::Rejected`]. Applying a
+    /// record twice is harmless.
+    async fn propose(&self, record: Bytes) -> Result<(), Error>;
 }

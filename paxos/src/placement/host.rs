@@ -11,7 +11,7 @@ pub type HostError = Box<dyn Error + Send + Sync>;
 
 /// Opens and deletes a service's replicas on one node.
 ///
-/// `open` and `delete` never overlap for one group, but do for different groups.
+/// `open`, `close` and `delete` never overlap for one group, but do for different groups.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
     /// Opens the group's state machine, which is empty unless it has files here, and starts it with `origin`; for
@@ -20,6 +20,11 @@ pub trait Host: Send + Sync + 'static {
     /// It must not wait for the group to have a leader, because a new replica is added only after this returns.
     /// Spawn a task for work such as migrations.
     async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError>;
+
+    /// Stops using a group that is about to be stopped and deleted. It may not be open.
+    async fn close(&self, _group: GroupId) -> Result<(), HostError> {
+        Ok(())
+    }
 
     /// Durably deletes the files of a group that has stopped, and whose log and snapshots are deleted. It must
     /// succeed if there are none.

@@ -1,18 +1,34 @@
-//! The state machine of the home group.
+//! A home group that holds nothing but the map.
 
-use std::{io, string::String, sync::Arc, vec::Vec};
+use std::{
+    boxed::Box,
+    io,
+    string::{String, ToString},
+    sync::Arc,
+    time::Duration,
+    vec::Vec,
+};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{map::Map, record::Record};
+use super::{
+    client::Error,
+    home::Home,
+    map::Map,
+    record::{Record, decode},
+};
 use crate::{
     forward_state_machine,
+    node::Group,
     state_machine::{Chosen, MachineError, StateMachine},
-    typed::{Typed, TypedStateMachine},
+    typed::{Typed, TypedError, TypedGroup, TypedStateMachine},
     types::Slot,
 };
+
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -64,5 +80,29 @@ impl StateMachine for Machine {
         self.typed.restore(upto, from)?;
         self.publish();
         Ok(())
+    }
+}
+
+/// A group that runs a [`Machine`].
+#[derive(Debug)]
+pub(super) struct Dedicated(pub(super) Group, pub(super) watch::Receiver<Arc<Map>>);
+
+#[async_trait]
+impl Home for Dedicated {
+    fn group(&self) -> &Group {
+        &self.0
+    }
+
+    fn map(&self) -> watch::Receiver<Arc<Map>> {
+        self.1.clone()
+    }
+
+    async fn propose(&self, record: Bytes) -> Result<(), Error> {
+        let record = decode(&record).map_err(Error::Rejected)?;
+        match TypedGroup::<State>::new(self.0.clone()).propose_within(&record, PROPOSAL_TIMEOUT).await {
+            Ok(result) => result.map_err(Error::Rejected),
+            Err(TypedError::Propose(error)) => Err(error.into()),
+            Err(error) => Err(Error::Rejected(error.to_string())),
+        }
     }
 }

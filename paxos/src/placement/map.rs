@@ -51,6 +51,9 @@ pub struct Map {
     pub waiting: Option<String>,
     /// Increases with every change that can invalidate a plan.
     pub(super) revision: u64,
+    /// While set, `groups` only remembers versions and fences.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_disabled: bool,
 }
 
 /// A node in the [`Map`].
@@ -69,7 +72,7 @@ pub struct NodeEntry {
 }
 
 /// A group in the [`Map`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupEntry {
     /// The voters, as of the last finished move.
@@ -84,6 +87,9 @@ pub struct GroupEntry {
     pub moving: Option<Move>,
     /// The former members that have not deleted their replica yet.
     pub unreleased: BTreeSet<NodeId>,
+    /// The group's leader has yet to confirm `voters`. Nothing moves or is deleted until then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
     pub(super) initial: Membership,
     /// The initial members that have never left. No other node may start from `initial`.
     pub(super) original: BTreeSet<NodeId>,
@@ -127,14 +133,29 @@ pub enum Reason {
 }
 
 impl Map {
+    /// The first state of an [embedded](super::Home) map.
+    pub fn disabled() -> Self {
+        Self { is_disabled: true, ..Self::default() }
+    }
+
+    /// Whether placement manages the groups. If not, the fields are meaningless.
+    pub const fn is_enabled(&self) -> bool {
+        !self.is_disabled
+    }
+
+    /// Whether placement has been enabled, and then disabled again.
+    pub const fn was_disabled(&self) -> bool {
+        self.is_disabled && self.revision > 0
+    }
+
     /// The groups in which `node` votes.
     pub fn groups_on(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(move |(_, entry)| entry.voters.contains(&node)).map(|(group, _)| *group)
     }
 
     /// Whether `node` votes in a group, or may be about to.
-    pub(super) fn needs(&self, node: NodeId) -> bool {
-        self.groups.values().any(|entry| entry.voters.contains(&node) || entry.target() == Some(node))
+    pub fn needs(&self, node: NodeId) -> bool {
+        self.groups.values().any(|entry| entry.needs(node))
     }
 
     pub(super) fn is_draining(&self, node: NodeId) -> bool {
@@ -147,6 +168,11 @@ impl Map {
 }
 
 impl GroupEntry {
+    /// Whether `node` votes in the group, or may be about to.
+    pub fn needs(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.target() == Some(node)
+    }
+
     pub(super) fn target(&self) -> Option<NodeId> {
         self.moving?.to
     }
@@ -159,6 +185,9 @@ impl GroupEntry {
 
 impl fmt::Display for Map {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_disabled {
+            return writeln!(f, "placement is disabled");
+        }
         let Policy { voters, replace_after, paused } = self.policy;
         let paused = if paused { ", paused" } else { "" };
         writeln!(f, "policy: {voters} voters, replaced after {replace_after:?}{paused}")?;

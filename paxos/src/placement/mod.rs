@@ -7,25 +7,39 @@
 //!
 //! `paxos/book/library/placement.md` shows how to use it, and `paxos/book/internals/placement.md` why it is safe.
 
+#[cfg(feature = "runtime")]
 mod agent;
+#[cfg(feature = "runtime")]
 mod client;
+#[cfg(feature = "runtime")]
 mod handle;
+#[cfg(feature = "runtime")]
 mod home;
+#[cfg(feature = "runtime")]
+mod home_members;
+#[cfg(feature = "runtime")]
 mod host;
+#[cfg(feature = "runtime")]
 mod machine;
 mod map;
+#[cfg(feature = "runtime")]
 mod planner;
+#[cfg(feature = "runtime")]
 mod planning;
 mod record;
+#[cfg(feature = "runtime")]
 mod steps;
-#[cfg(test)]
+#[cfg(all(test, feature = "runtime"))]
 mod tests;
+#[cfg(feature = "runtime")]
 #[doc(hidden)]
 pub mod voters;
 
+pub use self::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy, Reason};
+#[cfg(feature = "runtime")]
 pub use self::{
     client::Error,
     handle::{Config, Placement},
+    home::Home,
     host::{Host, HostError},
-    map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy, Reason},
 };

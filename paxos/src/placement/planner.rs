@@ -38,6 +38,9 @@ pub(super) fn plan(map: &Map, healths: &Healths) -> Plan {
         return planner.plan;
     }
     let unstable = planner.relevant().find(|node| planner.health(*node) != Health::Stable);
+    if let Some((group, _)) = map.groups.iter().find(|(_, entry)| entry.is_unconfirmed) {
+        planner.wait(|| format!("the leader of group {group} has not confirmed its voters yet"));
+    }
     planner.satisfy_policy();
     if let Some(node) = unstable {
         let state = if planner.is_down(node, Duration::ZERO) { "down" } else { "not stable yet" };
@@ -107,7 +110,7 @@ impl<'a> Planner<'a> {
             Self { map, healths, loads: BTreeMap::new(), receiving, moving, plan: Plan::default() };
         for (group, entry) in &map.groups {
             entry.voters.iter().for_each(|node| *planner.loads.entry(*node).or_default() += 1);
-            planner.moving.extend(entry.moving.map(|_| *group));
+            planner.moving.extend((entry.moving.is_some() || entry.is_unconfirmed).then_some(*group));
             if let Some(moving) =
                 entry.moving.filter(|it| !it.is_cancelled && !planted::is("placement_forgets_moves"))
             {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     client::{Client, Error},
-    home,
+    home_members,
     planner::{self, Healths},
     record::Record,
     voters::Health,
@@ -39,6 +39,10 @@ struct Observations {
 }
 
 impl Observations {
+    fn new() -> Self {
+        Self { states: BTreeMap::new(), expected: Slot::ZERO, next: (Slot::ZERO, Instant::now()) }
+    }
+
     fn update(&mut self, own: NodeId, status: &Status) -> Healths {
         if self.next.1.elapsed() >= INTERVAL {
             (self.expected, self.next) = (self.next.0, (status.chosen, Instant::now()));
@@ -68,11 +72,11 @@ pub(super) async fn run(client: &Client) {
     client
         .home
         .while_leader(|_| async {
-            let next = (Slot::ZERO, Instant::now());
-            let mut observations = Observations { states: BTreeMap::new(), expected: Slot::ZERO, next };
-            let mut changes = client.map.clone();
+            let (mut observations, mut changes) = (Observations::new(), client.map.clone());
             while !matches!(timeout(INTERVAL, changes.changed()).await, Ok(Err(_))) {
-                if let Err(error) = plan(client, &mut observations).await {
+                if !client.local().is_enabled() {
+                    observations = Observations::new();
+                } else if let Err(error) = plan(client, &mut observations).await {
                     tracing::debug!(%error, "a placement plan was not recorded");
                 }
             }
@@ -98,7 +102,7 @@ async fn plan(client: &Client, observations: &mut Observations) -> Result<(), Er
         if let Some(why) = plan.waiting.filter(|why| map.waiting.as_ref() != Some(why)) {
             tracing::info!("placement is waiting: {why}");
         }
-    } else if let Some(changes) = home::next_change(&map, &status.membership, &healths)
+    } else if let Some(changes) = home_members::next_change(&map, &status.membership, &healths)
         && client.read().await?.revision == map.revision
         && let Err(error) = group.change_membership(status.membership.version, changes, false).await
     {

@@ -2,9 +2,14 @@
 //!
 //! A record may be applied twice or very late, so each one states what it assumes.
 
-use std::{collections::BTreeSet, format, string::String, vec::Vec};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    vec::Vec,
+};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy};
 use crate::{
@@ -32,6 +37,15 @@ pub(super) enum Record {
     Sizes(Vec<(GroupId, u64)>),
     /// Creates those of the groups that do not exist, each with its initial voters.
     Create(Vec<(GroupId, BTreeSet<NodeId>)>),
+    /// Like `Create`, for groups that their only voter bootstraps from existing state.
+    Restore(Vec<(GroupId, BTreeSet<NodeId>)>),
+    /// Enables placement, and takes over `groups`, of which any of `nodes` may have a replica.
+    Enable {
+        policy: Policy,
+        groups: BTreeSet<GroupId>,
+        nodes: BTreeSet<NodeId>,
+    },
+    Disable,
     Planned {
         revision: u64,
         plan: Plan,
@@ -55,6 +69,12 @@ pub(super) enum Record {
         version: u64,
         voters: BTreeSet<NodeId>,
         fence: Fence,
+    },
+    /// A node has a replica that the membership `version` does not include.
+    Stray {
+        group: GroupId,
+        node: NodeId,
+        version: u64,
     },
     /// A former member has deleted the replica that the membership `version` or an earlier one left it with.
     Released {
@@ -81,15 +101,48 @@ impl Plan {
     }
 }
 
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(value, &mut bytes)
+        .expect("maps and records can be encoded, and a vector accepts any write");
+    bytes
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    ciborium::from_reader(bytes).map_err(|error| format!("malformed placement data: {error}"))
+}
+
+fn checked(policy: Policy) -> Result<Policy, String> {
+    match policy.voters {
+        1 | 3 | 5 | 7 => Ok(policy),
+        voters => Err(format!("a group cannot have {voters} voters; choose 1, 3, 5 or 7")),
+    }
+}
+
 impl Map {
+    /// Applies a record that was [proposed](super::Home::propose). It is deterministic, and an error changes nothing.
+    pub fn apply_record(&mut self, record: &[u8]) -> Result<(), String> {
+        self.apply(decode(record)?)
+    }
+
+    /// The encoding for snapshots. Equal maps have equal bytes, and later releases can read them.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// The inverse of [`to_bytes`](Self::to_bytes).
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
+        decode(bytes)
+    }
+
     /// A record that is rejected changes nothing.
     pub(super) fn apply(&mut self, record: Record) -> Result<(), String> {
         let is_measurement = matches!(record, Record::Sizes(_));
         match record {
-            Record::Policy(policy) if [1, 3, 5, 7].contains(&policy.voters) => self.policy = policy,
-            Record::Policy(Policy { voters, .. }) => {
-                return Err(format!("a group cannot have {voters} voters; choose 1, 3, 5 or 7"));
-            }
+            Record::Enable { policy, groups, nodes } => self.enable(checked(policy)?, &groups, &nodes)?,
+            Record::Disable => self.disable()?,
+            _ if self.is_disabled => return Err("placement is disabled".into()),
+            Record::Policy(policy) => self.policy = checked(policy)?,
             Record::Draining { node, is_draining } => self.node(node)?.is_draining = is_draining,
             Record::Node { node, storage, address, zone, free_bytes } => {
                 let is_draining = self.is_draining(node);
@@ -100,7 +153,10 @@ impl Map {
                     self.groups.entry(group).and_modify(|entry| entry.bytes = bytes);
                 }
             }
-            Record::Create(groups) => self.create(groups)?,
+            Record::Create(groups) => self.create(groups, &GroupEntry::default())?,
+            Record::Restore(groups) => {
+                self.create(groups, &GroupEntry { is_unconfirmed: true, ..GroupEntry::default() })?;
+            }
             Record::Planned { revision, plan } if revision == self.revision => self.adopt(plan),
             Record::Planned { .. } => return Err("the map has changed since the plan was made".into()),
             Record::Ready { group, id } => self.current_move(group, id)?.is_ready = true,
@@ -113,6 +169,14 @@ impl Map {
             }
             Record::Done { group, id, version, voters, fence } => {
                 self.group(group)?.finish(id, version, voters, fence)?;
+            }
+            Record::Stray { group, node, version } => {
+                self.node(node)?;
+                let entry = self.group(group)?;
+                if entry.version != version || entry.needs(node) || entry.is_unconfirmed {
+                    return Err(format!("group {group} has changed since node {node} found its replica"));
+                }
+                entry.unreleased.insert(node);
             }
             Record::Released { group, node, version } => {
                 let entry = self.group(group)?;
@@ -139,19 +203,64 @@ impl Map {
         moving.filter(|moving| moving.id == id).ok_or_else(|| format!("the move of group {group} has ended"))
     }
 
-    fn create(&mut self, mut groups: Vec<(GroupId, BTreeSet<NodeId>)>) -> Result<(), String> {
+    fn enable(
+        &mut self,
+        policy: Policy,
+        groups: &BTreeSet<GroupId>,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Result<(), String> {
+        if self.is_enabled() {
+            return Ok(());
+        }
+        if groups.iter().chain(self.groups.keys()).collect::<BTreeSet<_>>().len() > MAX_GROUPS {
+            return Err(format!("a placement map holds at most {MAX_GROUPS} groups"));
+        }
+        groups.iter().for_each(|group| _ = self.groups.entry(*group).or_default());
+        for entry in self.groups.values_mut() {
+            let (voters, version, fence) = (nodes.clone(), entry.version, entry.fence);
+            *entry = GroupEntry { voters, version, fence, is_unconfirmed: true, ..GroupEntry::default() };
+        }
+        (self.policy, self.is_disabled) = (policy, false);
+        Ok(())
+    }
+
+    fn disable(&mut self) -> Result<(), String> {
+        if self.is_disabled {
+            return Ok(());
+        }
+        let is_everywhere = |entry: &GroupEntry| {
+            entry.voters.iter().eq(self.nodes.keys())
+                && entry.moving.is_none()
+                && entry.unreleased.is_empty()
+                && !entry.is_unconfirmed
+        };
+        if let Some((group, _)) = self.groups.iter().find(|(_, entry)| !is_everywhere(entry)) {
+            return Err(format!(
+                "group {group} is not on every node; drain all but {} nodes, and wait until nothing moves",
+                self.policy.voters
+            ));
+        }
+        (self.nodes, self.waiting, self.is_disabled) = (BTreeMap::new(), None, true);
+        Ok(())
+    }
+
+    fn create(
+        &mut self,
+        mut groups: Vec<(GroupId, BTreeSet<NodeId>)>,
+        base: &GroupEntry,
+    ) -> Result<(), String> {
         groups.retain(|(group, _)| !self.groups.contains_key(group));
         if self.groups.len() + groups.len() > MAX_GROUPS {
             return Err(format!("a placement map holds at most {MAX_GROUPS} groups"));
         }
-        let entries = groups.into_iter().map(|(group, voters)| Some((group, self.new_group(voters)?)));
+        let entries = groups.into_iter().map(|(group, voters)| Some((group, self.new_group(voters, base)?)));
         let entries: Option<Vec<_>> = entries.collect();
         self.groups.extend(entries.ok_or("a node that was chosen for a new group has left; try again")?);
         Ok(())
     }
 
     /// The initial membership names the disks, so a node that has lost its disk cannot bootstrap the group again.
-    fn new_group(&self, voters: BTreeSet<NodeId>) -> Option<GroupEntry> {
+    fn new_group(&self, voters: BTreeSet<NodeId>, base: &GroupEntry) -> Option<GroupEntry> {
         let member = |node: &NodeId| {
             let entry = self.nodes.get(node).filter(|entry| !entry.is_draining)?;
             Some(Member { storage: Some(entry.storage), ..Member::voter(*node, &entry.address) })
@@ -162,11 +271,7 @@ impl Map {
             voters,
             version: initial.version,
             initial,
-            preferred_leader: None,
-            bytes: 0,
-            moving: None,
-            unreleased: BTreeSet::new(),
-            fence: None,
+            ..base.clone()
         })
     }
 
@@ -177,7 +282,7 @@ impl Map {
                 .and_modify(|entry| entry.moving.iter_mut().for_each(|it| it.is_cancelled = true));
         }
         for (group, planned) in plan.moves {
-            self.groups.entry(group).and_modify(|entry| entry.moving = Some(planned));
+            self.groups.entry(group).and_modify(|entry| entry.begin(planned, group));
         }
         for (group, node) in plan.leaders {
             self.groups.entry(group).and_modify(|entry| entry.preferred_leader = Some(node));
@@ -191,6 +296,15 @@ impl Map {
 }
 
 impl GroupEntry {
+    /// Leadership leaves the source before the source leaves the group, so that clients are redirected only once.
+    fn begin(&mut self, planned: Move, group: GroupId) {
+        self.moving = Some(planned);
+        if planned.from.is_some() && self.preferred_leader.is_none_or(|node| Some(node) == planned.from) {
+            let staying = self.voters.iter().copied().filter(|node| Some(*node) != planned.from);
+            self.preferred_leader = staying.cycle().nth(group.0 as usize % MAX_GROUPS);
+        }
+    }
+
     fn finish(
         &mut self,
         id: Option<u64>,
@@ -207,6 +321,7 @@ impl GroupEntry {
         self.original.retain(|node| voters.contains(node) || planted::is("placement_bootstraps_again"));
         self.preferred_leader.take_if(|node| !voters.contains(node));
         (self.voters, self.version, self.fence, self.moving) = (voters, version, Some(fence), None);
+        self.is_unconfirmed = false;
         Ok(())
     }
 }

@@ -31,6 +31,8 @@ pub(super) enum ReplicaStep {
     Refuse {
         id: u64,
     },
+    /// Records that the node has a replica of which the map does not know.
+    Disown,
     /// Deletes the replica, and records that.
     Release,
 }
@@ -78,25 +80,35 @@ pub(super) fn for_replica(
         // Even after a cancellation, the node may be a voter.
         (Some(Move { is_ready: true, .. }), ReplicaState::Closed) => Some(ReplicaStep::Open(opening())),
         (None, ReplicaState::Closed) if entry.voters.contains(&node) => Some(ReplicaStep::Open(opening())),
+        (None, ReplicaState::Running | ReplicaState::Halted)
+            if !entry.needs(node) && !entry.is_unconfirmed =>
+        {
+            Some(ReplicaStep::Disown)
+        }
         _ => None,
     }
 }
 
 pub(super) fn for_leader(map: &Map, entry: &GroupEntry, members: &Membership) -> Option<LeaderStep> {
+    let update = || {
+        let updates: Vec<_> = members.members.iter().flat_map(|member| updates(map, entry, member)).collect();
+        (!updates.is_empty()).then_some(LeaderStep::Change(updates))
+    };
     let Some(Move { id, from, to, is_ready, is_cancelled, .. }) = entry.moving else {
-        if !members.members.iter().map(|it| it.node).eq(entry.voters.iter().copied())
+        if entry.is_unconfirmed
+            || !members.members.iter().map(|it| it.node).eq(entry.voters.iter().copied())
             || members.voters().count() < members.members.len()
         {
             return Some(seal(None, members));
         }
-        let updates: Vec<_> = members.members.iter().flat_map(|member| updates(map, entry, member)).collect();
-        return (!updates.is_empty()).then_some(LeaderStep::Change(updates));
+        return update();
     };
     let from = from.filter(|node| members.member(*node).is_some());
     let to = to.filter(|node| members.voters().all(|voter| voter != *node));
     let change = match (from, to) {
         _ if is_cancelled => return Some(seal(Some(id), members)),
         (None, None) => return Some(seal(Some(id), members)),
+        _ if let Some(step) = update() => return Some(step),
         (_, Some(_)) if !is_ready => return None,
         (_, Some(node)) if members.member(node).is_none() => {
             Change::AddLearner { node, address: map.nodes.get(&node)?.address.clone() }

@@ -9,6 +9,9 @@ use super::{
     simulate,
 };
 
+/// More than any one change in these tests needs.
+const MAX_COPIES: usize = 40;
+
 /// `PAXOS_MODEL=large` selects 64 nodes, and frequent writes.
 fn is_large() -> bool {
     std::env::var("PAXOS_MODEL").is_ok_and(|size| size == "large")
@@ -16,10 +19,22 @@ fn is_large() -> bool {
 
 /// Runs `change`, and returns how many replicas it has caused to be copied.
 async fn copies_for(cluster: &mut Cluster, change: impl AsyncFnOnce(&mut Cluster)) -> usize {
-    let before = cluster.oracle.lock().copies;
-    change(cluster).await;
-    cluster.verify().await;
-    cluster.oracle.lock().copies - before
+    let (oracle, before) = (cluster.oracle.clone(), cluster.oracle.lock().copies);
+    let copies = || oracle.lock().copies - before;
+    let thrashing = async {
+        while copies() <= MAX_COPIES {
+            tokio::time::sleep(SECOND).await;
+        }
+    };
+    let settled = async {
+        change(cluster).await;
+        cluster.verify().await;
+    };
+    tokio::select! {
+        biased;
+        () = thrashing => panic!("replicas keep moving"),
+        () = settled => copies(),
+    }
 }
 
 #[test]

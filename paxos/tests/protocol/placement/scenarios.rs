@@ -1,5 +1,7 @@
 //! One scenario for each way in which moving replicas can go wrong. Nodes 1 to 3 are the initial members.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use paxos::{
     GroupId, NodeId, Read,
@@ -110,9 +112,7 @@ fn the_source_keeps_its_replica_until_a_quorum_of_the_new_voters_has_the_log() {
         let leader = cluster.leader(GROUP).unwrap();
         let others: Vec<_> = (1..=3).filter(|id| *id != leader.node().0).collect();
         cluster.drain(others[0]).await;
-        while !cluster
-            .replica(4, GROUP)
-            .is_some_and(|it| it.membership().borrow().member(NodeId(4)).is_some())
+        while cluster.replica(4, GROUP).is_none_or(|it| it.membership().borrow().member(NodeId(4)).is_none())
         {
             sleep(SECOND / 1_000).await;
         }
@@ -120,7 +120,7 @@ fn the_source_keeps_its_replica_until_a_quorum_of_the_new_voters_has_the_log() {
         sleep(SECOND / 20).await;
         [others[1], 4].into_iter().for_each(|id| cluster.change(id, |it| it.write_delay = 3 * SECOND));
         sleep(3 * SECOND).await;
-        [others[1], 4].into_iter().for_each(|id| cluster.change(id, |it| it.write_delay = SECOND * 0));
+        [others[1], 4].into_iter().for_each(|id| cluster.change(id, |it| it.write_delay = Duration::ZERO));
         cluster.verify().await;
         assert!(voters(&cluster.local_map()).contains(&4));
     });
@@ -156,8 +156,9 @@ fn a_move_to_a_node_that_dies_or_cannot_open_it_goes_to_another() {
         cluster
             .until("the refusals", |map| map.waiting.as_ref().is_some_and(|why| why.contains("no node")))
             .await;
-        (4..=7)
-            .for_each(|id| cluster.change(id, |it| (it.fails_to_open, it.write_delay) = (false, SECOND * 0)));
+        (4..=7).for_each(|id| {
+            cluster.change(id, |it| (it.fails_to_open, it.write_delay) = (false, Duration::ZERO))
+        });
         cluster.until("the drain", |map| !map.nodes.contains_key(&NodeId(1))).await;
         assert!(!voters(&cluster.local_map()).contains(&dead));
         cluster.start(dead).await;
