@@ -1,6 +1,6 @@
 //! `backup`: saves, verifies and inspects backups.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -17,7 +17,7 @@ use crate::{
             runtime::unless_interrupted,
             terminal::{eprint_line, print_json, print_line, utc},
         },
-        failure::{Exit, Result},
+        failure::{Exit, Failure, Result},
     },
     definition::Definition,
 };
@@ -26,8 +26,7 @@ pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, htt
     let (header, output, text) = match command {
         BackupCommand::Save { file, data_dir, client, access } => {
             let admin = Admin::over(http, client.endpoints.clone()).with_timeout(client.timeout);
-            let (header, name) =
-                unless_interrupted(save(service, file, access, data_dir.as_deref(), &admin)).await?;
+            let (header, name) = unless_interrupted(save(service, file, access, data_dir, &admin)).await?;
             header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
             if is_standard_output(file) {
                 eprint_line!("saved {}", summary(&header));
@@ -60,7 +59,7 @@ async fn save<R>(
     service: &Definition<R>,
     file: &Path,
     access: &AccessOptions,
-    data_dir: Option<&Path>,
+    data_dir: &[PathBuf],
     admin: &Admin,
 ) -> Result<(BackupHeader, String)> {
     let (output, writer) = NewBackup::create(file, access)?;
@@ -69,10 +68,11 @@ async fn save<R>(
     let writer =
         ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear).wrap_write(writer);
     let header = match data_dir {
-        Some(directory) => backup::save_directory(service, directory, &scratch_directory(file), writer)
+        [directory] => backup::save_directory(service, directory, &scratch_directory(file), writer)
             .await
             .with_context(|| format!("cannot back up {}", directory.display()))?,
-        None => admin.download(writer).await?,
+        [] => admin.download(writer).await?,
+        _ => return Err(Failure::usage("give one --data-dir: every node has all data")),
     };
     Ok((header, output.finish()?))
 }

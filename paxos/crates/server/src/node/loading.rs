@@ -76,6 +76,7 @@ fn setup(program: Program, config: &Config) -> Result<Setup> {
         config: node,
         groups: None,
         is_witness: false,
+        is_sharded: false,
         prober,
         restore_flag,
         identify_backup,

@@ -86,6 +86,7 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 
 async fn status(State(node): Node) -> Json<FullReport> {
     Json(FullReport {
+        placement: None,
         report: node.report().await,
         archive: node.archiver.as_ref().map(|archiver| archiver.report()),
         automatic_membership: node.activity.lines(),
@@ -106,7 +107,11 @@ async fn overview(State(node): Node) -> Json<Value> {
 }
 
 async fn execute(State(node): Node, Json(request): Json<admin::Request>) -> Result<Json<Reply>, HttpError> {
-    request.execute(&node.local()).await.map(Json).map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why))
+    request
+        .execute(&node.local())
+        .await
+        .map(Json)
+        .map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why.to_string()))
 }
 
 async fn save_backup(State(node): Node, backups: Arc<Semaphore>) -> Result<Body, HttpError> {

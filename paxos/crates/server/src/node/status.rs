@@ -54,6 +54,7 @@ impl Instance {
             id,
             cluster: self.manifest.cluster,
             groups: vec![self.running.group().clone()],
+            sharding: None,
             consensus: self.consensus.clone(),
             prober: self.setup.prober.clone(),
             request_timeout: self.setup.config.request_timeout(),

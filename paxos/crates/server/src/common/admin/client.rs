@@ -130,6 +130,9 @@ impl Client {
         address: &str,
         limit: Duration,
     ) -> Result<Vec<Outcome>> {
+        if self.is_sharded().await {
+            return self.replace_sharded(old, new, address, limit).await;
+        }
         let listed: Vec<Outcome> = self.execute(Action::Members).await?;
         exit_status(&listed)?;
         if let Some(group) =
@@ -144,8 +147,29 @@ impl Client {
         self.change_within(old, Goal::Replaced(NodeId(new), address.into()), limit).await
     }
 
+    async fn replace_sharded(
+        &self,
+        old: u64,
+        new: u64,
+        address: &str,
+        limit: Duration,
+    ) -> Result<Vec<Outcome>> {
+        if old == new {
+            return Err(Failure::usage(format!(
+                "node {old} cannot replace itself; give the new node a new ID"
+            )));
+        }
+        exit_status(&self.change(new, Goal::Added(address.into())).await?)?;
+        self.set_draining(old, true).await?;
+        self.drain(|node| node == old, limit).await?;
+        Ok(vec![drained()])
+    }
+
     /// Removes the members with an id above `last`, one at a time.
     pub(crate) async fn shrink(&self, last: u64, limit: Duration) -> Result<Vec<Outcome>> {
+        if self.is_sharded().await {
+            return self.drain(|node| node > last, limit).await.map(|_| vec![drained()]);
+        }
         let mut outcomes: Vec<Outcome> = self.execute(Action::Leader).await?;
         exit_status(&outcomes)?;
         // A node that lags may not know all members.
@@ -201,6 +225,11 @@ impl Client {
         answers.extend(Self { endpoints: Vec::from_iter(others), ..self.clone() }.ask_all().await);
         answers
     }
+}
+
+/// The outcome of a drain, which ends with the node's removal from the first group.
+fn drained() -> Outcome {
+    Outcome { ok: true, changed: Some(true), ..Outcome::default() }
 }
 
 pub(crate) fn reports(answers: &[Answer]) -> impl Iterator<Item = &Report> {

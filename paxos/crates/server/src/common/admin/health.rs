@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    placement::NO_MAJORITY,
     report::{GroupReport, Report},
     witnesses,
 };
@@ -51,6 +52,10 @@ impl Verdict {
             .max_by_key(|(health, _)| *health);
         let alarms = || reports.iter().flat_map(|it| it.alarms.iter().map(|alarm| (it.node_id, alarm)));
         let poison = alarms().find(|(_, alarm)| alarm.ends_with(&skip_advice(program)));
+        let lost = alarms()
+            .find(|(_, alarm)| alarm.ends_with(NO_MAJORITY))
+            .map(|(_, it)| (Health::Down, it.clone()));
+        let worst = lost.into_iter().chain(worst).max_by_key(|(health, _)| *health);
         let (health, text) = match (worst, alarms().next(), poison) {
             (None, ..) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
             (Some((Health::Good, text)), Some((node, alarm)), _) => {

@@ -4,6 +4,7 @@ use std::{sync::Weak, time::Duration};
 
 use paxos::{ApplyCommand, ClusterId, Group, Node, NodeId};
 
+use super::placement::Sharding;
 use crate::common::{Program, platform::Prober};
 
 /// A view of a running node, which a program builds for each request.
@@ -11,7 +12,10 @@ pub struct LocalNode<'a> {
     pub program: Program,
     pub id: NodeId,
     pub cluster: ClusterId,
+    /// The replicas that this node serves, in the order of their groups.
     pub groups: Vec<Group>,
+    /// `None` if the cluster cannot be sharded.
+    pub sharding: Option<Sharding>,
     /// Weak, because the node's owner can only shut it down when it holds the last reference.
     pub consensus: Weak<Node>,
     pub prober: Prober,

@@ -1,4 +1,4 @@
-//! What operators see and do: status reports, health, and changes of leaders and members.
+//! What operators see and do: status reports, health, and changes of leaders, members and placement.
 
 mod address_check;
 pub(crate) mod client;
@@ -8,6 +8,7 @@ mod leadership;
 mod local;
 mod membership;
 mod outcome;
+pub mod placement;
 mod poison;
 mod protocol;
 mod report;
@@ -29,7 +30,7 @@ pub use self::{
         BallotReport, FetchReport, FullReport, GroupReport, HandoverReport, HashReport, LeaderChange,
         MemberReport, Report, Second,
     },
-    request::{Action, Reply, Request},
+    request::{Action, Reply, Request, RequestError},
     status::{groups_and_alarms, handover_report},
     warnings::log_identity_warnings,
 };

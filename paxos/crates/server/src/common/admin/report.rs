@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::placement::PlacementReport;
 use crate::common::archive::ArchiveReport;
 
 /// The whole JSON status. Later fields go here, because a new field of [`Report`] would break programs that
@@ -19,6 +20,9 @@ pub struct FullReport {
     /// Present with `--archive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveReport>,
+    /// Present in a sharded cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<PlacementReport>,
 }
 
 /// A completed leadership transfer.

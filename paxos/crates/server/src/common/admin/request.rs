@@ -9,6 +9,7 @@ use super::{
     local::LocalNode,
     membership::{self, Goal},
     outcome::{Listing, Outcome},
+    placement::{self, PlacementChange, PlacementReport},
     poison::{self, PoisonReport},
 };
 use crate::common::net::is_address;
@@ -42,6 +43,7 @@ pub enum Action {
         address: String,
         cluster: ClusterId,
     },
+    Placement(PlacementChange),
     Poison,
     Skip {
         slot: u64,
@@ -49,13 +51,35 @@ pub enum Action {
     },
 }
 
-/// Serializes as a list with one element per group.
+/// Except for the placement, it serializes as a list with one element per group.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum Reply {
     Outcomes(Vec<Outcome>),
     Members(Vec<Listing>),
     Poison(Vec<PoisonReport>),
+    Placement(PlacementReport),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error("{0}")]
+    Invalid(String),
+    /// Another node may be able to execute the request.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<String> for RequestError {
+    fn from(why: String) -> Self {
+        Self::Invalid(why)
+    }
+}
+
+impl From<&str> for RequestError {
+    fn from(why: &str) -> Self {
+        Self::Invalid(why.into())
+    }
 }
 
 impl From<Action> for Request {
@@ -65,9 +89,16 @@ impl From<Action> for Request {
 }
 
 impl Request {
-    /// Acts on the selected groups in parallel. The error says why the request is invalid.
-    pub async fn execute(&self, local: &LocalNode<'_>) -> Result<Reply, String> {
-        let groups = self.select(&local.groups)?;
+    /// Acts on the selected groups of this node in parallel.
+    pub async fn execute(&self, local: &LocalNode<'_>) -> Result<Reply, RequestError> {
+        match placement::restrict(local, self)? {
+            Some(request) => request.execute_unrestricted(local).await,
+            None => Ok(Reply::Outcomes(Vec::new())),
+        }
+    }
+
+    async fn execute_unrestricted(&self, local: &LocalNode<'_>) -> Result<Reply, RequestError> {
+        let groups = self.select(local)?;
         let each = groups.iter();
         Ok(Reply::Outcomes(match &self.action {
             Action::Members => {
@@ -75,6 +106,9 @@ impl Request {
             }
             Action::Poison => {
                 return Ok(Reply::Poison(each.filter_map(|it| poison::report(local, it)).collect()));
+            }
+            Action::Placement(change) => {
+                return placement::execute(local, change).await.map(Reply::Placement);
             }
             Action::Leader => each.map(leadership::leader).collect(),
             Action::Transfer { to } => join_all(each.map(|it| leadership::transfer(local, it, *to))).await,
@@ -84,7 +118,7 @@ impl Request {
                 membership::change(local, groups, *node, goal, self.force).await
             }
             Action::Enrol { cluster, .. } if *cluster != local.cluster => {
-                return Err(format!("this node belongs to cluster {}, not {cluster}", local.cluster));
+                return Err(format!("this node belongs to cluster {}, not {cluster}", local.cluster).into());
             }
             Action::Enrol { node, address, .. } => {
                 let goal = Goal::Enrolled(address.clone());
@@ -103,11 +137,17 @@ impl Request {
         }))
     }
 
-    fn select<'a>(&self, all: &'a [Group]) -> Result<&'a [Group], String> {
+    fn select<'a>(&self, local: &'a LocalNode<'_>) -> Result<&'a [Group], String> {
+        let (all, count) = (&local.groups, local.sharding.as_ref().map(|it| u32::from(it.groups)));
         let Some(wanted) = self.group else { return Ok(all) };
         all.iter().find(|group| group.id().0 == wanted).map(std::slice::from_ref).ok_or_else(|| {
             let [first, last] = [all.first(), all.last()].map(|group| group.map_or(0, |group| group.id().0));
-            format!("no such group; the groups are {first} to {last}")
+            match count.map_or(last, |count| count - 1) {
+                last if (first..=last).contains(&wanted) => {
+                    format!("this node has no replica of group {wanted}")
+                }
+                last => format!("no such group; the groups are {first} to {last}"),
+            }
         })
     }
 }

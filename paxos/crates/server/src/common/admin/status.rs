@@ -10,6 +10,7 @@ use paxos::{
 use super::{
     health::skip_advice,
     local::LocalNode,
+    placement,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
     warnings::{identity_warnings, link_alarms},
     witnesses,
@@ -28,6 +29,7 @@ pub async fn groups_and_alarms(local: &LocalNode<'_>) -> (Vec<GroupReport>, Vec<
         alarms.extend(group_alarms(local.program, replica, &status).map(prefixed));
         groups.push(group_report(local, replica, &status));
     }
+    alarms.extend(placement::alarms(local));
     alarms.extend(identity_warnings(local));
     alarms.extend(link_alarms(local));
     alarms.extend(witnesses::alarms(local));

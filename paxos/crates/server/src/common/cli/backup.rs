@@ -30,9 +30,9 @@ pub enum BackupCommand {
         file: PathBuf,
         /// Read this data directory of a stopped node, or a copy of it, instead of a running cluster. Use it
         /// when a majority is permanently lost. The directory is not modified, but a temporary copy is made
-        /// next to the output file
+        /// next to the output file. For a sharded cluster, repeat it for each surviving node
         #[arg(long, value_name = "DIR")]
-        data_dir: Option<PathBuf>,
+        data_dir: Vec<PathBuf>,
         #[command(flatten)]
         client: ClientOptions,
         #[command(flatten)]

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use clap::{Args, Subcommand};
 
 use super::{
-    options::GroupOptions,
+    options::{ClientOptions, GroupOptions},
+    placement,
     terminal::{Table, or_dash},
 };
 use crate::common::{
@@ -52,6 +53,21 @@ pub enum MemberCommand {
         id: u64,
         #[command(flatten)]
         options: ChangeOptions,
+    },
+    /// In a sharded cluster, move a node's replicas to other nodes, and then remove it. The node may be down
+    Drain {
+        /// The node's id
+        id: u64,
+        /// Wait until it has been removed
+        #[arg(long)]
+        wait: bool,
+        /// End the drain, so that the node receives its share again
+        #[arg(long, conflicts_with = "wait")]
+        cancel: bool,
+        #[command(flatten)]
+        catch_up: CatchUpOptions,
+        #[command(flatten)]
+        client: ClientOptions,
     },
     /// Set a node's priority for leadership. A healthy voter with the highest priority leads
     Priority {
@@ -134,12 +150,20 @@ pub struct ChangeOptions {
 }
 
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
-    use MemberCommand::{Add, Demote, List, Priority, Promote, Remove, Replace, Shrink, Update};
+    use MemberCommand::{Add, Demote, Drain, List, Priority, Promote, Remove, Replace, Shrink, Update};
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
     let (options, outcomes) = match command {
         List(options) => {
             return options.show(&options.client(protocol).execute(Action::Members).await?, members);
+        }
+        Drain { id, wait, cancel, catch_up, client: options } => {
+            let client = options.client(protocol);
+            let mut report = client.set_draining(*id, !cancel).await?;
+            if *wait {
+                report = client.drain(|node| node == *id, catch_up.within).await?;
+            }
+            return Ok(placement::show(&report, options.output, placement::nodes));
         }
         Add { member, promote, catch_up, options } => {
             let mut outcomes = client(options).change(member.id, Goal::Added(member.address.clone())).await?;

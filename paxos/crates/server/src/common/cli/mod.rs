@@ -17,6 +17,7 @@ mod member;
 pub mod new_file;
 pub mod node_options;
 pub mod options;
+pub mod placement;
 mod restart;
 pub mod runtime;
 pub mod serve;

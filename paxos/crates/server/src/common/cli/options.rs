@@ -28,6 +28,13 @@ pub struct ClientOptions {
     pub timeout: Duration,
 }
 
+impl ClientOptions {
+    pub(super) fn client(&self, protocol: Arc<dyn Protocol>) -> Client {
+        let client = Client::new(protocol, self.endpoints.clone(), self.timeout);
+        Client { on_wait: |why| eprint_line!("waiting: {why}"), ..client }
+    }
+}
+
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
@@ -50,8 +57,7 @@ pub struct GroupOptions {
 
 impl GroupOptions {
     pub(super) fn client(&self, protocol: Arc<dyn Protocol>) -> Client {
-        let client = Client::new(protocol, self.client.endpoints.clone(), self.client.timeout);
-        Client { group: self.group, on_wait: |why| eprint_line!("waiting: {why}"), ..client }
+        Client { group: self.group, ..self.client.client(protocol) }
     }
 
     pub(super) fn show<T: Serialize + Borrow<Outcome>>(

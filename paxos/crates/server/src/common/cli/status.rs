@@ -1,6 +1,6 @@
 //! `status`: the health of a cluster and the state of each node.
 
-use std::{cmp::Reverse, io::IsTerminal, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, io::IsTerminal, sync::Arc, time::Duration};
 
 use serde_json::json;
 
@@ -96,6 +96,11 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
     }
     let answered: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
     notes.extend(archive::summary(&answered));
+    let current =
+        answered.iter().filter(|full| full.placement.is_some()).max_by_key(|full| full.report.ready);
+    notes.extend(
+        current.and_then(|full| full.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
+    );
     for full in answered {
         notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
@@ -136,6 +141,16 @@ fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
     ]
 }
 
+/// Whether every group has a leader.
+fn has_leaders(answers: &[Answer]) -> bool {
+    let mut answered = answers.iter().filter_map(|(_, full)| full.as_ref().ok());
+    let Some(placement) = answered.find_map(|full| full.placement.as_ref()) else {
+        return reports(answers).any(|report| report.groups.iter().all(|group| group.leader.is_some()));
+    };
+    let led = reports(answers).flat_map(|report| &report.groups).filter(|group| group.leader.is_some());
+    led.map(|group| group.group).collect::<BTreeSet<_>>().len() >= placement.group_count
+}
+
 fn to_json((endpoint, report): &Answer) -> serde_json::Value {
     match report {
         Ok(report) => json!({"endpoint": endpoint, "status": report}),
@@ -167,9 +182,7 @@ pub(super) async fn run(
         let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         print(format_args!("{clear}{text}"));
         if !watch {
-            let has_leaders =
-                reports.iter().any(|report| report.groups.iter().all(|group| group.leader.is_some()));
-            let exit = if has_leaders { Exit::Ok } else { Exit::NoQuorum };
+            let exit = if has_leaders(&answers) { Exit::Ok } else { Exit::NoQuorum };
             return failure.map_or(Ok(exit), |failure| Err(Failure::error(failure)));
         }
         if reader_is_gone() {

@@ -50,7 +50,7 @@ pub fn metrics(text: String) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
 }
 
-/// The web page. `script` defines the functions `usageCards(usage)` and `charts(history, reports)`.
+/// The web page. `script` defines the functions `usageCards(usage, placement)` and `charts(history, reports)`.
 pub fn page(program: Program, script: &str) -> Html<String> {
     Html(include_str!("page.html").replace("PROGRAM_NAME", program.name).replace("PROGRAM_SCRIPT", script))
 }

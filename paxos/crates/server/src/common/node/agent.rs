@@ -45,7 +45,7 @@ struct Agent<'a> {
     chosen: Slot,
 }
 
-/// Returns only if automatic membership is off.
+/// Returns only if automatic membership is off, or there are no `groups`.
 pub(super) async fn run(setup: &Setup, cluster: ClusterId, groups: &[Group], line: &Line) {
     let automatic = &setup.config.automatic;
     let (Some(voters), [first, others @ ..]) = (automatic.voters, groups) else { return };

@@ -35,6 +35,9 @@ pub(crate) struct Introduction {
     /// The id of the backup that the cluster was restored from, if the node is an initial member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) backup: Option<String>,
+    /// Whether the initial members restore that backup together.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_sharded: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) zone: String,
     /// Set while the node has no cluster.

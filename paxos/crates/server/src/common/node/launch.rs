@@ -87,6 +87,7 @@ impl Launch {
                 .collect(),
             clients: endpoint.into(),
             backup: manifest.backup.as_ref().map(|backup| backup.id.clone()),
+            is_sharded: manifest.backup.is_some() && manifest.is_sharded(),
         };
         TcpConfig {
             introduction: introduction.encode(),
@@ -121,6 +122,6 @@ impl Launch {
         endpoint: String,
     ) -> MembershipTask {
         let Self { setup, manifest, has_cluster_moved, .. } = self;
-        MembershipTask { manifest, setup, groups, protocol, endpoint, has_cluster_moved }
+        MembershipTask { manifest, setup, groups, placed: None, protocol, endpoint, has_cluster_moved }
     }
 }

@@ -5,6 +5,7 @@ use std::{
     fs,
     io::{self, ErrorKind, Write as _},
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 use paxos::{ClusterId, Member, Membership, NodeId, storage::Owner};
@@ -14,8 +15,13 @@ use super::error::{GroupCountError, Mismatch, StartError};
 use crate::common::Program;
 
 pub(super) const FORMAT: u32 = 2;
+/// The same fields, on a node that may lack some groups. It only ever joins any group but the first.
+const SHARDED_FORMAT: u32 = 3;
 
-/// The identity of a node. Only the addresses and `backup.done` change after the first start.
+/// Keeps an update of a running node's manifest from undoing another.
+static UPDATING: Mutex<()> = Mutex::new(());
+
+/// The identity of a node. Only the format, the addresses and `backup.done` change after the first start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
@@ -97,7 +103,7 @@ impl Manifest {
         };
         let manifest: Self =
             serde_json::from_slice(&text).map_err(|error| StartError::Manifest(file, error))?;
-        if manifest.format != FORMAT {
+        if manifest.format != FORMAT && !manifest.is_sharded() {
             return Err(StartError::Mismatch(directory.into(), Mismatch::Format(manifest.format)));
         }
         GroupCountError::check(manifest.groups)
@@ -125,6 +131,26 @@ impl Manifest {
         write().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
     }
 
+    /// Changes the manifest that a running node has stored, if it has one.
+    pub fn update(
+        program: Program,
+        directory: &Path,
+        change: impl FnOnce(Self) -> Self,
+    ) -> Result<(), StartError> {
+        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+        Self::read(program, directory)?.map_or(Ok(()), |stored| change(stored).write(program, directory))
+    }
+
+    pub const fn is_sharded(&self) -> bool {
+        self.format == SHARDED_FORMAT
+    }
+
+    /// Marks the node as one that may lack some groups, if `is_sharded`. The mark is never removed.
+    #[must_use]
+    pub fn sharded_if(self, is_sharded: bool) -> Self {
+        Self { format: if is_sharded { SHARDED_FORMAT } else { self.format }, ..self }
+    }
+
     pub const fn owner(&self) -> Owner {
         Owner { cluster: self.cluster, node: NodeId(self.node) }
     }
@@ -146,7 +172,7 @@ impl Manifest {
             .is_some_and(|backup| if self.is_first_member() { backup.is_only_copy } else { !backup.done })
     }
 
-    fn is_first_member(&self) -> bool {
+    pub fn is_first_member(&self) -> bool {
         self.members.keys().next() == Some(&self.node)
     }
 

@@ -1,10 +1,14 @@
 //! The membership changes that a running node requests for itself: to be added, to have its address updated,
 //! and to be promoted after a restore. It sends them to another node as administrative requests.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
-use paxos::{ClusterId, Membership, NodeId, node::Group, storage::Owner};
+use paxos::{ClusterId, Membership, Node, NodeId, node::Group, storage::Owner};
 
 use super::{
     activity::Activity,
@@ -49,7 +53,10 @@ pub trait Promotion: Sync {
 pub struct MembershipTask {
     pub(super) manifest: Manifest,
     pub(super) setup: Setup,
+    /// The groups of which every node is a member.
     pub(super) groups: Vec<Group>,
+    /// Set while placement manages the node's other groups, and the voters of the first.
+    pub(super) placed: Option<Weak<Node>>,
     pub(super) protocol: Arc<dyn Protocol>,
     /// This node's own endpoint, used if there are no seeds.
     pub(super) endpoint: String,
@@ -58,20 +65,32 @@ pub struct MembershipTask {
 }
 
 impl MembershipTask {
+    /// Selects the groups for the next run: all of `node`, or only the first while the cluster is sharded.
+    pub fn select_groups(&mut self, node: &Arc<Node>, is_sharded: bool) {
+        self.groups = node.groups();
+        self.groups.sort_by_key(Group::id);
+        self.groups.truncate(if is_sharded { 1 } else { usize::MAX });
+        self.placed = is_sharded.then(|| Arc::downgrade(node));
+    }
+
     /// Returns only when the node should restart, to be rebuilt.
-    pub async fn run(self, promotion: impl Promotion, activity: &Activity) {
-        let Self { setup, groups, protocol, manifest: Manifest { cluster, .. }, .. } = &self;
+    pub async fn run(&self, promotion: impl Promotion, activity: &Activity) {
+        let Self { setup, groups, placed, protocol, manifest: Manifest { cluster, .. }, .. } = self;
+        activity.planner.clear();
+        let planned = if placed.is_some() { &[] } else { &groups[..] };
         let maintain = async {
             tokio::join!(
                 self.maintain_own(&promotion),
-                agent::run(setup, *cluster, groups, &activity.planner)
+                agent::run(setup, *cluster, planned, &activity.planner)
             );
             std::future::pending::<()>().await;
         };
+        let local =
+            || placed.as_ref().and_then(Weak::upgrade).map_or_else(|| groups.clone(), |node| node.groups());
         tokio::select! {
-                    biased;
-                    () = maintain => {}
-                    () = rebuild::wait_until_due(setup, *cluster, groups, &**protocol, &activity.rebuild) => {}
+            biased;
+            () = maintain => {}
+            () = rebuild::wait_until_due(setup, *cluster, local, &**protocol, &activity.rebuild) => {}
         }
     }
 
@@ -232,22 +251,25 @@ impl MembershipTask {
                 return;
             }
             if backup.is_only_copy {
-                self.wait_until(|now| now.voters().count() > self.manifest.members.len() / 2).await;
+                // Placement keeps at most five voters in the first group.
+                let needed =
+                    self.manifest.members.len().min(if self.placed.is_some() { 5 } else { usize::MAX });
+                self.wait_until(|now| now.voters().count() > needed / 2).await;
             } else {
                 promotion.wait_until_safe().await;
                 // The seed may be lost just after it has promoted this node.
                 let is_voter = |now: &Membership| now.voters().any(|voter| voter.0 == self.manifest.node);
                 tokio::select! {
-                                    biased;
-                                    () = self.wait_until(is_voter) => {}
-                                    () = self.retry(Goal::Voter, "this node is not a voter yet") => {}
+                    biased;
+                    () = self.wait_until(is_voter) => {}
+                    () = self.retry(Goal::Voter, "this node is not a voter yet") => {}
                 }
                 tracing::info!("this node has caught up and is now a voter");
             }
             promotion.finish();
             let backup = Some(RestoreState { done: true, ..RestoreState::new(backup.id.clone()) });
-            let manifest = Manifest { backup, ..self.manifest.clone() };
-            if let Err(error) = manifest.write(self.setup.program, &self.setup.config.data_dir) {
+            let finish = |stored| Manifest { backup, ..stored };
+            if let Err(error) = Manifest::update(self.setup.program, &self.setup.config.data_dir, finish) {
                 tracing::warn!(%error, "cannot record that the restore is complete");
             }
         };

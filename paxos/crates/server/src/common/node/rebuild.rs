@@ -26,7 +26,7 @@ const KEPT: &str = "quarantined";
 pub(super) async fn wait_until_due(
     setup: &Setup,
     cluster: ClusterId,
-    groups: &[Group],
+    groups: impl Fn() -> Vec<Group>,
     protocol: &dyn Protocol,
     line: &Line,
 ) {
@@ -38,7 +38,7 @@ pub(super) async fn wait_until_due(
     loop {
         sleep(INTERVAL).await;
         let obstacle =
-            match (groups.iter().find(|group| group.metrics().quarantined.get() > 0), kept.exists()) {
+            match (groups().iter().find(|group| group.metrics().quarantined.get() > 0), kept.exists()) {
                 (None, false) => {
                     line.clear();
                     continue;

@@ -179,7 +179,7 @@ pub(super) async fn new_manifest(setup: &Setup, startup: &Startup) -> Result<Man
                     cluster,
                     groups: found.groups,
                     backup,
-                    ..with_members(base, &found.initial)
+                    ..with_members(base, &found.initial).sharded_if(found.is_sharded)
                 });
             }
             Decision::Join(cluster, found) => {
@@ -215,7 +215,7 @@ async fn new_cluster(setup: &Setup, mut manifest: Manifest) -> Result<Manifest, 
     manifest.cluster = ClusterId(fastrand::u64(1..));
     if let Some(file) = &setup.config.restore {
         let backup = setup.plan_restore(file).await?;
-        manifest.groups = backup.groups;
+        manifest = Manifest { groups: backup.groups, ..manifest.sharded_if(setup.is_sharded) };
         manifest.backup = Some(RestoreState { is_only_copy: true, ..RestoreState::new(backup.id) });
     }
     tracing::warn!(nodes = manifest.members.len(), "bootstrapping a new cluster, because no node has data");

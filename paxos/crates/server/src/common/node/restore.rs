@@ -31,6 +31,7 @@ pub(super) async fn new_manifest(
         }
         introduction.check_groups(setup.groups)?;
         let (join, backup) = (vec![address.clone()], Some(RestoreState::new(backup)));
+        let manifest = manifest.sharded_if(introduction.is_sharded);
         return Ok(Manifest { cluster, groups: introduction.groups, join, backup, ..manifest });
     }
     let BackupIdentity { id, groups } = setup.plan_restore(file).await?;
@@ -42,7 +43,12 @@ pub(super) async fn new_manifest(
         }
     }
     let cluster = ClusterId(fastrand::u64(1..));
-    Ok(Manifest { cluster, groups, backup: Some(RestoreState::new(id)), ..manifest })
+    Ok(Manifest {
+        cluster,
+        groups,
+        backup: Some(RestoreState::new(id)),
+        ..manifest.sharded_if(setup.is_sharded)
+    })
 }
 
 async fn wait_for_first_member(

@@ -25,6 +25,8 @@ pub struct Setup {
     /// The number of groups, if it is configured.
     pub groups: Option<u16>,
     pub is_witness: bool,
+    /// Whether a restore divides the groups among the initial members.
+    pub is_sharded: bool,
     pub prober: Prober,
     /// The flag that has set `config.restore`.
     pub restore_flag: &'static str,

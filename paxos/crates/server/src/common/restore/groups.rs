@@ -45,7 +45,7 @@ impl Restore {
         Ok(Self { history, groups, time, scrutiny: Scrutiny::Restore })
     }
 
-    pub(crate) const fn groups(&self) -> usize {
+    pub const fn groups(&self) -> usize {
         self.groups.len()
     }
 
@@ -55,9 +55,22 @@ impl Restore {
         machines: &mut M,
         startup: &Startup,
     ) -> Result<Vec<(M::Opened, Replayed)>> {
+        self.run_selected(machines, startup, |_| true)
+    }
+
+    /// Like [`run`](Self::run), for some groups. Others are replayed only if their position determines the time.
+    pub fn run_selected<M: Machines>(
+        &self,
+        machines: &mut M,
+        startup: &Startup,
+        is_selected: impl Fn(GroupId) -> bool,
+    ) -> Result<Vec<(M::Opened, Replayed)>> {
         let (mut restored, mut time) = (Vec::new(), self.time);
         for (catalog, position) in &self.groups {
             let group = catalog.group;
+            if position.is_none() && !is_selected(group) {
+                continue;
+            }
             let (opened, replayed, next_time) = self
                 .run_group(catalog, *position, time, machines, startup)
                 .with_context(|| format!("group {group}"))?;
@@ -73,7 +86,7 @@ impl Restore {
                 digest = replayed.digest.map(|digest| format!("{digest:016x}")),
                 "replayed the archive"
             );
-            restored.push((opened, replayed));
+            restored.extend(is_selected(group).then_some((opened, replayed)));
         }
         restored.sort_by_key(|(_, replayed)| replayed.group);
         Ok(restored)

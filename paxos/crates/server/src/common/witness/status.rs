@@ -45,6 +45,7 @@ impl Instance {
             id: NodeId(self.manifest.node),
             cluster: self.manifest.cluster,
             groups: self.groups.clone(),
+            sharding: None,
             consensus: self.consensus.clone(),
             prober: setup.prober.clone(),
             request_timeout: setup.config.request_timeout(),

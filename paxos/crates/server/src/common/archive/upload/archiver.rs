@@ -1,13 +1,20 @@
 //! Starts, observes and stops the archiving of a node's groups.
 
-use std::{fmt, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
 
 use paxos::{
-    Ballot, ClusterId, Group, Node,
+    Ballot, ClusterId, Group, GroupId, Node,
     metrics::{Exposition, Kind},
 };
 use tokio::{
     sync::Semaphore,
+    task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -18,7 +25,7 @@ use super::{
     log,
     progress::Progress,
     report::{ArchiveReport, GroupArchiveReport},
-    source::{Counters, Shared, Source},
+    source::{Counters, RemoteProgress, Shared, Source},
 };
 use crate::common::{
     archive::{History, Manifest, Store, runtime::RUNTIME},
@@ -32,10 +39,13 @@ const MAX_DELAY: Duration = Duration::from_secs(10);
 const MAX_THREADS: usize = 64;
 const MAX_BASES: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How soon a replica that has moved to this node is noticed.
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct Archiver {
     shared: Arc<Shared>,
-    sources: Vec<Source>,
+    first: Option<Group>,
+    sources: Mutex<BTreeMap<GroupId, Arc<Source>>>,
     store: Store,
     cluster: ClusterId,
     manifest: Manifest,
@@ -44,42 +54,74 @@ pub struct Archiver {
 impl Archiver {
     /// `None` without `--archive`.
     pub fn new(launch: &Launch, node: &Arc<Node>) -> Result<Option<Arc<Self>>, ConfigError> {
-        let (setup, mut groups) = (&launch.setup, node.groups());
+        let (setup, first) = (&launch.setup, node.groups().into_iter().min_by_key(Group::id));
         let Some(store) = setup.config.archive.open()? else { return Ok(None) };
-        groups.sort_by_key(Group::id);
+        let ids = first.as_ref().map_or(0, |first| first.id().0)..;
         let manifest = Manifest {
             program: setup.program.name.into(),
             cluster: launch.manifest.cluster_label(),
-            groups: groups.iter().map(Group::id).collect(),
+            groups: ids.take(launch.manifest.groups.into()).map(GroupId).collect(),
             created_at: 0,
         };
         let shared = Arc::new(Shared {
             config: setup.config.archive.clone(),
             clock: Clock { platform: Arc::clone(&setup.prober.platform), node: Arc::downgrade(node) },
-            groups: groups.clone(),
+            groups: manifest.groups.len(),
+            remote: OnceLock::new(),
             threads: Arc::new(Semaphore::new(MAX_THREADS)),
             bases: Arc::new(Semaphore::new(MAX_BASES)),
             counters: Counters::default(),
         });
-        let sources = groups.into_iter().map(|group| Source::new(Arc::clone(&shared), group)).collect();
-        Ok(Some(Arc::new(Self { shared, sources, store, cluster: launch.manifest.cluster, manifest })))
+        let (sources, cluster) = (Mutex::default(), launch.manifest.cluster);
+        Ok(Some(Arc::new(Self { shared, first, sources, store, cluster, manifest })))
+    }
+
+    /// Needed if this node may lack some groups.
+    pub fn set_remote_progress(&self, ask: RemoteProgress) {
+        let _ = self.shared.remote.set(ask);
     }
 
     /// Archives until the tasks are dropped, or passed to [`stop`](Self::stop).
     pub fn start(self: &Arc<Self>) -> Tasks {
         let (tasks, _runtime) = (Tasks::default(), RUNTIME.enter());
-        for index in 0..self.sources.len() {
-            let (this, stop) = (Arc::clone(self), tasks.drain_token());
-            tasks.spawn(async move {
-                let source = &this.sources[index];
+        let (this, stop, mut running) = (Arc::clone(self), tasks.drain_token(), JoinSet::new());
+        this.add_new_groups(&mut running, &stop);
+        tasks.spawn(async move {
+            while stop.run_until_cancelled(sleep(SCAN_INTERVAL)).await.is_some() {
+                while running.try_join_next().is_some() {}
+                this.add_new_groups(&mut running, &stop);
+            }
+            while running.join_next().await.is_some() {}
+        });
+        tasks
+    }
+
+    fn add_new_groups(self: &Arc<Self>, running: &mut JoinSet<()>, stop: &CancellationToken) {
+        let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let mut sources = self.sources();
+        for group in groups {
+            if sources.contains_key(&group.id()) || group.halted().is_some() {
+                continue;
+            }
+            let source = Arc::new(Source::new(Arc::clone(&self.shared), group));
+            sources.insert(source.group.id(), Arc::clone(&source));
+            let (this, stop) = (Arc::clone(self), stop.clone());
+            running.spawn(async move {
                 tokio::select! {
                     _ = async { tokio::join!(source.observe(), source.catch_up()) } => {}
-                    () = Box::pin(this.run(source, &stop)) => {}
+                    () = Box::pin(this.run(&source, &stop)) => {}
                 }
-                source.progress.send_replace(Progress::default());
+                this.sources().remove(&source.group.id());
             });
         }
-        tasks
+    }
+
+    fn sources(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<Source>>> {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn group_reports(&self) -> Vec<GroupArchiveReport> {
+        self.sources().values().filter_map(|source| group_report(source)).collect()
     }
 
     /// Uploads the last entries. Call it once clients can no longer write.
@@ -89,7 +131,7 @@ impl Archiver {
 
     /// Every bootstrap has a new identity, even under the same name, so it never writes into an older history.
     fn history(&self) -> Option<History> {
-        let id = format!("{}-{}", self.cluster, self.shared.groups.first()?.identity()?);
+        let id = format!("{}-{}", self.cluster, self.first.as_ref()?.identity()?);
         Some(History { store: self.store.clone(), id, manifest: self.manifest.clone() })
     }
 
@@ -119,13 +161,13 @@ impl Archiver {
     }
 
     pub fn report(&self) -> ArchiveReport {
-        let groups = self.sources.iter().filter_map(group_report).collect();
+        let groups = self.group_reports();
         ArchiveReport { url: self.store.url(""), history: self.history().map(|history| history.id), groups }
     }
 
     /// One alarm for all groups, since they usually fail together.
     pub fn alarm(&self) -> Option<String> {
-        let reports = self.sources.iter().filter_map(group_report);
+        let reports = self.group_reports().into_iter();
         let mut alarms = reports.filter_map(|it| Some(format!("group {} {}", it.group, it.alarm?)));
         Some(match (alarms.next()?, alarms.count()) {
             (only, 0) => only,

@@ -192,13 +192,12 @@ impl Cursor {
     async fn collect(
         &mut self,
         source: &Source,
-
         stop: &CancellationToken,
     ) -> Result<(Object, Header, Builder)> {
         let (first, shared, mut content) = (self.done.slot.next(), &source.shared, Builder::default());
         let age = Duration::from_millis(shared.clock.now().saturating_sub(source.point(first).time));
         let deadline = Instant::now() + shared.config.interval.saturating_sub(age);
-        let full = MIN_SEGMENT_BYTES.max(SEGMENT_BYTES / shared.groups.len());
+        let full = MIN_SEGMENT_BYTES.max(SEGMENT_BYTES / shared.groups);
         let mut is_current = self.fetch(source, source.applied().await?, &mut content, full).await?;
         while content.bytes.len() < full && Instant::now() < deadline && !stop.is_cancelled() {
             sleep_until(deadline.min(Instant::now() + FETCH_INTERVAL)).await;
@@ -215,8 +214,7 @@ impl Cursor {
         {
             header.digests.insert(slot, digest);
         }
-        header.chosen =
-            shared.groups.iter().filter_map(|group| Some((group.id(), group.known_chosen()?))).collect();
+        header.chosen = shared.chosen().await;
         header.position = self.subscription.position();
         Ok((source.object(Kind::Segment, first, self.done), header, content))
     }

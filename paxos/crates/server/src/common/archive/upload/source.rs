@@ -1,16 +1,18 @@
 //! The state that the tasks of an archiver share.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use anyhow::Result;
-use paxos::{Group, Slot, metrics::Counter};
+use futures_util::future::BoxFuture;
+use paxos::{Group, GroupId, Slot, metrics::Counter};
 use tokio::{
     sync::{Semaphore, watch},
     task::spawn_blocking,
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -25,16 +27,38 @@ use crate::common::archive::{ArchiveConfig, History, Object, object::Kind};
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+const REMOTE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Asks other nodes for the commit indexes of the groups that they lead.
+pub(super) type RemoteProgress = Box<dyn Fn() -> BoxFuture<'static, BTreeMap<GroupId, Slot>> + Send + Sync>;
+
 /// Common to all groups of a node.
 pub(super) struct Shared {
     pub(super) config: ArchiveConfig,
     pub(super) clock: Clock,
-    pub(super) groups: Vec<Group>,
+    /// The number of groups in the cluster.
+    pub(super) groups: usize,
+    pub(super) remote: OnceLock<RemoteProgress>,
     /// Limits the threads that wait for the store.
     pub(super) threads: Arc<Semaphore>,
     /// Limits the frozen states, each of which retains the data that is overwritten during its upload.
     pub(super) bases: Arc<Semaphore>,
     pub(super) counters: Counters,
+}
+
+impl Shared {
+    /// The known commit index of each group. It shows a restore that an idle group has missed nothing.
+    pub(super) async fn chosen(&self) -> BTreeMap<GroupId, Slot> {
+        let local = self.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let mut chosen: BTreeMap<_, _> =
+            local.iter().filter_map(|it| Some((it.id(), it.known_chosen()?))).collect();
+        if let Some(ask) = self.remote.get() {
+            for (group, slot) in timeout(REMOTE_TIMEOUT, ask()).await.unwrap_or_default() {
+                chosen.entry(group).and_modify(|known| *known = slot.max(*known)).or_insert(slot);
+            }
+        }
+        chosen
+    }
 }
 
 #[derive(Default)]
