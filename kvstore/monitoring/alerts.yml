@@ -105,6 +105,13 @@ groups:
         annotations:
           summary: "The witness {{ $labels.instance }} may no longer have all entries that a node with data has missed"
           action: "Start or replace that node. Until it has caught up, some writes may exist on one disk only, so stop no other node."
+      - alert: KvstorePlacementWaiting
+        expr: max by (job) (kvstore_placement_waiting{job=~"kvstore.*"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Placement is paused or cannot proceed, so some groups may have too few copies"
+          action: "Run kvstore placement show, which says why it waits."
       - alert: KvstoreDiskStalled
         expr: max by (job, instance) (paxos_disk_stalled{job=~"kvstore.*"}) == 1 unless on (job, instance) paxos_log_waits_for_room == 1
         for: 15s

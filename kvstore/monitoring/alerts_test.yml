@@ -214,6 +214,20 @@ tests:
         exp_samples:
           - { labels: '{instance="a3"}', value: 1 }
 
+  - name: placement that waits for long raises one alert for the cluster
+    interval: 1m
+    input_series:
+      - { series: 'kvstore_placement_waiting{job="kvstore", instance="a1"}', values: "0x5 1x60" }
+      - { series: 'kvstore_placement_waiting{job="kvstore", instance="a2"}', values: "0x5 1x60" }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname="KvstorePlacementWaiting"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count(ALERTS{alertstate="firing", alertname="KvstorePlacementWaiting"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{}', value: 1 }
+
   - name: a hung disk raises one alert for all groups, and a full disk its own
     interval: 1m
     input_series:

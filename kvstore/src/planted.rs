@@ -1,4 +1,4 @@
-//! Bugs that earlier versions had, which prove that the simulation finds such bugs. A unit test enables one on
+//! Bugs that earlier versions had, or could easily have. They prove that the simulation finds such bugs. A unit test enables one on
 //! its own thread. In any other build [`is`] is a constant, and the bugs compile to nothing.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +11,10 @@ pub(crate) enum Bug {
     EarlyPromotion,
     /// The commands after a `MULTI` that a starting node has rejected run on their own.
     RejectedMultiIsForgotten,
+    /// Keys are divided among as many groups as the node has opened at its start.
+    GroupsAreCountedLocally,
+    /// A replica that is absent or still empty holds the node's cluster version down.
+    AbsentReplicaHasFirstVersion,
 }
 
 #[cfg(test)]

@@ -19,6 +19,14 @@ membership:
   # How long a voter must be down before a learner replaces it.
   replaceAfter: 10m
 
+# kvstore only. Keeps each group on three pods, so that more pods hold more data. It needs cluster clients.
+sharding:
+  enabled: false
+  # Fixed at the installation: about two per pod of the largest cluster that you expect.
+  groups: 24
+  # Takes the place of membership.voters. After the installation, use `kvstore placement set`.
+  voters: 3
+
 # Only the bootstrap Job creates a cluster, so pods that have all lost their volumes wait for a restore.
 bootstrap:
   onInstall: true
@@ -38,7 +46,7 @@ archive:
   # A Secret with the encryption keys in archive.key.
   keySecret: ""
 
-# The initial data of a new release. Only the first pod reads the file, and only at bootstrap.
+# The initial data of a new release. The file is read only at bootstrap, and without sharding only by the first pod.
 restore:
   # The path in the container, such as /restore/monday.backup, or the URL of a backup or an archive.
   file: ""

@@ -39,6 +39,24 @@ class Redis:
         return line[:-2].decode()
 
 
+class RedisCluster(Redis):
+    """Follows redirects, which are not failures: a redirected command was not executed."""
+
+    def __init__(self, connection, password, connect_to):
+        self.reconnect = lambda host: Redis.__init__(self, connect_to(host), password)
+        super().__init__(connection, password)
+
+    def call(self, *args):
+        for _ in range(5):
+            try:
+                return super().call(*args)
+            except OSError as error:
+                if not str(error).startswith("MOVED "):
+                    raise
+                self.reconnect(str(error).split()[2].rpartition(":")[0])
+        raise OSError("too many redirects")
+
+
 class Orders:
     def __init__(self, connection):
         self.http = http.client.HTTPConnection(*connection.getpeername())

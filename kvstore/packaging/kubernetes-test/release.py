@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 import dns
-from clients import Orders, Redis
+from clients import Orders, Redis, RedisCluster
 from history import History
 from waiting import wait_for
 
@@ -88,6 +88,8 @@ class Release:
         wait_for(f"{replicas} ready pods", lambda: list(map(dns.is_ready, self.pods().values())) == [True] * replicas)
         wait_for(f"{replicas} voters", lambda: self._roles() == voters)
         wait_for(f"{replicas} endpoints", lambda: len(self._endpoints()) == replicas)
+        if self.values.get("sharding.enabled"):
+            wait_for("an even placement", lambda: self._is_balanced(replicas))
 
     def connect(self, port_name):
         """Stands in for kube-proxy: connects to a random pod behind the client Service."""
@@ -104,7 +106,23 @@ class Release:
 
     def client(self):
         connection = self.connect("client")
+        if self.values.get("sharding.enabled"):
+            return RedisCluster(connection, self.password, self._connect_to_pod)
         return Redis(connection, self.password) if self.program == "kvstore" else Orders(connection)
+
+    def _connect_to_pod(self, host):
+        pods = [pod for pod in self._endpoints() if pod["metadata"]["name"] == host.partition(".")[0]]
+        if not pods:
+            raise OSError("the pod is not ready")
+        container = self.kubelet.container(pods[0])
+        return socket.create_connection((container.address, container.port("client")), timeout=10)
+
+    def _is_balanced(self, replicas):
+        result = self.exec("placement", "show", "--output=json")
+        placement = json.loads(result.stdout) if result.returncode == 0 else {"nodes": []}
+        loads = [node["replicas"] for node in placement["nodes"]]
+        is_even = len(loads) == replicas and max(loads) - min(loads) <= 1
+        return is_even and sum(loads) == 3 * len(placement["groups"]) and not any(g["activity"] for g in placement["groups"])
 
     def _endpoints(self):
         service = self.kubelet.services.get(self.fullname)

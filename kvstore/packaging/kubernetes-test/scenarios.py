@@ -126,7 +126,9 @@ def scale_to(replicas):
         before = release.addresses()
         if replicas < len(before):
             # The hardest case: the leader is among the nodes to remove.
-            wait_for("the transfer", lambda: release.exec("leader", "transfer", str(len(before))).returncode == 0)
+            only_first = ["--group=0"] if release.values.get("sharding.enabled") else []
+            transfer = "leader", "transfer", str(len(before)), *only_first
+            wait_for("the transfer", lambda: release.exec(*transfer).returncode == 0)
         release.upgrade({"replicas": replicas})
         assert len(before & release.addresses()) == min(replicas, len(before)), "scaling restarted a pod"
 

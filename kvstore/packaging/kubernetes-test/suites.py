@@ -51,6 +51,14 @@ SUITES = {
         s.scale_to(5),
         s.scale_to(3),
     ]),
+    "sharded": Suite("kvstore", {"sharding.enabled": True, "sharding.groups": 8}, [
+        s.install,
+        s.scale_to(5),
+        s.rolling_upgrade,
+        s.delete_the_first_pod_and_its_volume,
+        s.restart_all_pods_with_new_addresses,
+        s.scale_to(3),
+    ]),
     "service": Suite("orders", {}, [
         s.install,
         s.rolling_upgrade,

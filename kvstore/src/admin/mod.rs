@@ -14,6 +14,6 @@ pub use paxos_server::common::admin::{
 
 pub use self::health::Verdict;
 pub(crate) use self::{
-    local::{local_node, log_identity_warnings},
+    local::{local_node, log_identity_warnings, sharding},
     prometheus::prometheus,
 };

@@ -3,7 +3,7 @@
 use paxos::metrics::{Exposition, Kind};
 
 use crate::{
-    cluster::{Cluster, Replica},
+    cluster::Cluster,
     output,
     services::{
         Services,
@@ -73,10 +73,11 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     to.family("kvstore_log_dropped_lines_total", Kind::Counter, "Log lines that could not be written");
     to.value(&[], output::errors().dropped());
 
+    let replicas = cluster.replicas.local();
     let leaderless =
-        cluster.replicas.iter().map(Replica::metrics).filter(|group| group.has_leader.get() == 0);
+        replicas.iter().map(|replica| replica.metrics()).filter(|group| group.has_leader.get() == 0);
     let parked = leaderless.map(|group| group.proposals_pending.get()).sum();
-    let expiring = totals.iter().flatten().map(|totals| totals.expiring_keys).sum();
+    let expiring = totals.iter().map(|(_, totals)| totals.expiring_keys).sum();
     for (name, help, value) in [
         ("kvstore_connected_clients", "Connected clients", clients.len() as u64),
         ("kvstore_subscribers", "Clients with a subscription", pubsub.local.client_count() as u64),
@@ -86,7 +87,7 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
         ("kvstore_stopping", "1 while this node shuts down", metrics.stopping.get()),
         ("kvstore_level", "The active cluster version", cluster.version.active().0.into()),
         ("kvstore_parked_requests", "Commands that are waiting for a leader", parked),
-        ("kvstore_expires", "Keys with a TTL in all groups", expiring),
+        ("kvstore_expires", "Keys with a TTL on this node", expiring),
         ("process_uptime_seconds", "Time since the server started", services.started.elapsed().as_secs()),
     ] {
         to.family(name, Kind::Gauge, help);
@@ -99,8 +100,7 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     );
     to.value(&[], cluster.clock.ahead() as f64 / 1000.0);
 
-    let per_group =
-        || cluster.replicas.iter().map(Replica::id).zip(totals.iter().map(|it| it.unwrap_or_default()));
+    let per_group = || totals.iter().copied();
     to.family("kvstore_keys", Kind::Gauge, "Keys in this node's replica of the group");
     per_group().for_each(|(group, totals)| to.value(&[("group", &group)], totals.keys));
     to.family("kvstore_data_bytes", Kind::Gauge, "Size of those keys and their values");
@@ -110,6 +110,7 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     to.value(&[("cluster", &cluster.settings.cluster)], 1);
     to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
     to.value(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
+    placement(&mut to, cluster);
     services.quota.expose(&mut to);
     if let Some(store) = cluster.value_store() {
         store.expose(&mut to);
@@ -120,6 +121,27 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
     services.archiver.get().inspect(|archiver| archiver.expose(&mut to));
     process::expose(&mut to);
     to.into_text()
+}
+
+fn placement(to: &mut Exposition, cluster: &Cluster) {
+    let map = cluster.sharding.map();
+    let groups = || map.iter().flat_map(|map| map.groups.values());
+    for (name, help, value) in [
+        ("kvstore_sharded", "1 if each group is on only its voters", map.is_some().into()),
+        (
+            "kvstore_placement_moves",
+            "Unfinished moves in the cluster",
+            groups().filter(|it| it.moving.is_some()).count(),
+        ),
+        (
+            "kvstore_placement_waiting",
+            "1 while placement is paused, or cannot do what its policy requires",
+            map.as_ref().is_some_and(|map| map.waiting.is_some() || map.policy.paused).into(),
+        ),
+    ] {
+        to.family(name, Kind::Gauge, help);
+        to.value(&[], value);
+    }
 }
 
 fn commands(to: &mut Exposition, metrics: &Metrics) {

@@ -6,7 +6,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use paxos_server::common::{
     Program,
-    admin::{Action, CallFailure, FullReport, Goal, Protocol, Request, failover::CONNECT_TIMEOUT},
+    admin::{
+        Action, CallFailure, FullReport, Goal, Protocol, Request, failover::CONNECT_TIMEOUT,
+        placement::PlacementChange,
+    },
 };
 
 use crate::{
@@ -96,7 +99,8 @@ fn command(request: &Request) -> Vec<String> {
             Goal::Moved(address) => words!["KV.MEMBER", "UPDATE", node, address],
             Goal::Priority(priority) => words!["KV.MEMBER", "PRIORITY", node, priority],
         },
-        // This form has no options.
+        // These forms have no options.
+        Action::Placement(change) => return placement_command(change),
         Action::Poison => return words!["KV.SKIP"],
         Action::Skip { slot, command: None } => words!["KV.SKIP", slot],
         Action::Skip { slot, command: Some(id) } => words!["KV.SKIP", slot, "COMMAND", id],
@@ -104,4 +108,19 @@ fn command(request: &Request) -> Vec<String> {
     words.extend(request.force.then(|| "FORCE".into()));
     words.extend(request.group.iter().flat_map(|group| words!["GROUP", group]));
     words
+}
+
+fn placement_command(change: &PlacementChange) -> Vec<String> {
+    let flag = |is_on| if is_on { "YES" } else { "NO" }.to_owned();
+    let options = [
+        change.sharded.map(|is_on| ("SHARDED", flag(is_on))),
+        change.paused.map(|is_on| ("PAUSED", flag(is_on))),
+        change.voters.map(|count| ("VOTERS", count.to_string())),
+        change.replace_after.map(|time| ("REPLACE-AFTER", time.as_millis().to_string())),
+        change.drain.map(|(node, is_on)| (if is_on { "DRAIN" } else { "UNDRAIN" }, node.to_string())),
+    ];
+    let options: Vec<_> =
+        options.into_iter().flatten().flat_map(|(name, value)| [name.to_owned(), value]).collect();
+    let subcommand = if options.is_empty() { "SHOW" } else { "SET" };
+    ["KV.PLACEMENT".to_owned(), subcommand.to_owned()].into_iter().chain(options).collect()
 }

@@ -1,8 +1,12 @@
 //! Collects this node's [`Report`].
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures_util::future::join_all;
 use paxos::{GroupId, NodeId};
-use paxos_server::common::admin::{FullReport, Report, groups_and_alarms, handover_report};
+use paxos_server::common::admin::{
+    FullReport, Report, groups_and_alarms, handover_report, placement::PlacementReport,
+};
 use serde::Serialize;
 
 use super::local::local_node;
@@ -18,13 +22,13 @@ pub(crate) const OUT_OF_SYNC_REQUEST: &[u8] = b"out-of-sync";
 
 /// The groups that have halted on this node, and why. Empty during a shutdown, when halting is expected.
 pub(crate) fn halted_groups(cluster: &Cluster, metrics: &Metrics) -> Vec<(GroupId, String)> {
-    let replicas = cluster.replicas.iter().filter(|_| metrics.stopping.get() == 0);
+    let replicas = cluster.residents().into_iter().filter(|_| metrics.stopping.get() == 0);
     replicas.filter_map(|replica| Some((replica.id(), replica.halted()?))).collect()
 }
 
 /// The report for a client of this kind of listener.
 pub(crate) async fn report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Report {
-    let data_bytes = cluster.recent_totals().await.iter().flatten().map(|totals| totals.bytes).sum();
+    let data_bytes = cluster.recent_totals().await.iter().map(|(_, totals)| totals.bytes).sum();
     Report { data_bytes, ..report_without_data_size(cluster, services, listener).await }
 }
 
@@ -40,7 +44,8 @@ pub(crate) struct Status {
 
 pub(crate) async fn full_report(cluster: &Cluster, services: &Services, listener: ListenerKind) -> Status {
     let report = report(cluster, services, listener).await;
-    let handovers = cluster.replicas.iter().map(Replica::group).filter_map(handover_report).collect();
+    let handovers =
+        cluster.residents().iter().filter_map(|replica| handover_report(replica.group())).collect();
     let archive = services.archiver.get().map(|archiver| archiver.report());
     Status {
         report: FullReport {
@@ -48,9 +53,32 @@ pub(crate) async fn full_report(cluster: &Cluster, services: &Services, listener
             handovers,
             automatic_membership: cluster.peers.activity.lines(),
             archive,
+            placement: placement(cluster, listener),
         },
         value_cache: cluster.value_store().map(ValueStore::report),
     }
+}
+
+/// `None` unless the cluster is sharded.
+pub(crate) fn placement(cluster: &Cluster, listener: ListenerKind) -> Option<PlacementReport> {
+    cluster.sharding.map().map(|map| PlacementReport::of(&local_node(cluster, listener), &map))
+}
+
+/// Why the node is not ready although its replicas are in sync.
+fn incomplete_placement(cluster: &Cluster) -> Option<String> {
+    if cluster.sharding.awaits_copies.load(Relaxed) {
+        return Some(
+            "the restored groups have not all been loaded and copied yet; see 'kvstore placement show'"
+                .into(),
+        );
+    }
+    cluster.missing_group().map(|group| match cluster.sharding.map() {
+        Some(_) => format!("it has not opened its replica of group {group}; if this persists, see its log"),
+        None if cluster.sharding.is_on() => "it has not read the placement map yet".into(),
+        None => {
+            format!("the cluster is no longer sharded, but this node lacks group {group}; restart it empty")
+        }
+    })
 }
 
 /// The report with `data_bytes` set to 0. It does not wait for a state machine that is running a long
@@ -65,6 +93,9 @@ pub(crate) async fn report_without_data_size(
     alarms.extend(cluster.clock.alarm());
     alarms.extend(services.archiver.get().and_then(|archiver| archiver.alarm()));
     alarms.extend(services.auth.warning());
+    let incomplete = incomplete_placement(cluster);
+    let is_complete = incomplete.is_none();
+    alarms.extend(incomplete);
     let (settings, usage, stopping) =
         (&cluster.settings, &services.quota.usage, services.metrics.stopping.get() > 0);
     Report {
@@ -75,7 +106,7 @@ pub(crate) async fn report_without_data_size(
         level: cluster.version.active().0,
         level_obstacle: cluster.version.blocker(),
         uptime_seconds: services.started.elapsed().as_secs(),
-        ready: !stopping && groups.iter().all(|group| group.in_sync),
+        ready: !stopping && is_complete && groups.iter().all(|group| group.in_sync),
         groups,
         stopping,
         alarms,
@@ -117,5 +148,5 @@ pub(crate) async fn usable_voters(cluster: &Cluster) -> (usize, usize) {
         (voters.iter().filter(|voter| is_usable(**voter, &group)).count(), voters.len())
     };
     let spare = |(usable, all): &(usize, usize)| usable.cast_signed() - (all / 2).cast_signed();
-    cluster.replicas.iter().map(count).min_by_key(spare).unwrap_or_default()
+    cluster.residents().iter().map(|replica| count(replica)).min_by_key(spare).unwrap_or_default()
 }

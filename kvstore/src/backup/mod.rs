@@ -8,6 +8,7 @@ pub(crate) mod export;
 pub(crate) mod fingerprint;
 mod format;
 pub(crate) mod logged;
+mod merge;
 mod offline;
 mod replay;
 pub(crate) mod states;
@@ -17,9 +18,13 @@ pub use self::{
     offline::{DirectoryError, Source, save_directory},
 };
 pub(crate) use self::{
-    offline::lock as lock_directory,
+    merge::{merge, merged_header},
+    offline::{lock as lock_directory, save_directories},
     replay::{ReplayMachines, replay_states},
-    states::{describe, read_states_through, save_initial_snapshots, write},
+    states::{describe, read_states_through, restore_machine, save_initial_snapshots, write},
 };
 #[doc(hidden)]
 pub use crate::compat::backup::*;
+
+/// Ends the error of `KV.BACKUP BEGIN` on a node that lacks some groups.
+pub(crate) const IS_SHARDED: &str = "the cluster is sharded; use 'kvstore backup save'";

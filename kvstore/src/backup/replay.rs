@@ -5,6 +5,7 @@ use std::{
     thread,
 };
 
+use anyhow::Context as _;
 use kvstore_engine::{
     ClusterVersion, Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits,
 };
@@ -51,16 +52,30 @@ impl Machines for ReplayMachines {
     }
 }
 
-/// Replays an archive, and returns the states that a backup taken at that point would restore to `shards`. Blocks.
+/// Replays an archive, and returns the states that a backup taken at that point would restore to `shards`. If `only`
+/// names a group, the keys of the others may be missing. Blocks.
 pub(crate) fn replay_states(
     restore: &Restore,
     cache: Option<&ValueCache>,
     shards: Shards,
+    only: Option<usize>,
     startup: &Startup,
 ) -> anyhow::Result<Vec<Store>> {
-    let machines = restore.run(&mut ReplayMachines::new(cache.cloned()), startup)?;
-    let mut groups: Vec<(Slot, Store)> =
-        machines.into_iter().map(|(it, _)| (it.applied(), it.machine().store().clone())).collect();
+    anyhow::ensure!(
+        only.is_none() || restore.groups() == shards.groups(),
+        "a sharded restore from an archive keeps its {} groups; omit --groups",
+        restore.groups()
+    );
+    // The first group has the settings and the libraries.
+    let is_selected = |GroupId(group)| only.is_none_or(|only| group == 0 || group as usize == only);
+    let mut groups = vec![(Slot::ZERO, Store::for_restore(shards, 0, 0)); restore.groups()];
+    for (machine, replayed) in
+        restore.run_selected(&mut ReplayMachines::new(cache.cloned()), startup, is_selected)?
+    {
+        let group =
+            groups.get_mut(replayed.group.0 as usize).context("the archive's groups are not consecutive")?;
+        *group = (machine.applied(), machine.machine().store().clone());
+    }
     if groups.len() != shards.groups()
         || groups.iter().any(|(_, old)| old.version() != ClusterVersion::NEWEST)
     {
@@ -90,7 +105,7 @@ fn through_backup(
         let writer =
             thread::Builder::new().spawn_scoped(scope, || write(BufWriter::new(to), &header, groups))?;
         let read =
-            Reader::open(BufReader::new(from)).map(|backup| read_states_through(cache, backup, shards));
+            Reader::open(BufReader::new(from)).map(|backup| read_states_through(cache, backup, shards, None));
         match writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
             // A broken pipe only means that the reader has failed.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),

@@ -5,6 +5,7 @@
 
 use std::{
     io::{self, Read, Write},
+    thread,
     time::UNIX_EPOCH,
 };
 
@@ -33,14 +34,16 @@ const MAX_WHOLE_STRING_BYTES: usize = 16 << 20;
 
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
 pub fn read_states(backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
-    read_states_through(None, backup, shards)?
+    read_states_through(None, backup, shards, None)?
 }
 
 /// Like [`read_states`], but values that do not fit `cache` go to its store. The outer error is that store's.
+/// If `only` names a group, the keys of the others are skipped.
 pub(crate) fn read_states_through(
     cache: Option<&ValueCache>,
     backup: Reader<impl Read>,
     shards: Shards,
+    only: Option<usize>,
 ) -> io::Result<Result<Vec<Store>, FileError>> {
     let groups = &backup.header().groups;
     let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
@@ -55,12 +58,13 @@ pub(crate) fn read_states_through(
     if let Some(cache) = cache {
         states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
     }
-    read_records(backup, shards, states)
+    read_records(backup, shards, only, states)
 }
 
 fn read_records(
     mut backup: Reader<impl Read>,
     shards: Shards,
+    only: Option<usize>,
     mut states: Vec<Store>,
 ) -> io::Result<Result<Vec<Store>, FileError>> {
     loop {
@@ -69,7 +73,11 @@ fn read_records(
             Ok(None) => return Ok(add_functions(&backup, states)),
             Err(error) => return Ok(Err(error)),
         };
-        let state = &mut states[shards.group_of(record.key)];
+        let group = shards.group_of(record.key);
+        if only.is_some_and(|only| only != group) {
+            continue;
+        }
+        let state = &mut states[group];
         let Record { kind, database, revision, deadline, key, value, is_more } = record;
         let record = BackupRecord {
             kind,
@@ -120,6 +128,22 @@ pub fn save_initial_snapshots(
     Ok(())
 }
 
+/// Moves `state` into an empty machine, which may keep its values on disk.
+pub(crate) fn restore_machine(machine: &mut Sessions<Machine>, state: Store) -> io::Result<()> {
+    let frozen = Sessions::with_limits(Machine::with_store(state, FIRST_SLOT), session_limits()).snapshot();
+    let (frozen, (mut from, mut to)) = (frozen.map_err(io::Error::other)?, io::pipe()?);
+    thread::scope(|scope| {
+        let writer = thread::Builder::new().spawn_scoped(scope, move || frozen.write_to(&mut to))?;
+        let restored = machine.restore(FIRST_SLOT, &mut from).map_err(io::Error::other);
+        drop(from);
+        match writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+            // A broken pipe only means that the reader has failed.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+            _ => restored,
+        }
+    })
+}
+
 /// Fills in the groups and users of `header`.
 pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
     let of = |(group, (applied, state)): (usize, &(Slot, Store))| {
@@ -134,20 +158,23 @@ pub(crate) fn describe(header: &mut Header, groups: &[(Slot, Store)]) {
 
 /// Writes a complete backup of `groups`, in order.
 pub(crate) fn write(to: impl Write, header: &Header, groups: Vec<(Slot, Store)>) -> io::Result<()> {
-    let mut settings = groups.first().map(|(_, first)| first.settings().to_map()).unwrap_or_default();
-    settings.retain(|name, _| !Setting::is_reset_marker(name));
-    let mut file = Writer::with_settings(to, header, settings)?;
-    // The other groups have only copies of the first group's libraries.
-    for (_, first) in groups.iter().take(1) {
-        first.functions().sources().try_for_each(|source| file.library(source))?;
-    }
+    let mut file = begin(to, header, groups.first().map_or(&Store::default(), |(_, first)| first))?;
     for (_, state) in groups {
         write_state(&mut file, state)?;
     }
     file.end()
 }
 
-fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Result<()> {
+/// Writes what precedes the keys. The other groups have only copies of the `first` group's libraries.
+pub(super) fn begin<W: Write>(to: W, header: &Header, first: &Store) -> io::Result<Writer<W>> {
+    let mut settings = first.settings().to_map();
+    settings.retain(|name, _| !Setting::is_reset_marker(name));
+    let mut file = Writer::with_settings(to, header, settings)?;
+    first.functions().sources().try_for_each(|source| file.library(source))?;
+    Ok(file)
+}
+
+pub(super) fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Result<()> {
     let mut commands = BytesMut::new();
     state.try_drain_records(|database, stored| {
         let record = Record {

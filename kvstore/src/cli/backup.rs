@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use anyhow::Context as _;
+use bytes::Bytes;
 pub(super) use paxos_server::common::cli::backup::BackupCommand;
 use paxos_server::common::cli::{archive::AccessOptions, backup::NewBackup};
 use serde_json::json;
@@ -16,10 +18,11 @@ use super::{
     new_file::{is_standard_output, scratch_directory},
     options::{ClientOptions, OutputFormat},
     runtime::unless_interrupted,
+    sharded_backup,
     terminal::{Table, eprint_line, print, print_line, progress_bar, utc},
 };
 use crate::{
-    backup::{FileError, Header, Reader, save_directory},
+    backup::{FileError, Header, IS_SHARDED, Reader, save_directories},
     net::{CallError, Client, ErrorCode, explain, from_json, redact},
     node::backup_source,
     resp::Value,
@@ -28,7 +31,7 @@ use crate::{
 pub(super) async fn run(command: &BackupCommand) -> Result {
     let (header, output, text) = match command {
         BackupCommand::Save { file, data_dir, client, access } => {
-            let (header, name) = unless_interrupted(save(file, access, data_dir.as_deref(), client)).await?;
+            let (header, name) = unless_interrupted(Box::pin(save(file, access, data_dir, client))).await?;
             header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
             if is_standard_output(file) {
                 eprint_line!("saved {}", summary(&header));
@@ -66,47 +69,69 @@ pub(super) async fn run(command: &BackupCommand) -> Result {
 async fn save(
     file: &Path,
     access: &AccessOptions,
-    data_dir: Option<&Path>,
+    data_dir: &[PathBuf],
     client: &ClientOptions,
 ) -> Result<(Header, String)> {
     let (output, writer) = NewBackup::create(file, access)?;
-    let header = if let Some(data_dir) = data_dir {
-        let copy_in = scratch_directory(file);
-        let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
-        let saved = save_directory(&backup_source(data_dir)?, &copy_in, writer).await;
-        saved.with_context(|| format!("cannot back up {}", data_dir.display()))?
-    } else {
+    let header = if data_dir.is_empty() {
         receive(client, writer).await?
+    } else {
+        let sources = data_dir.iter().map(|it| backup_source(it)).collect::<Result<Vec<_>, _>>()?;
+        let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
+        let saved = save_directories(&sources, &scratch_directory(file), writer).await;
+        let names: Vec<_> = data_dir.iter().map(|it| it.display().to_string()).collect();
+        saved.with_context(|| format!("cannot back up {}", names.join(", ")))?
     };
     Ok((header, output.finish()?))
 }
 
 /// Downloads a backup from the first endpoint that can provide one, and flushes `to`.
 pub(super) async fn receive(options: &ClientOptions, to: impl Write) -> Result<Header> {
-    let (header, mut client) = begin(options).await?;
+    let (header, mut client) = match begin(options).await? {
+        Begun::Whole(header, client) => (header, *client),
+        Begun::Sharded(endpoint) => return sharded_backup::receive(endpoint, options.timeout, to).await,
+    };
     let mut to = progress_bar(header.bytes()).wrap_write(to);
-    let failed = |error: io::Error| Failure::error(format!("cannot write the backup: {error}"));
-    let interrupted = |why: String| Failure::error(format!("the backup was interrupted: {why}; try again"));
-    loop {
-        match client.call(&[b"KV.BACKUP", b"NEXT"]).await {
-            Ok(Value::Bulk(chunk)) if chunk.is_empty() => return to.flush().map(|()| header).map_err(failed),
-            Ok(Value::Bulk(chunk)) => to.write_all(&chunk).map_err(failed)?,
-            Ok(other) => return Err(interrupted(other.to_text())),
-            Err(error) => return Err(interrupted(error.to_string())),
-        }
+    while let Some(chunk) = next_chunk(&mut client).await? {
+        to.write_all(&chunk).map_err(cannot_write)?;
+    }
+    to.flush().map(|()| header).map_err(cannot_write)
+}
+
+/// `None` at the end of the backup.
+pub(super) async fn next_chunk(client: &mut Client) -> Result<Option<Bytes>> {
+    match client.call(&[b"KV.BACKUP", b"NEXT"]).await {
+        Ok(Value::Bulk(chunk)) => Ok(Some(chunk).filter(|chunk| !chunk.is_empty())),
+        Ok(other) => Err(interrupted(other.to_text())),
+        Err(error) => Err(interrupted(error)),
     }
 }
 
-/// Starts a backup, and returns its header and the connection.
-async fn begin(options: &ClientOptions) -> Result<(Header, Client)> {
+pub(super) fn interrupted(why: impl Display) -> Failure {
+    Failure::error(format!("the backup was interrupted: {why}; try again"))
+}
+
+pub(super) fn cannot_write(error: impl Display) -> Failure {
+    Failure::error(format!("cannot write the backup: {error}"))
+}
+
+enum Begun<'a> {
+    Whole(Header, Box<Client>),
+    /// No backup has begun, because this endpoint has only some groups.
+    Sharded(&'a str),
+}
+
+async fn begin(options: &ClientOptions) -> Result<Begun<'_>> {
     let (mut exit, mut failures) = (Exit::Error, Vec::new());
     for endpoint in &options.endpoints {
         let begun = async {
             let mut client = Client::connect(endpoint, options.timeout).await?;
-            Ok::<_, CallError>((from_json(client.call(&[b"KV.BACKUP", b"BEGIN"]).await?)?, client))
+            let header = from_json(client.call(&[b"KV.BACKUP", b"BEGIN"]).await?)?;
+            Ok::<_, CallError>(Begun::Whole(header, Box::new(client)))
         };
         let error = match begun.await {
             Ok(begun) => return Ok(begun),
+            Err(error) if error.to_string().contains(IS_SHARDED) => return Ok(Begun::Sharded(endpoint)),
             Err(error) => error,
         };
         if matches!(error, CallError::Reply(_)) && error.code() == Some(ErrorCode::Unavailable) {

@@ -13,6 +13,7 @@ mod program;
 mod redis_conf;
 mod request;
 mod serve;
+mod sharded_backup;
 mod values;
 
 use paxos_server::common::{

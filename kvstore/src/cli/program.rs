@@ -7,6 +7,7 @@ use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, Subco
 use paxos_server::common::cli::certs;
 use paxos_server::common::cli::{
     AboutCommand, AdminCommand, command_line, config::resolve, credentials::CertificateOptions,
+    placement::PlacementCommand,
 };
 
 use super::{
@@ -52,6 +53,9 @@ enum Action {
     Key(keys::KeyCommand),
     #[command(flatten)]
     Admin(AdminCommand),
+    /// Shard the cluster, and show or change where its groups are
+    #[command(subcommand)]
+    Placement(Box<PlacementCommand>),
     /// Inspect the continuous backup that 'serve --archive' writes
     #[command(subcommand)]
     Archive(Box<archive::ArchiveCommand>),
@@ -106,6 +110,7 @@ fn run(CommandLine { certificates, login, action }: CommandLine, warnings: &[Str
         Action::Demo(options) => block_on(demo::run(options)),
         Action::Key(command) => block_on(keys::run(&command)),
         Action::Admin(action) => action.run(protocol::system(), net::certificates()),
+        Action::Placement(action) => block_on(action.run(protocol::system())),
         Action::Archive(action) => archive::run(&action),
         Action::Backup(action) => block_on(backup::run(&action)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),

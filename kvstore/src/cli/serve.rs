@@ -109,6 +109,10 @@ struct ReplicationOptions {
     /// node and cannot be changed [default: 1, or the number in the backup]
     #[arg(long, env = "KVSTORE_GROUPS")]
     groups: Option<u16>,
+    /// Shard the cluster once it has formed, like 'placement set --sharded' with this node's --voters and
+    /// --replace-after. With --restore, each initial member loads only its share
+    #[arg(long, env = "KVSTORE_SHARDED")]
+    sharded: bool,
     /// After this long without a majority, the node reports no master and disconnects its clients, so that
     /// they move to another node; 0: never [default: twice --election-timeout plus 2s]
     #[arg(long, env = "KVSTORE_QUORUM_LOSS_TIMEOUT", value_parser = duration)]
@@ -167,6 +171,7 @@ impl ServeOptions {
             value_cache: storage.value_cache,
             value_storage: storage.value_storage,
             groups: replication.groups,
+            sharded: replication.sharded,
             resp: listener(&self.resp),
             http: listener(&self.http),
             sentinel: listener(&clients.sentinel),

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{replica::Replica, view::View};
+use super::{replicas::Replicas, view::View};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Availability {
@@ -66,20 +66,20 @@ impl AvailabilityMonitor {
     /// that the loss of a single group does not make every node reject the keys of the others.
     pub(crate) async fn run(
         &self,
-        replicas: &[Replica],
+        replicas: &Replicas,
         view: &View,
         timeout: Duration,
         on_lost: impl Fn(&str),
     ) {
         let mut changes = view.subscribe();
         let mut leaderless_since = None;
-        while !replicas.is_empty() {
-            let has_leader = replicas.iter().any(|replica| replica.leader().is_some());
+        while replicas.groups() > 0 {
+            let has_leader = replicas.local().iter().any(|replica| replica.leader().is_some());
             leaderless_since = if has_leader { None } else { leaderless_since.or(Some(Instant::now())) };
             let deadline =
                 leaderless_since.filter(|_| !timeout.is_zero()).and_then(|since| since.checked_add(timeout));
             let pending_deadline = deadline.filter(|deadline| Instant::now() < *deadline);
-            let availability = if (0..replicas.len()).all(|group| view.is_removed(group)) {
+            let availability = if (0..replicas.groups()).all(|group| view.is_removed(group)) {
                 Availability::Removed
             } else if deadline.is_some() && pending_deadline.is_none() {
                 Availability::CutOff

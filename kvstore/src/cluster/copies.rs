@@ -3,7 +3,10 @@
 //! Being a member is not enough: a node that is joining, repairing or far behind may be waiting for a
 //! snapshot from this one. Only a node's own answer counts, so a release that cannot be asked has no copy.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use bytes::BytesMut;
 use futures_util::future::join_all;
@@ -12,6 +15,7 @@ use paxos::{NodeId, Slot, node::GroupStatus};
 use super::{
     calls::{Callee, Calls},
     replica::Replica,
+    replicas::Replicas,
 };
 use crate::resp::write;
 
@@ -24,35 +28,40 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Stops offering this node's copies, and returns whether every group has one on another live member. The
+    /// Stops offering this node's copies, and returns whether each of `replicas` has one on another live member. The
     /// order matters: two damaged nodes must not rely on each other.
-    pub(crate) async fn withdraw(&self, replicas: &[Replica], calls: &Calls) -> bool {
+    pub(crate) async fn withdraw(&self, replicas: &[Arc<Replica>], calls: &Calls) -> bool {
         self.is_withdrawn.store(true, Relaxed);
         let ask = |Callee { node, .. }| async move {
             let reply = calls.call(node, &[COPIES_REQUEST]).await;
             (node, decode(&reply.unwrap_or_default()))
         };
         let copies = join_all(calls.callees().into_iter().map(ask)).await;
-        let statuses = join_all(replicas.iter().map(Replica::status)).await;
-        statuses.iter().enumerate().all(|(group, GroupStatus { replica, .. })| {
-            let mut members = replica.membership.members.iter();
-            members.any(|member| can_replace(&copies, member.node, group, replica.trimmed))
-        })
+        let statuses = join_all(replicas.iter().map(|replica| replica.status())).await;
+        replicas.iter().map(|replica| replica.index).zip(&statuses).all(
+            |(group, GroupStatus { replica, .. })| {
+                let mut members = replica.membership.members.iter();
+                members.any(|member| can_replace(&copies, member.node, group, replica.trimmed))
+            },
+        )
     }
 
     /// Answers [`COPIES_REQUEST`].
-    pub(crate) async fn report(&self, replicas: &[Replica], reply: &mut BytesMut) {
-        let statuses = join_all(replicas.iter().map(Replica::status)).await;
+    pub(crate) async fn report(&self, replicas: &Replicas, reply: &mut BytesMut) {
+        let (local, mut slots) = (replicas.local(), vec![0; replicas.groups()]);
+        let statuses = join_all(local.iter().map(|replica| replica.status())).await;
         // A failed read is recorded before the repair withdraws the copies.
-        let is_damaged = |replica: &Replica| {
+        let is_damaged = |replica: &Arc<Replica>| {
             replica.value_cache.get().is_some_and(|cache| cache.damage(replica.id().0).is_some())
         };
-        let is_offered = !self.is_withdrawn.load(Relaxed) && !replicas.iter().any(is_damaged);
-        write::array(reply, statuses.len());
-        for status in statuses {
-            let is_intact = is_offered && status.halted.is_none() && !status.replica.lacks_snapshot;
-            write::count(reply, if is_intact { status.applied.0 } else { 0 });
+        let is_offered = !self.is_withdrawn.load(Relaxed) && !local.iter().any(is_damaged);
+        for (replica, status) in local.iter().zip(statuses) {
+            if is_offered && status.halted.is_none() && !status.replica.lacks_snapshot {
+                slots[replica.index] = status.applied.0;
+            }
         }
+        write::array(reply, slots.len());
+        slots.into_iter().for_each(|slot| write::count(reply, slot));
     }
 }
 

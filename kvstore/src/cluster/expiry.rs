@@ -10,6 +10,7 @@ use super::{
     clock::ClusterClock,
     peers::Peers,
     replica::{LOCAL, Replica},
+    replicas::Replicas,
     version::VersionGate,
     writer::Proposal,
 };
@@ -29,12 +30,12 @@ impl Expiry {
     pub(crate) async fn run(
         &self,
         own: NodeId,
-        replicas: &[Replica],
+        replicas: &Replicas,
         clock: &ClusterClock,
         peers: &Peers,
         version: &VersionGate,
     ) {
-        let mut rotation = replicas.iter().cycle();
+        let mut rotation = (0..replicas.groups()).cycle();
         let mut has_backlog = false;
         loop {
             // With a backlog, run ticks back to back. A client's write waits for at most one tick.
@@ -47,7 +48,10 @@ impl Expiry {
             }
             // Followers stamp commands too, so they also consult the log while two clocks disagree.
             let needs_log = clock.needs_log();
-            let checked = rotation.by_ref().take(replicas.len().min(GROUPS_PER_CHECK));
+            let checked = rotation
+                .by_ref()
+                .take(replicas.groups().min(GROUPS_PER_CHECK))
+                .filter_map(|group| replicas.get(group));
             let checked: Vec<_> = checked.filter(|replica| needs_log || replica.is_leader()).collect();
             let times = checked.iter().map(|replica| {
                 replica.inspect(LOCAL, |machine| (machine.store().next_expiry(), machine.store().clock()))
@@ -58,7 +62,7 @@ impl Expiry {
                 clock.synchronize(&node, own, &first.voters(), logged);
             }
             let Some(now) = clock.now() else { continue };
-            let due = checked.into_iter().zip(times);
+            let due = checked.iter().zip(times);
             let due =
                 due.filter(|(replica, (next, _))| replica.is_leader() && next.is_some_and(|next| next < now));
             let removed = join_all(due.map(|(replica, _)| tick(replica, now))).await;

@@ -1,16 +1,17 @@
 //! Copies the function libraries from the first group to the others, since any group may have to run a
 //! function.
 
-use std::{iter, time::Duration};
+use std::{iter, sync::Arc, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use kvstore_engine::{Functions, Machine, Reply, codec::Header, op};
-use paxos::{NodeId, node::Read};
+use paxos::NodeId;
 
 use super::{
     calls::Calls,
     replica::{LOCAL, Replica},
+    replicas::Replicas,
     view::View,
     writer::Proposal,
 };
@@ -23,28 +24,18 @@ pub(crate) const FUNCTIONS_REQUEST: &[u8] = b"functions";
 /// How often a leader checks whether its group has missed a change.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the first group's libraries with the consistency of `read`, and copies them to the `selected`
-/// groups. Returns whether all of those groups now have that revision or a later one.
-pub(crate) async fn copy_functions(replicas: &[Replica], read: Read, selected: fn(&Replica) -> bool) -> bool {
-    let [first, others @ ..] = replicas else { return true };
-    if !others.iter().any(selected) {
-        return true;
-    }
-    let Ok(functions) = first.inspect(read, |machine: &Machine| machine.store().functions().clone()).await
-    else {
-        return false;
-    };
-    let copies =
-        others.iter().filter(|replica| selected(replica)).map(|replica| copy_to(replica, &functions));
-    !join_all(copies.collect::<Vec<_>>()).await.contains(&false)
+/// The libraries as the operands `revision source*`.
+pub(crate) fn function_operands(functions: &Functions) -> Vec<Bytes> {
+    iter::once(functions.revision().to_string().into())
+        .chain(functions.sources().map(Bytes::copy_from_slice))
+        .collect()
 }
 
-async fn copy_to(replica: &Replica, functions: &Functions) -> bool {
-    if revision_of(replica).await.unwrap_or_default() >= functions.revision() {
-        return true;
-    }
-    let revision = functions.revision().to_string();
-    install(replica, iter::once(revision.as_bytes()).chain(functions.sources()).collect()).await
+/// Returns whether the group now has that revision of the libraries, or a later one.
+pub(crate) async fn copy_functions(replica: &Replica, operands: &[Bytes]) -> bool {
+    let offered = operands.first().and_then(|revision| parse_revision(revision));
+    revision_of(replica).await.or(Some(0)) >= offered
+        || install(replica, operands.iter().map(|operand| &operand[..]).collect()).await
 }
 
 async fn revision_of(replica: &Replica) -> Option<u64> {
@@ -58,23 +49,30 @@ async fn install(replica: &Replica, operands: Vec<&[u8]>) -> bool {
 }
 
 /// Completes the copies that a node left unfinished because it failed or found no leader. Never returns.
-pub(super) async fn repair_functions(own: NodeId, replicas: &[Replica], view: &View, calls: &Calls) {
-    let [first, others @ ..] = replicas else { return };
+pub(super) async fn repair_functions(own: NodeId, replicas: &Replicas, view: &View, calls: &Calls) {
+    let Some(first) = replicas.first().filter(|_| replicas.groups() > 1) else { return };
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !view.is_removed(0) && first.members().contains(&own) {
-            copy_functions(replicas, LOCAL, Replica::is_leader).await;
-            continue;
-        }
-        // This node no longer learns who the members of the first group are, so it asks every peer.
-        for callee in calls.callees() {
-            fetch(calls, callee.node, others.iter().filter(|replica| replica.is_leader())).await;
+        let mut led = replicas.local();
+        led.retain(|replica| replica.index > 0 && replica.is_leader());
+        if view.is_removed(0) || !first.members().contains(&own) {
+            // This node no longer learns who the members of the first group are, so it asks every peer.
+            for callee in calls.callees() {
+                fetch(calls, callee.node, &led).await;
+            }
+        } else if !led.is_empty()
+            && let Ok(functions) =
+                first.inspect(LOCAL, |machine: &Machine| machine.store().functions().clone()).await
+            && functions.revision() > 0
+        {
+            let operands = function_operands(&functions);
+            join_all(led.iter().map(|replica| copy_functions(replica, &operands))).await;
         }
     }
 }
 
 /// Copies the libraries of `peer` to those of `replicas` that have an earlier revision.
-async fn fetch(calls: &Calls, peer: NodeId, replicas: impl Iterator<Item = &Replica>) -> Option<()> {
+async fn fetch(calls: &Calls, peer: NodeId, replicas: &[Arc<Replica>]) -> Option<()> {
     let mut known = Vec::new();
     for replica in replicas {
         known.extend(revision_of(replica).await.map(|revision| (replica, revision)));
@@ -94,7 +92,7 @@ async fn fetch(calls: &Calls, peer: NodeId, replicas: impl Iterator<Item = &Repl
 }
 
 /// Answers [`FUNCTIONS_REQUEST`].
-pub(crate) async fn offer_functions(replicas: &[Replica], known: &[u8], reply: &mut BytesMut) {
+pub(crate) async fn offer_functions(replicas: &Replicas, known: &[u8], reply: &mut BytesMut) {
     let (Some(first), Some(known)) = (replicas.first(), parse_revision(known)) else {
         return write::null(reply);
     };

@@ -5,6 +5,7 @@
 mod announcement;
 mod availability;
 mod calls;
+mod chosen;
 mod clock;
 mod copies;
 mod directory;
@@ -13,6 +14,8 @@ mod functions;
 mod load;
 mod peers;
 mod replica;
+mod replicas;
+mod sharding;
 mod state;
 mod topology;
 mod version;
@@ -20,11 +23,12 @@ mod view;
 mod writer;
 
 pub(crate) use self::{
-    announcement::Announcement,
+    announcement::{Announcement, MemoryUsage},
     availability::Availability,
     calls::{Callee, Calls, Incoming},
+    chosen::{CHOSEN_REQUEST, fetch_chosen, report_chosen},
     copies::COPIES_REQUEST,
-    functions::{FUNCTIONS_REQUEST, copy_functions, offer_functions},
+    functions::{FUNCTIONS_REQUEST, copy_functions, function_operands, offer_functions},
     load::Load,
     peers::Peers,
     replica::{LOCAL, Replica},

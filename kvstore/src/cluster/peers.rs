@@ -10,7 +10,7 @@ use paxos::{Node, NodeId};
 use paxos_server::common::node::Activity;
 use tokio::time::sleep;
 
-use super::{announcement::Announcement, load::Load, replica::Replica};
+use super::{announcement::Announcement, load::Load, replicas::Replicas, view::View};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -59,6 +59,13 @@ impl Peers {
         announced.iter().filter(|(_, announcement)| test(announcement)).map(|(node, _)| *node).collect()
     }
 
+    /// The other nodes that claim to lead `group` of a sharded cluster.
+    pub(super) fn leaders(&self, group: usize) -> BTreeSet<NodeId> {
+        let mut leaders = self.announcing(|peer| peer.leads.contains(group));
+        leaders.remove(&self.own);
+        leaders
+    }
+
     /// The total load of the other nodes that are alive.
     pub(crate) fn load(&self) -> Load {
         let announced = self.announced.read().unwrap_or_else(PoisonError::into_inner);
@@ -66,14 +73,13 @@ impl Peers {
     }
 
     /// Announces what `own` returns, and collects the peers' announcements. Never returns.
-    pub(crate) async fn run(&self, replicas: &[Replica], own: impl Fn() -> Announcement) {
+    pub(crate) async fn run(&self, replicas: &Replicas, view: &View, own: impl Fn() -> Announcement) {
         let mut eager = BTreeSet::new();
         loop {
-            self.exchange(own());
-            let mut listening = self.announcing(|peer| peer.is_listening);
-            listening.remove(&self.own);
+            self.exchange(own(), view);
+            let listening = self.listening();
             if listening != eager {
-                for replica in replicas {
+                for replica in replicas.local() {
                     replica.replicate_eagerly_to(listening.iter().copied().collect());
                 }
                 eager = listening;
@@ -82,7 +88,14 @@ impl Peers {
         }
     }
 
-    fn exchange(&self, own: Announcement) {
+    /// The other nodes that should learn of commits at once.
+    pub(super) fn listening(&self) -> BTreeSet<NodeId> {
+        let mut listening = self.announcing(|peer| peer.is_listening);
+        listening.remove(&self.own);
+        listening
+    }
+
+    fn exchange(&self, own: Announcement, view: &View) {
         let Some(node) = self.node() else { return };
         if let Err(error) = node.announce(own.to_string()) {
             tracing::error!(%error, "cannot announce this node's status to its peers");
@@ -90,7 +103,14 @@ impl Peers {
         let alive = node.peers().into_iter().filter(|peer| peer.alive == Some(true) && !peer.is_witness);
         let announced =
             alive.map(|peer| (peer.node, Announcement::parse(&peer.announced.unwrap_or_default())));
-        *self.announced.write().unwrap_or_else(PoisonError::into_inner) =
-            announced.chain([(self.own, own)]).collect();
+        let now: BTreeMap<_, _> = announced.chain([(self.own, own)]).collect();
+        let mut stored = self.announced.write().unwrap_or_else(PoisonError::into_inner);
+        let leads = |node| stored.get(node).map(|peer| peer.leads).unwrap_or_default();
+        let have_leaders_changed = now.iter().any(|(node, peer)| leads(node) != peer.leads);
+        *stored = now;
+        drop(stored);
+        if have_leaders_changed {
+            view.notify();
+        }
     }
 }

@@ -7,14 +7,14 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::Either;
-use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, may_read_values};
+use kvstore_engine::{InterleavedReads, Machine, Totals, ValueCache, eviction::GroupMemory, may_read_values};
 use paxos::{
     Ballot, GroupId, Membership, NodeId, ReadError, Slot, SnapshotError, TransferError,
     metrics::GroupMetrics,
     node::{Answers, Group, GroupStatus, Poison, Read},
     sessions::Sessions,
 };
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::writer::{Proposal, WriteError, Writer};
 use crate::platform::Platform;
@@ -30,6 +30,8 @@ const MAX_TOTALS_WAIT: Duration = Duration::from_millis(100);
 /// The handle through which the server reads, writes and administers a group.
 #[derive(Debug)]
 pub(crate) struct Replica {
+    /// The number by which the server knows the group.
+    pub(crate) index: usize,
     group: Group,
     leader: watch::Receiver<Option<Ballot>>,
     writer: Writer,
@@ -39,11 +41,21 @@ pub(crate) struct Replica {
     /// Set if this node keeps values on disk.
     pub(super) value_cache: OnceLock<ValueCache>,
     last_totals: watch::Sender<Option<Totals>>,
+    /// Set once the state machine reports its memory.
+    pub(crate) memory: OnceLock<GroupMemory>,
+    /// Each update of the memory limit renews the group's credit, so writers that find it outdated share one update.
+    pub(crate) updating_limit: Mutex<()>,
 }
 
 impl Replica {
-    pub(crate) fn new(group: Group, request_timeout: Duration, platform: Arc<dyn Platform>) -> Self {
+    pub(crate) fn new(
+        index: usize,
+        group: Group,
+        request_timeout: Duration,
+        platform: Arc<dyn Platform>,
+    ) -> Self {
         Self {
+            index,
             leader: group.leader(),
             writer: Writer::new(group.clone(), platform.unix_time()),
             platform,
@@ -52,6 +64,8 @@ impl Replica {
             interleaved_reads: OnceLock::new(),
             value_cache: OnceLock::new(),
             last_totals: watch::Sender::new(None),
+            memory: OnceLock::new(),
+            updating_limit: Mutex::default(),
         }
     }
 
@@ -240,9 +254,8 @@ impl Replica {
         }))
     }
 
-    pub(crate) fn may_read_disk(&self, proposal: &Proposal) -> bool {
-        self.value_cache.get().is_some_and(ValueCache::has_unloaded_values)
-            && may_read_values(proposal.command())
+    fn may_read_disk(&self, proposal: &Proposal) -> bool {
+        self.value_cache.get().is_some_and(|cache| proposal.may_read_disk(cache))
     }
 
     /// Loads the values that these writes will read, so that only their client waits for the disk, and not

@@ -8,13 +8,13 @@ use std::{
 use futures_util::future::join_all;
 use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
 use paxos::{
-    NodeId,
+    GroupId, NodeId,
     node::{Group, GroupStatus},
 };
 use tokio::time::timeout;
 
 use super::{
-    announcement::Announcement,
+    announcement::{Announcement, GroupSet},
     availability::AvailabilityMonitor,
     calls::Calls,
     clock::ClusterClock,
@@ -24,12 +24,15 @@ use super::{
     functions::repair_functions,
     peers::Peers,
     replica::Replica,
+    replicas::Replicas,
+    sharding::Sharding,
     topology::{SlotRange, Topology},
     version::VersionGate,
     view::View,
 };
 use crate::{
     net::ListenerKind,
+    planted::{self, Bug},
     platform::Platform,
     settings::{ClusterMode, Route, Settings},
     values::ValueStore,
@@ -41,9 +44,10 @@ pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     pub(crate) platform: Arc<dyn Platform>,
     mode: ClusterMode,
-    /// Maps every key to an index into `replicas`.
+    /// Maps every key to its group.
     pub(crate) shards: Shards,
-    pub(crate) replicas: Vec<Replica>,
+    pub(crate) replicas: Replicas,
+    pub(crate) sharding: Sharding,
     pub(crate) peers: Peers,
     pub(crate) calls: Arc<Calls>,
     pub(crate) copies: Copies,
@@ -57,18 +61,28 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// `groups` has one element for each group of the cluster.
     pub(crate) fn new(
         settings: Settings,
         mode: ClusterMode,
-        groups: Vec<Group>,
+        groups: Vec<Option<Group>>,
         platform: Arc<dyn Platform>,
     ) -> Self {
-        let replica = |group| Replica::new(group, settings.request_timeout, Arc::clone(&platform));
+        let replica = |(index, group): (usize, Option<Group>)| {
+            Some(Replica::new(index, group?, settings.request_timeout, Arc::clone(&platform)))
+        };
+        let replicas = Replicas::new(groups.into_iter().enumerate().map(replica));
+        let count = if planted::is(Bug::GroupsAreCountedLocally) {
+            replicas.local().len()
+        } else {
+            replicas.groups()
+        };
         Self {
             mode,
-            shards: Shards::new(u16::try_from(groups.len()).unwrap_or(Shards::MAX_GROUPS)),
-            view: View::new(groups.len()),
-            replicas: groups.into_iter().map(replica).collect(),
+            shards: Shards::new(u16::try_from(count).unwrap_or(Shards::MAX_GROUPS)),
+            view: View::new(&replicas),
+            replicas,
+            sharding: Sharding::default(),
             peers: Peers::new(settings.node),
             calls: Arc::new(Calls::new(settings.request_timeout)),
             copies: Copies::default(),
@@ -85,7 +99,7 @@ impl Cluster {
 
     /// Called before clients are served, if the replicas keep values on disk.
     pub(crate) fn set_value_store(&self, store: Arc<ValueStore>) {
-        for replica in &self.replicas {
+        for replica in self.replicas.local() {
             let _ = replica.value_cache.set(store.cache.clone());
         }
         let _ = self.value_store.set(store);
@@ -96,6 +110,53 @@ impl Cluster {
         self.value_store.get().map(Arc::as_ref)
     }
 
+    /// Adds a replica that is moving to this node.
+    pub(crate) fn add_replica(&self, index: usize, group: Group) {
+        let replica = Replica::new(index, group, self.settings.request_timeout, Arc::clone(&self.platform));
+        if let Some(store) = self.value_store() {
+            let _ = replica.value_cache.set(store.cache.clone());
+        }
+        replica.replicate_eagerly_to(self.peers.listening().into_iter().collect());
+        self.replicas.set(index, Some(replica));
+    }
+
+    pub(crate) fn remove_replica(&self, index: usize) {
+        self.replicas.set(index, None);
+        self.view.forget(index);
+    }
+
+    /// The replica of `group`, unless this node must send that group's clients elsewhere.
+    pub(crate) fn serving(&self, group: usize) -> Option<Arc<Replica>> {
+        let replica = self.replicas.get(group).filter(|_| !self.view.is_removed(group))?;
+        let is_assigned = || {
+            (replica.is_leader() || self.view.is_voter(group))
+                && self.sharding.assigns(group, self.settings.node)
+        };
+        (group == 0 || !self.sharding.is_on() || is_assigned()).then_some(replica)
+    }
+
+    /// Whether this node is responsible for a copy of `group`, unlike for one that is arriving or leaving.
+    pub(crate) fn is_resident(&self, group: usize) -> bool {
+        group == 0
+            || !self.sharding.is_on()
+            || self.serving(group).is_some()
+            || self.sharding.confirms(group, self.settings.node)
+                && !(self.view.is_removed(group) && self.replicas.get(group).is_some())
+    }
+
+    /// The replicas on which this node's health depends. Unless the cluster is sharded, that is all of them.
+    pub(crate) fn residents(&self) -> Vec<Arc<Replica>> {
+        let mut replicas = self.replicas.local();
+        replicas.retain(|replica| self.is_resident(replica.index));
+        replicas
+    }
+
+    /// A group of which this node should have a replica, but has none.
+    pub(crate) fn missing_group(&self) -> Option<usize> {
+        (0..self.replicas.groups())
+            .find(|group| self.replicas.get(*group).is_none() && self.is_resident(*group))
+    }
+
     /// Runs the background tasks of this layer. Never returns.
     pub(crate) async fn run(
         &self,
@@ -104,11 +165,12 @@ impl Cluster {
         on_unavailable: impl Fn(&str),
     ) {
         tokio::join!(
-            join_all(self.replicas.iter().map(Replica::connect)),
-            self.view.run(&self.replicas, &*self.platform),
+            self.replicas.for_each(|replica| async move {
+                tokio::join!(replica.connect(), self.view.follow(&replica, &*self.platform));
+            }),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
-            self.peers.run(&self.replicas, announcement),
-            self.version.run(&self.replicas, &self.peers),
+            self.peers.run(&self.replicas, &self.view, announcement),
+            self.version.run(self),
             repair_functions(self.settings.node, &self.replicas, &self.view, &self.calls),
             self.expiry.run(self.settings.node, &self.replicas, &self.clock, &self.peers, &self.version),
         );
@@ -122,22 +184,70 @@ impl Cluster {
     }
 
     pub(crate) async fn statuses(&self) -> Vec<GroupStatus> {
-        join_all(self.replicas.iter().map(Replica::status)).await
+        join_all(self.residents().iter().map(|replica| replica.status())).await
     }
 
     /// The size of each local replica; `None` for one that cannot be read.
     pub(crate) async fn totals(&self) -> Vec<Option<Totals>> {
-        join_all(self.replicas.iter().map(Replica::totals)).await
+        join_all(self.replicas.local().iter().map(|replica| replica.totals())).await
     }
 
     /// The same for monitoring, which must not wait for a long command.
-    pub(crate) async fn recent_totals(&self) -> Vec<Option<Totals>> {
-        join_all(self.replicas.iter().map(Replica::recent_totals)).await
+    pub(crate) async fn recent_totals(&self) -> Vec<(GroupId, Totals)> {
+        let replicas = self.replicas.local();
+        let totals = join_all(replicas.iter().map(|replica| replica.recent_totals())).await;
+        replicas
+            .iter()
+            .zip(totals)
+            .map(|(replica, totals)| (replica.id(), totals.unwrap_or_default()))
+            .collect()
     }
 
-    /// The leader of a group, or the previous one during an election.
+    /// What this node announces to those that have no replica to ask. Empty unless the cluster is sharded.
+    pub(crate) fn led_groups(&self) -> GroupSet {
+        let replicas = if self.sharding.is_on() { self.replicas.local() } else { Vec::new() };
+        replicas.iter().filter(|replica| replica.is_leader()).map(|replica| replica.index).collect()
+    }
+
+    /// The leader of a group, if this node has heard of one.
+    pub(crate) fn leader(&self, group: usize) -> Option<NodeId> {
+        let replica =
+            self.replicas.get(group).filter(|_| !self.sharding.is_on() || !self.view.is_removed(group));
+        let local = replica.and_then(|replica| replica.leader()).map(|ballot| ballot.node);
+        local.or_else(|| self.serving(group).is_none().then(|| self.peers.leaders(group).pop_first())?)
+    }
+
+    /// The leader of a group, or the previous one during an election. For a group on other nodes, any of them may
+    /// stand in, because it knows better.
     fn last_leader(&self, group: usize) -> Option<NodeId> {
-        self.replicas[group].leader().map(|ballot| ballot.node).or_else(|| self.view.last_leader(group))
+        if self.is_elsewhere(group) {
+            return self.other_hosts(group).into_iter().next();
+        }
+        self.leader(group).or_else(|| self.view.last_leader(group))
+    }
+
+    fn is_elsewhere(&self, group: usize) -> bool {
+        group > 0 && self.sharding.is_on() && self.serving(group).is_none()
+    }
+
+    /// The members of a group that have data.
+    fn members(&self, group: usize) -> Vec<NodeId> {
+        match self.replicas.get(group) {
+            Some(replica) if group == 0 || !self.sharding.is_on() => replica.members(),
+            Some(replica) if !self.is_elsewhere(group) => replica.voters(),
+            _ => self.sharding.voters(group),
+        }
+    }
+
+    /// The other nodes that serve a group of a sharded cluster and are not known to be down, with the leader first.
+    pub(crate) fn other_hosts(&self, group: usize) -> Vec<NodeId> {
+        let (leader, down) = (self.leader(group), self.peers.down());
+        let followers = self.members(group).into_iter().filter(|node| Some(*node) != leader);
+        leader
+            .into_iter()
+            .chain(followers)
+            .filter(|node| *node != self.settings.node && !down.contains(node))
+            .collect()
     }
 
     /// After startup, waits until every group has had a leader whose address is known, at most for the
@@ -145,7 +255,7 @@ impl Cluster {
     pub(crate) async fn wait_for_leaders(&self) {
         let has_address = |node| node == self.settings.node || self.directory.announced(node).is_some();
         let are_known =
-            || (0..self.replicas.len()).all(|group| self.last_leader(group).is_some_and(has_address));
+            || (0..self.replicas.groups()).all(|group| self.last_leader(group).is_some_and(has_address));
         let mut changes = self.view.subscribe();
         if !are_known() && self.availability.is_serving() {
             let known = async { while changes.changed().await.is_ok() && !are_known() {} };
@@ -162,15 +272,27 @@ impl Cluster {
 
     /// Another member of a group to redirect clients to, preferably its leader.
     pub(crate) fn other_member(&self, group: usize, listener: ListenerKind) -> Option<NodeAddresses> {
-        let members = self.replicas[group].members();
+        if self.is_elsewhere(group) {
+            return self
+                .other_hosts(group)
+                .into_iter()
+                .find_map(|node| self.directory.addresses(node, listener));
+        }
+        let members = self.members(group);
         let leader = self.last_leader(group).filter(|leader| members.contains(leader));
         let others = members.iter().copied().filter(|node| *node != self.settings.node);
         leader.into_iter().chain(others).find_map(|node| self.directory.addresses(node, listener))
     }
 
+    /// A sharded cluster has no choice.
+    pub(crate) fn route(&self) -> Route {
+        if self.sharding.is_on() { Route::Redirect } else { self.settings.route }
+    }
+
     /// Whether this node presents itself to all clients as part of a Redis Cluster.
     pub(crate) fn is_redis_cluster(&self) -> bool {
         match self.mode {
+            _ if self.sharding.is_on() => true,
             ClusterMode::Yes => true,
             ClusterMode::No => false,
             ClusterMode::Auto => self.settings.route == Route::Redirect,
@@ -178,7 +300,7 @@ impl Cluster {
     }
 
     pub(crate) fn supports_cluster_commands(&self) -> bool {
-        self.mode != ClusterMode::No
+        self.mode != ClusterMode::No || self.sharding.is_on()
     }
 
     /// Whether each group's leader is the master of its slots, as opposed to one master for all slots.
@@ -189,14 +311,17 @@ impl Cluster {
     /// The groups that `DBSIZE`, `KEYS` and `SCAN` cover. In a Redis Cluster these are the groups that this
     /// node leads if it is a master, and otherwise those that its master leads.
     pub(crate) fn visible_groups(&self, listener: ListenerKind) -> Vec<usize> {
-        let all = 0..self.replicas.len();
+        let all = 0..self.replicas.groups();
         if !self.is_redis_cluster() {
             return all.collect();
         }
         let (own, topology) = (self.settings.node, self.topology(true, listener));
         let master = topology.master_of(own).unwrap_or(own);
         let first_range = |group: &usize| topology.range_at(self.shards.slots(*group).start);
-        all.filter(|group| first_range(group).is_some_and(|range| range.master == master)).collect()
+        all.filter(|group| {
+            first_range(group).is_some_and(|range| range.master == master) && !self.is_elsewhere(*group)
+        })
+        .collect()
     }
 
     /// The topology for clients that look for a master. An unavailable node names none: its view is stale.
@@ -218,9 +343,10 @@ impl Cluster {
         let own = self.settings.node;
         let mut topology = Topology { down: self.peers.down(), ..Topology::default() };
         topology.addresses.insert(own, self.directory.own_addresses(listener));
-        for (group, replica) in self.replicas.iter().enumerate().take(if per_group { usize::MAX } else { 1 })
-        {
-            let mut members = replica.members();
+        for group in (0..self.replicas.groups()).take(if per_group { usize::MAX } else { 1 }) {
+            let (mut members, leader) = (self.members(group), self.last_leader(group));
+            // The map may not list the target of a move yet.
+            members.extend(leader.filter(|leader| self.is_elsewhere(group) && !members.contains(leader)));
             for node in &members {
                 if !topology.addresses.contains_key(node) {
                     topology
@@ -230,9 +356,13 @@ impl Cluster {
             }
             members.retain(|node| topology.addresses.contains_key(node));
             // This node stands in for a leader that has announced no address for this kind of listener.
-            let proxy =
-                replica.leader().filter(|it| self.directory.announced(it.node).is_some()).map(|_| own);
-            let Some(master) = self.last_leader(group).filter(|leader| members.contains(leader)).or(proxy)
+            let proxy = self
+                .leader(group)
+                .filter(|it| !self.is_elsewhere(group) && self.directory.announced(*it).is_some());
+            // The previous leader of a sharded group may have left it.
+            let stand_in = || members.first().copied().filter(|_| self.sharding.is_on());
+            let Some(master) =
+                leader.filter(|leader| members.contains(leader)).or(proxy.map(|_| own)).or_else(stand_in)
             else {
                 continue;
             };

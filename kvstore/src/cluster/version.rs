@@ -17,8 +17,13 @@ use super::{
     announcement::Announcement,
     peers::Peers,
     replica::{LOCAL, Replica},
+    state::Cluster,
     writer::Proposal,
 };
+use crate::planted::{self, Bug};
+
+// With a later version, the gate must follow replicas as they arrive, and cap their version by the first group's.
+const _: () = assert!(ClusterVersion::NEWEST.0 == op::PLACE.since.0);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const GROUPS_PER_CHECK: usize = 64;
@@ -44,7 +49,7 @@ pub(crate) struct VersionGate {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct State {
-    /// The lowest version of all local replicas.
+    /// The lowest version of the groups that this node serves.
     active: ClusterVersion,
     blocker: Option<String>,
 }
@@ -92,30 +97,36 @@ impl VersionGate {
         }
     }
 
-    /// Returns when all local replicas are at the newest version, which is final.
-    pub(crate) async fn run(&self, replicas: &[Replica], peers: &Peers) {
-        let started = Instant::now();
-        let mut versions = vec![ClusterVersion::FIRST; replicas.len()];
-        let mut rotation = (0..replicas.len()).cycle();
+    /// Returns when all groups that this node serves are at the newest version, which is final.
+    pub(crate) async fn run(&self, cluster: &Cluster) {
+        let (started, count) = (Instant::now(), cluster.replicas.groups());
+        let mut versions = vec![ClusterVersion::FIRST; count];
+        let mut rotation = (0..count).cycle();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.active() < ClusterVersion::NEWEST {
             ticks.tick().await;
-            let mut groups: Vec<usize> =
-                rotation.by_ref().take(replicas.len().min(GROUPS_PER_CHECK)).collect();
-            groups.retain(|group| versions[*group] < ClusterVersion::NEWEST);
-            let read = |group: &usize| replicas[*group].inspect(LOCAL, |machine| machine.store().version());
-            for (group, found) in groups.iter().zip(join_all(groups.iter().map(read)).await) {
-                versions[*group] = found.unwrap_or(versions[*group]);
+            let groups = rotation.by_ref().take(count.min(GROUPS_PER_CHECK));
+            let groups = groups.filter(|group| versions[*group] < ClusterVersion::NEWEST);
+            let mut replicas: Vec<_> = groups.filter_map(|group| cluster.replicas.get(group)).collect();
+            let reads = replicas.iter().map(|it| it.inspect(LOCAL, |machine| machine.store().version()));
+            for (replica, found) in replicas.iter().zip(join_all(reads).await) {
+                versions[replica.index] = found.unwrap_or(versions[replica.index]);
             }
-            groups.retain(|group| versions[*group] < ClusterVersion::NEWEST);
+            // Sharding required this version of every group. A replica that is absent or empty cannot show that.
+            if cluster.sharding.is_on() && !planted::is(Bug::AbsentReplicaHasFirstVersion) {
+                versions.iter_mut().for_each(|version| *version = op::PLACE.since.max(*version));
+            }
+            replicas.retain(|replica| versions[replica.index] < ClusterVersion::NEWEST);
 
             let is_starting = started.elapsed() <= STARTUP_GRACE;
             let (mut blocker, mut upgrades) = (None, Vec::new());
-            for group in groups {
-                let replica = &replicas[group];
-                match next_version(versions[group], &announcements(replica, peers, is_starting)) {
-                    Ok(next) if replica.is_leader() => upgrades.push(upgrade(replica, next, replicas.len())),
+            for replica in &replicas {
+                match next_version(
+                    versions[replica.index],
+                    &announcements(replica, &cluster.peers, is_starting),
+                ) {
+                    Ok(next) if replica.is_leader() => upgrades.push(upgrade(replica, next, count)),
                     Err(reason) if !is_starting => blocker = Some(reason),
                     _ => {}
                 }

@@ -9,12 +9,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
 use paxos::{Ballot, NodeId, core::Standing};
 use paxos_server::admin::LeaderChange;
 use tokio::sync::{Notify, futures::Notified, watch};
 
-use super::replica::Replica;
+use super::{replica::Replica, replicas::Replicas};
 use crate::platform::Platform;
 
 const MAX_LEADER_CHANGES: usize = 20;
@@ -32,12 +31,15 @@ struct GroupView {
     /// 0 if no leader has been seen.
     last_leader: AtomicU64,
     is_removed: AtomicBool,
+    is_voter: AtomicBool,
     changed: Notify,
 }
 
 impl View {
-    pub(crate) fn new(groups: usize) -> Self {
-        let groups = (0..groups).map(|_| GroupView::default()).collect();
+    pub(crate) fn new(replicas: &Replicas) -> Self {
+        let view =
+            |group| GroupView { is_removed: replicas.get(group).is_none().into(), ..GroupView::default() };
+        let groups = (0..replicas.groups()).map(view).collect();
         Self { groups, leader_changes: Mutex::default(), updates: watch::Sender::new(()) }
     }
 
@@ -59,24 +61,31 @@ impl View {
         Some(self.groups[group].last_leader.load(Relaxed)).filter(|node| *node > 0).map(NodeId)
     }
 
-    /// Whether this node has been removed from a group.
+    /// Whether this node has been removed from a group, or has no replica of it.
     pub(crate) fn is_removed(&self, group: usize) -> bool {
         self.groups[group].is_removed.load(Relaxed)
+    }
+
+    pub(super) fn is_voter(&self, group: usize) -> bool {
+        self.groups[group].is_voter.load(Relaxed)
+    }
+
+    /// Call this when a replica is taken out of the table.
+    pub(super) fn forget(&self, group: usize) {
+        let group = &self.groups[group];
+        group.is_removed.store(true, Relaxed);
+        group.is_voter.store(false, Relaxed);
+        group.last_leader.store(0, Relaxed);
+        self.notify();
     }
 
     pub(crate) fn leader_changes(&self) -> Vec<LeaderChange> {
         self.leader_changes.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
 
-    /// Follows the groups until they end.
-    pub(crate) async fn run(&self, replicas: &[Replica], platform: &(dyn Platform + 'static)) {
-        join_all(
-            self.groups.iter().zip(replicas).map(|(group, replica)| self.follow(group, replica, platform)),
-        )
-        .await;
-    }
-
-    async fn follow(&self, group: &GroupView, replica: &Replica, platform: &(dyn Platform + 'static)) {
+    /// Follows a replica until it ends.
+    pub(super) async fn follow(&self, replica: &Replica, platform: &(dyn Platform + 'static)) {
+        let (group, own) = (&self.groups[replica.index], replica.group().node());
         let (mut leader, mut membership) = (replica.watch_leader(), replica.membership());
         let mut logged = None;
         loop {
@@ -92,7 +101,11 @@ impl View {
                     self.record_change(replica.id().0, ballot.node, platform.unix_time());
                 }
             }
-            membership.mark_unchanged();
+            let is_voter = membership.borrow_and_update().voters().any(|voter| voter == own);
+            group.is_voter.store(is_voter, Relaxed);
+            if is_voter {
+                group.is_removed.store(false, Relaxed);
+            }
             group.changed.notify_waiters();
             // Notify now as well, because a busy group may take long to report its status.
             self.notify();

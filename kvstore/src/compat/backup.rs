@@ -94,7 +94,10 @@ pub mod running {
         ) -> Result<Self, NotBegun> {
             let replicas: Vec<_> = groups
                 .iter()
-                .map(|group| Replica::new(group.clone(), Duration::ZERO, Arc::new(System)))
+                .enumerate()
+                .map(|(index, group)| {
+                    Arc::new(Replica::new(index, group.clone(), Duration::ZERO, Arc::new(System)))
+                })
                 .collect();
             match backups.0.begin(&replicas, Header::new(cluster, node)).await {
                 Ok((facts, stream)) => Ok(Self { facts, stream }),

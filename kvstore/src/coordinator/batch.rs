@@ -96,7 +96,7 @@ impl Batch {
                 if self.is_light() {
                     self.has_heavy_writes = !is_light_write(proposal.command())
                         || cluster.version.active() < ClusterVersion::V4
-                        || cluster.replicas[group].may_read_disk(&proposal);
+                        || cluster.value_store().is_some_and(|store| proposal.may_read_disk(&store.cache));
                 }
                 self.lanes[group].writes.push(proposal);
             }
@@ -117,7 +117,7 @@ impl Batch {
     pub(crate) fn can_interleave(&self, cluster: &Cluster, group: usize) -> bool {
         self.lanes.iter().enumerate().all(|(index, lane)| lane.writes.is_empty() != (index == group))
             && self.mixed.as_ref().is_none_or(|mixed| mixed.count < MAX_INTERLEAVED_READS || self.is_light())
-            && cluster.replicas[group].interleaved_reads().is_some()
+            && (self.mixed.is_some() || cluster.replicas.get(group).is_some_and(|it| it.has_caught_up()))
             // Cluster version 1 cannot decode the tag.
             && cluster.version.active() > ClusterVersion::FIRST
     }
@@ -127,9 +127,12 @@ impl Batch {
         let writes = &mut self.lanes[group].writes;
         // A window has far fewer than 65,536 commands.
         let position = writes.len().saturating_sub(1) as u16;
-        if let Some((write, replica)) = writes.last_mut().zip(cluster.replicas[group].interleaved_reads()) {
-            let mixed =
-                self.mixed.get_or_insert_with(|| Mixed { group, reads: Arc::new(replica.batch()), count: 0 });
+        if self.mixed.is_none() {
+            let reads =
+                cluster.replicas.get(group).and_then(|replica| Some(replica.interleaved_reads()?.batch()));
+            self.mixed = reads.map(|reads| Mixed { group, reads: Arc::new(reads), count: 0 });
+        }
+        if let Some((write, mixed)) = writes.last_mut().zip(self.mixed.as_mut()) {
             write.tag(mixed.reads.push(position, query));
             mixed.count += 1;
         }
@@ -166,7 +169,7 @@ impl Batch {
     pub(crate) fn try_read(&mut self, cluster: &Cluster, group: usize) -> Option<Bytes> {
         let lane = &mut self.lanes[group];
         let query = lane.reads.first().filter(|query| query.len() <= MAX_DIRECT_QUERY_BYTES)?;
-        let reply = cluster.replicas[group].try_query(lane.consistency(self.epoch), query)?;
+        let reply = cluster.replicas.get(group)?.try_query(lane.consistency(self.epoch), query)?;
         lane.reads.clear();
         lane.note_read(self.epoch);
         Some(reply)
@@ -195,19 +198,24 @@ impl Batch {
         let _in_flight = match coordinator.reserve(bytes).await {
             Ok(permit) => permit,
             Err(failure) => {
-                for lane in &mut self.lanes {
-                    lane.results =
-                        vec![Err(failure.clone()); std::mem::take(&mut lane.writes).len()].into_iter();
-                }
+                self.lanes.iter_mut().for_each(|lane| lane.fail_writes(&failure));
                 return false;
             }
         };
-        for group in (0..self.lanes.len()).filter(|group| !self.lanes[*group].writes.is_empty()) {
-            coordinator.update_limit(group).await;
+        let (mut lanes, mut replicas, epoch) = (Vec::new(), Vec::new(), self.epoch);
+        for (group, lane) in self.lanes.iter_mut().enumerate() {
+            if lane.writes.is_empty() {
+                continue;
+            }
+            let Some(replica) = coordinator.cluster.replicas.get(group) else {
+                lane.fail_writes(&Failure::MOVED);
+                continue;
+            };
+            coordinator.update_limit(&replica).await;
+            lanes.push(lane);
+            replicas.push(replica);
         }
-        let (cluster, epoch) = (&coordinator.cluster, self.epoch);
-        let lanes = self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| !lane.writes.is_empty());
-        let submitted = lanes.map(|(lane, replica)| {
+        let submitted = lanes.into_iter().zip(&replicas).map(|(lane, replica)| {
             let results = replica.write_batch(std::mem::take(&mut lane.writes));
             async move {
                 let results: Vec<_> =
@@ -228,10 +236,12 @@ impl Batch {
     /// Submits the remaining reads of every group whose results are consumed.
     pub(crate) async fn submit_reads(&mut self, cluster: &Cluster) {
         let mut submitted = Vec::new();
-        for (lane, replica) in
-            self.lanes.iter_mut().zip(&cluster.replicas).filter(|(lane, _)| lane.needs_reads())
-        {
+        for (group, lane) in self.lanes.iter_mut().enumerate().filter(|(_, lane)| lane.needs_reads()) {
             let (count, reads) = (lane.reads.len(), std::mem::take(&mut lane.reads));
+            let Some(replica) = cluster.replicas.get(group) else {
+                lane.results = vec![Err(Failure::Read(ReadError::Left)); count].into_iter();
+                continue;
+            };
             let answers = replica.query_all(lane.consistency(self.epoch), reads, MAX_READ_REPLY_BYTES);
             submitted.push((lane, count, answers));
         }
@@ -259,6 +269,10 @@ impl Batch {
 }
 
 impl Lane {
+    fn fail_writes(&mut self, failure: &Failure) {
+        self.results = vec![Err(failure.clone()); std::mem::take(&mut self.writes).len()].into_iter();
+    }
+
     /// The cheapest way to run a read that still satisfies its consistency level.
     fn consistency(&self, epoch: u64) -> Read {
         if self.confirmed_in == Some(epoch) { LOCAL } else { self.read }

@@ -3,6 +3,7 @@
 
 mod batch;
 mod error;
+mod job;
 mod quota;
 mod request;
 mod steps;
@@ -10,6 +11,7 @@ mod steps;
 pub(crate) use self::{
     batch::Batch,
     error::{RequestError, invalid},
+    job::{JOB_REQUEST, Job, Write, serve_job},
     quota::{HISTORY_REQUEST, Quota, export_accesses, monitor_quota, receive_accesses},
     request::{Caller, Failure, Request},
     steps::Coordinator,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use paxos::{Read, ReadError};
+use paxos::{ProposeError, Read, ReadError};
 
 use crate::{
     cluster::{Proposal, WriteError},
@@ -45,6 +45,9 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// A write for a group that has left this node.
+    pub(super) const MOVED: Self = Self::Write(WriteError::Proposal(ProposeError::Leaving));
+
     pub(crate) const fn may_have_executed(&self) -> bool {
         matches!(self, Self::Write(error) if !error.is_definite())
     }

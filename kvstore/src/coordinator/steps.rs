@@ -17,11 +17,11 @@ use tokio::{
 
 use super::{
     error::RequestError,
-    quota::Quota,
+    quota::{Quota, update_limit},
     request::{Caller, Failure, Request},
 };
 use crate::{
-    cluster::{Cluster, Proposal, VersionError, WriteError},
+    cluster::{Cluster, Proposal, Replica, VersionError, WriteError},
     net::ListenerKind,
     resp::Args,
     settings::Route,
@@ -39,7 +39,7 @@ const MIN_COUNTED_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Coordinator {
-    pub(super) cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     quota: Arc<Quota>,
     in_flight: Semaphore,
 }
@@ -51,7 +51,7 @@ impl Coordinator {
 
     /// Right after a bootstrap or an upgrade, waits until the cluster version and the cluster time that a
     /// command needs are available. Above the memory limit, a command that may add data also waits for
-    /// eviction.
+    /// eviction, unless that is up to the leaders on other nodes.
     pub(crate) async fn wait_until_ready(&self, operation: &Operation, operands: usize) {
         let Cluster { version, clock, settings, .. } = &*self.cluster;
         version.wait_for(required_version(operation, operands), settings.request_timeout).await;
@@ -66,7 +66,7 @@ impl Coordinator {
         }
         let may_add_data =
             operation.command.flags.has(Flags::DENYOOM) || operation.is_script() && operation.is_write();
-        if may_add_data && self.quota.memory.must_wait() {
+        if may_add_data && self.quota.memory.must_wait() && !self.cluster.sharding.is_on() {
             Box::pin(self.quota.memory.wait(settings.request_timeout)).await;
         }
     }
@@ -106,21 +106,28 @@ impl Coordinator {
         args: Args<'_>,
         is_read: bool,
     ) -> Result<usize, RequestError> {
-        let Cluster { shards, replicas, view, directory, settings, .. } = &*self.cluster;
+        let Cluster { shards, view, directory, .. } = &*self.cluster;
         let mut keys = keys.of(args);
         let first = keys.next().unwrap_or_default();
         let group = shards.group_of(first);
-        if replicas.len() > 1 && keys.any(|key| shards.group_of(key) != group) {
+        if shards.groups() > 1 && keys.any(|key| shards.group_of(key) != group) {
             return Err(RequestError::CrossSlot);
         }
-        let redirect = match settings.route {
-            Route::Forward if view.is_removed(group) => return Err(self.removed(group)),
-            Route::Redirect if view.is_removed(group) => self.cluster.other_member(group, caller.listener),
+        if self.cluster.route() == Route::Forward {
+            return if view.is_removed(group) { Err(self.removed(group)) } else { Ok(group) };
+        }
+        let redirect = match self.cluster.serving(group) {
+            None => match self.cluster.other_member(group, caller.listener) {
+                None if self.cluster.sharding.is_on() => {
+                    return Err(self.unavailable(format!("no node of group {group} is up{NOT_EXECUTED}")));
+                }
+                other => other,
+            },
+            Some(replica) if is_read && caller.read_only || replica.is_leader() => None,
             // If the leader has no address for this client, the command is forwarded.
-            Route::Redirect if !(is_read && caller.read_only || replicas[group].is_leader()) => {
-                replicas[group].leader().and_then(|leader| directory.addresses(leader.node, caller.listener))
+            Some(replica) => {
+                replica.leader().and_then(|leader| directory.addresses(leader.node, caller.listener))
             }
-            _ => None,
         };
         redirect.map_or(Ok(group), |addresses| Err(moved(first, &addresses)))
     }
@@ -132,8 +139,13 @@ impl Coordinator {
         operation: &Operation,
         args: Args<'_>,
     ) -> Result<usize, RequestError> {
-        self.admit(operation, args.len() - 1)?;
-        self.route(caller, operation.command.keys, args, !operation.is_write())
+        let route = || self.route(caller, operation.command.keys, args, !operation.is_write());
+        match self.admit(operation, args.len() - 1) {
+            Ok(()) => route(),
+            // This node's limits do not apply to the groups on other nodes.
+            Err(error) if self.cluster.sharding.is_on() => route().and(Err(error)),
+            Err(error) => Err(error),
+        }
     }
 
     pub(crate) fn encode<'a>(
@@ -196,15 +208,23 @@ impl Coordinator {
     }
 
     pub(crate) async fn submit(&self, group: usize, request: Request) -> Result<Bytes, Failure> {
-        let replica = &self.cluster.replicas[group];
         match request {
-            Request::Read(read, query) => replica.query(read, query).await.map_err(Failure::Read),
+            Request::Read(read, query) => {
+                let reply = self.replica(group).map_err(Failure::Read)?.query(read, query);
+                reply.await.map_err(Failure::Read)
+            }
             Request::Write(proposal) => {
                 let _in_flight = self.reserve(proposal.command().len()).await?;
-                self.update_limit(group).await;
+                let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
+                self.update_limit(&replica).await;
                 replica.write(proposal).await.map_err(Failure::Write)
             }
         }
+    }
+
+    /// A group can move away between the routing of a command and its execution.
+    pub(crate) fn replica(&self, group: usize) -> Result<Arc<Replica>, ReadError> {
+        self.cluster.replicas.get(group).ok_or(ReadError::Left)
     }
 
     /// Waits until writes of this size may be proposed. Keep the result until they are answered. Meanwhile
@@ -221,7 +241,7 @@ impl Coordinator {
         let permit = Box::pin(timeout(limit, self.in_flight.acquire_many(bytes))).await;
         // The semaphore is never closed.
         permit.map(Result::ok).map_err(|_| {
-            let has_leaders = self.cluster.replicas.iter().all(|replica| replica.leader().is_some());
+            let has_leaders = self.cluster.residents().iter().all(|replica| replica.leader().is_some());
             let error = if has_leaders {
                 ProposeError::Overloaded { retry_after: limit }
             } else {
@@ -232,8 +252,8 @@ impl Coordinator {
     }
 
     /// Brings the memory limit of a group up to date. Call this before proposing writes to it.
-    pub(super) fn update_limit(&self, group: usize) -> impl Future<Output = ()> {
-        self.quota.limits.update(&self.quota.memory, &self.cluster, group)
+    pub(super) fn update_limit(&self, replica: &Replica) -> impl Future<Output = ()> {
+        update_limit(&self.quota.memory, &self.cluster, replica)
     }
 
     /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so
@@ -253,8 +273,8 @@ impl Coordinator {
         group: usize,
         inspect: F,
     ) -> impl Future<Output = Result<T, RequestError>> + use<'_, T, F> {
-        let result = self.cluster.replicas[group].inspect(read, inspect);
-        async move { result.await.map_err(|error| self.explain(&Failure::Read(error))) }
+        let result = self.replica(group).map(|replica| replica.inspect(read, inspect));
+        async move { async { result?.await }.await.map_err(|error| self.explain(&Failure::Read(error))) }
     }
 
     /// Executes a write in every group, atomically in each but not across them. Returns the first group's
@@ -266,9 +286,9 @@ impl Coordinator {
         operands: &[&[u8]],
     ) -> Result<Bytes, RequestError> {
         let caller = Caller { database, ..Caller::default() };
-        let write = |group| self.submit(group, self.encode(caller, operation, operands.iter().copied()));
-        let results = join_all((0..self.cluster.replicas.len()).map(write)).await;
-        combine(results.into_iter().map(|result| result.map_err(|failure| self.explain(&failure))).collect())
+        let write =
+            |group| self.submit_anywhere(group, self.encode(caller, operation, operands.iter().copied()));
+        combine(join_all((0..self.cluster.replicas.groups()).map(write)).await)
     }
 
     /// The reply for a failed request for `key`. A node that is leaving the group sends the client elsewhere.
@@ -279,11 +299,17 @@ impl Coordinator {
         key: &[u8],
         listener: ListenerKind,
     ) -> RequestError {
-        let is_leaving = matches!(
-            failure,
-            Failure::Read(ReadError::Left) | Failure::Write(WriteError::Proposal(ProposeError::Leaving))
-        );
-        match self.cluster.settings.route {
+        let is_leaving = match failure {
+            Failure::Read(ReadError::Left) | Failure::Write(WriteError::Proposal(ProposeError::Leaving)) => {
+                true
+            }
+            Failure::Read(ReadError::Stopped(_))
+            | Failure::Write(WriteError::Proposal(ProposeError::Stopped(_))) => {
+                self.cluster.replicas.get(group).is_none()
+            }
+            _ => false,
+        };
+        match self.cluster.route() {
             Route::Forward if is_leaving => self.removed(group),
             Route::Redirect if is_leaving && let Some(other) = self.cluster.other_member(group, listener) => {
                 moved(key, &other)
@@ -330,7 +356,7 @@ impl Coordinator {
 
     /// The error that makes clients retry soon. Its prefix depends on `--route`.
     pub(crate) fn unavailable(&self, reason: String) -> RequestError {
-        match self.cluster.settings.route {
+        match self.cluster.route() {
             Route::Forward => RequestError::Loading(reason),
             Route::Redirect => RequestError::ClusterDown(reason),
         }

@@ -56,6 +56,8 @@ pub struct Config {
     pub cluster_name: Option<String>,
     /// The number of groups. The default is that of the existing cluster or the backup, or else 1.
     pub groups: Option<u16>,
+    /// Whether to shard a cluster that has never been sharded, once all its nodes are up.
+    pub sharded: bool,
     /// The listener for other nodes. The default is this node's address in `cluster`.
     pub peer: Option<String>,
     /// The plaintext listener for Redis clients. With port 0, the system picks a port.
@@ -139,6 +141,7 @@ impl Config {
             restore_history: node.restore_history,
             cluster_name: node.cluster_name,
             groups: None,
+            sharded: false,
             peer: node.peer,
             resp: Some("127.0.0.1:6379".into()),
             http: Some("127.0.0.1:7201".into()),
@@ -297,6 +300,9 @@ impl Config {
 
     fn check_ranges(&self) -> Result<(), ConfigError> {
         check_count("--groups", self.groups.unwrap_or(1).into(), Shards::MAX_GROUPS.into())?;
+        if self.sharded && (self.route != Route::Redirect || self.groups == Some(1)) {
+            return Err(ConfigError::Requires("--sharded", "--route redirect, and --groups of 2 or more"));
+        }
         check_count("--max-clients", self.max_clients as u64, 1_000_000)?;
         let quorum_loss = self.quorum_loss_timeout.unwrap_or_default();
         if !quorum_loss.is_zero() && quorum_loss < self.election_timeout {

@@ -23,6 +23,7 @@ pub(super) fn setup(config: &Config) -> Result<Setup, Error> {
         config: config.node(),
         groups: config.groups,
         is_witness: false,
+        is_sharded: config.sharded,
         prober,
         restore_flag: "--restore",
         identify_backup: Some(restore::identify),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use paxos::node::Group;
+use futures_util::future::OptionFuture;
 use paxos_server::common::{
     archive::Archiver,
     node::{Launch, Setup, StartError, Tasks, consensus},
@@ -17,10 +17,7 @@ use super::{
     server::{Groups, Servers, Starting},
     store,
 };
-use crate::{
-    admin::{poison, protocol::Resp},
-    net::NodeTls,
-};
+use crate::{admin::protocol::Resp, cluster::fetch_chosen, net::NodeTls};
 
 /// How long a server may take to write its last replies.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,7 +52,17 @@ impl Node {
             starting.serve_during(Box::pin(load(&config, setup, &starting))).await?;
         let (endpoint, manifest) = (tls.endpoint(&addresses.resp), &launch.manifest);
         let archiver = Archiver::new(&launch, &consensus)?;
-        let servers = Servers::start(&config, manifest, &consensus, groups, starting, &addresses, tls);
+        let servers = Servers::start(&config, manifest, &consensus, groups, starting, &addresses, tls)?;
+        if let Some(archiver) = &archiver {
+            let cluster = Arc::downgrade(&servers.server.cluster);
+            archiver.set_remote_progress(Box::new(move || {
+                let calls =
+                    cluster.upgrade().filter(|it| it.sharding.is_on()).map(|it| Arc::clone(&it.calls));
+                Box::pin(async move {
+                    OptionFuture::from(calls.as_deref().map(fetch_chosen)).await.unwrap_or_default()
+                })
+            }));
+        }
         let archiving = archiver.map(|it| servers.server.services.archiver.get_or_init(|| it).start());
         tracing::info!(
             node = config.id,
@@ -66,11 +73,8 @@ impl Node {
             groups = manifest.groups,
             "serving"
         );
-        for group in &servers.groups {
-            servers.background.spawn(poison::log_suspects(group.clone()));
-        }
         let protocol = Arc::new(Resp(Arc::clone(&config.platform)));
-        let membership = launch.into_membership_task(servers.groups.clone(), protocol, endpoint);
+        let membership = launch.into_membership_task(consensus.groups(), protocol, endpoint);
         servers.spawn_membership(membership);
         Ok(Self {
             id: config.id,
@@ -100,7 +104,7 @@ impl Node {
 
     /// Whether no group has halted, as `/livez` reports.
     pub fn is_alive(&self) -> bool {
-        self.servers.groups.iter().map(Group::halted).all(|reason| reason.is_none())
+        self.servers.server.cluster.residents().iter().all(|replica| replica.halted().is_none())
     }
 
     /// Waits until a client sends `SHUTDOWN` or the node fails. Call [`shutdown`](Self::shutdown) in either

@@ -26,11 +26,13 @@
 mod config;
 mod directory;
 mod error;
+mod host;
 mod lifecycle;
 mod listeners;
 mod open_files;
 mod restore;
 mod server;
+mod sharding;
 mod store;
 mod stranded;
 mod values;

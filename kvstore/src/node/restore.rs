@@ -1,12 +1,13 @@
-//! Loads a backup or an archive into the first member of a new cluster.
+//! Loads a backup or an archive into the first member of a new cluster. In a sharded one, that member loads only the
+//! first group, and placement gives each of the others to one of the initial members.
 
-use std::{io::Read, time::Duration};
+use std::{io::Read, slice, time::Duration};
 
 use kvstore_engine::{
-    Machine, Shards, Store, ValueCache,
+    Machine, Shards, Store, ValueCache, changes,
     eviction::{EvictionPolicy, EvictionSettings, UsageTracker},
 };
-use paxos::{Member, NodeId, Slot, SnapshotStore};
+use paxos::{Member, NodeId, Slot, SnapshotStore, placement::HostError, sessions::Sessions};
 use paxos_server::common::{
     Program,
     node::{BackupIdentity, ConfigError, Manifest, StartError},
@@ -38,25 +39,8 @@ pub(super) fn load(
     cache: Option<&ValueCache>,
     startup: &Startup,
 ) -> Result<(), Error> {
-    let file =
-        config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
-    let unusable = |error: anyhow::Error| StartError::restoring(file, &error);
-    let shards = Shards::new(manifest.groups);
-    let mut states = match Source::open(KVSTORE, &config.node(), file).map_err(unusable)? {
-        Source::Archive(archive) => {
-            tracing::info!(to = %config.restore_to, "restoring {}", file.display());
-            backup::replay_states(&archive, cache, shards, startup).map_err(unusable)?
-        }
-        Source::Backup(from, bytes) => {
-            let from = Progress::begin(startup, "restoring the backup", bytes).reading(from);
-            let reader = Reader::open(from).map_err(|error| unusable(error.into()))?;
-            let header = reader.header();
-            tracing::info!(keys = header.keys(), taken_at = header.taken_at, "restoring {}", file.display());
-            backup::read_states_through(cache, reader, shards)
-                .map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?
-                .map_err(|error| unusable(error.into()))?
-        }
-    };
+    let mut states = read(config, manifest, manifest.is_sharded().then_some(0), cache, startup)?;
+    states.truncate(if manifest.is_sharded() { 1 } else { usize::MAX });
     startup.begin("saving the restored keys", 0);
     let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
     prevent_eviction(config, &mut states);
@@ -64,6 +48,59 @@ pub(super) fn load(
     backup::save_initial_snapshots(store, &voter, states).map_err(StartError::Snapshots)?;
     tracing::info!(keys, "restored the backup");
     Ok(())
+}
+
+/// Loads one group of the backup into an empty `machine`, unless it would need more than `free_bytes` for its keys to
+/// be safe from eviction. Blocks.
+pub(super) fn load_group(
+    config: &Config,
+    manifest: &Manifest,
+    (group, machine): (usize, &mut Sessions<Machine>),
+    (policy, free_bytes): (EvictionPolicy, u64),
+    cache: Option<&ValueCache>,
+) -> Result<(), HostError> {
+    let mut states = read(config, manifest, Some(group), cache, &Startup::default())?;
+    changes::restart(&mut states, config.platform.unix_time().as_millis() as u64);
+    let state = states.into_iter().nth(group).ok_or("the cluster has no such group")?;
+    let (keys, needed) = (state.totals().keys, used_memory(slice::from_ref(&state), policy));
+    if policy.evicts() && needed > free_bytes {
+        let (needed, free) = (Size(needed), Size(free_bytes));
+        return Err(
+            format!("its restored keys use {needed}, but only {free} are free; raise maxmemory").into()
+        );
+    }
+    backup::restore_machine(machine, state)?;
+    tracing::info!(group, keys, "restored a group from the backup");
+    Ok(())
+}
+
+/// The states of all groups. If `only` names one, the others have no keys.
+fn read(
+    config: &Config,
+    manifest: &Manifest,
+    only: Option<usize>,
+    cache: Option<&ValueCache>,
+    startup: &Startup,
+) -> Result<Vec<Store>, Error> {
+    let file =
+        config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
+    let unusable = |error: anyhow::Error| StartError::restoring(file, &error);
+    let shards = Shards::new(manifest.groups);
+    Ok(match Source::open(KVSTORE, &config.node(), file).map_err(unusable)? {
+        Source::Archive(archive) => {
+            tracing::info!(to = %config.restore_to, "restoring {}", file.display());
+            backup::replay_states(&archive, cache, shards, only, startup).map_err(unusable)?
+        }
+        Source::Backup(from, bytes) => {
+            let from = Progress::begin(startup, "restoring the backup", bytes).reading(from);
+            let reader = Reader::open(from).map_err(|error| unusable(error.into()))?;
+            let header = reader.header();
+            tracing::info!(keys = header.keys(), taken_at = header.taken_at, "restoring {}", file.display());
+            backup::read_states_through(cache, reader, shards, only)
+                .map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?
+                .map_err(|error| unusable(error.into()))?
+        }
+    })
 }
 
 /// Turns eviction off if the restored keys exceed the memory limit.

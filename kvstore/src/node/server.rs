@@ -1,26 +1,31 @@
-//! Connects a node to the state machine, the Redis server and the HTTP server. No other file of `node` uses
-//! them.
+//! Connects a node to the state machines, the Redis server and the HTTP server.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use kvstore_engine::{NodeAddresses, ReplyBudget, events::Feed, session_limits};
-use paxos::{GroupId, NodeError, NodeId, Read, StorageError, node::Group, sessions::Sessions};
+use kvstore_engine::{Machine, NodeAddresses, ReplyBudget, events::Feed, session_limits};
+use paxos::{
+    GroupId, NodeError, NodeId, Read, StorageError, node::Group, placement::Map, sessions::Sessions,
+};
 use paxos_server::common::node::{self, Manifest, MembershipTask, StartError, Tasks};
-use tokio::{sync::SetOnce, time::sleep};
+use tokio::{
+    sync::{SetOnce, watch},
+    time::sleep,
+};
 
 use super::{
     config::Config,
     error::{Cause, Error, Stranded},
     listeners::{Addresses, Ports},
-    open_files, stranded,
+    open_files,
+    sharding::Sharding,
+    stranded,
     values::{Machines, Maintenance, Restart},
 };
 use crate::{
-    admin::status,
-    cluster::Replica,
+    admin::{poison, status},
     net::{self, ListenerKind, NodeTls},
     platform::Startup,
     resp::Limits,
@@ -35,7 +40,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Servers {
     pub(super) server: Arc<Server>,
-    pub(super) groups: Vec<Group>,
     restart: Arc<SetOnce<Restart>>,
     stranded: Arc<SetOnce<Stranded>>,
     pub(super) background: Tasks,
@@ -45,7 +49,9 @@ pub(super) struct Servers {
 
 /// The running groups, and what their state machines share.
 pub(super) struct Groups {
-    handles: Vec<Group>,
+    /// `None` for a group that is on other nodes.
+    handles: Vec<Option<Group>>,
+    map: watch::Receiver<Arc<Map>>,
     feed: Feed,
     values: Option<Arc<ValueStore>>,
 }
@@ -58,19 +64,34 @@ impl Groups {
         consensus: &paxos::Node,
         Machines { by_group, feed, values }: Machines,
     ) -> Result<Self, Cause> {
-        let mut groups = Vec::new();
+        let map =
+            by_group.first().map_or_else(|| Machine::default().watch_placement(), Machine::watch_placement);
+        let (mut handles, stored) = (Vec::new(), consensus.stored_groups());
         for (id, machine) in (0..).zip(by_group) {
-            let machine = machine.with_reply_budget(reply_budget(config));
-            // Sessions make the server's retries idempotent.
-            let machine = Sessions::with_limits(machine, session_limits());
+            let (is_placed, machine) = (id > 0 && manifest.is_sharded(), replicated(config, machine));
             let group = match manifest.initial_membership() {
-                Some(membership) => consensus.add_group(GroupId(id), membership, machine).await,
-                None => consensus.join_group(GroupId(id), machine).await,
+                _ if is_placed && !stored.contains(&GroupId(id)) => Ok(None),
+                Some(members) if !is_placed => {
+                    consensus.add_group(GroupId(id), members, machine).await.map(Some)
+                }
+                _ => consensus.join_group(GroupId(id), machine).await.map(Some),
             };
-            groups.push(group.map_err(|error| group_error(config, id, error))?);
+            handles.push(match group.map_err(|error| group_error(config, id, error)) {
+                // The replica may be half deleted. Placement finishes that, or else tries again.
+                Err(error) if is_placed => {
+                    tracing::error!(group = id, %error, "cannot open a stored replica");
+                    None
+                }
+                group => group?,
+            });
         }
-        Ok(Self { handles: groups, feed, values })
+        Ok(Self { handles, map, feed, values })
     }
+}
+
+/// Sessions make the server's retries idempotent.
+pub(super) fn replicated(config: &Config, machine: Machine) -> Sessions<Machine> {
+    Sessions::with_limits(machine.with_reply_budget(reply_budget(config)), session_limits())
 }
 
 /// The client ports of a node that is starting.
@@ -119,11 +140,11 @@ impl Servers {
         config: &Config,
         manifest: &Manifest,
         consensus: &Arc<paxos::Node>,
-        Groups { handles: groups, feed, values }: Groups,
+        Groups { handles: groups, map, feed, values }: Groups,
         Starting { ports, site, http, .. }: Starting,
         addresses: &Addresses,
         tls: NodeTls,
-    ) -> Self {
+    ) -> Result<Self, StartError> {
         let settings = Settings {
             node: NodeId(config.id),
             cluster: manifest.cluster_label(),
@@ -141,9 +162,9 @@ impl Servers {
         tuning.eviction_policy.set(config.max_memory_policy as u64);
         tuning.client_capacity = open_files::capacity(config).ok().map(|clients| clients as u64);
         let (options, platform) = (config.server.clone(), Arc::clone(&config.platform));
-        let server = Arc::new(Server::with_tuning(settings, options, tuning, groups.clone(), platform));
+        let server = Arc::new(Server::with_tuning(settings, options, tuning, groups, platform));
         server.attach(Arc::downgrade(consensus));
-        server.services.notifier.set_feed(feed);
+        server.services.notifier.set_feed(feed.clone());
         if config.derives_max_memory {
             server.services.quota.memory.derive_limit();
         }
@@ -161,9 +182,12 @@ impl Servers {
         let restart = Arc::new(SetOnce::new());
         if let Some(store) = values {
             server.cluster.set_value_store(Arc::clone(&store));
-            let (data_dir, groups, restart) = (config.data_dir.clone(), groups.clone(), Arc::clone(&restart));
-            let maintenance = Maintenance { cluster: Arc::clone(&server.cluster), data_dir, store, groups };
+            let (data_dir, restart) = (config.data_dir.clone(), Arc::clone(&restart));
+            let maintenance = Maintenance { cluster: Arc::clone(&server.cluster), data_dir, store };
             background.spawn(async move { drop(restart.set(maintenance.run().await)) });
+        }
+        if let Some(sharding) = Sharding::start((config, manifest), consensus, &server, feed, map)? {
+            background.spawn(sharding.run());
         }
         let (clients, timeout) = (
             server::Ports {
@@ -183,9 +207,11 @@ impl Servers {
         let (running, data_dir) = (server.clone(), config.data_dir.clone());
         background.spawn(async move {
             let certificates = net::reload_certificates(running.cluster.directory.tls());
-            tokio::join!(running.announce(), running.enforce_quota(&data_dir), certificates);
+            let suspects =
+                running.cluster.replicas.for_each(|replica| poison::log_suspects(replica.group().clone()));
+            tokio::join!(running.announce(), running.enforce_quota(&data_dir), certificates, suspects);
         });
-        Self { server, groups, restart, stranded, background, resp, http }
+        Ok(Self { server, restart, stranded, background, resp, http })
     }
 
     pub(super) async fn is_ready(&self) -> bool {
@@ -207,10 +233,22 @@ impl Servers {
         self.stranded.wait().await.clone()
     }
 
-    pub(super) fn spawn_membership(&self, task: MembershipTask) {
+    /// Starts the task over whenever sharding is enabled or disabled.
+    pub(super) fn spawn_membership(&self, mut task: MembershipTask) {
         let (server, restart) = (Arc::clone(&self.server), Arc::clone(&self.restart));
         self.background.spawn(async move {
-            task.run(Promotion(Arc::clone(&server)), &server.cluster.peers.activity).await;
+            let (cluster, mut changes) = (&server.cluster, server.cluster.view.subscribe());
+            loop {
+                let is_sharded = cluster.sharding.is_on();
+                if let Some(node) = cluster.peers.node() {
+                    task.select_groups(&node, is_sharded);
+                }
+                tokio::select! {
+                    biased;
+                    Ok(()) = async { changes.wait_for(|()| cluster.sharding.is_on() != is_sharded).await.map(drop) } => {}
+                    () = task.run(Promotion(Arc::clone(&server)), &cluster.peers.activity) => break,
+                }
+            }
             let _ = restart.set(Restart::Rebuild);
         });
     }
@@ -229,7 +267,7 @@ impl node::Promotion for Promotion {
     /// the whole cluster, so a lower one would evict them.
     async fn wait_until_safe(&self) {
         let Server { cluster, services, .. } = &*self.0;
-        while !cluster.replicas.iter().all(Replica::has_caught_up) || !services.tuning.is_loaded() {
+        while !cluster.residents().iter().all(|it| it.has_caught_up()) || !services.tuning.is_loaded() {
             sleep(POLL_INTERVAL).await;
         }
         let (memory, mut is_logged) = (&services.quota.memory, false);

@@ -51,7 +51,7 @@ fn prepare_machines(
     let failed = |error| Cause::Values(config.data_dir.clone(), error);
     if config.storage != Backend::Memory {
         startup.begin("preparing the value store", 0);
-        values::convert(config, engine, manifest.groups, snapshots).map_err(failed)?;
+        values::convert(config, engine, manifest, snapshots).map_err(failed)?;
     }
     if manifest.must_load_backup() {
         startup.begin("restoring the backup", 0);

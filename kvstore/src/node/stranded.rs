@@ -19,7 +19,7 @@ pub(super) fn watch(cluster: Arc<Cluster>, manifest: &Manifest) -> impl Future<O
     async move {
         loop {
             sleep(INTERVAL).await;
-            for replica in &cluster.replicas {
+            for replica in cluster.residents() {
                 let (group, members) = (replica.id(), replica.members());
                 if members == [own]
                     && let Some(why) = cluster.value_store().and_then(|store| store.cache.damage(group.0))

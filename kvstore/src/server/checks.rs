@@ -65,8 +65,7 @@ fn check_availability(env: Env<'_>, session: &Session, spec: &CommandSpec) -> Re
         session.handle.drain();
         return Ok(());
     }
-    let is_redirected =
-        availability == Availability::Removed && env.cluster.settings.route == Route::Redirect;
+    let is_redirected = availability == Availability::Removed && env.cluster.route() == Route::Redirect;
     if (spec.flags.has(Flags::STALE | Flags::ADMIN) || is_redirected) && !spec.traits.has(Traits::PUBLISHES) {
         return Ok(());
     }

@@ -19,7 +19,6 @@ use super::{
     transaction::Phase,
 };
 use crate::{
-    cluster::Replica,
     net::Duplex,
     resp::{Parser, ProtocolError, write},
     services::clients::{ConnectionState, Disconnect, Endpoints, Session, Usage},
@@ -47,7 +46,7 @@ pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Box<dyn Duplex>
         window: Window::default(),
         next: 0,
         protocol_error: None,
-        pipeline: Pipeline::new(env.cluster.replicas.len()),
+        pipeline: Pipeline::new(env.cluster.replicas.groups()),
         has_reported_backlog: false,
     };
     let (client, peer) = (connection.session.id, endpoints.peer);
@@ -183,7 +182,7 @@ impl<'a> Connection<'a> {
 
     /// Receives and parses more of the pipeline, if the groups are far enough away to make that worthwhile.
     async fn extend_window(&mut self) {
-        let latency = self.env.cluster.replicas.iter().map(Replica::recent_latency).max();
+        let latency = self.env.cluster.replicas.local().iter().map(|it| it.recent_latency()).max();
         self.window = self.budget.windows.claim(latency.unwrap_or_default());
         if !self.window.is_extended() {
             return;

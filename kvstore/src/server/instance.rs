@@ -21,7 +21,7 @@ use crate::{
     coordinator::{Coordinator, Quota, monitor_quota, receive_accesses},
     platform::{Platform, System},
     services::Services,
-    settings::{Options, Settings, Tuning},
+    settings::{Options, Route, Settings, Tuning},
 };
 
 #[derive(Debug)]
@@ -37,15 +37,16 @@ impl Server {
     /// The state machine of each group must be a `Sessions<Machine>`.
     pub(crate) fn new(settings: Settings, options: Options, groups: Vec<Group>) -> Self {
         let tuning = Tuning::new(&settings, &options);
-        Self::with_tuning(settings, options, tuning, groups, Arc::new(System))
+        Self::with_tuning(settings, options, tuning, groups.into_iter().map(Some).collect(), Arc::new(System))
     }
 
-    /// Like [`new`](Self::new), with initial values for the settings that `options` does not cover.
+    /// Like [`new`](Self::new), with initial values for the settings that `options` does not cover. A group
+    /// that is on other nodes is `None`.
     pub(crate) fn with_tuning(
         settings: Settings,
         options: Options,
         tuning: Tuning,
-        groups: Vec<Group>,
+        groups: Vec<Option<Group>>,
         platform: Arc<dyn Platform>,
     ) -> Self {
         let tuning = Arc::new(tuning);
@@ -101,6 +102,9 @@ impl Server {
             pressure_limit: quota.memory.pressure_limit(&self.cluster),
             memory_limit: Some(quota.memory.derived_limit().unwrap_or(self.options.room.max_memory))
                 .filter(|limit| *limit > 0),
+            redirects: self.cluster.route() == Route::Redirect && self.cluster.is_redis_cluster(),
+            leads: self.cluster.led_groups(),
+            usage: quota.memory.usage().filter(|_| self.cluster.sharding.is_on()),
         };
         let disconnect_clients = |reason: &str| {
             tracing::warn!(clients = clients.len(), "disconnecting clients: {reason}");

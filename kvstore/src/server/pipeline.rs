@@ -396,10 +396,10 @@ impl Pipeline {
         pending: fn(Call, usize) -> Pending,
         env: Env<'_>,
     ) {
-        if env.cluster.replicas[group].metrics().is_leader.get() == 0 {
+        if env.cluster.view.last_leader(group) != Some(env.cluster.settings.node) {
             env.services.metrics.forwarded.increment();
         }
-        if env.cluster.replicas.len() > 1 && !env.cluster.is_redis_cluster() {
+        if env.cluster.replicas.groups() > 1 && !env.cluster.is_redis_cluster() {
             self.only_group = Some(group);
             // This replica may be behind what the client has just seen of the other group.
             if self.last_group.replace(group) != Some(group) {

@@ -51,7 +51,7 @@ impl Backups {
     /// Starts a backup of `replicas`, and returns its completed header.
     pub(crate) async fn begin(
         &self,
-        replicas: &[Replica],
+        replicas: &[Arc<Replica>],
         mut header: Header,
     ) -> Result<(Header, BackupStream), BackupError> {
         let permit = Arc::clone(&self.0).try_acquire_owned().map_err(|_| BackupError::Busy)?;
@@ -61,13 +61,15 @@ impl Backups {
                 replica.inspect(Read::Linearizable, |machine| (machine.applied(), machine.store().clone()));
             groups.push(state.await?);
         }
+        let indexes: Vec<_> = replicas.iter().map(|replica| replica.index as u32).collect();
         let (chunks, stream) = mpsc::channel(BUFFERED_CHUNKS);
         let (described, completed) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
             // This may have to count the keys one by one.
             backup::describe(&mut header, &groups);
+            header.groups.iter_mut().zip(indexes).for_each(|(header, group)| header.group = group);
             let _ = described.send(header.clone());
-            let mut writer = ChunkWriter { chunk: Vec::with_capacity(CHUNK_BYTES), chunks };
+            let mut writer = ChunkWriter::new(chunks);
             if let Err(error) = backup::write(&mut writer, &header, groups) {
                 // The usual cause is that the client has gone, in which case this send fails too.
                 let _ = writer.chunks.blocking_send(Err(error));
@@ -86,9 +88,16 @@ impl BackupStream {
     }
 }
 
-struct ChunkWriter {
+/// Sends what a thread writes to a task.
+pub(crate) struct ChunkWriter {
     chunk: Vec<u8>,
     chunks: mpsc::Sender<io::Result<Bytes>>,
+}
+
+impl ChunkWriter {
+    pub(crate) fn new(chunks: mpsc::Sender<io::Result<Bytes>>) -> Self {
+        Self { chunk: Vec::with_capacity(CHUNK_BYTES), chunks }
+    }
 }
 
 impl Write for ChunkWriter {

@@ -8,7 +8,7 @@ pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod blocking;
 pub(crate) mod catalog;
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod clients;
 pub(crate) mod config;
 pub(crate) mod events;

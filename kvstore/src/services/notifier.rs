@@ -67,7 +67,7 @@ impl Notifier {
     /// Never returns.
     pub(crate) async fn run(&self, cluster: &Cluster) {
         self.filter.set(Consumer::Notifications, self.tuning.keyspace_events().classes());
-        let groups = 0..cluster.replicas.len();
+        let groups = 0..cluster.replicas.groups();
         tokio::join!(
             self.distribute(cluster),
             self.tracking.redirects.run(&cluster.calls),
@@ -120,7 +120,12 @@ impl Notifier {
             Event::Reset => self.blocked.wake_all(),
             Event::Published { is_sharded, channel, message } if *is_new => {
                 self.scripts_publish.store(true, Relaxed);
-                self.pubsub.deliver(*is_sharded, channel, message);
+                // In a sharded cluster only the script's own node has this event, and most others have no replica.
+                if cluster.sharding.is_on() {
+                    self.pubsub.publish(cluster.peers.node().as_deref(), *is_sharded, channel, message);
+                } else {
+                    self.pubsub.deliver(*is_sharded, channel, message);
+                }
             }
             Event::ScriptCall { database, arguments } if *is_new => {
                 self.monitors.observe_script_call(*database, arguments);
@@ -149,10 +154,10 @@ impl Notifier {
 }
 
 /// Redis Cluster clients subscribe on every master, so a master publishes only the events of its own hash
-/// slots. A node that leads no group is listed as a replica of all slots.
+/// slots. Unless the cluster is sharded, a node that leads no group is listed as a replica of all slots.
 fn publishes_events_of(cluster: &Cluster, key: &[u8]) -> bool {
     let leads = |group| cluster.view.last_leader(group) == Some(cluster.settings.node);
     !cluster.is_redis_cluster()
         || leads(cluster.shards.group_of(key))
-        || !(0..cluster.replicas.len()).any(leads)
+        || !cluster.sharding.is_on() && !(0..cluster.replicas.groups()).any(leads)
 }

@@ -22,7 +22,7 @@ use super::{
     supervisor::{Servers, Service, Stop, Supervisor},
     world::World,
 };
-use crate::{admin::Outcome, net::from_json, node::Config};
+use crate::{admin::Outcome, net::from_json, node::Config, settings::Route};
 
 /// How long the cluster may take to reach a state that it must reach.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -104,6 +104,12 @@ impl Cluster {
         members.insert(new);
     }
 
+    pub(super) fn set_member(&self, node: u64, is_member: bool) {
+        let members = &mut lock(&self.state).members;
+        members.remove(&node);
+        members.extend(is_member.then_some(node));
+    }
+
     pub(super) fn machine(&self, node: u64) -> &Arc<Machine> {
         &self.machines[node as usize - 1]
     }
@@ -113,13 +119,20 @@ impl Cluster {
     }
 
     /// Gives a stopped node an empty disk. An initial member may keep its `--cluster`, as in a StatefulSet,
-    /// while the membership is the initial one.
+    /// while the other initial members remain.
     pub(super) fn wipe(&self, node: u64) {
         self.world.event(format_args!("node {node} gets an empty disk"));
         let disk = Arc::new(self.disk(node).replacement());
         let mut state = lock(&self.state);
         state.disks.insert(node, disk);
-        if state.members.last() > Some(&self.world.plan.voters) || fastrand::u8(..3) == 0 {
+        let is_initial = state
+            .members
+            .iter()
+            .take(self.world.plan.voters as usize)
+            .copied()
+            .eq(1..=self.world.plan.voters);
+        let has_grown = state.members.len() as u64 > self.world.plan.voters && !self.world.plan.is_sharded;
+        if !is_initial || has_grown || fastrand::u8(..3) == 0 {
             state.joining.insert(node);
         }
     }
@@ -174,6 +187,7 @@ impl Cluster {
         config.snapshot_entries = Some(plan.snapshot_entries);
         config.snapshot_tail = Some(plan.snapshot_tail);
         config.lease_reads = plan.lease_reads;
+        config.route = if plan.is_sharded { Route::Redirect } else { Route::Forward };
         config.server.upgrade.hold_level = state.holding.contains(&node);
         if plan.evicts {
             config.server.room.max_memory = MAX_MEMORY;
@@ -224,7 +238,7 @@ impl Cluster {
         let knows_leaders = |node| {
             let server = self.servers.running(node);
             server.is_some_and(|server| {
-                server.cluster.replicas.iter().all(|replica| replica.leader().is_some())
+                server.cluster.residents().iter().all(|replica| replica.leader().is_some())
             })
         };
         for _ in (0..1_000).take_while(|_| !self.members().into_iter().all(knows_leaders)) {

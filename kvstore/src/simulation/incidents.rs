@@ -187,7 +187,13 @@ async fn lose_machine(cluster: &Cluster) -> Result<(), String> {
     let expected: Vec<_> = cluster.members().into_iter().map(paxos::NodeId).collect();
     let is_replaced = async || {
         let server = cluster.servers.running(new).ok_or("the spare is not running")?;
-        match server.cluster.replicas.iter().find(|it| it.voters() != expected || it.members() != expected) {
+        match server
+            .cluster
+            .replicas
+            .local()
+            .iter()
+            .find(|it| it.voters() != expected || it.members() != expected)
+        {
             Some(replica) => Err(format!("{:?}", *replica.membership().borrow())),
             None => Ok(()),
         }

@@ -10,6 +10,7 @@
 //! | `cluster` | starts, stops and asks nodes, as an operator does |
 //! | `disturbances`, `incidents` | the faults: those that pass by themselves, and those that an operator ends |
 //! | `run` | one run, and its final checks |
+//! | `sharding` | a run in which a sharded cluster grows, loses a machine and shrinks |
 //! | `pipelines` | counts the round trips of long pipelines between distant nodes |
 
 mod cluster;
@@ -22,6 +23,7 @@ mod pipe;
 mod pipelines;
 mod plan;
 mod run;
+mod sharding;
 mod supervisor;
 mod tests;
 mod trace;

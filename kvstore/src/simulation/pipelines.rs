@@ -30,7 +30,7 @@ async fn distant_cluster() -> (Cluster, u64) {
     cluster.world.network.set_faults(Faults { delay, ..Faults::default() });
     cluster.wait_until_ready().await.unwrap();
     sleep(Duration::from_secs(2)).await;
-    let leader = cluster.servers.running(1).unwrap().cluster.replicas[0].leader().unwrap().node.0;
+    let leader = cluster.servers.running(1).unwrap().cluster.leader(0).unwrap().0;
     for _ in 0..4 {
         exchange(&mut connect(&cluster, leader), "SET key 0\r\n", "+OK\r\n").await;
     }

@@ -55,6 +55,8 @@ pub(super) struct Plan {
     pub(super) upgrades: bool,
     /// Whether the nodes discover each other, and maintain the membership themselves.
     pub(super) is_automatic: bool,
+    /// Whether the run is that of [`sharding`](super::sharding).
+    pub(super) is_sharded: bool,
     pub(super) workloads: Vec<Workload>,
     pub(super) disturbances: Vec<Disturbance>,
     pub(super) incidents: Vec<Incident>,
@@ -92,7 +94,23 @@ impl Plan {
             disturbances: some(random, disturbances, 0),
             incidents,
             is_automatic: random.u8(..4) == 0,
+            is_sharded: false,
         }
+    }
+
+    pub(super) fn sharded(seed: u64) -> Self {
+        let mut plan = Self {
+            voters: 3,
+            groups: 6,
+            evicts: false,
+            upgrades: false,
+            is_sharded: true,
+            ..Self::new(seed)
+        };
+        plan.incidents.retain(|incident| ![Incident::Replacement, Incident::Outage].contains(incident));
+        plan.incidents.push(Incident::Outage);
+        plan.workloads = vec![Workload::Lists];
+        plan
     }
 
     pub(super) fn value_cache(&self, node: u64) -> Option<u64> {

@@ -21,6 +21,7 @@ use super::{
     disturbances::disturb,
     incidents::cause_incidents,
     plan::{Disturbance, FAULTS_FOR, Plan, Workload},
+    sharding,
     world::{Record, World},
 };
 use crate::{
@@ -87,6 +88,9 @@ impl FormatTime for VirtualTime {
 
 async fn exercise(cluster: &Cluster) -> Result<(), String> {
     let world = &cluster.world;
+    if world.plan.is_sharded {
+        return Box::pin(sharding::exercise(cluster)).await;
+    }
     let checks: Vec<_> = world.plan.workloads.iter().map(|workload| start(cluster, *workload)).collect();
     let end = Instant::now() + FAULTS_FOR;
     let (recovered, ()) = tokio::join!(cause_incidents(cluster, end), disturb(cluster, end));

@@ -66,7 +66,12 @@ impl Servers {
             other.node != node
                 && !other.has_given_up_values
                 && other.ended.is_none_or(|ended| ended.elapsed() <= MAX_ANSWER_AGE)
-                && other.server.cluster.replicas[group].metrics().applied_index.get() > 0
+                && other
+                    .server
+                    .cluster
+                    .replicas
+                    .get(group)
+                    .is_some_and(|it| it.metrics().applied_index.get() > 0)
         })
     }
 }
@@ -151,9 +156,9 @@ impl Service {
         let gives_up_values = ValueDirectory::new(self.disk.path()).needs_repair();
         if gives_up_values {
             self.world.reach("a value store is repaired");
-            if let Some(group) =
-                (0..self.world.plan.groups.into()).find(|group| !self.servers.has_other_copy(node, *group))
-            {
+            if let Some(group) = (0..self.world.plan.groups.into()).find(|group| {
+                running.server().cluster.is_resident(*group) && !self.servers.has_other_copy(node, *group)
+            }) {
                 self.world
                     .violation(format_args!("node {node} gave up the last running copy of group {group}"));
             }

@@ -41,10 +41,11 @@ fn number(variable: &str) -> Option<u64> {
 fn describe(plan: &Plan, Record { events, violations, .. }: &Record) -> String {
     format!(
         "seed {seed} failed: {}\n{plan:?}\n{}\nreplay: KVSTORE_SIMULATION_SEED={seed} KVSTORE_SIMULATION_LOG=info cargo \
-         test -p kvstore --all-features --lib random_runs -- --nocapture",
+         test -p kvstore --all-features --lib {test} -- --nocapture",
         violations.join("\n"),
         events.join("\n"),
         seed = plan.seed,
+        test = if plan.is_sharded { "a_sharded_cluster" } else { "random_runs" },
     )
 }
 
@@ -79,6 +80,34 @@ fn reach_every_situation() {
         }
     }
     panic!("no run got to the situation that {}", missing[0].0);
+}
+
+/// Runs the seeds of the environment, or else one.
+#[test]
+fn a_sharded_cluster_grows_and_shrinks_under_faults() {
+    let first = number("KVSTORE_SIMULATION_SEED").unwrap_or(1);
+    for plan in (first..first + number("KVSTORE_SIMULATION_SEEDS").unwrap_or(1)).map(Plan::sharded) {
+        let record = run(plan.clone(), None);
+        assert!(record.violations.is_empty(), "{}", describe(&plan, &record));
+        println!("seed {} passed with trace {:016x}", plan.seed, record.trace_hash);
+    }
+}
+
+#[test]
+fn a_node_that_draws_conclusions_from_the_groups_that_it_lacks_is_found() {
+    let plan = Plan {
+        workloads: Vec::new(),
+        disturbances: Vec::new(),
+        incidents: vec![Incident::Outage],
+        ..Plan::sharded(1)
+    };
+    for (bug, symptom) in [
+        (Bug::GroupsAreCountedLocally, "stopped serving"),
+        (Bug::AbsentReplicaHasFirstVersion, "old cluster version"),
+    ] {
+        let record = run(plan.clone(), Some(bug));
+        assert!(record.violations.iter().any(|it| it.contains(symptom)), "{bug:?}: {:?}", record.violations);
+    }
 }
 
 #[test]

@@ -20,6 +20,8 @@ mod poison;
 mod readiness;
 mod released;
 mod restored_settings;
+#[cfg(all(target_os = "linux", feature = "wal", feature = "fjall"))]
+mod sharding;
 mod threads;
 mod upgrade;
 #[cfg(all(feature = "wal", feature = "fjall"))]

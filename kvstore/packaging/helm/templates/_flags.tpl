@@ -15,7 +15,12 @@
 - --id=auto
 - --data-dir=/data/node
 {{ include "kvstore.discoveryFlags" . }}
-- --voters={{ .Values.membership.voters }}
+{{- if .Values.sharding.enabled }}
+- --sharded
+- --route=redirect
+- --groups={{ .Values.sharding.groups }}
+{{- end }}
+- --voters={{ .Values.sharding.enabled | ternary .Values.sharding.voters .Values.membership.voters }}
 - --replace-after={{ .Values.membership.replaceAfter }}
 - --zone=$(POD_ZONE)
 - --peer=0.0.0.0:7101

@@ -13,6 +13,9 @@
 {{- else if ne .Values.restore.format "backup" }}
 {{- fail "restore.format must be backup for kvstore: load other files with 'kvstore import'" }}
 {{- end }}
+{{- if and .Values.sharding.enabled (or .Values.sentinel.enabled (ne .Values.program "kvstore")) }}
+{{- fail "sharding.enabled requires program=kvstore, and excludes sentinel.enabled" }}
+{{- end }}
 {{- if and .Values.restore.volume (not .Values.restore.file) }}
 {{- fail "restore.volume requires restore.file, such as /restore/monday.backup" }}
 {{- end }}

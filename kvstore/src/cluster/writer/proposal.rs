@@ -1,7 +1,11 @@
 //! A write command in the format of the log.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvstore_engine::codec::{self, Header, Opcode};
+use kvstore_engine::{
+    ValueCache,
+    codec::{self, Header, Opcode},
+    may_read_values,
+};
 use paxos::sessions::Call;
 
 /// An encoded command, with space in front for its session header.
@@ -15,6 +19,17 @@ impl Proposal {
         operands: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>,
     ) -> Self {
         Self(codec::encoded_with(header, Call::MAX_BYTES, code, operands))
+    }
+
+    /// The inverse of [`command`](Self::command).
+    pub(crate) fn from_command(command: &[u8]) -> Self {
+        let mut bytes = BytesMut::zeroed(Call::MAX_BYTES);
+        bytes.extend_from_slice(command);
+        Self(bytes)
+    }
+
+    pub(crate) fn may_read_disk(&self, cache: &ValueCache) -> bool {
+        cache.has_unloaded_values() && may_read_values(self.command())
     }
 
     /// The command, without the space for the session header.

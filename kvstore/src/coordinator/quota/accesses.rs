@@ -1,5 +1,8 @@
 //! Shares the access history between nodes. Reads are not in the log, so each node broadcasts those that it
 //! has served. Any node can therefore take over eviction. A lost message only makes some keys look colder.
+//!
+//! The nodes of a sharded cluster share nothing: most reports would be about keys that the receiver does not have,
+//! and a group's leader has served its reads itself.
 
 use std::time::Duration;
 
@@ -35,8 +38,9 @@ pub(super) async fn share(memory: &Memory, cluster: &Cluster) {
             sleep(INTERVAL_WITHOUT_EVICTION).await;
             continue;
         }
-        if let Some(node) = cluster.peers.node() {
-            for reports in memory.tracker.take_reports().chunks(MAX_MESSAGE_BYTES) {
+        let reports = memory.tracker.take_reports();
+        if let Some(node) = cluster.peers.node().filter(|_| !cluster.sharding.is_on()) {
+            for reports in reports.chunks(MAX_MESSAGE_BYTES) {
                 node.broadcast([&[REPORTS], reports].concat());
             }
         }
@@ -47,10 +51,10 @@ pub(super) async fn share(memory: &Memory, cluster: &Cluster) {
 /// After startup, copies the history of the other nodes, so that it survives a rolling restart.
 pub(super) async fn fetch(memory: &Memory, cluster: &Cluster) {
     // The table is sized by the number of keys, so the replicas must catch up first.
-    while !memory.tuning.is_loaded() || !cluster.replicas.iter().all(Replica::has_caught_up) {
+    while !memory.tuning.is_loaded() || !cluster.residents().iter().all(|it| it.has_caught_up()) {
         sleep(INTERVAL).await;
     }
-    if memory.policy().evicts() {
+    if memory.policy().evicts() && !cluster.sharding.is_on() {
         let mut peers = cluster.replicas.first().map(Replica::voters).unwrap_or_default();
         peers.retain(|peer| *peer != cluster.settings.node);
         join_all(peers.into_iter().map(|peer| fetch_from(memory, cluster, peer))).await;

@@ -3,20 +3,26 @@
 //! The leader of the first group does this for all groups. Every node has a replica of each, so it can
 //! compare keys across groups, and no two nodes evict for the same excess. Eviction starts slightly below the
 //! limit, so that writes normally do not wait for it.
+//!
+//! In a sharded cluster, each leader evicts its group's proportional share of the largest excess among its voters.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use kvstore_engine::{
     Machine, Reply,
     codec::Header,
-    eviction::{Candidate, EvictionPolicy, Sweep},
+    eviction::{Candidate, EvictionPolicy, GroupMemory, Sweep},
     op,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::memory::{Memory, is_evictor};
-use crate::cluster::{Cluster, LOCAL, Proposal, Replica};
+use crate::cluster::{Cluster, LOCAL, MemoryUsage, Proposal, Replica};
 
 /// How soon the evictor notices a change of the settings or of the leader, and retries after a failure.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,20 +41,31 @@ const MAX_SAMPLE_KEYS: u64 = 32_768;
 /// The number of coldness values that `Distribution` keeps for one sweep over all keys.
 const DISTRIBUTION_SIZE: usize = 512;
 
+/// How old the memory in a node's announcement may be.
+const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
+
 /// Never returns.
 pub(super) async fn run(memory: &Memory, cluster: &Cluster) {
     let mut evictor = Evictor {
-        sweeps: cluster.replicas.iter().map(|_| Sweep::default()).collect(),
+        sweeps: vec![Sweep::default(); cluster.replicas.groups()],
         distribution: Distribution::default(),
+        sizes: BTreeMap::new(),
     };
     loop {
-        if !(memory.can_evict() && is_evictor(cluster) && cluster.version.active() >= op::EVICT.since) {
+        let can_evict = memory.can_evict() && cluster.version.active() >= op::EVICT.since;
+        if can_evict && cluster.sharding.is_on() && evictor.evict_shares(memory, cluster).await {
+            tokio::task::yield_now().await;
+            continue;
+        }
+        if !(can_evict && is_evictor(cluster)) {
             sleep(POLL_INTERVAL).await;
             continue;
         }
         let changed = memory.tracker.changed();
         match memory.limit().and_then(|limit| bytes_to_free(memory.tracker.used_memory(), limit)) {
-            Some(bytes) if evictor.round(memory, cluster, bytes).await => tokio::task::yield_now().await,
+            Some(bytes) if evictor.round(memory, &cluster.replicas.local(), 1.0, bytes).await => {
+                tokio::task::yield_now().await;
+            }
             Some(_) => sleep(POLL_INTERVAL).await,
             None => _ = timeout(POLL_INTERVAL, changed).await,
         }
@@ -60,34 +77,74 @@ fn bytes_to_free(used: u64, limit: u64) -> Option<u64> {
     (used > limit - headroom / 2).then(|| used - (limit - headroom))
 }
 
+/// The size to which a group must shrink, given the largest size that it has had since the voters measured their
+/// memory. An excess is announced several times before its eviction shows, and leads to the same size each time.
+fn target_size(peak: u64, voters: impl Iterator<Item = MemoryUsage>) -> Option<u64> {
+    let target = |MemoryUsage { used, limit, .. }| {
+        let share = u128::from(peak) * u128::from(bytes_to_free(used, limit)?);
+        Some(peak - share.div_ceil(used.into()) as u64)
+    };
+    voters.filter_map(target).min()
+}
+
 struct Evictor {
     /// One for each group.
     sweeps: Vec<Sweep>,
     distribution: Distribution,
+    /// In a sharded cluster, the recent sizes of each group that this node leads. They decrease from the oldest on.
+    sizes: BTreeMap<usize, VecDeque<(Instant, u64)>>,
 }
 
 impl Evictor {
-    /// Evicts keys of up to about `bytes` in total. Returns false if a group has failed.
-    async fn round(&mut self, memory: &Memory, cluster: &Cluster, bytes: u64) -> bool {
+    /// Runs a round in each led group that is above its share. Returns whether any of them has evicted keys.
+    async fn evict_shares(&mut self, memory: &Memory, cluster: &Cluster) -> bool {
+        let mut has_evicted = false;
+        for replica in cluster.replicas.local() {
+            let Some(size) = replica.memory.get().filter(|_| replica.is_leader()).map(GroupMemory::used)
+            else {
+                self.sizes.remove(&replica.index);
+                continue;
+            };
+            let sizes = self.sizes.entry(replica.index).or_default();
+            sizes.retain(|(at, earlier)| *earlier > size && at.elapsed() < MAX_ANNOUNCEMENT_AGE);
+            sizes.push_back((Instant::now(), size));
+            let peak = sizes.front().map_or(size, |(_, peak)| *peak);
+            let voters =
+                replica.voters().into_iter().filter_map(|voter| cluster.peers.announcement(voter)?.usage);
+            if let Some(target) = target_size(peak, voters).filter(|target| *target < size) {
+                let share = size as f64 / memory.tracker.used_memory().max(size) as f64;
+                let before = memory.tracker.evicted_keys();
+                self.round(memory, std::slice::from_ref(&replica), share, size - target).await;
+                has_evicted |= memory.tracker.evicted_keys() > before;
+            }
+        }
+        has_evicted
+    }
+
+    /// Evicts keys of up to about `bytes` in total from `replicas`, which hold `share` of this node's keys. Returns
+    /// false if a group has failed.
+    async fn round(&mut self, memory: &Memory, replicas: &[Arc<Replica>], share: f64, bytes: u64) -> bool {
         let (tracker, policy) = (&memory.tracker, memory.policy());
         let samples_per_victim = memory.tuning.eviction_samples.get().max(1);
         let average_bytes = tracker.used_memory() / tracker.keys().max(1);
         let victims = bytes.div_ceil(average_bytes.max(1)).clamp(MIN_VICTIMS, MAX_VICTIMS);
         let sample_keys = (victims * samples_per_victim).min(MAX_SAMPLE_KEYS);
-        let fraction = (sample_keys as f64 / tracker.evictable_keys(policy).max(1) as f64).min(1.0);
+        let fraction =
+            (sample_keys as f64 / (share * tracker.evictable_keys(policy) as f64).max(1.0)).min(1.0);
 
-        let sample = |(replica, mut sweep): (&Replica, Sweep)| {
+        let sample = |replica: &Arc<Replica>| {
+            let mut sweep = self.sweeps[replica.index];
             replica.inspect(LOCAL, move |machine: &Machine| {
                 let candidates = machine.store().sample(policy, fraction, &mut sweep);
                 (candidates, sweep, machine.store().revision())
             })
         };
-        let samples = join_all(cluster.replicas.iter().zip(self.sweeps.clone()).map(sample)).await;
+        let samples = join_all(replicas.iter().map(sample).collect::<Vec<_>>()).await;
         let is_complete = samples.iter().all(Result::is_ok);
         let (mut candidates, mut revisions) = (Vec::new(), vec![0; samples.len()]);
         for (group, sample) in samples.into_iter().enumerate() {
             let Ok((sample, sweep, revision)) = sample else { continue };
-            (self.sweeps[group], revisions[group]) = (sweep, revision);
+            (self.sweeps[replicas[group].index], revisions[group]) = (sweep, revision);
             candidates.extend(sample.into_iter().map(|candidate| (group, candidate)));
         }
 
@@ -97,8 +154,7 @@ impl Evictor {
         for (group, candidate) in choose(candidates, samples_per_victim, min_coldness, bytes) {
             victims[group].extend(candidate.victim.encode());
         }
-        let groups =
-            cluster.replicas.iter().zip(revisions).zip(&victims).filter(|(_, victims)| !victims.is_empty());
+        let groups = replicas.iter().zip(revisions).zip(&victims).filter(|(_, victims)| !victims.is_empty());
         let evictions =
             groups.map(|((replica, revision), victims)| evict(replica, revision, policy, victims));
         !join_all(evictions).await.contains(&false) && is_complete
@@ -213,6 +269,17 @@ mod tests {
         assert!(chosen(hot.clone(), distribution.min_coldness(5), u64::MAX).is_empty());
         distribution.record(EvictionPolicy::AllKeysLru, &sample(hot.clone()), 1.0);
         assert_eq!(chosen(hot, distribution.min_coldness(5), u64::MAX).len(), 4);
+    }
+
+    #[test]
+    fn a_group_evicts_its_share_of_the_largest_excess_among_its_voters() {
+        let target = |used: [u64; 3]| {
+            target_size(
+                1_000,
+                used.into_iter().map(|used| MemoryUsage { used, configured: 6_400, limit: 6_400 }),
+            )
+        };
+        assert_eq!([[100, 6_000, 6_300], [100, 7_750, 12_400]].map(target), [None, Some(500)]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use paxos::metrics::{Counter, Exposition, Kind};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    cluster::{Announcement, Cluster, Replica, VersionError},
+    cluster::{Announcement, Cluster, MemoryUsage, Replica, VersionError},
     coordinator::error::RequestError,
     settings::{Tuning, max_memory_within, size::Size},
 };
@@ -104,7 +104,9 @@ impl Memory {
 
     /// Updates what depends on the other nodes.
     pub(super) fn refresh(&self, cluster: &Cluster) {
-        let voters = cluster.replicas.first().map(Replica::voters).unwrap_or_default();
+        // In a sharded cluster, each node has a limit of its own.
+        let first = cluster.replicas.first().filter(|_| !cluster.sharding.is_on());
+        let voters = first.map(Replica::voters).unwrap_or_default();
         let lowest = |limit: fn(Announcement) -> Option<u64>| {
             voters
                 .iter()
@@ -133,8 +135,10 @@ impl Memory {
 
     /// Applies the lower of `announced` and, on a voter, this node's own pressure limit.
     fn set_pressure_limit(&self, cluster: &Cluster, announced: u64) {
-        let is_voter =
-            || cluster.replicas.first().is_some_and(|it| it.voters().contains(&cluster.settings.node));
+        let is_voter = || {
+            cluster.sharding.is_on()
+                || cluster.replicas.first().is_some_and(|it| it.voters().contains(&cluster.settings.node))
+        };
         let limit =
             self.pressure_limit(cluster).filter(|_| is_voter()).map_or(announced, |own| own.min(announced));
         if self.lowest_pressure_limit.swap(limit, Relaxed) == u64::MAX && limit < u64::MAX {
@@ -178,6 +182,15 @@ impl Memory {
         self.configured_limit().map(|limit| limit.min(self.lowest_pressure_limit.load(Relaxed)))
     }
 
+    /// `None` if there is no limit.
+    pub(crate) fn usage(&self) -> Option<MemoryUsage> {
+        Some(MemoryUsage {
+            configured: self.configured_limit()?,
+            limit: self.limit()?,
+            used: self.tracker.used_memory(),
+        })
+    }
+
     /// A lower limit, if this node is about to be killed although `used_memory` is within the configured one.
     /// That happens when the sizes of values shift: the pages of the old size stay until their last key is
     /// gone.
@@ -189,13 +202,18 @@ impl Memory {
         let (cgroup, configured) = (self.cgroup_limit()?, self.configured_limit()?);
         // A replica that is loading a snapshot has not reported the memory that it fills. With values on
         // disk, eviction frees no memory, because the cache refills.
-        if cluster.replicas.iter().any(|replica| !replica.is_up_to_date() || replica.has_value_cache()) {
+        if cluster
+            .replicas
+            .local()
+            .iter()
+            .any(|replica| !replica.is_up_to_date() || replica.has_value_cache())
+        {
             return None;
         }
         limit_under_pressure(configured, self.tracker.used_memory(), resident()?, cgroup)
     }
 
-    /// Every voter stores all keys, so the lowest limit applies to all of them.
+    /// Unless the cluster is sharded, every voter stores all keys, so the lowest limit applies to all of them.
     pub(super) fn configured_limit(&self) -> Option<u64> {
         let own = Some(self.tuning.max_memory.get()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         let peers = if self.is_limit_overridden.load(Relaxed) {
@@ -320,9 +338,9 @@ impl Memory {
     }
 }
 
-/// Whether this node chooses the keys to evict.
+/// Whether this node chooses the keys to evict for all groups.
 pub(super) fn is_evictor(cluster: &Cluster) -> bool {
-    cluster.replicas.first().is_some_and(Replica::is_leader)
+    !cluster.sharding.is_on() && cluster.replicas.first().is_some_and(Replica::is_leader)
 }
 
 /// Aims to keep an eighth of the cgroup free. Something other than keys may be using the memory, so the
@@ -366,13 +384,13 @@ mod tests {
         let members = Membership::new([Member::voter(settings.node, "127.0.0.1:1")]);
         let machine = Sessions::with_limits(Machine::default(), session_limits());
         let group = node.add_group(GroupId(0), members, machine).await.unwrap();
-        let cluster = Cluster::new(settings, ClusterMode::No, vec![group], Arc::new(System));
+        let cluster = Cluster::new(settings, ClusterMode::No, vec![Some(group)], Arc::new(System));
         let memory = Memory { cgroup_limit: 800.into(), ..Memory::default() };
         memory.tuning.max_memory.set(400);
         let limit = || memory.pressure_limit_with(&cluster, || Some(790));
 
         assert_eq!(limit(), None);
-        cluster.replicas[0].connect().await;
+        cluster.replicas.first().unwrap().connect().await;
         assert_eq!(limit(), Some(100));
         let store = ValueStore::open(kvstore_blobs::Engine::Fjall, directory.path(), 0).unwrap();
         cluster.set_value_store(Arc::new(store));

@@ -12,7 +12,7 @@ use paxos_backends::Backend;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{accesses, disk, evictor, state::Quota};
+use super::{accesses, disk, evictor, groups, state::Quota};
 use crate::{
     cluster::{Cluster, Replica},
     coordinator::error::RequestError,
@@ -42,7 +42,7 @@ pub(crate) async fn monitor_quota(
         quota.memory.follow_cgroup(cluster),
         measure(quota, cluster, data_dir, min_free_disk),
         evictor::run(&quota.memory, cluster),
-        quota.limits.run(&quota.memory, cluster),
+        groups::run(&quota.memory, cluster),
         accesses::share(&quota.memory, cluster),
         accesses::fetch(&quota.memory, cluster),
     );
@@ -92,7 +92,8 @@ struct DataSize {
 
 impl DataSize {
     async fn update(&mut self, cluster: &Cluster) {
-        let applied = cluster.replicas.iter().map(|replica| replica.metrics().applied_index.get()).sum();
+        let applied =
+            cluster.replicas.local().iter().map(|replica| replica.metrics().applied_index.get()).sum();
         let is_current = |(at, upto): (Instant, u64)| upto == applied || at.elapsed() < DATA_INTERVAL;
         if !self.measured.is_some_and(is_current)
             && let Ok(totals) = tokio::time::timeout(DATA_TIMEOUT, cluster.totals()).await
@@ -115,7 +116,10 @@ fn disk_error(quota: &Quota, cluster: &Cluster) -> Option<RequestError> {
         replica.leader().is_some_and(|leader| full.contains(&leader.node))
             || !replica.membership().borrow().is_quorum(|member| !full.contains(&member.node))
     };
-    let is_cluster_full = !full.is_empty() && cluster.replicas.iter().any(cannot_commit);
+    // In a sharded cluster, clients reach a group through its leader.
+    let receives_writes = |replica: &Replica| !cluster.sharding.is_on() || replica.is_leader();
+    let is_cluster_full = !full.is_empty()
+        && cluster.replicas.local().iter().any(|it| receives_writes(it) && cannot_commit(it));
     usage.cluster_full.set(is_cluster_full.into());
 
     if !is_cluster_full {
@@ -143,7 +147,7 @@ impl Relief {
     fn attempt(&mut self, cluster: &Arc<Cluster>, is_full: bool, free: u64, reserve: u64) {
         if is_full
             && self.transfer.is_due()
-            && cluster.replicas.iter().any(|it| !successors(cluster, it).is_empty())
+            && cluster.replicas.local().iter().any(|it| !successors(cluster, it).is_empty())
         {
             self.transfer.start(MIN_BACKOFF, transfer_leadership(Arc::clone(cluster)));
         }
@@ -190,7 +194,7 @@ fn successors(cluster: &Cluster, replica: &Replica) -> Vec<NodeId> {
 }
 
 async fn transfer_leadership(cluster: Arc<Cluster>) {
-    for replica in &cluster.replicas {
+    for replica in &cluster.replicas.local() {
         let group = replica.id();
         for successor in successors(&cluster, replica) {
             match replica.transfer_leadership(successor).await {
@@ -208,7 +212,7 @@ async fn transfer_leadership(cluster: Arc<Cluster>) {
 
 /// A new snapshot lets the group trim its log.
 async fn trim_logs(cluster: Arc<Cluster>) {
-    for replica in &cluster.replicas {
+    for replica in &cluster.replicas.local() {
         let metrics = replica.metrics();
         if metrics.applied_index.get() > metrics.snapshot_index.get()
             && let Err(error) = replica.save_snapshot().await

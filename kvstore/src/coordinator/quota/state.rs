@@ -7,7 +7,7 @@ use std::sync::{
 
 use paxos::metrics::{Counter, Exposition, Gauge, Kind};
 
-use super::{groups::GroupLimits, memory::Memory};
+use super::memory::Memory;
 use crate::{coordinator::error::RequestError, platform::Platform, settings::Tuning};
 
 #[derive(Debug, Default)]
@@ -19,7 +19,6 @@ pub(crate) struct Quota {
     rejected: Counter,
     pub(crate) usage: Usage,
     pub(crate) memory: Memory,
-    pub(in crate::coordinator) limits: GroupLimits,
 }
 
 /// The last measurement. Sizes are in bytes, and the `*_full` gauges are 0 or 1.

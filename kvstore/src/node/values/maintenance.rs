@@ -3,11 +3,10 @@
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use kvstore_engine::ClusterVersion;
-use paxos::node::Group;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, Replica},
     planted::{self, Bug},
     values::{ValueDirectory, ValueStore},
 };
@@ -46,7 +45,6 @@ pub(in crate::node) struct Maintenance {
     pub(in crate::node) cluster: Arc<Cluster>,
     pub(in crate::node) data_dir: PathBuf,
     pub(in crate::node) store: Arc<ValueStore>,
-    pub(in crate::node) groups: Vec<Group>,
 }
 
 impl Maintenance {
@@ -77,9 +75,10 @@ impl Maintenance {
     /// A deleted value stays on disk while the last checkpoint refers to it. A command such as `FLUSHALL`
     /// adds too little to the log to cause the next checkpoint.
     async fn checkpoint(&self) {
-        let checkpointed = |group: &Group| group.metrics().snapshot_index.get();
+        let checkpointed = |group: &Arc<Replica>| group.metrics().snapshot_index.get();
         loop {
-            let before: Vec<_> = self.groups.iter().map(checkpointed).collect();
+            let groups = self.cluster.replicas.local();
+            let before: Vec<_> = groups.iter().map(checkpointed).collect();
             sleep(CHECKPOINT_INTERVAL).await;
             // The files include the index of all keys, which a checkpoint has to write again.
             let worthwhile = (self.store.report().file_bytes / 4).max(MIN_RECLAIMABLE_BYTES);
@@ -87,7 +86,7 @@ impl Maintenance {
                 continue;
             }
             // A busy group takes enough checkpoints by itself.
-            for (group, before) in self.groups.iter().zip(before) {
+            for (group, before) in groups.iter().zip(before) {
                 if checkpointed(group) == before
                     && let Err(error) = group.save_snapshot().await
                 {
@@ -142,7 +141,9 @@ impl Maintenance {
     /// Waits until a group fails to read a value.
     async fn repair(&self) -> Restart {
         loop {
-            if let Some(why) = self.groups.iter().find_map(|group| self.store.cache.damage(group.id().0)) {
+            if let Some(why) =
+                self.cluster.replicas.local().iter().find_map(|group| self.store.cache.damage(group.id().0))
+            {
                 return self.request_repair(why).await;
             }
             sleep(DAMAGE_INTERVAL).await;
@@ -153,8 +154,8 @@ impl Maintenance {
     /// because a repair could not fetch that group.
     async fn request_repair(&self, why: String) -> Restart {
         let mut is_logged = false;
-        let Cluster { copies, replicas, calls, peers, .. } = &*self.cluster;
-        while !copies.withdraw(replicas, calls).await {
+        let Cluster { copies, calls, peers, .. } = &*self.cluster;
+        while !copies.withdraw(&self.cluster.residents(), calls).await {
             if planted::is(Bug::SilentPeerHasCopy)
                 && !peers.announcing(|peer| peer.version < ClusterVersion::V4).is_empty()
             {
@@ -186,12 +187,18 @@ impl Maintenance {
         }
     }
 
+    async fn has_caught_up(&self, group: usize) -> bool {
+        let Some(replica) = self.cluster.replicas.get(group) else { return false };
+        replica.read_barrier().await.is_ok()
+    }
+
     /// Deletes the damaged store once every group has caught up.
     async fn finish_repair(&self) {
         let directory = ValueDirectory::new(&self.data_dir);
         let Some(damaged) = directory.damaged() else { return };
-        for group in &self.groups {
-            while group.read_barrier().await.is_err() {
+        // The first group comes first, because it says which others this node must have.
+        for group in 0..self.cluster.replicas.groups() {
+            while self.cluster.is_resident(group) && !self.has_caught_up(group).await {
                 sleep(INTERVAL).await;
             }
         }

@@ -3,16 +3,26 @@
 //! `KV.LEADER`, `KV.MEMBER` and `KV.SNAPSHOT` act on all groups in parallel, or on the one that `GROUP n`
 //! names.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use kvstore_engine::{CommandError::Syntax, Flags};
+use futures_util::future::try_join_all;
+use kvstore_engine::{
+    CommandError::{NotAnInteger, Syntax},
+    Flags,
+};
 use paxos::{ClusterId, NodeId};
-use paxos_server::common::admin::{Action, Goal, Request};
+use paxos_server::common::admin::{self, Action, Goal, Request, placement::PlacementChange};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     admin::{local_node, status},
-    backup::Header,
-    coordinator::{Failure, RequestError, invalid},
+    backup::{Header, IS_SHARDED},
+    cluster::{Cluster, Replica},
+    coordinator::{Coordinator, Failure, Job, RequestError, invalid},
     net::{ListenerKind, is_address},
     planted::{self, Bug},
     resp::{Args, is, number, write},
@@ -26,10 +36,10 @@ use crate::{
 pub(super) const ROWS: &[Row] = &[
     Row::new(
         "kv.backup",
-        2,
+        -2,
         Flags::ADMIN.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
         run_async!(backup),
-        "Streams a backup: BEGIN returns its header, and NEXT the next chunk, which is empty at the end",
+        "Streams a backup: BEGIN [group ...] returns its header, and NEXT the next chunk, which is empty at the end",
     ),
     Row::new(
         "kv.leader",
@@ -46,6 +56,23 @@ pub(super) const ROWS: &[Row] = &[
         "Lists and changes the members of the cluster",
     )
     .subcommands(MEMBER),
+    Row::new(
+        "kv.placement",
+        -2,
+        Flags::ADMIN,
+        run_async!(placement),
+        "Shows and changes where the groups are",
+    )
+    .subcommands(&[
+        Subcommand::new(
+            "set",
+            -4,
+            "[SHARDED YES|NO] [VOTERS <count>] [REPLACE-AFTER <ms>] [PAUSED YES|NO] [DRAIN|UNDRAIN <id>]",
+            "Change the policy or drain a node, and return the placement",
+        )
+        .admin(),
+        Subcommand::new("show", 2, "", "Return the policy, the nodes and the groups").admin(),
+    ]),
     Row::new(
         "kv.skip",
         -1,
@@ -114,6 +141,26 @@ async fn member(cx: &mut Context<'_>) -> HandlerResult {
     execute(cx, Action::Change { node, goal }, options_at).await
 }
 
+/// `KV.PLACEMENT SHOW`, `KV.PLACEMENT SET option value ...`
+async fn placement(cx: &mut Context<'_>) -> HandlerResult {
+    let (mut change, mut rest) = (PlacementChange::default(), cx.args.from(2));
+    while let Some(option) = rest.next() {
+        let value = rest.next().ok_or(Syntax)?;
+        let flag = || (is(value, "YES") || is(value, "NO")).then(|| is(value, "YES")).ok_or(Syntax);
+        let count = || number::integer(value).and_then(|it| u64::try_from(it).ok()).ok_or(NotAnInteger);
+        match &option.to_ascii_uppercase()[..] {
+            b"SHARDED" => change.sharded = Some(flag()?),
+            b"PAUSED" => change.paused = Some(flag()?),
+            b"VOTERS" => change.voters = Some(count()?.try_into().map_err(|_| NotAnInteger)?),
+            b"REPLACE-AFTER" => change.replace_after = Some(Duration::from_millis(count()?)),
+            b"DRAIN" => change.drain = Some((node_id(value)?, true)),
+            b"UNDRAIN" => change.drain = Some((node_id(value)?, false)),
+            _ => return Err(Syntax.into()),
+        }
+    }
+    execute(cx, Action::Placement(change), cx.args.len()).await
+}
+
 /// The goal of a `KV.MEMBER` subcommand, and the position of its options.
 fn goal(subcommand: &str, args: Args<'_>, own: ClusterId) -> Result<(Goal, usize), RequestError> {
     let address = |position| match str::from_utf8(args.get(position)) {
@@ -168,12 +215,77 @@ async fn execute(cx: &mut Context<'_>, action: Action, position: usize) -> Handl
             return Err(Syntax.into());
         }
     }
-    let reply = request.execute(&local_node(cx.env.cluster, ListenerKind::Plain)).await;
-    cx.json(&reply.map_err(|why| invalid!("{why}"))?)
+    let (coordinator, count) = (cx.env.coordinator, cx.env.cluster.replicas.groups());
+    let concerns_other_nodes = cx.env.cluster.sharding.is_on()
+        && matches!(request.action, Action::Leader | Action::Members | Action::Transfer { .. })
+        && request.group.is_none_or(|group| (group as usize) < count);
+    if !concerns_other_nodes {
+        return cx.json(&execute_locally(coordinator, &request).await?);
+    }
+    let groups = (0..count).filter(|group| request.group.is_none_or(|only| only as usize == *group));
+    let outcomes = try_join_all(groups.map(|group| administer(coordinator, group, &request))).await?;
+    cx.json(&outcomes.concat())
+}
+
+async fn execute_locally(coordinator: &Coordinator, request: &Request) -> Result<admin::Reply, RequestError> {
+    request.execute(&local_node(&coordinator.cluster, ListenerKind::Plain)).await.map_err(|error| match error
+    {
+        admin::RequestError::Invalid(why) => invalid!("{why}"),
+        admin::RequestError::Unavailable(why) => coordinator.unavailable(why),
+    })
+}
+
+/// A group that is unavailable does not hide the others.
+async fn administer(
+    coordinator: &Coordinator,
+    group: usize,
+    request: &Request,
+) -> Result<Vec<serde_json::Value>, RequestError> {
+    coordinator.run(group, Administer(request.clone())).await.or_else(|failed| {
+        let Some(why) = failed.retry_reason() else { return Err(failed) };
+        let (reason, error) = (Some(admin::Reason::NoLeader), Some(why.into()));
+        Ok(vec![serde_json::json!(admin::Outcome {
+            group: group as u32,
+            reason,
+            error,
+            ..Default::default()
+        })])
+    })
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Administer(Request);
+
+impl Job for Administer {
+    const NAME: &str = "administer";
+    type Output = Vec<serde_json::Value>;
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
+        let reply = execute_locally(coordinator, &Request { group: Some(group as u32), ..self.0 }).await?;
+        serde_json::from_value(serde_json::json!(reply))
+            .map_err(|_| invalid!("the request does not concern a group"))
+    }
+}
+
+/// The replicas for `KV.BACKUP BEGIN [group ...]`.
+fn backup_replicas(cluster: &Cluster, args: Args<'_>) -> Result<Vec<Arc<Replica>>, RequestError> {
+    let count = cluster.replicas.groups();
+    let parse = |arg| {
+        number::integer(arg).and_then(|group| usize::try_from(group).ok()).filter(|group| *group < count)
+    };
+    let groups: Option<BTreeSet<_>> = args.from(2).map(parse).collect();
+    let groups =
+        groups.ok_or_else(|| invalid!("no such group; the groups are 0 to {}", count.saturating_sub(1)))?;
+    let replica = |group| {
+        let replica =
+            if cluster.sharding.is_on() { cluster.serving(group) } else { cluster.replicas.get(group) };
+        replica.ok_or_else(|| invalid!("this node has no replica of group {group}: {IS_SHARDED}"))
+    };
+    (0..count).filter(|group| groups.is_empty() || groups.contains(group)).map(replica).collect()
 }
 
 async fn backup(cx: &mut Context<'_>) -> HandlerResult {
-    if is(cx.args.get(1), "NEXT") {
+    if is(cx.args.get(1), "NEXT") && cx.args.len() == 2 {
         let stream = cx.local.backup.as_mut();
         let stream =
             stream.ok_or_else(|| invalid!("no backup has begun on this connection; send KV.BACKUP BEGIN"))?;
@@ -188,7 +300,7 @@ async fn backup(cx: &mut Context<'_>) -> HandlerResult {
     cx.local.backup = None;
     let cluster = cx.env.cluster;
     let header = Header::new(&cluster.settings.cluster, cluster.settings.node.0);
-    let begun = cx.env.services.backups.begin(&cluster.replicas, header).await;
+    let begun = cx.env.services.backups.begin(&backup_replicas(cluster, cx.args)?, header).await;
     cx.session.handle.is_reading_backup.store(begun.is_ok(), Relaxed);
     let (header, stream) = begun.map_err(|error| match error {
         BackupError::Read(error) => cx.env.coordinator.explain(&Failure::Read(error)),

@@ -28,7 +28,7 @@ use paxos::{ReadError, node::Read};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    cluster::LOCAL,
+    cluster::{LOCAL, Replica},
     coordinator::{Failure, Request, RequestError, invalid},
     net::{Duplex, ListenerKind},
     resp::{Args, write},
@@ -71,7 +71,7 @@ pub(in crate::server) fn early_attempt(
     let is_first =
         wait.keys.iter().all(|key| !env.services.blocked.is_awaited(session.database, args.get(*key)));
     let group = env.coordinator.route(env.caller(session), operation.command.keys, args, false).ok()?;
-    let has_leader = env.cluster.replicas[group].leader().is_some();
+    let has_leader = env.cluster.replicas.get(group)?.leader().is_some();
     (is_first && has_leader && socket.closed_by_peer().now_or_never().is_none()).then_some(operation)
 }
 
@@ -247,7 +247,7 @@ impl BlockingCall<'_> {
 
     async fn probe(&self, read: Read) -> Result<Probe, RequestError> {
         let (database, args) = (self.database, Arc::clone(&self.args));
-        let replica = &self.env.cluster.replicas[self.group];
+        let Ok(replica) = self.replica() else { return Ok(Probe::Elsewhere) };
         match replica.inspect_values(read, move |machine| machine.database(database, None).probe(&args)).await
         {
             Ok(found) => Ok(found.map_or_else(Probe::Error, Probe::Ready)),
@@ -256,17 +256,22 @@ impl BlockingCall<'_> {
         }
     }
 
+    fn replica(&self) -> Result<Arc<Replica>, RequestError> {
+        self.env.coordinator.replica(self.group).map_err(|error| self.explain(&Failure::Read(error)))
+    }
+
     /// Executes `XREAD`.
     async fn read(&self, cx: &Context<'_>, read: Read) -> Attempt {
         let Request::Read(_, query) = self.request(cx) else { return Ok(None) };
-        let reply = self.env.cluster.replicas[self.group].query(read, query).await;
+        let reply = self.replica()?.query(read, query).await;
         reply.map(unless_null).map_err(|error| self.explain(&Failure::Read(error)))
     }
 
     /// For a blocked `XREAD`, `$` means the last ID at the time of the call. The IDs follow the keys.
     async fn resolve_last_ids(&mut self, keys: &[usize]) -> HandlerResult {
         let (database, args, keys) = (self.database, Arc::clone(&self.args), keys.to_vec());
-        let resolved = self.env.cluster.replicas[self.group].inspect_values(LOCAL, move |machine| {
+        let replica = self.replica()?;
+        let resolved = replica.inspect_values(LOCAL, move |machine| {
             let pairs = keys.iter().filter_map(|at| Some((args.get(*at)?, at + keys.len())));
             let pairs = pairs.filter(|(_, id)| args.get(*id).is_some_and(|id| id == "$"));
             let resolved =

@@ -2,10 +2,11 @@
 
 use futures_util::future::try_join_all;
 use kvstore_engine::{Flags, changes::position};
+use serde::{Deserialize, Serialize};
 
 use super::reply::texts;
 use crate::{
-    coordinator::invalid,
+    coordinator::{Coordinator, Job, RequestError, invalid},
     resp::write,
     server::context::{Context, HandlerResult, Row, run_async},
 };
@@ -21,7 +22,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
 
 async fn changes(cx: &mut Context<'_>) -> HandlerResult {
     let shards = cx.env.cluster.shards;
-    let read = |group| cx.env.coordinator.inspect(group, |machine| position(machine.store()));
+    let read = |group| cx.env.coordinator.run(group, StreamPosition);
     let positions = try_join_all((0..shards.groups()).map(read)).await?;
     // A consumer would take a partial list for the whole cluster.
     let positions: Vec<_> = positions.into_iter().collect::<Option<_>>().ok_or_else(|| {
@@ -36,4 +37,16 @@ async fn changes(cx: &mut Context<'_>) -> HandlerResult {
         write::count(cx.reply, (slots.end - 1).into());
     }
     Ok(())
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct StreamPosition;
+
+impl Job for StreamPosition {
+    const NAME: &str = "stream-position";
+    type Output = Option<(String, String)>;
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
+        coordinator.inspect(group, |machine| position(machine.store())).await
+    }
 }

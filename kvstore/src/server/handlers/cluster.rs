@@ -126,8 +126,13 @@ async fn keys_in_slot(env: Env<'_>, slot: &[u8], limit: usize) -> Result<Vec<Byt
         number::integer(slot).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < HASH_SLOTS);
     let slot = slot.ok_or_else(|| invalid!("Invalid or out of range slot"))?;
     let (mut cursor, mut keys) = (Cursor::at(slot), Vec::new());
+    let group = env.cluster.shards.group_of_slot(slot);
+    // As in Redis, a node has no keys in the slots of other shards.
+    if env.cluster.sharding.is_on() && env.cluster.serving(group).is_none() {
+        return Ok(keys);
+    }
     while keys.len() < limit && cursor != Cursor::at(slot + 1) {
-        let page = env.coordinator.inspect(env.cluster.shards.group_of_slot(slot), move |machine| {
+        let page = env.coordinator.inspect(group, move |machine| {
             machine.database(0, None).scan(cursor, slot + 1, [&b"COUNT"[..], b"4096"])
         });
         let page = page.await??;
@@ -140,8 +145,8 @@ async fn keys_in_slot(env: Env<'_>, slot: &[u8], limit: usize) -> Result<Vec<Byt
 
 fn info(cluster: &Cluster, topology: &Topology) -> String {
     let assigned: u16 = topology.ranges.iter().map(|range| range.last - range.first + 1).sum();
-    let led = cluster.replicas.iter().enumerate().filter(|(_, replica)| replica.leader().is_some());
-    let led: u16 = led.map(|(group, _)| cluster.shards.slots(group).len() as u16).sum();
+    let led = (0..cluster.replicas.groups()).filter(|group| cluster.leader(*group).is_some());
+    let led: u16 = led.map(|group| cluster.shards.slots(group).len() as u16).sum();
     let epoch = cluster.replicas.first().and_then(Replica::leader).map_or(0, |ballot| ballot.round);
     format!(
         "cluster_state:{}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{}\r\ncluster_slots_pfail:0\r\n\

@@ -1,12 +1,15 @@
 //! `FUNCTION` and `FCALL`. The first group executes `FUNCTION`, and the other groups get copies of its
 //! libraries.
 
+use bytes::Bytes;
+use futures_util::future::join_all;
 use kvstore_engine::{Flags, op};
 use paxos::node::Read;
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    cluster::copy_functions,
-    coordinator::{Caller, RequestError},
+    cluster::{copy_functions, function_operands},
+    coordinator::{Caller, Coordinator, Job, RequestError},
     resp::Args,
     server::context::{Context, Env, HandlerResult, Row, Run, run_async},
     services::catalog::{Subcommand, Traits},
@@ -54,10 +57,37 @@ async fn function(cx: &mut Context<'_>) -> HandlerResult {
     let reply = cx.submit(0, request).await.map_err(|failure| env.coordinator.explain(&failure))?;
     // Copy even after an error reply: the client may be repeating a command that reached only the first
     // group.
-    if operation.is_write() && !copy_functions(&env.cluster.replicas, Read::Linearizable, |_| true).await {
+    if operation.is_write() && !copy_to_all(env).await {
         return Err(RequestError::Unknown(
             "the command may have been executed, but not all groups have the current libraries yet",
         ));
     }
     cx.raw(&reply)
+}
+
+/// Returns whether all groups have the first group's current libraries, or later ones.
+async fn copy_to_all(env: Env<'_>) -> bool {
+    let groups = 1..env.cluster.replicas.groups();
+    if groups.is_empty() {
+        return true;
+    }
+    let current = env.coordinator.inspect_at(Read::Linearizable, 0, |it| it.store().functions().clone());
+    let Ok(functions) = current.await else { return false };
+    let job = CopyFunctions(function_operands(&functions));
+    join_all(groups.map(|group| env.coordinator.run(group, job.clone()))).await.iter().all(Result::is_ok)
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct CopyFunctions(Vec<Bytes>);
+
+impl Job for CopyFunctions {
+    const NAME: &str = "copy-functions";
+    type Output = ();
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<(), RequestError> {
+        match coordinator.replica(group) {
+            Ok(replica) if copy_functions(&replica, &self.0).await => Ok(()),
+            _ => Err(coordinator.unavailable(format!("group {group} has not accepted the libraries"))),
+        }
+    }
 }

@@ -8,11 +8,13 @@ use kvstore_engine::{
     codec::{self, Header},
     database_index, op,
 };
+use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
+use super::keyspace::cursor_of;
 use crate::{
     backup::fingerprint::Fingerprint,
-    coordinator::{Caller, RequestError, invalid},
+    coordinator::{Caller, Coordinator, Job, RequestError, invalid},
     resp::{Args, excerpt, number, write},
     server::context::{Context, Env, HandlerResult, Row, run_async},
     services::catalog::Subcommand,
@@ -83,44 +85,66 @@ fn unsigned(text: &[u8]) -> Result<usize, RequestError> {
     Ok(number::integer(text).and_then(|number| usize::try_from(number).ok()).ok_or(Syntax)?)
 }
 
-/// Applies `read` to each key in its group, and returns the results in the order of the keys.
-async fn inspect_keys<T: Send + 'static>(
+/// Runs a job with one result per key in the keys' groups, and returns the results in the order of the keys.
+async fn for_keys<T, J: Job<Output = Vec<T>>>(
     env: Env<'_>,
     keys: Args<'_>,
-    read: impl Fn(&Machine, &[u8]) -> T + Copy + Send + 'static,
+    job: impl Fn(Vec<Bytes>) -> J,
 ) -> Result<Vec<T>, RequestError> {
-    let mut by_group = vec![Vec::new(); env.cluster.replicas.len()];
+    let mut by_group = vec![Vec::new(); env.cluster.replicas.groups()];
     for (index, key) in keys.from(0).enumerate() {
         by_group[env.cluster.shards.group_of(key)].push((index, Bytes::copy_from_slice(key)));
     }
-    let mut reads = Vec::new();
+    let (mut positions, mut jobs) = (Vec::new(), Vec::new());
     for (group, keys) in by_group.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
-        reads.push(env.coordinator.inspect(group, move |machine| {
-            keys.iter().map(|(index, key)| (*index, read(machine, key))).collect::<Vec<_>>()
-        }));
+        positions.extend(keys.iter().map(|(index, _)| *index));
+        jobs.push(env.coordinator.run(group, job(keys.into_iter().map(|(_, key)| key).collect())));
     }
-    let mut results: Vec<_> = try_join_all(reads).await?.into_iter().flatten().collect();
+    let results = try_join_all(jobs).await?.into_iter().flatten();
+    let mut results: Vec<_> = positions.into_iter().zip(results).collect();
     results.sort_unstable_by_key(|(index, _)| *index);
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }
 
-/// Hashes copies of the records on another thread, because a value may be large or on disk.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct DigestKeys {
+    database: u8,
+    horizon: u64,
+    keys: Vec<Bytes>,
+}
+
+impl Job for DigestKeys {
+    const NAME: &str = "digest-keys";
+    /// Each key's digest and expiry time.
+    type Output = Vec<Option<(u64, Option<u64>)>>;
+
+    /// Hashes copies of the records on another thread, because a value may be large or on disk.
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
+        let Self { database, horizon, keys } = self;
+        let copy = move |machine: &Machine, key: &[u8]| {
+            let (_, keyspace) = machine.store().databases().find(|(number, _)| *number == database)?;
+            keyspace.get(key).filter(|record| !record.is_expired(machine.store().clock())).cloned()
+        };
+        let records: Vec<_> = coordinator
+            .inspect(group, move |machine| keys.iter().map(|key| copy(machine, key)).collect())
+            .await?;
+        let hash = move || {
+            let fingerprints = records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, horizon));
+            fingerprints.map(|found| found.map(|it| (it.digest, it.expires_at))).collect()
+        };
+        let hashed =
+            spawn_blocking(move || catch_disk_errors(hash)).await.unwrap_or_else(|error| Err(error.into()));
+        hashed.map_err(|error| invalid!("cannot read a value: {error}"))
+    }
+}
+
 async fn digest(cx: &mut Context<'_>) -> HandlerResult {
     let (database, horizon) = (database_index(cx.args.get(2))?, unsigned(cx.args.get(3))? as u64);
-    let copy = move |machine: &Machine, key: &[u8]| {
-        let (_, keyspace) = machine.store().databases().find(|(number, _)| *number == database)?;
-        keyspace.get(key).filter(|record| !record.is_expired(machine.store().clock())).cloned()
-    };
-    let records = inspect_keys(cx.env, cx.args.skip(4), copy).await?;
-    let hash = move || {
-        records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, horizon)).collect::<Vec<_>>()
-    };
-    let hashed =
-        spawn_blocking(move || catch_disk_errors(hash)).await.unwrap_or_else(|error| Err(error.into()));
-    let fingerprints = hashed.map_err(|error| invalid!("cannot read a value: {error}"))?;
+    let fingerprints =
+        for_keys(cx.env, cx.args.skip(4), |keys| DigestKeys { database, horizon, keys }).await?;
     write::array(cx.reply, fingerprints.len());
     for fingerprint in fingerprints {
-        let Some(Fingerprint { digest, expires_at }) = fingerprint else {
+        let Some((digest, expires_at)) = fingerprint else {
             write::null(cx.reply);
             continue;
         };
@@ -131,24 +155,41 @@ async fn digest(cx: &mut Context<'_>) -> HandlerResult {
     Ok(())
 }
 
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct DescribeKeys {
+    database: u8,
+    cursor: u64,
+}
+
+impl Job for DescribeKeys {
+    const NAME: &str = "describe-keys";
+    /// The next cursor, and each key after whether it has a TTL, and its size.
+    type Output = (u64, Vec<(bool, usize, Bytes)>);
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
+        let (cursor, end) = (cursor_of(self.cursor)?, coordinator.cluster.shards.slots(group).end);
+        let page = coordinator.inspect(group, move |machine| {
+            let keyspace = machine.store().databases().find(|(number, _)| *number == self.database);
+            let database = machine.database(self.database, None);
+            let describe = |key: Bytes| {
+                let expiry = keyspace.and_then(|(_, keyspace)| keyspace.get(&key)?.expires_at());
+                (expiry.is_some(), database.memory_usage(&key).unwrap_or_default(), key)
+            };
+            let page = database.scan(cursor, end, [b"COUNT", KEYS_PER_PAGE]);
+            page.map(|page| (page.next.number(), page.keys.into_iter().map(describe).collect()))
+        });
+        Ok(page.await??)
+    }
+}
+
 /// Unlike `SCAN`, covers all groups on every node. Each key comes with whether it has a TTL, and its size.
 async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     let (database, shards) = (database_index(cx.args.get(2))?, cx.env.cluster.shards);
     let cursor = Cursor::parse(cx.args.get(3)).filter(|cursor| cursor.slot() < HASH_SLOTS).ok_or(Syntax)?;
-    let group = shards.group_of_slot(cursor.slot());
-    let page = cx.env.coordinator.inspect(group, move |machine| {
-        let keyspace = machine.store().databases().find(|(number, _)| *number == database);
-        let database = machine.database(database, None);
-        let describe = |key: Bytes| {
-            let expiry = keyspace.and_then(|(_, keyspace)| keyspace.get(&key)?.expires_at());
-            (expiry.is_some(), database.memory_usage(&key).unwrap_or_default(), key)
-        };
-        let page = database.scan(cursor, shards.slots(group).end, [b"COUNT", KEYS_PER_PAGE]);
-        page.map(|page| (page.next, page.keys.into_iter().map(describe).collect::<Vec<_>>()))
-    });
-    let (next, keys) = page.await??;
+    let job = DescribeKeys { database, cursor: cursor.number() };
+    let (next, keys) = cx.env.coordinator.run(shards.group_of_slot(cursor.slot()), job).await?;
     write::array(cx.reply, 1 + keys.len());
-    let next = if next == Cursor::at(HASH_SLOTS) { 0 } else { next.number() };
+    let next = if next == Cursor::at(HASH_SLOTS).number() { 0 } else { next };
     write::bulk(cx.reply, next.to_string().as_bytes());
     for (has_ttl, bytes, key) in keys {
         write::array(cx.reply, 3);
@@ -159,19 +200,48 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     Ok(())
 }
 
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct MeasureKeys {
+    database: u8,
+    keys: Vec<Bytes>,
+}
+
+impl Job for MeasureKeys {
+    const NAME: &str = "measure-keys";
+    type Output = Vec<Option<usize>>;
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
+        let measure = move |machine: &Machine| {
+            self.keys.iter().map(|key| machine.database(self.database, None).memory_usage(key)).collect()
+        };
+        coordinator.inspect(group, measure).await
+    }
+}
+
 async fn size(cx: &mut Context<'_>) -> HandlerResult {
     let database = database_index(cx.args.get(2))?;
-    let measure = move |machine: &Machine, key: &[u8]| machine.database(database, None).memory_usage(key);
-    let sizes = inspect_keys(cx.env, cx.args.skip(3), measure).await?;
+    let sizes = for_keys(cx.env, cx.args.skip(3), |keys| MeasureKeys { database, keys }).await?;
     write::count(cx.reply, sizes.into_iter().flatten().sum::<usize>() as u64);
     Ok(())
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct CountKeys;
+
+impl Job for CountKeys {
+    const NAME: &str = "count-keys";
+    type Output = u64;
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<u64, RequestError> {
+        coordinator.inspect(group, |machine| machine.store().totals().keys).await
+    }
 }
 
 /// Checks all groups before any of them begins. Otherwise a second import could take over the groups that a
 /// running import has not written to yet.
 async fn require_empty(env: Env<'_>) -> HandlerResult {
-    let count = |group| env.coordinator.inspect(group, |machine| machine.store().totals().keys);
-    let counts = join_all((0..env.cluster.replicas.len()).map(count)).await;
+    let count = |group| env.coordinator.run(group, CountKeys);
+    let counts = join_all((0..env.cluster.replicas.groups()).map(count)).await;
     match counts.into_iter().sum::<Result<u64, _>>()? {
         0 => Ok(()),
         keys => Err(invalid!(
@@ -195,8 +265,7 @@ async fn apply_in(env: Env<'_>, group: usize, id: &[u8], part: &[Bytes]) -> Hand
     let operands: Vec<&[u8]> = [id].into_iter().chain(part.iter().map(|operand| &operand[..])).collect();
     loop {
         let request = env.coordinator.encode(Caller::default(), &op::IMPORT_APPLY, operands.iter().copied());
-        let reply = env.coordinator.submit(group, request).await;
-        match Reply::of(&reply.map_err(|failure| env.coordinator.explain(&failure))?) {
+        match Reply::of(&env.coordinator.submit_anywhere(group, request).await?) {
             Reply::Error(error) => return Err(error.into()),
             Reply::Integer(0) => {}
             _ => return Ok(()),
@@ -206,7 +275,7 @@ async fn apply_in(env: Env<'_>, group: usize, id: &[u8], part: &[Bytes]) -> Hand
 
 /// For each group, the sequence numbers and encodings of its commands; and whether any of them may add data.
 fn partition(env: Env<'_>, args: Args<'_>) -> Result<(Vec<Vec<Bytes>>, bool), RequestError> {
-    let (mut parts, mut adds_data) = (vec![Vec::new(); env.cluster.replicas.len()], false);
+    let (mut parts, mut adds_data) = (vec![Vec::new(); env.cluster.replicas.groups()], false);
     let (mut sequence, mut rest) = (unsigned(args.get(3))?, args.skip(4));
     while !rest.is_empty() {
         let (database, count) = (database_index(rest.get(0))?, unsigned(rest.get(1))?);

@@ -135,7 +135,7 @@ fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Se
     let identity = cluster.replicas.first().and_then(Replica::identity);
     out.add("kvstore_cluster_identity", identity.map_or("none".into(), |identity| identity.to_string()));
     out.add("kvstore_storage", &settings.storage);
-    out.add("kvstore_groups", cluster.replicas.len());
+    out.add("kvstore_groups", cluster.replicas.groups());
     out.add("kvstore_config_overrides", services.config.overridden().join(" "));
 }
 
@@ -189,7 +189,7 @@ fn tiering(out: &mut Fields, cluster: &Cluster) {
 /// local replica that answers.
 async fn scripts(out: &mut Fields, cluster: &Cluster) {
     let read = |machine: &Machine| (machine.store().script_count(), machine.store().functions().clone());
-    for replica in &cluster.replicas {
+    for replica in cluster.residents() {
         if let Ok((scripts, functions)) = replica.inspect(LOCAL, read).await {
             out.add("number_of_cached_scripts", scripts);
             out.add("number_of_functions", functions.function_count());
@@ -201,8 +201,8 @@ async fn scripts(out: &mut Fields, cluster: &Cluster) {
 
 /// Every acknowledged write is on disk, so there are never unsaved changes.
 fn persistence(out: &mut Fields, Env { cluster, services, .. }: Env<'_>) {
-    let is_failing =
-        services.quota.usage.disk_full.get() > 0 || cluster.replicas.iter().any(|it| it.halted().is_some());
+    let is_failing = services.quota.usage.disk_full.get() > 0
+        || cluster.residents().iter().any(|it| it.halted().is_some());
     let status = if is_failing { "err" } else { "ok" };
     out.add("loading", 0);
     out.add("rdb_changes_since_last_save", 0);
@@ -327,7 +327,8 @@ async fn keyspace(out: &mut Fields, cluster: &Cluster, session: &Session) {
         counts
     };
     let groups = cluster.visible_groups(session.endpoints.listener).into_iter();
-    let counts = join_all(groups.map(|group| cluster.replicas[group].inspect(LOCAL, count))).await;
+    let counts =
+        join_all(groups.filter_map(|group| Some(cluster.replicas.get(group)?.inspect(LOCAL, count)))).await;
     let mut sums: BTreeMap<u8, (u64, u64, u128)> = BTreeMap::new();
     for (number, keys, expiring, average_ttl) in counts.into_iter().flatten().flatten() {
         let sum = sums.entry(number).or_default();

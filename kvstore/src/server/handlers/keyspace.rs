@@ -4,16 +4,29 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
-use kvstore_engine::{CommandError::InvalidCursor, Cursor, Flags, HASH_SLOTS, MAX_REPLY_BYTES, Page};
+use kvstore_engine::{
+    CommandError::{InvalidCursor, Syntax},
+    Cursor, Flags, HASH_SLOTS, MAX_REPLY_BYTES, Page,
+};
+
+use serde::{Deserialize, Serialize};
 
 use super::reply::{list, texts};
 use crate::{
-    coordinator::{RequestError, invalid},
-    resp::write,
+    coordinator::{Coordinator, Job, RequestError, invalid},
+    resp::{is, number, write},
     server::context::{Context, HandlerResult, Row, run_async},
 };
 
 pub(super) const ROWS: &[Row] = &[
+    Row::new(
+        "clusterscan",
+        -2,
+        Flags::READONLY,
+        run_async!(cluster_scan),
+        "Iterates over the keys of all shards",
+    )
+    .group("cluster"),
     Row::new("dbsize", 1, Flags::READONLY.and(Flags::FAST), run_async!(dbsize), "Returns the number of keys"),
     Row::new("keys", 2, Flags::READONLY, run_async!(keys), "Returns the keys that match a pattern")
         .group("generic"),
@@ -65,6 +78,12 @@ async fn page(
     options: Arc<[Bytes]>,
 ) -> Result<Page, RequestError> {
     let (database, end) = (cx.session.database, cx.env.cluster.shards.slots(group).end);
+    // The group has moved since the scan began.
+    if cx.env.cluster.sharding.is_on() && cx.env.cluster.serving(group).is_none() {
+        return ScanPage { database, cursor: cursor.number(), end, options: options.to_vec() }
+            .fetch(cx, group)
+            .await;
+    }
     let page = cx.inspect(group, move |machine| {
         machine.database(database, None).scan(cursor, end, options.iter().map(|option| &option[..]))
     });
@@ -96,6 +115,73 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     texts(cx.reply, &[&next.map_or(0, Cursor::number).to_string()]);
     list(cx.reply, &page.keys);
     Ok(())
+}
+
+/// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`. Unlike `SCAN` on each master, it misses
+/// no group whose leader changes meanwhile. Any node can continue it.
+async fn cluster_scan(cx: &mut Context<'_>) -> HandlerResult {
+    let (mut slots, mut options, mut rest) = (0..HASH_SLOTS, Vec::new(), cx.args.from(2));
+    while let Some(name) = rest.next() {
+        let value = rest.next().ok_or(Syntax)?;
+        if is(name, "SLOT") {
+            let slot = number::integer(value).and_then(|slot| u16::try_from(slot).ok());
+            let slot = slot
+                .filter(|slot| *slot < HASH_SLOTS)
+                .ok_or_else(|| invalid!("Invalid or out of range slot"))?;
+            slots = slot..slot + 1;
+        } else {
+            options.extend([name, value].map(Bytes::copy_from_slice));
+        }
+    }
+    let cursor = match cx.args.get(1) {
+        b"0" => Cursor::at(slots.start),
+        given => Cursor::parse(given).filter(|cursor| slots.contains(&cursor.slot())).ok_or(InvalidCursor)?,
+    };
+    let group = cx.env.cluster.shards.group_of_slot(cursor.slot());
+    let (database, end) = (cx.session.database, cx.env.cluster.shards.slots(group).end.min(slots.end));
+    let page = ScanPage { database, cursor: cursor.number(), end, options }.fetch(cx, group).await?;
+    let next = if page.next == Cursor::at(slots.end) { 0 } else { page.next.number() };
+    write::array(cx.reply, 2);
+    texts(cx.reply, &[&next.to_string()]);
+    list(cx.reply, &page.keys);
+    Ok(())
+}
+
+/// One page of the keys from `cursor` up to the slot `end`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ScanPage {
+    database: u8,
+    cursor: u64,
+    end: u16,
+    options: Vec<Bytes>,
+}
+
+impl ScanPage {
+    async fn fetch(self, cx: &Context<'_>, group: usize) -> Result<Page, RequestError> {
+        let (next, keys) = cx.env.coordinator.run(group, self).await?;
+        Ok(Page { next: cursor_of(next)?, keys })
+    }
+}
+
+impl Job for ScanPage {
+    const NAME: &str = "scan";
+    type Output = (u64, Vec<Bytes>);
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
+        let (cursor, end) = (cursor_of(self.cursor)?, self.end.min(HASH_SLOTS));
+        let page = coordinator.inspect(group, move |machine| {
+            machine.database(self.database, None).scan(
+                cursor,
+                end,
+                self.options.iter().map(|option| &option[..]),
+            )
+        });
+        Ok(page.await?.map(|page| (page.next.number(), page.keys))?)
+    }
+}
+
+pub(super) fn cursor_of(number: u64) -> Result<Cursor, RequestError> {
+    Ok(Cursor::parse(number.to_string().as_bytes()).ok_or(InvalidCursor)?)
 }
 
 /// Scans all groups in parallel. A key that exists throughout is returned exactly once.

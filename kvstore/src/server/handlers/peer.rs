@@ -2,15 +2,25 @@
 
 use bytes::BytesMut;
 
-use super::{client_admin, info};
+use super::{
+    admin::Administer,
+    changes::StreamPosition,
+    client_admin,
+    functions::CopyFunctions,
+    import::{CountKeys, DescribeKeys, DigestKeys, MeasureKeys},
+    info,
+    keyspace::ScanPage,
+    scripting::{FindScript, HasScripts},
+};
 use crate::{
     admin::status::{OUT_OF_SYNC_REQUEST, groups_out_of_sync},
-    cluster::{COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions},
-    coordinator::{HISTORY_REQUEST, export_accesses, invalid},
-    resp::{excerpt, is, write},
+    cluster::{CHOSEN_REQUEST, COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions, report_chosen},
+    coordinator::{HISTORY_REQUEST, JOB_REQUEST, Job, Write, export_accesses, invalid, serve_job},
+    resp::{Args, excerpt, is, write},
     server::context::{Env, HandlerResult},
     services::{
         auth::{RELOAD_USERS_REQUEST, USER_REQUEST},
+        changes::FindHiddenKey,
         config::RELOAD_SETTINGS_REQUEST,
         pubsub::SUBSCRIPTIONS_REQUEST,
         tracking::{INVALIDATE_REQUEST, REDIRECT_REQUEST},
@@ -39,6 +49,8 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
             write::integer(reply, is_found.into());
         }
         INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
+        JOB_REQUEST => Box::pin(run_job(env, args, reply)).await?,
+        CHOSEN_REQUEST => report_chosen(&env.cluster.replicas, reply),
         HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
         COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
         OUT_OF_SYNC_REQUEST => write::simple(reply, &groups_out_of_sync(env.cluster).await),
@@ -52,4 +64,27 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         name => return Err(invalid!("another node does not support '{}': upgrade it", excerpt(name))),
     }
     Ok(())
+}
+
+async fn run_job(env: Env<'_>, args: Args<'_>, reply: &mut BytesMut) -> HandlerResult {
+    macro_rules! dispatch {
+        ($($job:ty),*) => {$(
+            if args.get(1) == <$job>::NAME.as_bytes() {
+                serve_job::<$job>(env.coordinator, args, reply).await;
+                return Ok(());
+            }
+        )*};
+    }
+    dispatch!(
+        Write,
+        Administer,
+        CopyFunctions,
+        FindScript,
+        HasScripts,
+        ScanPage,
+        StreamPosition,
+        FindHiddenKey
+    );
+    dispatch!(CountKeys, DescribeKeys, DigestKeys, MeasureKeys);
+    Err(invalid!("another node does not support '{}': upgrade it", excerpt(args.get(1))))
 }

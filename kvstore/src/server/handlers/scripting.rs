@@ -1,14 +1,13 @@
 //! `EVAL` and `SCRIPT`. The engine runs scripts; this module decides whether one needs a log entry, and keeps
 //! the script caches of all groups in step.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use kvstore_engine::{CommandError, Flags, Machine, Operation, Reply, op};
+use kvstore_engine::{CommandError, Flags, Operation, Reply, op};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    coordinator::{Caller, RequestError, invalid},
+    coordinator::{Caller, Coordinator, Job, RequestError, invalid},
     lua::sha1,
     resp::{Args, is, write},
     server::context::{Context, Env, HandlerResult, Row, Run, run_async},
@@ -98,10 +97,9 @@ async fn in_all_groups(cx: &mut Context<'_>, operation: &Operation, operands: &[
 async fn show(cx: &mut Context<'_>) -> HandlerResult {
     let coordinator = cx.env.coordinator;
     coordinator.require("script", &op::EVAL).await?;
-    let sha = Bytes::copy_from_slice(cx.args.get(2));
-    let source = move |machine: &Machine| machine.store().script_source(&sha).map(<[u8]>::to_vec);
-    for group in 0..cx.env.cluster.replicas.len() {
-        if let Some(source) = coordinator.inspect(group, source.clone()).await? {
+    let job = FindScript(Bytes::copy_from_slice(cx.args.get(2)));
+    for group in 0..cx.env.cluster.replicas.groups() {
+        if let Some(source) = coordinator.run(group, job.clone()).await? {
             write::bulk(cx.reply, &source);
             return Ok(());
         }
@@ -113,15 +111,40 @@ async fn show(cx: &mut Context<'_>) -> HandlerResult {
 async fn exists(cx: &mut Context<'_>) -> HandlerResult {
     let coordinator = cx.env.coordinator;
     coordinator.require("script", &op::EVAL).await?;
-    let shas: Arc<[Bytes]> = cx.args.from(2).map(Bytes::copy_from_slice).collect();
-    let count = shas.len();
-    let cached =
-        move |machine: &Machine| shas.iter().map(|sha| machine.store().has_script(sha)).collect::<Vec<_>>();
-    let groups = try_join_all(
-        (0..cx.env.cluster.replicas.len()).map(|group| coordinator.inspect(group, cached.clone())),
-    )
-    .await?;
-    write::array(cx.reply, count);
-    (0..count).for_each(|script| write::integer(cx.reply, groups.iter().all(|cached| cached[script]).into()));
+    let job = HasScripts(cx.args.from(2).map(Bytes::copy_from_slice).collect());
+    let groups = (0..cx.env.cluster.replicas.groups()).map(|group| coordinator.run(group, job.clone()));
+    let groups = try_join_all(groups).await?;
+    write::array(cx.reply, job.0.len());
+    for script in 0..job.0.len() {
+        write::integer(cx.reply, groups.iter().all(|cached| cached.get(script) == Some(&true)).into());
+    }
     Ok(())
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct FindScript(Bytes);
+
+impl Job for FindScript {
+    const NAME: &str = "find-script";
+    type Output = Option<Bytes>;
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Option<Bytes>, RequestError> {
+        coordinator
+            .inspect(group, move |it| it.store().script_source(&self.0).map(Bytes::copy_from_slice))
+            .await
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct HasScripts(Vec<Bytes>);
+
+impl Job for HasScripts {
+    const NAME: &str = "has-scripts";
+    type Output = Vec<bool>;
+
+    async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Vec<bool>, RequestError> {
+        coordinator
+            .inspect(group, move |it| self.0.iter().map(|sha| it.store().has_script(sha)).collect())
+            .await
+    }
 }

@@ -1,12 +1,12 @@
 //! Commands about the server as a whole. Some exist only because programs expect them of Redis.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use kvstore_engine::{
     CommandError::{NotAnInteger, Syntax},
     Flags,
 };
-use paxos::Slot;
+use paxos::{GroupId, Slot, node::GroupStatus};
 use tokio::time::Instant;
 
 use super::reply::{list, texts};
@@ -152,8 +152,8 @@ async fn wait_for_replicas(cx: &Context<'_>, position: usize) -> Result<usize, R
     let timeout = timeout.ok_or_else(|| invalid!("timeout is not an integer or out of range"))?;
     let timeout = Duration::from_millis(u64::try_from(timeout).map_err(|_| invalid!("timeout is negative"))?);
     let started = Instant::now();
-    let written: Vec<Slot> =
-        cx.env.cluster.statuses().await.iter().map(|status| status.replica.chosen).collect();
+    let statuses = cx.env.cluster.statuses().await;
+    let written = statuses.iter().map(|status| (status.replica.group, status.replica.chosen)).collect();
     loop {
         let replicas = replicas_at(cx.env.cluster, &written).await;
         let is_timed_out = !timeout.is_zero() && started.elapsed() >= timeout;
@@ -166,12 +166,12 @@ async fn wait_for_replicas(cx: &Context<'_>, position: usize) -> Result<usize, R
 
 /// How many other nodes are known to have every group's log up to these committed slots. A follower knows
 /// only that a majority has them.
-async fn replicas_at(cluster: &Cluster, slots: &[Slot]) -> usize {
-    let statuses = cluster.statuses().await;
-    let counts = cluster.replicas.iter().zip(statuses).zip(slots).map(|((replica, status), slot)| {
-        let majority = status.replica.membership.voters().count() / 2;
-        let matched = status.replica.peers.values().filter(|peer| peer.matched >= *slot).count();
-        if replica.is_leader() { matched.max(majority) } else { majority }
+async fn replicas_at(cluster: &Cluster, slots: &BTreeMap<GroupId, Slot>) -> usize {
+    let counts = cluster.statuses().await.into_iter().filter_map(|GroupStatus { replica, .. }| {
+        let (slot, majority) = (slots.get(&replica.group)?, replica.membership.voters().count() / 2);
+        let matched = replica.peers.values().filter(|peer| peer.matched >= *slot).count();
+        let is_leader = replica.leader.is_some_and(|ballot| ballot.node == cluster.settings.node);
+        Some(if is_leader { matched.max(majority) } else { majority })
     });
     counts.min().unwrap_or_default()
 }

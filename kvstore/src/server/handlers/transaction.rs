@@ -137,7 +137,7 @@ fn engine_operation(env: Env<'_>, spec: &CommandSpec, args: Args<'_>) -> Option<
         Run::Group(operation) => Some(operation),
         // The handler publishes after the group's commands, and can count the recipients.
         _ if spec.flags.has(Flags::PUBSUB) => None,
-        _ if env.cluster.replicas.len() == 1 || spec.keys != Keys::NONE => op::named(spec.name.as_bytes()),
+        _ if env.cluster.replicas.groups() == 1 || spec.keys != Keys::NONE => op::named(spec.name.as_bytes()),
         _ => None,
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     values::{ValueCacheReport, ValueStore},
 };
 
-/// The size of this node's replicas, which hold all of the cluster's data.
+/// The size of this node's replicas. Unless the cluster is sharded, they hold all of its data.
 #[derive(Serialize)]
 struct Usage {
     keys: u64,
@@ -63,6 +63,7 @@ pub(super) async fn cluster(State(server): State<Arc<Server>>, headers: HeaderMa
     let own = status::report(&server.cluster, &server.services, ListenerKind::Plain).await;
     let mut overview = overview(KVSTORE, own, fetch).await;
     overview["usage"] = json!(Usage::of(&server).await);
+    overview["placement"] = json!(status::placement(&server.cluster, ListenerKind::Plain));
     overview["history"] = json!(server.services.traffic.cluster_history());
     Json(overview).into_response()
 }

@@ -25,11 +25,11 @@ const charts = (history, reports) => {
     chart("Hit rate", hitRate, percent, "--good", 1), chart("Latency, 99th percentile", latency, millis, "--soft")];
 };
 
-const usageCards = ({ keys, expiring_keys, memory_bytes, memory_limit, evictable_keys, value_cache }) => {
+const usageCards = ({ keys, expiring_keys, memory_bytes, memory_limit, evictable_keys, value_cache }, placement) => {
   const share = memory_bytes / memory_limit, pressure = evictable_keys ? 0 : share;
   const color = pressure >= 1 ? "--down" : pressure >= 0.9 ? "--warning" : "--reads";
   const bar = element("div", [], { style: `width: ${Math.min(share, 1) * 100}%; background: var(${color})` });
-  const cards = [card("Keys", keys.toLocaleString(), element("p", `${expiring_keys.toLocaleString()} with a TTL`)),
+  const cards = [card(placement ? "Keys on this node" : "Keys", keys.toLocaleString(), element("p", `${expiring_keys.toLocaleString()} with a TTL`)),
     memory_limit ? card("Memory", `${bytes(memory_bytes)} of ${bytes(memory_limit)}`, element("div", bar, { class: "meter" }),
       element("p", `${percent(share)} of the limit`)) : card("Memory", bytes(memory_bytes), element("p", "no limit is set"))];
   if (!value_cache) return cards;

@@ -63,7 +63,7 @@ pub(super) async fn slow_log(
     // Always pass a login: without one, the client would use this node's own.
     let login = Login { user, secret: Secret(password) };
     let mut others = BTreeSet::new();
-    for replica in &server.cluster.replicas {
+    for replica in server.cluster.replicas.local() {
         others.extend(replica.members());
     }
     others.remove(&server.cluster.settings.node);

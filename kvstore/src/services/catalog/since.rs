@@ -68,8 +68,9 @@ const NAMES: &[(&str, &str)] = &[
     ("8.0.0", "hgetdel hgetex hsetex script|show"),
     ("8.2.0", "xackdel xdelex"),
     ("8.4.0", "delex digest msetex"),
-    // Only Valkey has this command.
+    // Only Valkey has these commands.
     ("9.0.0", "delifeq"),
+    ("9.1.0", "clusterscan"),
 ];
 
 /// `name` is that of a command, or the full name of a subcommand.

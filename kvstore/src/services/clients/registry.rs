@@ -132,8 +132,10 @@ impl Clients {
                 continue;
             }
             self.for_each(|session| {
-                let is_waiting =
-                    session.is_monitor || session.handle.is_subscribed() || session.handle.is_blocked();
+                let is_waiting = session.is_monitor
+                    || session.handle.is_subscribed()
+                    || session.handle.is_blocked()
+                    || session.handle.is_reading_backup.load(Relaxed);
                 if !is_waiting && session.idle_time() > timeout {
                     session.handle.drain();
                 }

@@ -164,16 +164,17 @@ impl Tracking {
 
     /// Flushes all clients' caches whenever this node may be missing a group's writes. Never returns.
     pub(crate) async fn guard_against_staleness(&self, cluster: &Cluster, group: usize) {
-        let mut was_removed = false;
+        let mut has_left = cluster.replicas.get(group).is_none();
         loop {
             sleep(STALENESS_LIMIT).await;
             // After its removal from a group, this node serves no more of its keys.
-            let is_removed = cluster.view.is_removed(group);
-            if self.counts().clients == 0 || (is_removed && was_removed) {
+            let replica = cluster.serving(group);
+            let had_left = std::mem::replace(&mut has_left, replica.is_none());
+            if self.counts().clients == 0 || (has_left && had_left) {
                 continue;
             }
-            was_removed = is_removed;
-            if !matches!(timeout(STALENESS_LIMIT, cluster.replicas[group].read_barrier()).await, Ok(Ok(_))) {
+            let barrier = async { replica?.read_barrier().await.ok() };
+            if !matches!(timeout(STALENESS_LIMIT, barrier).await, Ok(Some(_))) {
                 self.invalidate_all(&mut self.table());
             }
         }

@@ -157,7 +157,7 @@ fn a_move_to_a_node_that_dies_or_cannot_open_it_goes_to_another() {
             .until("the refusals", |map| map.waiting.as_ref().is_some_and(|why| why.contains("no node")))
             .await;
         (4..=7).for_each(|id| {
-            cluster.change(id, |it| (it.fails_to_open, it.write_delay) = (false, Duration::ZERO))
+            cluster.change(id, |it| (it.fails_to_open, it.write_delay) = (false, Duration::ZERO));
         });
         cluster.until("the drain", |map| !map.nodes.contains_key(&NodeId(1))).await;
         assert!(!voters(&cluster.local_map()).contains(&dead));

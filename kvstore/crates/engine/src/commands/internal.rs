@@ -1,5 +1,9 @@
 //! Operations that nodes use to manage a group. Clients cannot call them.
 
+use std::sync::Arc;
+
+use paxos::placement::Map;
+
 use super::prelude::*;
 use crate::spec::{ClusterVersion, MAX_EXPIRED_PER_TICK, Shards};
 use crate::store::{NodeAddresses, Tables, Totals};
@@ -21,6 +25,8 @@ operations! {
     NEXT_EXPIRY = reads(275, next_expiry);
     /// Returns the addresses of all nodes: `(node resp http)*`.
     NODES = reads(137, nodes);
+    /// Changes the placement map: `record`.
+    PLACE = writes(702, place);
     /// Removes stored settings: `name+`.
     RESET_SETTINGS = writes(611, reset_settings);
     /// Stores settings: `(name value)+`.
@@ -60,6 +66,13 @@ fn upgrade(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesM
     let version = ClusterVersion(level.ok_or(CommandError::NotAnInteger)?);
     let groups = operands.next().and_then(number::integer).and_then(|groups| u16::try_from(groups).ok());
     ctx.store_mut().upgrade(version, groups.map(Shards::new));
+    reply_ok(reply)
+}
+
+fn place(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let mut map = ctx.store().placement.as_deref().cloned().unwrap_or_else(Map::disabled);
+    map.apply_record(operands.required()?).map_err(invalid)?;
+    ctx.store_mut().placement = Some(Arc::new(map));
     reply_ok(reply)
 }
 

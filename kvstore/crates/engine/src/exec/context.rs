@@ -592,7 +592,7 @@ impl<'a> Context<'a> {
         /// The memory of an event in addition to its channel and message.
         const EVENT_BYTES: usize = 128;
         self.allowance.published_bytes += channel.len() + message.len() + EVENT_BYTES;
-        if let Some(events) = &mut self.events {
+        if let Some(events) = self.events.as_mut().filter(|events| !events.drops_messages) {
             let [channel, message] = [channel, message].map(Bytes::copy_from_slice);
             events.push(Event::Published { is_sharded, channel, message });
         }

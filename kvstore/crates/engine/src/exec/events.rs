@@ -141,6 +141,8 @@ const MAX_BUFFERED_BYTES: usize = 16 << 20;
 pub(crate) struct EventBuffer {
     /// The classes of keyspace events to record.
     pub(crate) classes: Classes,
+    /// Whether another node publishes the messages of the current command.
+    pub(crate) drops_messages: bool,
     events: Vec<Event>,
     bytes: usize,
 }

@@ -4,10 +4,11 @@ use std::{
     mem,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
 };
 
+use paxos::NodeId;
 use tokio::sync::Notify;
 
 use crate::exec::{Classes, Event, EventBuffer, LookupCounters};
@@ -19,6 +20,8 @@ pub struct Feed(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     classes: AtomicU32,
+    /// 0 for all nodes.
+    publisher: AtomicU64,
     queue: Mutex<Queue>,
     filled: Notify,
     has_lost: AtomicBool,
@@ -46,6 +49,15 @@ impl Feed {
     /// Sets the classes of keyspace events that the machines record, from their next batch on.
     pub fn subscribe(&self, classes: Classes) {
         self.0.classes.store(classes.bits(), Relaxed);
+    }
+
+    /// Records the messages of scripts only if `node` has proposed them; with `None`, all of them.
+    pub fn publish_only_for(&self, node: Option<NodeId>) {
+        self.0.publisher.store(node.map_or(0, |node| node.0), Relaxed);
+    }
+
+    pub(super) fn publisher(&self) -> Option<NodeId> {
+        Some(self.0.publisher.load(Relaxed)).filter(|node| *node > 0).map(NodeId)
     }
 
     /// The keyspace hits and misses of the machines' queries.

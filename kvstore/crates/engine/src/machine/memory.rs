@@ -26,6 +26,11 @@ struct State {
 }
 
 impl GroupMemory {
+    /// The bytes of the group that count toward the limit.
+    pub fn used(&self) -> u64 {
+        self.state().used
+    }
+
     /// Whether the group enforces a limit.
     pub fn is_limited(&self) -> bool {
         self.state().limit.is_some()

@@ -21,6 +21,7 @@
 //! | import (cluster version 4, during `import --follow`) | `id next-sequence clock lease-end` |
 //! | memory limit (cluster version 5, if there is one) | `total ceiling credit evictable` |
 //! | changes (cluster version 5, if ever configured) | `settings-revision epoch`, then, if the stream is on, `patterns max-memory max-value revision key kind value` |
+//! | placement (cluster version 5, if ever sharded) | the placement map, as a string |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -34,7 +35,7 @@
 
 use std::io::{self, BufWriter, Read, Write};
 
-use paxos::SnapshotSource;
+use paxos::{SnapshotSource, placement::Map};
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
@@ -74,6 +75,8 @@ const IMPORT: u64 = 16;
 const MEMORY_LIMIT: u64 = 17;
 
 const CHANGES: u64 = 18;
+
+const PLACEMENT: u64 = 19;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -150,6 +153,10 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
             limit.numbers().into_iter().try_for_each(|number| out.number(number))?;
         }
         write_changes(&mut out, &store.changes)?;
+        if let Some(map) = &store.placement {
+            out.section(PLACEMENT, 1)?;
+            out.string(&map.to_bytes())?;
+        }
         out.section(END, 0)?;
     }
     let Checksummed { inner, sum } = out.0.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -305,6 +312,10 @@ fn read_sections(
             }
             FUNCTIONS => store.functions = read_functions(from, count)?,
             CHANGES => store.changes = read_changes(from, count)?,
+            PLACEMENT => {
+                store.placement =
+                    Some(Map::from_bytes(&from.take_string()?).map_err(|why| invalid(&why))?.into());
+            }
             USERS => {
                 let revision = from.take_varint()?;
                 let text = |from: &mut Checksummed<_>| {

@@ -1,7 +1,7 @@
 //! The store as a [`StateMachine`].
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     io,
     sync::Arc,
 };
@@ -10,8 +10,9 @@ use bytes::{Bytes, BytesMut};
 use kvstore_resp::write;
 use paxos::{
     Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, Slot, SnapshotSource,
-    StateMachine,
+    StateMachine, placement::Map,
 };
+use tokio::sync::watch;
 
 use super::{
     database::Database,
@@ -67,13 +68,23 @@ pub struct Machine {
     feed: Feed,
     has_caught_up: Cell<bool>,
     interleaved: InterleavedReads,
-    /// What the store's tracker currently counts for this machine.
-    reported: Cell<Share>,
+    reported: OnceCell<Reported>,
+    placement: OnceCell<watch::Sender<Arc<Map>>>,
     memory: GroupMemory,
     /// Whether the last call of `may_be_slow` returned false, so that `apply` may be in the event loop.
     is_declared_fast: Cell<bool>,
     /// `None` if all values are in memory.
     tier: Option<Tier>,
+}
+
+/// What a tracker currently counts for a machine. It is subtracted when the machine is dropped.
+#[derive(Debug)]
+struct Reported(UsageTracker, Cell<Share>);
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        self.0.update(self.1.get(), Share::default());
+    }
 }
 
 impl Machine {
@@ -162,8 +173,24 @@ impl Machine {
     fn report_usage(&self) {
         if let Some(tracker) = self.store.tracker.get() {
             let share = self.store.share();
-            tracker.update(self.reported.replace(share), share);
+            let reported = self.reported.get_or_init(|| Reported(tracker.clone(), Cell::default()));
+            tracker.update(reported.1.replace(share), share);
             self.memory.update(&self.store);
+        }
+    }
+
+    /// Watches the placement map, which only the first group stores. A change is visible once it is applied.
+    pub fn watch_placement(&self) -> watch::Receiver<Arc<Map>> {
+        let map = self.placement.get_or_init(|| watch::Sender::new(Map::disabled().into())).subscribe();
+        self.publish_placement();
+        map
+    }
+
+    fn publish_placement(&self) {
+        if let Some((map, published)) = self.store.placement.as_ref().zip(self.placement.get())
+            && !Arc::ptr_eq(map, &published.borrow())
+        {
+            published.send_replace(Arc::clone(map));
         }
     }
 
@@ -190,7 +217,7 @@ impl Machine {
         // Reads are registered before their writes are proposed.
         let has_reads = !self.interleaved.is_empty();
         let (mut budget, has_caught_up) = (self.reply_budget, self.has_caught_up.get());
-        let revision = self.store.revision();
+        let (revision, publisher) = (self.store.revision(), self.feed.publisher());
         for commands in chosen.commands.chunks(PREFETCH_BATCH) {
             if commands.len() > 1 {
                 let keys = || commands.iter().filter_map(|command| likely_key(&command.payload));
@@ -200,6 +227,7 @@ impl Machine {
                 }
             }
             for command in commands {
+                self.events.drops_messages = publisher.is_some_and(|node| node != command.id.node);
                 command
                     .track(|| apply_entry(&mut self.store, &mut self.events, &command.payload, buffer))
                     .map_err(MachineError::new)?;
@@ -219,6 +247,7 @@ impl Machine {
             }
         }
         self.applied = chosen.upto;
+        self.publish_placement();
         self.report_usage();
         if let Some(stream) = self.store.changes.stream.as_ref().filter(|it| it.record.revision() > revision)
         {
@@ -342,6 +371,7 @@ impl StateMachine for Machine {
             .map_err(|error| MachineError::new(error.to_string()))?;
         self.store.tracker = tracker;
         self.report_usage();
+        self.publish_placement();
         self.applied = upto;
         self.feed.record_loss();
         self.feed.send([Event::Reset], false);

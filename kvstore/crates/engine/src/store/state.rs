@@ -3,8 +3,10 @@
 use std::{
     collections::BTreeMap,
     io, iter, mem,
-    sync::{LazyLock, OnceLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
+
+use paxos::placement::Map;
 
 use super::{
     changes::{Changes, ChangesMark},
@@ -78,6 +80,8 @@ pub struct Store {
     import: Option<Import>,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) changes: Changes,
+    /// Only the first group of a cluster that is or was sharded has one.
+    pub(crate) placement: Option<Arc<Map>>,
     /// Not replicated. Clones share it, so that reads of a clone count as accesses.
     pub(crate) tracker: OnceLock<UsageTracker>,
 }
@@ -434,6 +438,7 @@ impl Store {
         let rest = rest.wrapping_add(self.import.map_or(0, Import::digest));
         let rest =
             rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest)).wrapping_add(self.changes.digest());
+        let rest = rest.wrapping_add(self.placement.as_ref().map_or(0, |map| key_hash(&map.to_bytes())));
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }

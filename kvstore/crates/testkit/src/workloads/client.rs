@@ -65,6 +65,10 @@ impl Target {
         random.usize(1..=self.nodes)
     }
 
+    pub(super) fn all_nodes(&self) -> impl Iterator<Item = usize> + use<> {
+        1..=self.nodes
+    }
+
     /// All nodes in turn, without end.
     pub(super) fn rotation(&self) -> impl Iterator<Item = usize> + use<> {
         (1..=self.nodes).cycle()
@@ -167,7 +171,9 @@ pub(super) fn classify(reply: Result<Value, ClientError>) -> Response {
     };
     if let Value::Error(text) = &reply {
         match text.split(' ').next().unwrap_or_default() {
-            "LOADING" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => return Response::Refused,
+            "LOADING" | "CLUSTERDOWN" | "UNAVAILABLE" | "MOVED" | "BUSY" | "MISCONF" | "OOM" => {
+                return Response::Refused;
+            }
             "UNKNOWN" => return Response::Unknown,
             // A node went down before it could report its supported cluster version.
             "ERR" if text.contains("is not available until all nodes support it") => {

@@ -55,6 +55,18 @@ fn database_of(key: Key) -> u64 {
     key % 2
 }
 
+/// For cluster clients, the upper half of a key selects its hash tag.
+const fn shard_of(key: Key) -> u64 {
+    key >> 32
+}
+
+fn name_of(key: Key) -> String {
+    match shard_of(key) {
+        0 => format!("{{list}}-{key}"),
+        shard => format!("{{list{shard}}}-{key}"),
+    }
+}
+
 /// The running workload.
 #[derive(Debug)]
 pub struct ListAppend {
@@ -65,14 +77,25 @@ pub struct ListAppend {
 
 impl ListAppend {
     pub fn start(target: &Target, seed: u64) -> Self {
+        Self::start_with(target, seed, None)
+    }
+
+    /// Like [`start`](Self::start), for a Redis Cluster: it uses one database, and `shards` hash tags.
+    pub fn start_sharded(target: &Target, seed: u64, shards: u64) -> Self {
+        Self::start_with(target, seed, Some(shards))
+    }
+
+    fn start_with(target: &Target, seed: u64, shards: Option<u64>) -> Self {
         let (stop, started) = (Arc::new(AtomicBool::new(false)), Instant::now());
         let spawn = |id| {
             let random = Rng::with_seed(seed ^ 0x1157_0000 ^ id);
             let worker = Worker {
                 random,
                 started,
-                database: id / 2 % 2,
-                is_slow: id % 2 == 0,
+                database: if shards.is_some() { 0 } else { id / 2 % 2 },
+                shards,
+                shard: 0,
+                is_slow: id % 2 == 0 && shards.is_none(),
                 next_value: id << 32,
                 history: Vec::new(),
             };
@@ -92,8 +115,9 @@ impl ListAppend {
         let committed = history.iter().filter(|each| matches!(each.outcome, Outcome::Committed(_))).count();
         let keys: BTreeSet<Key> = history.iter().flat_map(|each| &each.steps).map(Step::key).collect();
         let attempted = history.len();
-        for database in [0, 1] {
-            let keys = keys.iter().filter(|key| database_of(**key) == database);
+        let place = |key: &Key| (database_of(*key), shard_of(*key));
+        for part in keys.iter().map(place).collect::<BTreeSet<_>>() {
+            let keys = keys.iter().filter(|key| place(key) == part);
             history
                 .push(read_all(&self.target, keys.map(|key| Step::Read(*key, Vec::new())).collect()).await?);
         }
@@ -124,6 +148,9 @@ struct Worker {
     random: Rng,
     started: Instant,
     database: u64,
+    shards: Option<u64>,
+    /// The shard of the current transactions.
+    shard: u64,
     /// Whether the worker pauses within the first transaction of each connection, so that a starting node may
     /// become ready during the pause.
     is_slow: bool,
@@ -134,8 +161,13 @@ struct Worker {
 impl Worker {
     async fn run(mut self, target: Target, stop: Arc<AtomicBool>) -> Vec<Transaction> {
         while !stop.load(Relaxed) {
-            let node = target.any_node(&mut self.random);
-            if let Ok(mut client) = target.connect(node, REPLY_TIMEOUT).await {
+            let mut nodes = vec![target.any_node(&mut self.random)];
+            if let Some(shards) = self.shards {
+                // One of them serves the shard.
+                (self.shard, nodes) = (self.random.u64(..shards), target.all_nodes().collect());
+            }
+            for node in nodes {
+                let Ok(mut client) = target.connect(node, REPLY_TIMEOUT).await else { continue };
                 let mut delay = if self.is_slow { self.random.u64(..MAX_DELAY_MILLIS) } else { 0 };
                 while !stop.load(Relaxed) && self.transact(&mut client, std::mem::take(&mut delay)).await {
                     target.pause(&mut self.random, ..20).await;
@@ -167,7 +199,7 @@ impl Worker {
 
     fn step(&mut self) -> Step {
         let list = self.started.elapsed().as_secs() * KEYS_AT_ONCE + self.random.u64(..KEYS_AT_ONCE);
-        let key = 2 * list + self.database;
+        let key = self.shard << 32 | (2 * list + self.database);
         if self.random.bool() {
             return Step::Read(key, Vec::new());
         }
@@ -241,7 +273,7 @@ fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let select = steps.first().filter(|step| database_of(step.key()) == 1).map(|_| words("SELECT 1"));
     if let Form::Script | Form::Function(_) = form {
-        let keys = steps.iter().map(|step| format!("{{list}}-{}", step.key()));
+        let keys = steps.iter().map(|step| name_of(step.key()));
         let values = steps.iter().map(|step| match step {
             Step::Append(_, value) => value.to_string(),
             Step::Read(..) => String::new(),
@@ -257,8 +289,8 @@ fn commands(form: Form, steps: &[Step]) -> [Vec<Vec<String>>; 2] {
         return [select.into_iter().chain(load).collect(), vec![call.chain(keys).chain(values).collect()]];
     }
     let queued = steps.iter().map(|step| match step {
-        Step::Append(key, value) => words(&format!("RPUSH {{list}}-{key} {value}")),
-        Step::Read(key, _) => words(&format!("LRANGE {{list}}-{key} 0 -1")),
+        Step::Append(key, value) => words(&format!("RPUSH {} {value}", name_of(*key))),
+        Step::Read(key, _) => words(&format!("LRANGE {} 0 -1", name_of(*key))),
     });
     if form == Form::Pipeline {
         return [select.into_iter().collect(), queued.collect()];

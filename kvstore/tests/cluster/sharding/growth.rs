@@ -1,0 +1,98 @@
+//! Nodes join, fail and leave under load.
+
+use std::{
+    io::Read as _,
+    process::{Command, Stdio},
+};
+
+use kvstore_testkit::{
+    Cluster, eventually, free_ports, missing,
+    workloads::{ListAppend, Target},
+};
+
+use super::sharded::{all_keys, assert_filled, endpoint, fill, flags, operate, settle};
+
+/// Increments counters with redis-py until its input ends, and prints the number of increments and of errors.
+const PYTHON: &str = "
+import logging, redis, select, sys
+logging.disable()
+client, done, errors = redis.RedisCluster(host='127.0.0.1', port=int(sys.argv[1])), 0, []
+while not select.select([sys.stdin], [], [], 0.002)[0]:
+    try:
+        client.incr(f'counter-{done % 50}')
+        done += 1
+    except redis.RedisError as error:
+        errors.append(error)
+print(done > 0, sum(int(client.get(f'counter-{key}') or 0) for key in range(50)) - done, errors)
+";
+
+#[test]
+fn a_cluster_grows_to_six_nodes_and_shrinks_back_under_transactions() {
+    let mut cluster = Cluster::start(3, &flags(&["--value-cache", "1mb"]));
+    fill(&cluster, 200);
+    eventually("sharding", || operate(&cluster, 1, "placement set --sharded --replace-after 1h"));
+    let python = ["python3", "/usr/bin/python3"].into_iter().find(|python| {
+        Command::new(python).args(["-c", "import redis"]).output().is_ok_and(|it| it.status.success())
+    });
+    let python = python.or_else(|| {
+        missing("redis-py", "install python3-redis");
+        None
+    });
+    let mut python = python.map(|python| {
+        let mut command = Command::new(python);
+        command
+            .args(["-c", PYTHON, &cluster.resp[0].to_string()])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        command.spawn().unwrap()
+    });
+    for _ in 0..3 {
+        cluster.join_node();
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let target = Target::tcp(&(1..=6).map(|node| endpoint(&cluster, node)).collect::<Vec<_>>());
+    let lists = runtime.block_on(async { ListAppend::start_sharded(&target, free_ports(1)[0].into(), 12) });
+    settle(&cluster, &[1, 2, 3, 4, 5, 6]);
+    let status = operate(&cluster, 6, "status").unwrap();
+    assert!(status.contains("placement: 7 groups on 6 nodes, 3 voters each"), "{status}");
+    assert!(operate(&cluster, 4, "member remove 2").unwrap_err().contains("kvstore member drain 2 --wait"));
+    assert!(operate(&cluster, 4, "member demote 2 --group 3").unwrap_err().contains("placement chooses"));
+    assert_eq!(operate(&cluster, 5, "leader").unwrap().lines().count(), 1 + 7);
+    if let Some(python) = &mut python {
+        let mut output = String::new();
+        drop(python.stdin.take());
+        python.stdout.take().unwrap().read_to_string(&mut output).unwrap();
+        assert!(python.wait().unwrap().success());
+        assert_eq!(output, "True 0 []\n", "every increment counts once, and none fails");
+    }
+
+    // An initial member restarts without the groups that it has deleted, and another node fails during the drain.
+    cluster.kill(1);
+    cluster.start_node(1);
+    operate(&cluster, 2, "member drain 5").unwrap();
+    cluster.kill(6);
+    operate(&cluster, 2, "member shrink 3").unwrap();
+    settle(&cluster, &[1, 2, 3]);
+    runtime.block_on(lists.check()).unwrap();
+    assert_filled(&cluster, 1, 200);
+    for node in [4, 5] {
+        assert_eq!(cluster.status(node).unwrap()["groups"].as_array().unwrap().len(), 1);
+        cluster.kill(node);
+    }
+    assert!(operate(&cluster, 3, "placement set --sharded off").unwrap().contains("not sharded"));
+    cluster.wait_for_same_digests();
+    assert_eq!(all_keys(&cluster, &[1, 2, 3]).iter().filter(|key| key.starts_with("key-")).count(), 200);
+}
+
+#[test]
+fn a_cluster_that_cannot_be_sharded_says_why() {
+    let single = Cluster::start(1, &["--route", "redirect"]);
+    assert!(operate(&single, 1, "placement show").unwrap().contains("not sharded"));
+    assert!(operate(&single, 1, "placement set --sharded").unwrap_err().contains("only one group"));
+    let forwarding = Cluster::start(1, &["--groups", "2"]);
+    eventually("the reason", || {
+        let error = operate(&forwarding, 1, "placement set --sharded").unwrap_err();
+        if error.contains("--route redirect") { Ok(()) } else { Err(error) }
+    });
+    assert!(operate(&forwarding, 1, "member drain 1").unwrap_err().contains("not sharded"));
+}

@@ -1,0 +1,7 @@
+//! Clusters in which each node has only some of the groups.
+
+mod backups;
+mod commands;
+mod growth;
+mod memory;
+mod sharded;
