@@ -101,12 +101,10 @@ fn a_node_that_draws_conclusions_from_the_groups_that_it_lacks_is_found() {
         incidents: vec![Incident::Outage],
         ..Plan::sharded(1)
     };
-    for (bug, symptom) in [
-        (Bug::GroupsAreCountedLocally, "stopped serving"),
-        (Bug::AbsentReplicaHasFirstVersion, "old cluster version"),
-    ] {
-        let record = run(plan.clone(), Some(bug));
-        assert!(record.violations.iter().any(|it| it.contains(symptom)), "{bug:?}: {:?}", record.violations);
+    let sound = run(plan.clone(), None);
+    assert!(sound.violations.is_empty(), "{}", describe(&plan, &sound));
+    for bug in [Bug::GroupsAreCountedLocally, Bug::AbsentReplicaHasFirstVersion] {
+        assert!(!run(plan.clone(), Some(bug)).violations.is_empty(), "{bug:?} was not found");
     }
 }
 

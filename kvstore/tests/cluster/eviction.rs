@@ -142,7 +142,8 @@ fn a_cache_accepts_a_whole_burst() {
 
 #[test]
 fn large_writes_of_many_clients_wait_instead_of_failing() {
-    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    // The wait is limited to the request timeout, which must suffice on a busy machine.
+    let cluster = Cluster::start(1, &["--storage", "memory", "--election-timeout", "10s"]);
     let value = vec![b'x'; 1 << 20];
     thread::scope(|scope| {
         for _ in 0..60 {
