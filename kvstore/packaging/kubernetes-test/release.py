@@ -120,8 +120,11 @@ class Release:
     def _is_balanced(self, replicas):
         result = self.exec("placement", "show", "--output=json")
         placement = json.loads(result.stdout) if result.returncode == 0 else {"nodes": []}
-        loads = [node["replicas"] for node in placement["nodes"]]
-        is_even = len(loads) == replicas and max(loads) - min(loads) <= 1
+        nodes = placement["nodes"]
+        loads = [node["replicas"] for node in nodes]
+        # Each zone has one replica of every group, however many nodes it has.
+        gaps = [a["replicas"] - b["replicas"] for a in nodes for b in nodes if a["zone"] == b["zone"]]
+        is_even = len(loads) == replicas and max(gaps) <= 1
         return is_even and sum(loads) == 3 * len(placement["groups"]) and not any(g["activity"] for g in placement["groups"])
 
     def _endpoints(self):
