@@ -68,6 +68,10 @@ enum Step {
     Strike(Fault, usize),
     /// Crashes or isolates this group's leader.
     StrikeLeader(usize),
+    /// Cuts a follower off for a second, during which it misses a `Burst`.
+    Absent(usize),
+    /// Proposes enough commands in every group for a snapshot.
+    Burst,
     /// The next step of [`Fault::Succession`]. `past` lists the earlier leaders, each with its one peer.
     Succeed {
         group: usize,
@@ -144,9 +148,9 @@ impl Nemesis {
             Exposure::Checkpoint { node, duration } => crash_during(world, node, duration, 200),
             Exposure::Restore { node, duration } if !world.is_calm => {
                 crash_during(world, node, duration, 600);
-                if duration >= 10 * SECOND {
+                if duration >= 4 * SECOND && world.has(Fault::Absence) {
                     // The node falls behind again, so another snapshot may arrive during this installation.
-                    self.steps.push(world.now + 1, Step::Strike(Fault::Absence, node));
+                    self.steps.push(world.now + 1, Step::Absent(node));
                 }
             }
             _ => {}
@@ -167,6 +171,19 @@ impl Nemesis {
                 let fault = cluster.world.random.pick(&[Fault::Crash, Fault::Crash, Fault::Isolation]);
                 if let Some(leader) = cluster.leader(group) {
                     return self.strike(cluster, operator, fault, leader);
+                }
+            }
+            Step::Absent(node) if cluster.nodes[node].leads_any() => {}
+            Step::Absent(node) => {
+                let links = links_to_cut(cluster, Fault::Absence, node);
+                self.cut(cluster, links, SECOND);
+                self.steps.push(cluster.world.now + SECOND / 2, Step::Burst);
+            }
+            Step::Burst => {
+                for group in 0..cluster.groups.len() {
+                    if let Some(leader) = cluster.leader(group) {
+                        (0..40).for_each(|_| _ = cluster.propose(leader, group));
+                    }
                 }
             }
             Step::Succeed { group, past } => self.isolate_successive_leaders(cluster, group, past),
