@@ -150,6 +150,7 @@ struct Loaded {
 async fn load(config: &Config, setup: Setup, starting: &Starting) -> Result<Loaded, Error> {
     let security = setup.prober.security.clone();
     let mut launch = Launch::new(setup, &starting.progress).await?;
+    Box::pin(launch.detect_sharding(&Resp(Arc::clone(&config.platform)))).await;
     let addresses = starting.ports.addresses(config, &launch.manifest.peer);
     let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
     tls.clients.clone_from(&addresses.tls_resp);

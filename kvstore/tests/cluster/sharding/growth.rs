@@ -46,9 +46,15 @@ fn a_cluster_grows_to_six_nodes_and_shrinks_back_under_transactions() {
             .stdout(Stdio::piped());
         command.spawn().unwrap()
     });
+    operate(&cluster, 1, "placement pause").unwrap();
     for _ in 0..3 {
         cluster.join_node();
     }
+    let log = eventually("node 4", || {
+        Some(cluster.log(4)).filter(|log| log.contains("serving")).ok_or_else(|| "it is starting".to_owned())
+    });
+    assert_eq!(log.matches("group started").count(), 1, "a new node opens only the first group: {log}");
+    operate(&cluster, 1, "placement resume").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let target = Target::tcp(&(1..=6).map(|node| endpoint(&cluster, node)).collect::<Vec<_>>());
     let lists = runtime.block_on(async { ListAppend::start_sharded(&target, free_ports(1)[0].into(), 12) });

@@ -7,14 +7,21 @@ use paxos_transports::tcp::TcpConfig;
 
 use super::{
     bootstrap, directory,
-    discovery::{Candidate, Introduction},
+    discovery::{Candidate, Introduction, PEER_TIMEOUT},
     error::StartError,
     manifest::Manifest,
-    membership::MembershipTask,
+    membership::{MembershipTask, seed_endpoint},
     rebuild, rendezvous,
     setup::Setup,
 };
-use crate::common::{admin::Protocol, archive::is_url, platform::Startup};
+use crate::common::{
+    admin::{
+        Action, Protocol, from_json,
+        placement::{PlacementChange, PlacementReport},
+    },
+    archive::is_url,
+    platform::Startup,
+};
 
 /// The limit on incoming peer connections: two per node, plus those that are closing.
 pub const MAX_PEER_CONNECTIONS: usize = 64;
@@ -26,6 +33,8 @@ pub struct Launch {
     /// What the data directory holds.
     stored: Option<Manifest>,
     has_cluster_moved: bool,
+    /// Whether the data directory had no manifest.
+    is_new: bool,
 }
 
 impl Launch {
@@ -42,10 +51,11 @@ impl Launch {
                     stored: Some(manifest.clone()),
                     manifest,
                     has_cluster_moved: false,
+                    is_new: true,
                 });
             }
             let manifest = bootstrap::new_manifest(&setup).await?;
-            return Ok(Self { setup, manifest, stored: None, has_cluster_moved: false });
+            return Ok(Self { setup, manifest, stored: None, has_cluster_moved: false, is_new: true });
         };
         if config.restore.is_some() && !stored.must_load_backup() {
             tracing::warn!(
@@ -60,13 +70,33 @@ impl Launch {
             backup.id = setup.backup_id(url)?;
         }
         let has_cluster_moved = directory::has_cluster_moved(config, &stored);
-        Ok(Self { setup, manifest, stored: Some(stored), has_cluster_moved })
+        Ok(Self { setup, manifest, stored: Some(stored), has_cluster_moved, is_new: false })
     }
 
     /// A member of `cluster` that has a log but no manifest.
     pub(crate) fn adopt(setup: Setup, cluster: ClusterId) -> Self {
         let manifest = Manifest { cluster, ..bootstrap::initial_member(&setup, &BTreeMap::new()) };
-        Self { setup, manifest, stored: None, has_cluster_moved: false }
+        Self { setup, manifest, stored: None, has_cluster_moved: false, is_new: false }
+    }
+
+    /// Marks a new node that joins a sharded cluster, which would otherwise fetch the logs of all groups until it has
+    /// read the placement map.
+    pub async fn detect_sharding(&mut self, protocol: &dyn Protocol) {
+        let Self { setup, manifest, is_new, .. } = &*self;
+        if !is_new || manifest.groups == 1 || manifest.join.is_empty() || !manifest.members.is_empty() {
+            return;
+        }
+        let show = Action::Placement(PlacementChange::default()).into();
+        // The node that answers may be joining too.
+        for _ in 0..3 {
+            if let Ok(endpoint) = seed_endpoint(setup, manifest, &manifest.join).await
+                && let Ok(json) = protocol.send(&endpoint, &show, PEER_TIMEOUT).await
+                && let Ok(PlacementReport { sharded, .. }) = from_json(&json)
+            {
+                self.manifest = manifest.clone().sharded_if(sharded);
+                return;
+            }
+        }
     }
 
     /// The settings of the peer port, which advertises `endpoint` for administrative requests.

@@ -327,36 +327,41 @@ impl MembershipTask {
 
     /// A seed's endpoint, or this node's if there are no seeds.
     async fn find_endpoint(&self) -> Result<String, SeedErrors> {
-        let Manifest { join, cluster, .. } = &self.manifest;
-        let join = &if self.manifest.witness { self.manifest.seeds() } else { join.clone() };
-        if join.is_empty() {
+        let seeds = if self.manifest.witness { self.manifest.seeds() } else { self.manifest.join.clone() };
+        if seeds.is_empty() {
             return Ok(self.endpoint.clone());
         }
-        let check = |seed: &str, theirs, peer: &Introduction| {
-            check_seed(self.setup.program, *cluster, seed, theirs, peer)
-        };
-        if !self.setup.config.automatic.discovers() {
-            return Ok(discovery::first_suitable(&self.setup, join, check).await?.1.clients);
-        }
-        // Any node may be joining too, or be cut off. This node serves only if it finds no other.
-        let (mut found, mut errors) =
-            (discovery::survey(self.setup.program, &self.setup.prober, join).await, Vec::new());
-        fastrand::shuffle(&mut found);
-        found.sort_by_key(|(_, answer)| {
-            answer.as_ref().is_ok_and(|(owner, _)| *owner == self.manifest.owner())
-        });
-        for (seed, answer) in found {
-            match answer.and_then(|(owner, peer)| check(&seed, owner.cluster, &peer).map(|()| peer.clients)) {
-                Ok(endpoint) => return Ok(endpoint),
-                Err(error) => errors.push((seed, error)),
-            }
-        }
-        Err(SeedErrors(errors))
+        seed_endpoint(&self.setup, &self.manifest, &seeds).await
     }
 
     async fn call(&self, endpoint: &str, request: Request) -> Result<Vec<Outcome>, CallFailure> {
         from_json(&self.protocol.send(endpoint, &request, PEER_TIMEOUT).await?)
     }
+}
+
+/// The administrative endpoint of a node behind `seeds`.
+pub(super) async fn seed_endpoint(
+    setup: &Setup,
+    manifest: &Manifest,
+    seeds: &[String],
+) -> Result<String, SeedErrors> {
+    let check = |seed: &str, theirs, peer: &Introduction| {
+        check_seed(setup.program, manifest.cluster, seed, theirs, peer)
+    };
+    if !setup.config.automatic.discovers() {
+        return Ok(discovery::first_suitable(setup, seeds, check).await?.1.clients);
+    }
+    // Any node may be joining too, or be cut off. This node serves only if it finds no other.
+    let (mut found, mut errors) = (discovery::survey(setup.program, &setup.prober, seeds).await, Vec::new());
+    fastrand::shuffle(&mut found);
+    found.sort_by_key(|(_, answer)| answer.as_ref().is_ok_and(|(owner, _)| *owner == manifest.owner()));
+    for (seed, answer) in found {
+        match answer.and_then(|(owner, peer)| check(&seed, owner.cluster, &peer).map(|()| peer.clients)) {
+            Ok(endpoint) => return Ok(endpoint),
+            Err(error) => errors.push((seed, error)),
+        }
+    }
+    Err(SeedErrors(errors))
 }
 
 /// Logs `error` unless it repeats the one that was `logged` last.
