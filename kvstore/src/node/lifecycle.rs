@@ -155,7 +155,8 @@ async fn load(config: &Config, setup: Setup, starting: &Starting) -> Result<Load
     let mut tls = NodeTls::new(security.clone(), config.resp.is_none());
     tls.clients.clone_from(&addresses.tls_resp);
     tls.client_auth = config.tls.client_auth;
-    let tcp = launch.tcp_config(&tls.endpoint(&addresses.resp));
+    let mut tcp = launch.tcp_config(&tls.endpoint(&addresses.resp));
+    tcp.max_inbound_connections = open_files::peer_connections(config);
     let transport =
         config.platform.bind_peers(launch.manifest.owner(), tcp, security).map_err(StartError::Transport)?;
 

@@ -1,10 +1,11 @@
 //! The budget of file descriptors: the node reserves what it needs, and clients get the rest.
 
+use paxos::MAX_MEMBERS;
 use paxos_server::common::{node::MAX_PEER_CONNECTIONS, process};
 use rustix::process::{Resource, getrlimit};
 
 use super::{config::Config, error::Cause};
-use crate::server::http;
+use crate::{server::http, settings::Route};
 
 /// Standard streams, listeners, the runtime, and snapshots that are being written, read or sent.
 const OTHER_FILES: usize = 64;
@@ -35,9 +36,15 @@ pub(super) fn capacity(config: &Config) -> Result<usize, Cause> {
     client_capacity(getrlimit(Resource::Nofile).current.unwrap_or(u32::MAX.into()), reserved(config))
 }
 
+/// The limit on incoming peer connections. A node that redirects can be sharded, and then needs two for each of the
+/// most nodes that a cluster can have, plus those that are closing.
+pub(super) fn peer_connections(config: &Config) -> usize {
+    if config.route == Route::Redirect { 2 * MAX_MEMBERS + 32 } else { MAX_PEER_CONNECTIONS }
+}
+
 fn reserved(config: &Config) -> u64 {
     // There are as many outgoing peer connections as incoming ones.
-    (OTHER_FILES + 2 * MAX_PEER_CONNECTIONS + http::MAX_CONNECTIONS) as u64
+    (OTHER_FILES + 2 * peer_connections(config) + http::MAX_CONNECTIONS) as u64
         + config.storage.max_open_files()
         + if config.value_cache > 0 { kvstore_blobs::Engine::MAX_OPEN_FILES } else { 0 }
 }

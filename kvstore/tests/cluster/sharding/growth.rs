@@ -2,7 +2,9 @@
 
 use std::{
     io::Read as _,
+    net::TcpStream,
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use kvstore_testkit::{
@@ -101,4 +103,14 @@ fn a_cluster_that_cannot_be_sharded_says_why() {
         if error.contains("--route redirect") { Ok(()) } else { Err(error) }
     });
     assert!(operate(&forwarding, 1, "member drain 1").unwrap_err().contains("not sharded"));
+}
+
+#[test]
+fn a_node_that_can_be_sharded_accepts_the_connections_of_63_peers() {
+    let cluster = Cluster::start(1, &["--route", "redirect", "--groups", "2"]);
+    let _peers: Vec<_> = (0..2 * 63).map(|_| TcpStream::connect(cluster.peer(1)).unwrap()).collect();
+    // Connections are accepted in order, so this one is answered after all of those.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(paxos_transports::tcp::introduction(&cluster.peer(1), Duration::from_secs(30))).unwrap();
+    assert!(!cluster.log(1).contains("too many connections"));
 }
