@@ -7,7 +7,7 @@ use paxos_transports::tcp::TcpConfig;
 
 use super::{
     bootstrap, directory,
-    discovery::{Candidate, Introduction, PEER_TIMEOUT},
+    discovery::{Candidate, Introduction, PEER_TIMEOUT, RETRY_DELAY},
     error::StartError,
     manifest::Manifest,
     membership::{MembershipTask, seed_endpoint},
@@ -96,7 +96,9 @@ impl Launch {
                 self.manifest = manifest.clone().sharded_if(sharded);
                 return;
             }
+            tokio::time::sleep(RETRY_DELAY).await;
         }
+        tracing::warn!("no member says whether the cluster is sharded, so this node opens all groups");
     }
 
     /// The settings of the peer port, which advertises `endpoint` for administrative requests.
