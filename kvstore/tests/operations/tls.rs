@@ -100,7 +100,7 @@ fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error()
     }
     let load = over_tls(
         served.resp,
-        &["bench", "--duration", "4s", "--warm-up", "100ms", "--pipeline", "50"],
+        &["bench", "--duration", "4s", "--warm-up", "100ms", "--clients", "2", "--pipeline", "50"],
         &trust,
     );
     assert!(load.status.success(), "{}", output_text(&load));

@@ -15,8 +15,9 @@ use super::{
     socket::{Accepted, Duplex, Listener, ListenerKind},
 };
 
-/// The time limit for a TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit for a TLS handshake. When all clients reconnect at once to a busy node, each round trip
+/// waits for the work of all the others, and a client that is cut off only adds to that work.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;
 
