@@ -36,7 +36,7 @@ pub(crate) fn local_node(cluster: &Cluster, listener: ListenerKind) -> LocalNode
 /// `None` if the cluster has one group.
 pub(crate) fn sharding(cluster: &Cluster) -> Option<Sharding> {
     let (placement, groups) = (cluster.sharding.placement()?, cluster.shards.groups() as u16);
-    Some(Sharding { placement, groups, obstacle: obstacle_to_sharding(cluster) })
+    Some(Sharding { placement, groups, obstacle: obstacle_to_sharding(cluster), is_permanent: false })
 }
 
 fn obstacle_to_sharding(cluster: &Cluster) -> Option<String> {

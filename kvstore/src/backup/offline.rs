@@ -17,7 +17,7 @@ pub use paxos_server::common::node::offline::DirectoryError;
 pub(crate) use paxos_server::common::node::offline::lock;
 use paxos_server::common::node::{
     Manifest,
-    offline::{caveats, failed, single_node_caveat, temporary_copy},
+    offline::{self, caveats, failed, missing_nodes_caveat, temporary_copy},
 };
 use tempfile::TempDir;
 
@@ -96,7 +96,7 @@ async fn save_all<W: Write>(
         header.caveats.extend(caveats(group, &replayed));
         states.push((replayed.upto, state));
     }
-    header.caveats.push(single_node_caveat(copy.source.owner.node));
+    header.caveats.push(missing_nodes_caveat(&[copy.source.owner.node]));
     describe(&mut header, &states);
     write(to(&header), &header, states).map_err(failed("writing the backup of", &copy.source.directory))?;
     Ok(header)
@@ -126,11 +126,8 @@ async fn save_merged<W: Write>(
             "no directory has these groups: {groups}; add a --data-dir for each node that is left"
         )));
     }
-    let nodes: Vec<_> = copies.iter().map(|copy| copy.source.owner.node.to_string()).collect();
-    header.caveats.push(format!(
-        "this backup has only the data of nodes {}; writes that the cluster acknowledged without them are missing",
-        nodes.join(", ")
-    ));
+    let nodes: Vec<_> = copies.iter().map(|copy| copy.source.owner.node).collect();
+    header.caveats.push(missing_nodes_caveat(&nodes));
     let failed = |cause| DirectoryError::Io { doing: "writing the backup".into(), cause };
     let (_, first) = copies[chosen[0]].replay(0).await?;
     let mut file = begin(to(&header), &header, &first).map_err(failed)?;
@@ -142,8 +139,7 @@ async fn save_merged<W: Write>(
     Ok(header)
 }
 
-/// The position of the copy with the best log of `group`, and what a backup of it alone would say. Like an election,
-/// it prefers a later ballot to a longer log, but it never gives up a slot that is known to be chosen.
+/// The position of the copy with the best log of `group`, and what a backup of it alone would say.
 async fn most_recent(
     copies: &mut [NodeCopy<'_>],
     group: u32,
@@ -155,7 +151,7 @@ async fn most_recent(
             Ok((replayed, state)) if replayed.upto > Slot::ZERO => {
                 let mut header = Header::default();
                 describe(&mut header, &[(replayed.upto, state)]);
-                found.push((promised, at, replayed, header));
+                found.push((promised.unwrap_or_default(), replayed, (at, header)));
             }
             Ok(_) => {}
             // The replica may have been arriving or leaving.
@@ -165,10 +161,8 @@ async fn most_recent(
             }
         }
     }
-    let chosen = found.iter().map(|(_, _, it, _)| it.chosen.min(it.upto)).max().unwrap_or_default();
-    let complete = found.into_iter().filter(|(_, _, it, _)| it.upto >= chosen);
-    match complete.max_by_key(|(promised, _, it, _)| (*promised, it.upto)) {
-        Some((_, at, replayed, header)) => Ok(Some((at, replayed, header))),
+    match offline::most_recent(found) {
+        Some((replayed, (at, header))) => Ok(Some((at, replayed, header))),
         None => failure.map_or(Ok(None), Err),
     }
 }

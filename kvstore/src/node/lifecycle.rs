@@ -51,7 +51,8 @@ impl Node {
         let Loaded { launch, addresses, tls, consensus, groups } =
             starting.serve_during(Box::pin(load(&config, setup, &starting))).await?;
         let (endpoint, manifest) = (tls.endpoint(&addresses.resp), &launch.manifest);
-        let archiver = Archiver::new(&launch, &consensus)?;
+        let archiver =
+            Archiver::new(&launch, &consensus, (0..manifest.groups.into()).map(paxos::GroupId).collect())?;
         let servers = Servers::start(&config, manifest, &consensus, groups, starting, &addresses, tls)?;
         if let Some(archiver) = &archiver {
             let cluster = Arc::downgrade(&servers.server.cluster);

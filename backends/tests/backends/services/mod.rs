@@ -15,5 +15,3 @@ mod plain;
 mod processes;
 mod simulation;
 mod sql;
-#[cfg(unix)]
-mod tenants;

@@ -39,15 +39,6 @@ impl Process {
         self.lines.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("no answer to `{line}`: {error}"))
     }
 
-    /// Returns the lines of an answer that ends with `ok` or an error.
-    pub(super) fn report(&mut self, line: &str) -> Vec<String> {
-        let mut lines = vec![self.console(line)];
-        while lines.last().is_some_and(|last| last != "ok" && !last.starts_with("error")) {
-            lines.push(self.lines.recv_timeout(TIMEOUT).unwrap());
-        }
-        lines
-    }
-
     pub(super) fn signal(&self, signal: &str) {
         assert!(
             Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success()
@@ -183,7 +174,7 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub(super) fn reserve() -> Self {
+    fn reserve() -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();

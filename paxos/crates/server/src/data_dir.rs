@@ -6,13 +6,17 @@
 //! | `log/`, `snapshots/` | the library's stores |
 //! | `PROGRAM.db` | the database of a SQLite service |
 //! | `state/` | the files of any other state machine |
+//! | `groups/N/` | in a sharded service, `PROGRAM.db` or `state/` of each shard that the node has |
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
-use paxos::directory::{self, Lock};
+use paxos::{
+    GroupId,
+    directory::{self, Lock},
+};
 
 use crate::common::{
     Program,
@@ -47,6 +51,25 @@ impl DataDir {
         self.root.join("state")
     }
 
+    fn shards(&self) -> PathBuf {
+        self.root.join("groups")
+    }
+
+    pub(crate) fn shard(&self, group: GroupId) -> Self {
+        Self::new(self.program, &self.shards().join(group.to_string()))
+    }
+
+    /// For the state machines that the restore of a shard needs only temporarily.
+    pub(crate) fn scratch(&self) -> Self {
+        Self::new(self.program, &self.root.join("scratch"))
+    }
+
+    /// The size of a shard's files, or of its largest snapshot, since a state in memory has no files. Blocks.
+    pub(crate) fn shard_bytes(&self, group: GroupId) -> u64 {
+        let snapshots = sizes_in(&self.snapshots().join(format!("group-{group}")));
+        snapshots.into_iter().fold(sizes_in(&self.shard(group).root).iter().sum(), u64::max)
+    }
+
     /// The SQLite database, its WAL, and its other companion files.
     pub(crate) fn database(&self) -> [PathBuf; 4] {
         ["", "-wal", "-shm", "-journal"].map(|suffix| self.root.join(format!("{}.db{suffix}", self.program)))
@@ -54,7 +77,8 @@ impl DataDir {
 
     /// The existing files and directories that hold a node's data.
     pub(crate) fn data(&self) -> impl Iterator<Item = PathBuf> + use<> {
-        let all = [self.log(), self.snapshots(), self.state()].into_iter().chain(self.database());
+        let all =
+            [self.log(), self.snapshots(), self.state(), self.shards()].into_iter().chain(self.database());
         // An empty directory may be the mount point of another disk.
         all.filter(|path| fs::read_dir(path).map_or_else(|_| path.exists(), |mut it| it.next().is_some()))
     }
@@ -85,4 +109,14 @@ impl DataDir {
         })?;
         directory::sync(&self.root)
     }
+}
+
+/// The sizes of all files below `directory`.
+fn sizes_in(directory: &Path) -> Vec<u64> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(it) if it.is_dir() => sizes_in(&entry.path()),
+        found => Vec::from_iter(found.map(|it| it.len())),
+    };
+    entries.flat_map(sizes).collect()
 }

@@ -18,6 +18,7 @@
 //! |---|---|
 //! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
 //! | [`Server::start`] | run a [`Node`] inside a program that has its own `main` |
+//! | [`Server::sharded`] | spread the state over more machines than it has copies |
 //! | [`Admin`] | administer a cluster from Rust |
 //! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
 //!
@@ -37,6 +38,7 @@ mod definition;
 mod http_error;
 mod node;
 mod server;
+mod sharding;
 #[cfg(feature = "sql")]
 pub mod sql;
 mod state;
@@ -54,7 +56,8 @@ pub use self::common::{
     restore::RestorePoint,
 };
 pub use self::{
-    admin::Admin, config::Config, http_error::HttpError, node::Node, server::Server, state::GROUP,
+    admin::Admin, config::Config, http_error::HttpError, node::Node, server::Server, sharding::Shards,
+    state::GROUP,
 };
 
 /// Runs the examples in the README as doctests.
@@ -74,3 +77,7 @@ pub struct ServerManual;
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/sqlite.md")]
 pub struct SqliteManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/placement.md")]
+pub struct ShardingManual;

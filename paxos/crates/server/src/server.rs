@@ -21,18 +21,19 @@ use paxos::{
 use crate::{
     admin::Admin,
     cli::{self, Extensions, Flags, Subcommands},
-    common::{Program, failure::Failure},
+    common::{Program, failure::Failure, node::MAX_GROUPS},
     config::Config,
     data_dir::DataDir,
-    definition::Definition,
+    definition::{Definition, State},
     node::Node,
+    sharding::Shards,
     state::Open,
 };
 
 /// Defines a server program. [`main`](Self::main) runs it with a command line, and [`start`](Self::start)
 /// inside another program.
 ///
-/// `R` is the node's replica, which routes, tasks and metrics receive.
+/// `R` is what routes, tasks and metrics receive: the node's replica, or the [`Shards`].
 ///
 /// The program's *name* is that of its executable. It also determines the prefix of its environment variables and
 /// the names of its files, so it cannot change once a cluster exists. The constructors panic unless it consists
@@ -62,6 +63,17 @@ impl<S: Service> Server<Replica<S>> {
     ) -> Self {
         Self::new(name, Arc::new(move |data| Ok(Box::new(open(&state_directory(data)?)?))))
     }
+
+    /// Runs `count` independent instances of the service, each on three of any number of nodes. Routes and tasks
+    /// then choose an instance with [`Shards`]. `count` cannot change once a cluster exists; see
+    /// `paxos/book/library/placement.md`.
+    ///
+    /// # Panics
+    ///
+    /// `count` is not between 2 and 1,023, or routes, tasks, metrics or flags have been added already.
+    pub fn sharded(self, count: u16) -> Server<Shards<S>> {
+        self.into_shards(count)
+    }
 }
 
 impl Server<Group> {
@@ -82,13 +94,33 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
         let definition = Definition {
             program: Program::service(name),
             version: "unversioned",
-            open,
-            import: None,
+            state: State::Single { open, import: None },
             routes: Vec::new(),
             tasks: Vec::new(),
             metrics: Vec::new(),
         };
         Self { definition, extensions: Extensions::default() }
+    }
+
+    pub(crate) fn into_shards<S: Service>(self, count: u16) -> Server<Shards<S>> {
+        let Self { definition: Definition { program, version, state, routes, tasks, metrics }, extensions } =
+            self;
+        assert!((2..MAX_GROUPS).contains(&count), "a service has 2 to {} shards", MAX_GROUPS - 1);
+        let is_first =
+            routes.is_empty() && tasks.is_empty() && metrics.is_empty() && extensions.flags.is_empty();
+        assert!(is_first, "call `sharded` before `routes`, `task`, `leader_task`, `metrics` and `flags`");
+        let state = State::Sharded { count, open: state.open_machine(), connect: Shards::new };
+        Server {
+            definition: Definition {
+                program,
+                version,
+                state,
+                routes: Vec::new(),
+                tasks: Vec::new(),
+                metrics: Vec::new(),
+            },
+            extensions: Extensions { flags: Vec::new(), subcommands: extensions.subcommands },
+        }
     }
 
     /// Sets the release that `--version`, `status` and the metrics show: usually `env!("CARGO_PKG_VERSION")`.
@@ -113,7 +145,8 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
         self
     }
 
-    /// Runs a task with a fencing token whenever this node leads; see [`Group::while_leader`].
+    /// Runs a task with a fencing token whenever this node leads; see [`Group::while_leader`]. In a sharded service,
+    /// that is the leader of the placement map.
     pub fn leader_task<F, E>(mut self, task: impl Fn(R, Ballot) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -132,15 +165,18 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     }
 
     /// Enables `serve --import PATH` for [`on_disk`](Self::on_disk) and [`state_machine`](Self::state_machine).
-    /// `copy` receives that path and the empty directory that is opened next, and may block.
+    /// `copy` receives that path and the empty directory that is opened next, and may block. A sharded service
+    /// cannot import.
     pub fn import_with(
         mut self,
         copy: impl Fn(&Path, &Path) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        let open = Arc::clone(&self.definition.open);
-        self.definition.import = Some(Arc::new(move |source, data| {
-            copy(source, &state_directory(data)?).and_then(|()| open(data))
-        }));
+        if let State::Single { open, import } = &mut self.definition.state {
+            let open = Arc::clone(open);
+            *import = Some(Arc::new(move |source, data| {
+                copy(source, &state_directory(data)?).and_then(|()| open(data))
+            }));
+        }
         self
     }
 

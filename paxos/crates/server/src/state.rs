@@ -3,18 +3,17 @@
 use std::{io, marker::PhantomData, path::Path, sync::Arc};
 
 use async_trait::async_trait;
-use axum::Router;
+use axum::http::StatusCode;
 use paxos::{
     ApplyCommand, Group, GroupId, Node, NodeError, Read, ReadError, Slot, SnapshotSource, StateMachine,
-    metrics::Exposition,
     service::{self, Machine, Origin, Replica},
     typed::Service,
 };
 use paxos_transports::client;
 
-use crate::{common::failure::Result, data_dir::DataDir};
+use crate::{common::failure::Result, data_dir::DataDir, http_error::HttpError};
 
-/// The group in which every [`Server`](crate::Server) runs its service.
+/// The group in which a [`Server`](crate::Server) runs its service, or the first shard of it.
 pub const GROUP: GroupId = GroupId(1);
 
 /// How much of a poison command is shown.
@@ -37,7 +36,12 @@ pub(crate) trait Opened<R>: Send {
 
     fn into_machine(self: Box<Self>) -> Box<dyn StateMachine>;
 
-    async fn start(self: Box<Self>, node: &Node, origin: Origin) -> Result<(R, Box<dyn Running>), NodeError>;
+    async fn start(
+        self: Box<Self>,
+        node: &Node,
+        group: GroupId,
+        origin: Origin,
+    ) -> Result<(R, Arc<dyn Running>), NodeError>;
 }
 
 #[async_trait]
@@ -67,11 +71,41 @@ pub(crate) trait Running: Send + Sync {
         None
     }
 
-    fn expose(&self, _to: &mut Exposition) {}
+    /// Names, descriptions and values, which are summed over a node's shards.
+    fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
+        Vec::new()
+    }
 
-    /// Additional routes for administrators.
-    fn routes(&self) -> Router {
-        Router::new()
+    /// Executes an operation of the subcommand `sql`.
+    async fn operate(&self, _operation: &str) -> Result<String, HttpError> {
+        Err(StatusCode::NOT_FOUND.into())
+    }
+}
+
+/// For callers that do not pass the replica to the service's code.
+pub(crate) fn erase<R: 'static>(open: Open<R>) -> Open<()> {
+    Arc::new(move |data| Ok(Box::new(Erased(open(data)?))))
+}
+
+struct Erased<R>(Box<dyn Opened<R>>);
+
+#[async_trait]
+impl<R> Opened<()> for Erased<R> {
+    fn machine(&mut self) -> &mut dyn StateMachine {
+        self.0.as_mut().machine()
+    }
+
+    fn into_machine(self: Box<Self>) -> Box<dyn StateMachine> {
+        self.0.into_machine()
+    }
+
+    async fn start(
+        self: Box<Self>,
+        node: &Node,
+        group: GroupId,
+        origin: Origin,
+    ) -> Result<((), Arc<dyn Running>), NodeError> {
+        Ok(((), self.0.start(node, group, origin).await?.1))
     }
 }
 
@@ -94,10 +128,11 @@ impl<S: Service> Opened<Replica<S>> for Machine<S> {
     async fn start(
         self: Box<Self>,
         node: &Node,
+        group: GroupId,
         origin: Origin,
-    ) -> Result<(Replica<S>, Box<dyn Running>), NodeError> {
-        let replica = Replica::start(node, GROUP, origin, *self).await?;
-        Ok((replica.clone(), Box::new(replica)))
+    ) -> Result<(Replica<S>, Arc<dyn Running>), NodeError> {
+        let replica = Replica::start(node, group, origin, *self).await?;
+        Ok((replica.clone(), Arc::new(replica)))
     }
 }
 
@@ -133,10 +168,11 @@ impl<M: StateMachine> Opened<Group> for M {
     async fn start(
         self: Box<Self>,
         node: &Node,
+        group: GroupId,
         origin: Origin,
-    ) -> Result<(Group, Box<dyn Running>), NodeError> {
-        let group = origin.start(node, GROUP, *self).await?;
-        Ok((group.clone(), Box::new(Untyped::<M>(group, PhantomData))))
+    ) -> Result<(Group, Arc<dyn Running>), NodeError> {
+        let group = origin.start(node, group, *self).await?;
+        Ok((group.clone(), Arc::new(Untyped::<M>(group, PhantomData))))
     }
 }
 

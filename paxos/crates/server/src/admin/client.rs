@@ -3,8 +3,8 @@
 use std::{io::Write, path::Path, sync::Arc, time::Duration};
 
 use axum::http::Method;
-use paxos::{ClusterId, NodeId, service::Handle, typed::Service};
-use paxos_transports::client::{self, ClientConfig};
+use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
+use paxos_transports::client;
 
 use super::http::Http;
 use crate::{
@@ -12,15 +12,17 @@ use crate::{
     common::{
         Program,
         admin::{
-            Action, Goal, MemberReport, Outcome, PoisonReport, Protocol as _, Report,
+            Action, FullReport, Goal, MemberReport, Outcome, PoisonReport, Protocol as _, Report,
             client::{Client, exit_status},
             failover::{self, Effect},
+            placement::NodePlacement,
             skipping,
         },
         cli::new_file::NewFile,
         failure::Failure,
         net::{Certificates, Secret},
     },
+    sharding::{Dialer, HOME, Shards},
     state::GROUP,
 };
 
@@ -28,6 +30,8 @@ type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
 /// Administers a cluster, as the subcommands of the same names do. It connects for each request, and fails over
 /// between its endpoints. Every change is idempotent: after an error, repeat it.
+///
+/// In a sharded service, members and leaders are those of the group that holds the placement map.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Admin {
@@ -80,19 +84,21 @@ impl Admin {
 
     /// The current members.
     pub async fn members(&self) -> Result<Vec<MemberReport>> {
-        Ok(only(self.client().execute(Action::Members).await?)?.members)
+        Ok(first(self.client().execute(Action::Members).await?)?.members)
     }
 
     /// The id of the leader.
     pub async fn leader(&self) -> Result<u64> {
-        only(self.client().execute(Action::Leader).await?)?
+        first(self.client().execute(Action::Leader).await?)?
             .leader
             .ok_or_else(|| Failure::error("no leader is known"))
     }
 
     /// Makes `node` the leader.
     pub async fn transfer_leadership(&self, node: u64) -> Result {
-        only(self.client().execute(Action::Transfer { to: NodeId(node) }).await?).map(drop)
+        let group = self.ask().await?.placement.map(|_| HOME.0);
+        first(Client { group, ..self.client() }.execute(Action::Transfer { to: NodeId(node) }).await?)
+            .map(drop)
     }
 
     /// Adds a node with this peer address as a learner.
@@ -102,7 +108,7 @@ impl Admin {
 
     /// Makes a learner a voter, once it has caught up `within` this time.
     pub async fn promote(&self, node: u64, within: Duration) -> Result {
-        only(self.client().change_within(node, Goal::Voter, within).await?).map(drop)
+        first(self.client().change_within(node, Goal::Voter, within).await?).map(drop)
     }
 
     /// Makes a voter a learner.
@@ -115,9 +121,15 @@ impl Admin {
         self.change(node, Goal::Removed).await
     }
 
+    /// Moves a node's shards to the other nodes and then removes it, `within` this time. The node may be down.
+    pub async fn drain(&self, node: u64, within: Duration) -> Result {
+        self.client().set_draining(node, true).await?;
+        self.client().drain(|it| it == node, within).await.map(drop)
+    }
+
     /// Adds `new`, and swaps it with `old` once it has caught up `within` this time.
     pub async fn replace(&self, old: u64, new: u64, address: &str, within: Duration) -> Result {
-        only(self.client().replace(old, new, address, within).await?).map(drop)
+        first(self.client().replace(old, new, address, within).await?).map(drop)
     }
 
     /// Removes all members with an id above `last`. Each removal may wait `within` this time for other nodes.
@@ -138,7 +150,7 @@ impl Admin {
     /// Takes a snapshot and trims the log at every endpoint.
     pub async fn snapshot(&self) -> Result {
         for (_, node) in self.client().each_node() {
-            only(node.execute(Action::Snapshot).await?)?;
+            first(node.execute(Action::Snapshot).await?)?;
         }
         Ok(())
     }
@@ -153,7 +165,7 @@ impl Admin {
     /// endpoints whose nodes have halted, and need a restart.
     pub async fn skip(&self, slot: u64, id: Option<&str>) -> Result<Vec<String>> {
         let (outcomes, halted) = skipping::skip(&self.client(), slot, id.map(Into::into)).await?;
-        only(outcomes).map(|_| halted)
+        first(outcomes).map(|_| halted)
     }
 
     /// Saves a backup that includes every acknowledged command. `file` is replaced once the backup is complete,
@@ -168,37 +180,90 @@ impl Admin {
     /// A handle of the service, which connects to the nodes' peer ports. It uses TLS if the
     /// [certificates](Self::with_tls) include one to present.
     pub async fn connect<S: Service>(&self) -> Result<Handle<S>> {
-        let (endpoints, ask) =
-            (self.client().endpoints, |endpoint, _, timeout| self.http.status(endpoint, timeout));
-        let report =
-            failover::call(&self.http, &endpoints, self.timeout, Effect::Idempotent, ask).await?.report;
-        let seeds = report.groups.iter().flat_map(|group| &group.members).map(|member| &member.address);
-        let config = ClientConfig::new(ClusterId::from_name(&report.cluster_id), GROUP, seeds);
-        let (config, advice) = match &self.http.certificates {
-            Some(own) if own.can_serve() => (own.secure_client(config).map_err(Failure::usage)?, ""),
-            Some(_) => (config, "if the nodes use TLS, this command needs --tls-cert and --tls-key; "),
-            None => (config, ""),
+        let full = self.ask().await?;
+        if full.placement.is_some() {
+            return Err(Failure::usage("the service is sharded; use `Admin::connect_shards`"));
+        }
+        let advice = match &self.http.certificates {
+            Some(own) if !own.can_serve() => {
+                "if the nodes use TLS, this command needs --tls-cert and --tls-key; "
+            }
+            _ => "",
         };
-        client::connect(config).await.map_err(|error| Failure::error(format!("{advice}{error}")))
+        let connected = client::connect(self.dialer(&full.report).group(GROUP)?).await;
+        connected.map_err(|error| Failure::error(format!("{advice}{error}")))
     }
 
+    /// Like [`connect`](Self::connect), for a [sharded](crate::Server::sharded) service.
+    pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
+        let full = self.ask().await?;
+        let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
+        self.dialer(&full.report).shards(count).map(Shards::new)
+    }
+
+    fn dialer(&self, report: &Report) -> Dialer<'_> {
+        let members = report.groups.iter().take(1).flat_map(|group| &group.members);
+        Dialer {
+            cluster: ClusterId::from_name(&report.cluster_id),
+            seeds: members.map(|member| member.address.clone()).collect(),
+            tls: self.http.certificates.as_ref().filter(|own| own.can_serve()).map(|own| (own, None)),
+        }
+    }
+
+    /// The status of the first endpoint that answers.
+    pub(crate) async fn ask(&self) -> Result<FullReport> {
+        let ask = |endpoint, _, timeout| self.http.status(endpoint, timeout);
+        failover::call(&self.http, &self.client().endpoints, self.timeout, Effect::Idempotent, ask).await
+    }
+
+    /// Returns the first header, with the caveats of all parts.
     pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {
-        let (program, endpoints, path) =
-            (self.http.program, self.client().endpoints, self.http.path("backup"));
+        let Some(count) = shard_count(&self.ask().await.map_err(|it| self.no_backup(&it))?) else {
+            return Ok(self.download_part(&self.client().endpoints, None, to).await?.0);
+        };
+        let (mut whole, mut to) = self.download_shard(GROUP, to).await?;
+        for group in 2..=count {
+            let (part, rest) = self.download_shard(GroupId(group.into()), to).await?;
+            (whole, to) = (whole.merge(part), rest);
+        }
+        Ok(whole)
+    }
+
+    /// Asks for the placement again, because shards move during a long backup.
+    async fn download_shard<W: Write + Send + 'static>(
+        &self,
+        group: GroupId,
+        to: W,
+    ) -> Result<(BackupHeader, W)> {
+        let (known, placement) = (self.client().endpoints, self.ask().await?.placement.unwrap_or_default());
+        let voters = placement.groups.iter().filter(|it| it.group == group.0).flat_map(|it| &it.voters);
+        let nodes = voters.filter_map(|voter| placement.nodes.iter().find(|node| node.id == *voter));
+        let endpoint =
+            |node: &NodePlacement| Some(self.http.with_address(known.first()?, node.endpoint.as_ref()?));
+        let endpoints: Vec<_> = nodes.filter_map(endpoint).chain(known.iter().cloned()).collect();
+        self.download_part(&endpoints, Some(group), to).await
+    }
+
+    async fn download_part<W: Write + Send + 'static>(
+        &self,
+        endpoints: &[String],
+        shard: Option<GroupId>,
+        to: W,
+    ) -> Result<(BackupHeader, W)> {
+        let path = self.http.group_path("backup", shard);
         let begin =
             |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
-        let body = failover::call(&self.http, &endpoints, self.timeout, Effect::Idempotent, begin)
-            .await
-            .map_err(|it| {
-                let advice = format!(
-                    "if a majority is permanently lost, run: {program} backup save FILE --data-dir DIR"
-                );
-                Failure::new(it.exit, format!("no endpoint can provide a backup ({it}); {advice}"))
-            })?;
-        let received = backup::receive(body, to).await;
-        received.map_err(|why| {
+        let body = failover::call(&self.http, endpoints, self.timeout, Effect::Idempotent, begin).await;
+        backup::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(|why| {
             Failure::error(format!("the backup was interrupted: {why}; see the node's log, and try again"))
         })
+    }
+
+    fn no_backup(&self, cause: &Failure) -> Failure {
+        let program = self.http.program;
+        let advice =
+            format!("if a majority is permanently lost, run: {program} backup save FILE --data-dir DIR");
+        Failure::new(cause.exit, format!("no endpoint can provide a backup ({cause}); {advice}"))
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -209,12 +274,17 @@ impl Admin {
     }
 
     async fn change(&self, node: u64, goal: Goal) -> Result {
-        only(self.client().change(node, goal).await?).map(drop)
+        first(self.client().change(node, goal).await?).map(drop)
     }
 }
 
-/// The outcome of the service's one group, if it succeeded.
-fn only(mut outcomes: Vec<Outcome>) -> Result<Outcome> {
+/// The outcome of the first group, if all succeeded.
+fn first(outcomes: Vec<Outcome>) -> Result<Outcome> {
     exit_status(&outcomes)?;
-    outcomes.pop().ok_or_else(|| Failure::error("the node runs no group"))
+    outcomes.into_iter().next().ok_or_else(|| Failure::error("the node runs no group"))
+}
+
+/// `None` if the service is not sharded.
+fn shard_count(status: &FullReport) -> Option<u16> {
+    u16::try_from(status.placement.as_ref()?.group_count).ok()?.checked_sub(1).filter(|count| *count > 0)
 }

@@ -11,6 +11,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use paxos::GroupId;
 use tokio::{net::TcpStream, time};
 
 use crate::common::{
@@ -149,6 +150,11 @@ impl Http {
     /// another service's cluster.
     pub(crate) fn path(&self, route: &str) -> String {
         format!("/admin/{}/{route}", self.program)
+    }
+
+    /// Like [`path`](Self::path), for a route that acts on one shard, or on a service without shards.
+    pub(crate) fn group_path(&self, route: &str, group: Option<GroupId>) -> String {
+        self.path(route) + &group.map_or_else(String::new, |group| format!("?group={group}"))
     }
 }
 

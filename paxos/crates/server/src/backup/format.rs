@@ -1,27 +1,32 @@
 //! The backup file.
 //!
 //! ```text
-//! file  = "PXBACKUP" format u8, a block with the header as JSON, blocks with the snapshot, an empty block
+//! file  = a part for each shard in order, or one part
+//! part  = "PXBACKUP" format u8, a block with the header as JSON, blocks with the snapshot, an empty block
 //! block = length u32, CRC-32C u32, bytes                                                     little-endian
 //! ```
 //!
-//! Each checksum covers the lengths and bytes of all blocks so far, so missing and reordered blocks are detected.
+//! Each checksum covers the lengths and bytes of the part so far, so missing and reordered blocks are detected.
 
 use std::{
     io::{self, BufWriter, Cursor, Read, Write},
+    ops::ControlFlow::{self, Break, Continue},
     time::UNIX_EPOCH,
 };
 
-use paxos::{NodeId, Slot, SnapshotSource, StateMachine};
+use paxos::{GroupId, Slot, SnapshotSource, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::common::Program;
+use crate::{
+    common::{Program, node::Manifest},
+    state::GROUP,
+};
 
 const MAGIC: [u8; 8] = *b"PXBACKUP";
 const FORMAT: u8 = 1;
 const MAX_BLOCK_BYTES: usize = 256 << 10;
 
-/// Describes a backup.
+/// Describes a backup. If the service is sharded, `node`, `slot` and `taken_at` are those of the first shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupHeader {
@@ -41,24 +46,42 @@ pub struct BackupHeader {
     pub taken_at: u64,
     /// What a backup of a stopped node may lack, or include in excess.
     pub caveats: Vec<String>,
+    /// The number of shards; 0 if the service is not sharded.
+    pub shards: u16,
+    /// The group whose state follows.
+    group: u32,
 }
 
 impl BackupHeader {
-    pub(crate) fn new(program: Program, version: &str, cluster: String, node: NodeId, slot: Slot) -> Self {
+    pub(crate) fn new(
+        program: Program,
+        version: &str,
+        manifest: &Manifest,
+        group: GroupId,
+        slot: Slot,
+    ) -> Self {
         Self {
             id: format!("{:016x}", fastrand::u64(..)),
             program: program.name.into(),
             version: version.into(),
-            cluster,
-            node: node.0,
+            cluster: manifest.cluster_label(),
+            node: manifest.node,
             slot: slot.0,
             taken_at: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             caveats: Vec::new(),
+            shards: manifest.groups - 1,
+            group: group.0,
         }
+    }
+
+    /// Adds the caveats of a later part.
+    pub(crate) fn merge(mut self, part: Self) -> Self {
+        self.caveats.extend(part.caveats);
+        self
     }
 }
 
-/// Writes a whole backup, and flushes `to`. Blocks.
+/// Writes one part, and flushes `to`. Blocks.
 pub(super) fn write(
     mut to: impl Write,
     header: &BackupHeader,
@@ -101,7 +124,7 @@ impl<W: Write> Write for Blocks<W> {
     }
 }
 
-/// Reads the snapshot in a backup. It returns only bytes whose checksum is correct.
+/// Reads the snapshot in one part. It returns only bytes whose checksum is correct.
 pub(crate) struct Reader<R> {
     from: R,
     block: Cursor<Vec<u8>>,
@@ -119,6 +142,7 @@ impl<R: Read> Reader<R> {
             Some([format]) => {
                 return Err(invalid(format!("it has format {format}; use the release that saved it")));
             }
+            _ if MAGIC.starts_with(&start) => return Err(invalid("it is empty or truncated")),
             _ if start.starts_with(b"SQLite") => {
                 return Err(invalid("it is a SQLite database; use 'serve --import'"));
             }
@@ -134,13 +158,9 @@ impl<R: Read> Reader<R> {
         Ok((serde_json::from_slice(&reader.next_block()?)?, reader))
     }
 
-    /// Reads and verifies the rest.
+    /// Reads and verifies the rest of the part.
     pub(crate) fn finish(mut self) -> io::Result<()> {
-        io::copy(&mut self, &mut io::sink())?;
-        match self.from.read(&mut [0])? {
-            0 => Ok(()),
-            _ => Err(invalid(format!("it has unexpected data after byte {}", self.offset))),
-        }
+        io::copy(&mut self, &mut io::sink()).map(drop)
     }
 
     fn next_block(&mut self) -> io::Result<Vec<u8>> {
@@ -191,11 +211,68 @@ pub(crate) fn open<R: Read>(program: Program, from: R) -> io::Result<(BackupHead
     Ok((header, reader))
 }
 
-/// Replaces the state of `machine`, which must be discarded if this fails. Blocks.
-pub(crate) fn restore(program: Program, from: impl Read, machine: &mut dyn StateMachine) -> io::Result<()> {
-    let (header, mut reader) = open(program, from)?;
-    machine.restore(Slot(header.slot), &mut reader).map_err(|error| invalid(error.0))?;
-    reader.finish()
+/// Reads and verifies a whole backup. Blocks.
+pub(crate) fn verify(program: Program, from: impl Read) -> io::Result<BackupHeader> {
+    read_parts(program, from, |_, _| Ok(Continue(())))
+}
+
+/// Replaces the state of `machine` with that of `shard`, or with that of a service without shards. The machine must
+/// be discarded if this fails. Blocks.
+pub(crate) fn restore(
+    program: Program,
+    from: impl Read,
+    shard: Option<GroupId>,
+    machine: &mut dyn StateMachine,
+) -> io::Result<()> {
+    let visit = |header: &BackupHeader, state: &mut dyn Read| {
+        match (shard, header.shards) {
+            (None, 0) => {}
+            (None, shards) => return Err(invalid(format!("it has {shards} shards"))),
+            (Some(GroupId(group)), shards) if group == 0 || group > shards.into() => {
+                return Err(invalid(format!("it has {shards} shards, and so no group {group}")));
+            }
+            (Some(GroupId(group)), _) if group != header.group => return Ok(Continue(())),
+            (Some(_), _) => {}
+        }
+        machine.restore(Slot(header.slot), state).map_err(|error| invalid(error.0))?;
+        Ok(if shard.is_some() { Break(()) } else { Continue(()) })
+    };
+    read_parts(program, from, visit).map(drop)
+}
+
+/// Verifies the parts up to the one at which `visit` breaks, and returns their merged header.
+fn read_parts(
+    program: Program,
+    mut from: impl Read,
+    mut visit: impl FnMut(&BackupHeader, &mut dyn Read) -> io::Result<ControlFlow<()>>,
+) -> io::Result<BackupHeader> {
+    let mut read = |from: &mut dyn Read, group: u32, first: Option<&BackupHeader>| {
+        let (header, mut reader) = open(program, from)?;
+        let is_other =
+            |first: &BackupHeader| (&first.cluster, first.shards) != (&header.cluster, header.shards);
+        if header.group != group || first.is_some_and(is_other) {
+            return Err(invalid(format!(
+                "it has group {} of cluster {:?} instead",
+                header.group, header.cluster
+            )));
+        }
+        let flow = visit(&header, &mut reader)?;
+        reader.finish().map(|()| (header, flow))
+    };
+    let (mut whole, mut flow) = read(&mut from, GROUP.0, None)?;
+    for group in 2..=u32::from(whole.shards) {
+        if flow.is_break() {
+            break;
+        }
+        let failed =
+            |error: io::Error| io::Error::new(error.kind(), format!("the part for group {group}: {error}"));
+        let (part, next) = read(&mut from, group, Some(&whole)).map_err(failed)?;
+        (whole, flow) = (whole.merge(part), next);
+    }
+    if flow.is_continue() && from.read(&mut [0])? > 0 {
+        return Err(invalid("it has unexpected data after its end"));
+    }
+    Ok(whole)
 }
 
 #[cfg(test)]
@@ -210,17 +287,37 @@ mod tests {
         }
     }
 
-    fn saved(state: &[u8]) -> Vec<u8> {
-        let (header, mut file) =
-            (BackupHeader::new(Program::service("test"), "1", "c".into(), NodeId(1), Slot(7)), Vec::new());
-        write(&mut file, &header, Box::new(State(state.into()))).unwrap();
+    const PROGRAM: Program = Program::service("test");
+
+    fn part(group: u32, shards: u16, state: &[u8]) -> Vec<u8> {
+        let header = serde_json::json!({
+            "id": "1", "program": "test", "version": "1", "cluster": "c", "node": 1, "slot": 7, "taken_at": 0,
+            "caveats": [], "shards": shards, "group": group,
+        });
+        let mut file = Vec::new();
+        write(&mut file, &serde_json::from_value(header).unwrap(), Box::new(State(state.into()))).unwrap();
         file
     }
 
+    fn saved(state: &[u8]) -> Vec<u8> {
+        part(1, 0, state)
+    }
+
     fn read(file: &[u8]) -> io::Result<Vec<u8>> {
-        let ((_, mut reader), mut state) = (Reader::open(file)?, Vec::new());
-        reader.read_to_end(&mut state)?;
-        reader.finish().map(|()| state)
+        let mut states = Vec::new();
+        read_parts(PROGRAM, file, |_, state| state.read_to_end(&mut states).map(|_| Continue(())))?;
+        Ok(states)
+    }
+
+    #[test]
+    fn a_sharded_backup_needs_every_shard_once_and_in_order() {
+        let of = |groups: &[u8]| {
+            read(&groups.iter().flat_map(|it| part((*it).into(), 3, &[*it])).collect::<Vec<_>>())
+        };
+        assert_eq!(of(&[1, 2, 3]).unwrap(), [1, 2, 3]);
+        for groups in [&[1, 2][..], &[2, 3], &[1, 3, 2], &[1, 2, 2], &[1, 2, 3, 3]] {
+            assert!(of(groups).is_err(), "{groups:?}");
+        }
     }
 
     #[test]
@@ -233,7 +330,7 @@ mod tests {
 
     #[test]
     fn every_truncation_and_every_flipped_byte_is_detected() {
-        let file = saved(b"some state");
+        let file = [part(1, 2, b"some state"), part(2, 2, b"more")].concat();
         for at in 0..file.len() {
             let mut flipped = file.clone();
             flipped[at] ^= 1;

@@ -1,4 +1,4 @@
-//! The backups of a service: one snapshot of its state machine, with a header and checksums.
+//! The backups of a service: one snapshot of each of its state machines, with a header and checksums.
 
 mod format;
 mod offline;
@@ -7,8 +7,8 @@ mod stream;
 
 pub use self::format::BackupHeader;
 pub(crate) use self::{
-    format::{Reader, open, restore},
-    offline::save_directory,
-    replay::ReplayMachine,
+    format::{Reader, open, restore, verify},
+    offline::save_directories,
+    replay::ReplayMachines,
     stream::{receive, send},
 };

@@ -1,4 +1,4 @@
-//! The state machine on which an archive is replayed.
+//! The state machines on which an archive is replayed, or a backup is loaded.
 
 use std::io;
 
@@ -10,18 +10,40 @@ use crate::{
     state::{Open, Opened},
 };
 
-/// `data` must be temporary, or belong to an unfinished restore: its contents are deleted.
-pub(crate) struct ReplayMachine<R> {
-    pub(crate) open: Open<R>,
-    pub(crate) data: DataDir,
+/// Opening a machine deletes the contents of its directory, which must be temporary or belong to an unfinished
+/// restore.
+pub(crate) struct ReplayMachines<R> {
+    open: Open<R>,
+    directory: Box<dyn Fn(GroupId) -> DataDir + Send>,
 }
 
-impl<R> Machines for ReplayMachine<R> {
+impl<R> ReplayMachines<R> {
+    /// For a service that is not sharded.
+    pub(crate) fn single(open: Open<R>, data: DataDir) -> Self {
+        Self { open, directory: Box::new(move |_| data.clone()) }
+    }
+
+    /// With a directory for each group.
+    pub(crate) fn temporary(open: Open<R>, data: DataDir) -> Self {
+        Self { open, directory: Box::new(move |group| data.shard(group)) }
+    }
+
+    /// Only `kept` is opened in its place in `data`, whose other shards may be running.
+    pub(crate) fn keeping(open: Open<R>, data: DataDir, kept: GroupId) -> Self {
+        let directory =
+            move |group| if group == kept { data.shard(group) } else { data.scratch().shard(group) };
+        Self { open, directory: Box::new(directory) }
+    }
+}
+
+impl<R> Machines for ReplayMachines<R> {
     type Opened = Box<dyn Opened<R>>;
 
-    fn open(&mut self, _: GroupId) -> io::Result<Self::Opened> {
-        self.data.discard_unfinished_restore()?;
-        (self.open)(&self.data)
+    fn open(&mut self, group: GroupId) -> io::Result<Self::Opened> {
+        let data = (self.directory)(group);
+        paxos::directory::create(&data.root)?;
+        data.discard_unfinished_restore()?;
+        (self.open)(&data)
     }
 
     fn machine(opened: &mut Self::Opened) -> &mut dyn StateMachine {

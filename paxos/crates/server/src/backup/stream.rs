@@ -56,14 +56,17 @@ impl Write for Upload<'_> {
     }
 }
 
-/// Copies a backup to `to` while verifying it, and flushes `to`.
-pub(crate) async fn receive(body: Body, to: impl Write + Send + 'static) -> io::Result<BackupHeader> {
+/// Copies one part of a backup to `to` while verifying it, and flushes `to`.
+pub(crate) async fn receive<W: Write + Send + 'static>(body: Body, to: W) -> io::Result<(BackupHeader, W)> {
     let (sender, chunks) = mpsc::channel(QUEUED_WRITES);
     let verified = spawn_blocking(move || {
         let mut download = Download { chunks, current: Bytes::new(), to };
         let (header, reader) = Reader::open(&mut download)?;
         reader.finish()?;
-        download.to.flush().map(|()| header)
+        if download.read(&mut [0])? > 0 {
+            return Err(io::Error::other("the node sent data after the end"));
+        }
+        download.to.flush().map(|()| (header, download.to))
     });
     forward(body.into_data_stream(), sender).await?;
     verified.await?

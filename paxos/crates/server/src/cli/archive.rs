@@ -1,11 +1,9 @@
 //! `archive`: inspects a continuous backup.
 
-use std::sync::Arc;
-
 use clap::Subcommand;
 
 use crate::{
-    backup::ReplayMachine,
+    backup::ReplayMachines,
     common::{
         cli::{
             archive::{SourceOptions, list},
@@ -39,11 +37,11 @@ pub(super) enum ArchiveCommand {
 }
 
 pub(super) fn run<R: 'static>(service: &Definition<R>, command: &ArchiveCommand) -> Result {
-    let (program, open) = (service.program, Arc::clone(&service.open));
+    let (program, open) = (service.program, service.state.open_machine());
     match command {
         ArchiveCommand::List(source) => list(source),
         ArchiveCommand::Verify(options) => block_on(verify::run(program, options, move |scratch| {
-            Ok(ReplayMachine { open, data: DataDir::new(program, scratch) })
+            Ok(ReplayMachines::temporary(open, DataDir::new(program, scratch)))
         })),
         ArchiveCommand::Log { contains, options } => log::run(program, options, |command| {
             describe_matching(command, contains.as_deref().unwrap_or_default()).into_iter().collect()

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::{
@@ -17,12 +16,12 @@ use crate::{
             runtime::unless_interrupted,
             terminal::{eprint_line, print_json, print_line, utc},
         },
-        failure::{Exit, Failure, Result},
+        failure::{Exit, Result},
     },
     definition::Definition,
 };
 
-pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, http: Http) -> Result {
+pub(super) async fn run<R: 'static>(service: &Definition<R>, command: &BackupCommand, http: Http) -> Result {
     let (header, output, text) = match command {
         BackupCommand::Save { file, data_dir, client, access } => {
             let admin = Admin::over(http, client.endpoints.clone()).with_timeout(client.timeout);
@@ -36,9 +35,8 @@ pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, htt
             (header, client.output, text)
         }
         BackupCommand::Verify(options) => {
-            let (header, reader) =
-                backup::open(service.program, options.open()?).map_err(|it| options.unusable(it))?;
-            reader.finish().map_err(|it| options.unusable(it))?;
+            let header =
+                backup::verify(service.program, options.open()?).map_err(|it| options.unusable(it))?;
             let text = format!("{} is valid: {}", options.file.display(), summary(&header));
             (header, options.output, text)
         }
@@ -55,7 +53,7 @@ pub(super) async fn run<R>(service: &Definition<R>, command: &BackupCommand, htt
     Ok(Exit::Ok)
 }
 
-async fn save<R>(
+async fn save<R: 'static>(
     service: &Definition<R>,
     file: &Path,
     access: &AccessOptions,
@@ -68,17 +66,17 @@ async fn save<R>(
     let writer =
         ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear).wrap_write(writer);
     let header = match data_dir {
-        [directory] => backup::save_directory(service, directory, &scratch_directory(file), writer)
-            .await
-            .with_context(|| format!("cannot back up {}", directory.display()))?,
         [] => admin.download(writer).await?,
-        _ => return Err(Failure::usage("give one --data-dir: every node has all data")),
+        _ => backup::save_directories(service, data_dir, &scratch_directory(file), writer).await?,
     };
     Ok((header, output.finish()?))
 }
 
 fn summary(header: &BackupHeader) -> String {
-    format!("slot {}, as of {}", header.slot, utc(header.taken_at))
+    match header.shards {
+        0 => format!("slot {}, as of {}", header.slot, utc(header.taken_at)),
+        shards => format!("{shards} shards, as of {} or later", utc(header.taken_at)),
+    }
 }
 
 fn details(header: &BackupHeader) -> String {
@@ -86,7 +84,11 @@ fn details(header: &BackupHeader) -> String {
         format!("cluster   {}, taken at node {}", header.cluster, header.node),
         format!("taken     {}, by {} {}", utc(header.taken_at), header.program, header.version),
         format!("id        {}", header.id),
-        format!("slot      {}", header.slot),
+        if header.shards == 0 {
+            format!("slot      {}", header.slot)
+        } else {
+            format!("shards    {}", header.shards)
+        },
     ];
     lines.extend(header.caveats.iter().map(|caveat| format!("note      {caveat}")));
     lines.join("\n")

@@ -17,7 +17,8 @@ use crate::{
     admin::Http,
     common::{
         cli::{
-            self, AboutCommand, AdminCommand, backup::BackupCommand, command_line, config, runtime::block_on,
+            self, AboutCommand, AdminCommand, backup::BackupCommand, command_line, config,
+            placement::PlacementCommand, runtime::block_on,
         },
         failure::{Failure, Result},
     },
@@ -35,6 +36,9 @@ enum Action {
     Demo(demo::Options),
     #[command(flatten)]
     Admin(AdminCommand),
+    /// Show where the shards are, or change the policy
+    #[command(subcommand)]
+    Placement(Box<PlacementCommand>),
     /// Inspect the continuous backup that 'serve --archive' writes
     #[command(subcommand)]
     Archive(Box<archive::ArchiveCommand>),
@@ -51,7 +55,7 @@ enum Action {
     About(AboutCommand),
 }
 
-fn command<R>(service: &Definition<R>, extensions: &Extensions<R>) -> Command {
+fn command<R: 'static>(service: &Definition<R>, extensions: &Extensions<R>) -> Command {
     let own = extensions
         .subcommands
         .iter()
@@ -65,6 +69,7 @@ fn command<R>(service: &Definition<R>, extensions: &Extensions<R>) -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands(own)
+        .mut_subcommand("placement", |placement| placement.hide(service.state.shards() == 0))
         .mut_subcommand("serve", |serve| {
             serve
                 .next_help_heading("Service")
@@ -75,7 +80,8 @@ fn command<R>(service: &Definition<R>, extensions: &Extensions<R>) -> Command {
         Some("endpoints") => {
             flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203")
         }
-        Some("import") => flag.hide(service.import.is_none()),
+        Some("sharded") => flag.hide(true),
+        Some("import") => flag.hide(!service.state.can_import()),
         _ => flag,
     })
 }
@@ -87,7 +93,7 @@ pub(crate) fn main<R: Clone + Send + Sync + 'static>(
 ) -> ExitCode {
     command_line::main(service.program, || {
         let command = command(&service, &extensions);
-        let resolved = config::resolve(&Rules(service.program), &command, arguments)?;
+        let resolved = config::resolve(&Rules::of(&service), &command, arguments)?;
         command_line::parse(command.clone(), resolved.arguments, |matches| {
             run(service, extensions, command, &matches, &resolved.warnings)
         })
@@ -123,9 +129,10 @@ fn run<R: Clone + Send + Sync + 'static>(
         Action::Admin(action) => {
             http().and_then(|http| action.run(Arc::new(http.clone()), http.certificates.as_ref()))
         }
+        Action::Placement(action) => block_on(action.run(Arc::new(http()?))),
         Action::Archive(action) => archive::run(&service, &action),
         Action::Backup(action) => block_on(backup::run(&service, &action, http()?)),
-        Action::Config(action) => config::run(&Rules(program), &action, &command),
+        Action::Config(action) => config::run(&Rules::of(&service), &action, &command),
         #[cfg(feature = "tls")]
         Action::Certs(options) => {
             let clients = format!(

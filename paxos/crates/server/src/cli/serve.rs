@@ -20,7 +20,7 @@ use crate::{
     },
     config::{Config, DEFAULT_HTTP, DEFAULT_LISTEN},
     definition::Definition,
-    node::{self, Node},
+    node::{Layout, Node},
     state::GROUP,
 };
 
@@ -123,7 +123,7 @@ pub(super) fn run<R: Clone + Send + Sync + 'static>(
     if options.node.witness {
         let config = options.config(http.clone())?;
         let witness = WitnessConfig {
-            setup: node::witness_setup(definition.program, &config)?,
+            setup: Layout::of(&definition).witness_setup(&config)?,
             version: definition.version,
             first_group: GROUP,
             protocol: Arc::new(http),
@@ -159,25 +159,31 @@ impl<R: Clone + Send + Sync + 'static> Supervised for Node<R> {
     }
 }
 
-pub(super) struct Rules(pub(super) Program);
+pub(super) struct Rules(Layout);
+
+impl Rules {
+    pub(super) const fn of<R: 'static>(definition: &Definition<R>) -> Self {
+        Self(Layout::of(definition))
+    }
+}
 
 impl config::Rules for Rules {
     fn program(&self) -> Program {
-        self.0
+        self.0.program
     }
 
     fn check(&self, matches: &ArgMatches, has_id: bool) -> Result<()> {
         let options = ServeOptions::from_arg_matches(matches).map_err(Failure::usage)?;
         options.process.log_filter()?;
-        let mut config =
-            options.config(Credentials::from_arg_matches(matches).map_err(Failure::usage)?.load(self.0)?)?;
+        let mut config = options
+            .config(Credentials::from_arg_matches(matches).map_err(Failure::usage)?.load(self.0.program)?)?;
         if has_id && options.node.witness {
-            return node::witness_setup(self.0, &config).map(drop);
+            return self.0.witness_setup(&config).map(drop);
         }
         if has_id {
-            return node::check(self.0, &config);
+            return self.0.check(&config);
         }
         config.node.id = config.node.cluster.iter().flatten().next().map_or(config.node.id, |(id, _)| *id);
-        config.check(self.0)
+        self.0.check_settings(&config)
     }
 }

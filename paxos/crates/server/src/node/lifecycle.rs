@@ -8,6 +8,7 @@ use std::{
 };
 
 use axum::Router;
+use futures_util::future::OptionFuture;
 use paxos::metrics::Exposition;
 use tokio::{
     sync::SetOnce,
@@ -16,7 +17,8 @@ use tokio::{
 };
 
 use super::{
-    loading::{self, Claim, Loaded, Sources},
+    layout::Layout,
+    loading::{CONNECTIONS_PER_SHARD, Claim, Loaded, Loader},
     monitor::Monitor,
     routes,
     status::Instance,
@@ -42,6 +44,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 const MAX_CLIENTS: u64 = 10_000;
 /// The file descriptors for the stores, peers, remote handles and operators.
 const RESERVED_FILES: u64 = 1024;
+const FILES_PER_SHARD: u64 = 32;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running node, from [`Server::start`](crate::Server::start). Dropping it stops it abruptly, which loses no
@@ -98,8 +101,9 @@ impl Port {
 
 impl<R: Clone + Send + Sync + 'static> Node<R> {
     pub(crate) async fn start(definition: Definition<R>, mut config: Config) -> Result<Self> {
-        let Definition { program, version, open, import, routes, tasks, metrics } = definition;
-        if config.import.is_some() && import.is_none() {
+        let layout = Layout::of(&definition);
+        let Definition { program, version, state, routes, tasks, metrics } = definition;
+        if config.import.is_some() && !state.can_import() {
             return Err(Failure::usage(format!(
                 "{program} cannot --import a database; use --restore for a backup"
             )));
@@ -107,26 +111,26 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         if routes.is_empty() {
             (config.listen, config.tls_listen) = (None, None);
         }
-        loading::check(program, &config)?;
+        layout.check(&config)?;
         let startup = Arc::new(Startup::default());
         let listeners = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
         let service_port = Port::open(
             &config,
             listeners,
-            Limits { connections: max_clients(), drain: DRAIN_TIMEOUT },
+            Limits { connections: max_clients(layout.shards), drain: DRAIN_TIMEOUT },
             &startup,
         )?;
         let listeners = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
         let admin_port = Port::open(&config, listeners, Limits::OPERATORS, &startup)?;
 
         let claim = Arc::new(Claim::new(program, &config)?);
-        let mut launch = loading::find_cluster(program, &config, &startup).await?;
+        let mut launch = layout.find_cluster(&config, &startup).await?;
         let endpoint =
             admin_port.url(config.advertise_http.as_ref(), &launch.manifest.peer).unwrap_or_default();
-        let Loaded { consensus, replica, running, clients } =
-            loading::load(Sources { open, import }, &config, &claim, &mut launch, &endpoint, &startup)
-                .await?;
-        let (consensus, group, exposed) = (Arc::new(consensus), running.group().clone(), replica.clone());
+        let archived = state.groups();
+        let loader = Loader { config: &config, claim: &claim, launch: &mut launch, startup: &startup };
+        let Loaded { consensus, replica, replicas, clients } = loader.load(state, &endpoint).await?;
+        let exposed = replica.clone();
         let instance = Arc::new(Instance {
             setup: launch.setup.clone(),
             manifest: launch.manifest.clone(),
@@ -134,7 +138,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             endpoint: endpoint.clone(),
             http: Http { program, password: config.password, certificates: config.certificates },
             consensus: Arc::downgrade(&consensus),
-            running,
+            replicas,
             clients,
             startup,
             started: Instant::now(),
@@ -142,7 +146,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
                 metrics.iter().for_each(|expose| expose(&exposed, to));
             }),
             activity: Activity::default(),
-            archiver: Archiver::new(&launch, &consensus)?,
+            archiver: Archiver::new(&launch, &consensus, archived)?,
             monitor: Monitor::default(),
             reloader: Reloader::default(),
             connections: 0.into(),
@@ -152,7 +156,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         });
         admin_port.site.attach(routes::all(&instance), drop);
         let node = Self {
-            archiving: instance.archiver.as_ref().map(Archiver::start).unwrap_or_default(),
+            archiving: start_archiving(&instance),
             replica,
             instance,
             failure: Arc::default(),
@@ -170,8 +174,9 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             "started"
         );
 
-        let membership =
-            launch.into_membership_task(vec![group], Arc::new(node.instance.http.clone()), endpoint);
+        let mut membership =
+            launch.into_membership_task(Vec::new(), Arc::new(node.instance.http.clone()), endpoint);
+        membership.select_groups(&node.consensus, layout.shards > 0);
         let (instance, failure) = (Arc::clone(&node.instance), Arc::clone(&node.failure));
         node.background.spawn(async move {
             membership.run(Arc::clone(&instance), &instance.activity).await;
@@ -196,10 +201,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
                     counted.connections.store(count, Relaxed);
                 }
             });
-            instance.clients.iter().for_each(|clients| instance.running.offer(clients));
+            instance.clients.iter().for_each(|clients| instance.replicas.offer(clients));
             instance.is_serving.store(true, Relaxed);
             tracing::info!("serving");
-            let tasks = tasks.into_iter().map(|task| task(replica.clone(), instance.running.group().clone()));
+            let tasks =
+                tasks.into_iter().map(|task| task(replica.clone(), instance.replicas.first_group().clone()));
             tasks.collect::<JoinSet<()>>().join_all().await;
             Ok::<_, Failure>(())
         };
@@ -212,7 +218,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         });
     }
 
-    /// This node's replica. Wait until the node is [`ready`](Self::ready) before you send it commands.
+    /// This node's replica, or the [`Shards`](crate::Shards). Wait until the node is [`ready`](Self::ready) before you send it commands.
     pub const fn replica(&self) -> &R {
         &self.replica
     }
@@ -256,6 +262,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     pub async fn failed(&self) -> Failure {
         let why = tokio::select! {
             why = self.consensus.halted() => why,
+            failure = self.instance.replicas.failed() => failure.text,
             cause = self.failure.wait() => cause.to_string(),
         };
         Failure::error(format!("node {} has halted: {why}", self.instance.manifest.node))
@@ -278,22 +285,36 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         self.service_port.tasks.stop(DRAIN_TIMEOUT).await;
         self.background.stop(Duration::ZERO).await;
         Archiver::stop(&self.archiving).await;
+        self.instance.replicas.stop().await;
         consensus::close(self.consensus).await;
         self.admin_port.tasks.stop(Limits::OPERATORS.drain).await;
     }
 }
 
 /// Clients must not use up the file descriptors that the log needs.
-fn max_clients() -> usize {
-    process::raise_open_files([MAX_CLIENTS + RESERVED_FILES]);
+fn max_clients(shards: u16) -> usize {
+    let reserved = RESERVED_FILES + u64::from(shards) * (FILES_PER_SHARD + CONNECTIONS_PER_SHARD as u64);
+    process::raise_open_files([MAX_CLIENTS + reserved]);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
-    limit.saturating_sub(RESERVED_FILES).max(limit / 4).clamp(1, MAX_CLIENTS) as usize
+    limit.saturating_sub(reserved).max(limit / 4).clamp(1, MAX_CLIENTS) as usize
+}
+
+fn start_archiving(instance: &Arc<Instance>) -> Tasks {
+    let Some(archiver) = &instance.archiver else { return Tasks::default() };
+    if instance.manifest.is_sharded() {
+        let instance = Arc::downgrade(instance);
+        archiver.set_remote_progress(Box::new(move || {
+            let asked = OptionFuture::from(instance.upgrade().map(routes::fetch_chosen));
+            Box::pin(async { asked.await.unwrap_or_default() })
+        }));
+    }
+    archiver.start()
 }
 
 async fn observe(instance: Arc<Instance>) {
     let local = instance.local();
     tokio::join!(
-        instance.monitor.run(&instance.setup, &local, instance.running.group()),
+        instance.monitor.run(&instance.setup, &local, &instance.replicas),
         instance.reloader.run(instance.http.certificates.as_ref()),
         log_identity_warnings(&local),
     );
@@ -305,12 +326,12 @@ async fn prepare(instance: &Instance) -> Result<()> {
         sleep(POLL_INTERVAL).await;
     }
     instance.startup.begin("catching up with a leader, and running any migrations", 0);
-    instance.running.prepare().await
+    instance.replicas.prepare().await
 }
 
 impl Promotion for Arc<Instance> {
     async fn wait_until_safe(&self) {
-        while self.running.group().read_barrier().await.is_err() {
+        while self.replicas.first_group().read_barrier().await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
     }

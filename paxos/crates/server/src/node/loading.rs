@@ -1,8 +1,8 @@
-//! The slow part of a node's start: finds the cluster, opens the data directory and starts the group.
+//! The slow part of a node's start: opens the data directory and starts the groups.
 
-use std::{fs, io::Read, sync::Arc};
+use std::{fs, sync::Arc};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use paxos::{ClusterId, directory::Lock, service::Origin};
 use paxos_backends::Backend;
 use paxos_transports::{
@@ -12,33 +12,31 @@ use paxos_transports::{
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
+use super::replicas::Replicas;
 use crate::{
-    backup::{self, ReplayMachine},
+    backup::{self, ReplayMachines},
     common::{
         Program,
         failure::{Failure, Result},
         net::PeerTls,
-        node::{
-            BackupIdentity, ConfigError, Launch, Manifest, Setup, StartError, check_data_directory, consensus,
-        },
-        platform::{Prober, Startup, System},
+        node::{ConfigError, Launch, Manifest, Setup, StartError, consensus},
+        platform::Startup,
         restore::{Machines as _, Progress, Source},
     },
     config::Config,
     data_dir::DataDir,
-    state::{GROUP, Import, Open, Opened, Running},
+    definition::State,
+    sharding::{self, Dialer, Parts, Sharded},
+    state::{GROUP, Import, Open, Opened},
 };
 
-/// Where a node's state comes from.
-pub(super) struct Sources<R> {
-    pub(super) open: Open<R>,
-    pub(super) import: Option<Import<R>>,
-}
+/// The connections of remote handles that a node accepts for each shard, in addition to the default.
+pub(super) const CONNECTIONS_PER_SHARD: usize = 32;
 
 pub(super) struct Loaded<R> {
-    pub(super) consensus: paxos::Node,
+    pub(super) consensus: Arc<paxos::Node>,
     pub(super) replica: R,
-    pub(super) running: Box<dyn Running>,
+    pub(super) replicas: Replicas,
     pub(super) clients: Option<client::Server>,
 }
 
@@ -62,117 +60,88 @@ impl Claim {
     }
 }
 
-/// An import is a restore from another kind of file.
-fn setup(program: Program, config: &Config) -> Result<Setup> {
-    let mut node = config.node.clone();
-    node.restore = node.restore.or(config.import.clone());
-    let prober = Prober { platform: Arc::new(System), security: config.security(program)? };
-    let (restore_flag, identify_backup) = match config.import {
-        Some(_) => ("--import", None),
-        None => ("--restore", Some(identify_backup as _)),
-    };
-    Ok(Setup {
-        program,
-        config: node,
-        groups: None,
-        is_witness: false,
-        is_sharded: false,
-        prober,
-        restore_flag,
-        identify_backup,
-    })
+/// A node that has found its cluster.
+pub(super) struct Loader<'a> {
+    pub(super) config: &'a Config,
+    pub(super) claim: &'a Arc<Claim>,
+    pub(super) launch: &'a mut Launch,
+    pub(super) startup: &'a Arc<Startup>,
 }
 
-fn identify_backup(program: Program, from: &mut dyn Read) -> anyhow::Result<BackupIdentity> {
-    Ok(BackupIdentity { id: backup::open(program, from)?.0.id, groups: 1 })
-}
-
-/// Runs the startup checks that write nothing and contact no other node.
-pub(crate) fn check(program: Program, config: &Config) -> Result<()> {
-    config.check(program)?;
-    if !is_adopted(program, config)? {
-        check_data_directory(&setup(program, config)?)?;
+impl Loader<'_> {
+    pub(super) async fn load<R: 'static>(mut self, state: State<R>, endpoint: &str) -> Result<Loaded<R>> {
+        let tcp = Tcp::bind_with(self.launch.tcp_config(endpoint), self.launch.setup.prober.security.clone())
+            .map_err(StartError::Transport)?;
+        let clients = accept_clients(&tcp, self.config, self.launch)?;
+        let (consensus, replica, replicas) = match state {
+            State::Single { open, import } => self.load_single(tcp, open, import).await?,
+            State::Sharded { count, open, connect } => {
+                let clients = clients.clone().expect("`check_settings` requires --tls-peer-name");
+                let (consensus, sharded) = self.load_sharded(tcp, count, open, clients).await?;
+                (consensus, connect(self.dialer().shards(count)?), Replicas::Sharded(sharded))
+            }
+        };
+        self.launch.finish()?;
+        Ok(Loaded { consensus, replica, replicas, clients })
     }
-    Ok(())
-}
 
-/// Runs the same checks for a witness.
-pub(crate) fn witness_setup(program: Program, config: &Config) -> Result<Setup> {
-    config.check(program)?;
-    if is_adopted(program, config)? {
-        return Err(Failure::usage("--witness needs a --data-dir without data"));
+    async fn load_single<R: 'static>(
+        &mut self,
+        tcp: Tcp,
+        open: Open<R>,
+        import: Option<Import<R>>,
+    ) -> Result<(Arc<paxos::Node>, R, Replicas)> {
+        let (import, for_restore) = (import.filter(|_| self.config.import.is_some()), Arc::clone(&open));
+        let restore = move |setup: &Setup, data: &DataDir, startup: &Startup| {
+            restore(setup, for_restore, import, data, startup)
+        };
+        let finish = move |restored: Option<_>, data: &DataDir| {
+            let opened = restored.map_or_else(|| open(data), Ok);
+            opened.map_err(|error| Failure::error(format!("cannot open the state: {error}")))
+        };
+        let (consensus, opened) = self.start_consensus(tcp, restore, finish).await?;
+        let started = opened.start(&consensus, GROUP, origin(&self.launch.manifest)).await;
+        let (replica, running) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
+        Ok((consensus, replica, Replicas::Single(running)))
     }
-    let setup = Setup { is_witness: true, ..setup(program, config)? };
-    check_data_directory(&setup)?;
-    Ok(setup)
-}
 
-/// Whether the directory is that of a program that has assembled its node from the library's parts. Fails if it
-/// holds any other data without a manifest.
-fn is_adopted(program: Program, Config { node, .. }: &Config) -> Result<bool> {
-    let data = DataDir::new(program, &node.data_dir);
-    if node.storage == Backend::Memory || Manifest::read(program, &data.root)?.is_some() {
-        return Ok(false);
+    /// The shards of a backup are only checked here. Placement then has each of them loaded by one node.
+    async fn load_sharded(
+        &mut self,
+        tcp: Tcp,
+        count: u16,
+        open: Open<()>,
+        clients: client::Server,
+    ) -> Result<(Arc<paxos::Node>, Sharded)> {
+        let check = move |setup: &Setup, _: &DataDir, startup: &Startup| {
+            Ok(sharding::check_source(setup, count, startup)?)
+        };
+        let (consensus, ()) = self.start_consensus(tcp, check, |_, _| Ok(())).await?;
+        let (setup, manifest) = (self.launch.setup.clone(), self.launch.manifest.clone());
+        let parts = Parts { setup, manifest, data: self.claim.data.clone(), open, clients };
+        Ok((Arc::clone(&consensus), Sharded::start(&consensus, parts).await?))
     }
-    let advice = match data.data().next() {
-        None => return Ok(false),
-        Some(found) if found != data.log() => {
-            format!("move {} away, and pass it to --import if it is the service's database", found.display())
+
+    /// Starts a node without groups. `restore` runs before the stores are opened, if this node loads a backup, and
+    /// `finish` after that. Both may block.
+    async fn start_consensus<B, T: Send + 'static>(
+        &mut self,
+        tcp: Tcp,
+        restore: impl FnOnce(&Setup, &DataDir, &Startup) -> Result<B> + Send + 'static,
+        finish: impl FnOnce(Option<B>, &DataDir) -> Result<T> + Send + 'static,
+    ) -> Result<(Arc<paxos::Node>, T)> {
+        // An adopted directory gets its manifest only after its log has confirmed the node and the cluster.
+        let is_new = !self.claim.data.manifest().exists() && self.claim.data.data().next().is_none();
+        if is_new {
+            self.launch.save()?;
         }
-        Some(_) if node.cluster.is_none() && node.restore.is_none() && node.advertised_peer().is_some() => {
-            return Ok(true);
-        }
-        Some(_) => "to take over that node, pass its --id and --peer, and no --cluster".into(),
-    };
-    let root = data.root.display();
-    Err(Failure::usage(format!(
-        "the data directory {root} holds data but no {program}.json; {advice}; or choose another --data-dir"
-    )))
-}
-
-pub(super) async fn find_cluster(program: Program, config: &Config, startup: &Startup) -> Result<Launch> {
-    let setup = setup(program, config)?;
-    if is_adopted(program, config)? {
-        return Ok(Launch::adopt(
-            setup,
-            ClusterId::from_name(config.node.cluster_name.as_deref().unwrap_or(program.name)),
-        ));
-    }
-    let mut launch = Launch::new(setup, startup).await?;
-    if launch.manifest.must_load_backup()
-        && let Some(backup) = &mut launch.manifest.backup
-    {
-        backup.is_only_copy = true;
-    }
-    Ok(launch)
-}
-
-pub(super) async fn load<R: 'static>(
-    sources: Sources<R>,
-    config: &Config,
-    claim: &Arc<Claim>,
-    launch: &mut Launch,
-    endpoint: &str,
-    startup: &Arc<Startup>,
-) -> Result<Loaded<R>> {
-    let tcp = Tcp::bind_with(launch.tcp_config(endpoint), launch.setup.prober.security.clone())
-        .map_err(StartError::Transport)?;
-    let clients = accept_clients(&tcp, config, launch)?;
-    // An adopted directory gets its manifest only after its log has confirmed the node and the cluster.
-    let is_new = !claim.data.manifest().exists() && claim.data.data().next().is_none();
-    if is_new {
-        launch.save()?;
-    }
-    let open = {
-        let (config, setup, manifest) = (config.clone(), launch.setup.clone(), launch.manifest.clone());
+        let (setup, manifest) = (self.launch.setup.clone(), self.launch.manifest.clone());
         // The directory stays locked while this runs, even if the start is cancelled.
-        let (claim, startup) = (Arc::clone(claim), Arc::clone(startup));
-        move || -> Result<_> {
+        let (claim, startup) = (Arc::clone(self.claim), Arc::clone(self.startup));
+        let open = move || -> Result<_> {
             let data = &claim.data;
             startup.begin("loading its initial data", 0);
-            let restored = manifest
-                .must_load_backup()
-                .then(|| restore(setup.program, &sources, &config, data, &startup));
+            let restored = manifest.must_load_backup().then(|| restore(&setup, data, &startup));
             let restored = restored.transpose().inspect_err(|_| {
                 // No other node has seen the new cluster id, so the next attempt may use another file.
                 if is_new && data.discard_unfinished_restore().is_ok() {
@@ -181,17 +150,24 @@ pub(super) async fn load<R: 'static>(
             })?;
             let stores = consensus::open(&setup, &data.log(), manifest.owner(), &startup)?;
             startup.begin("opening its state", 0);
-            let opened = restored.map_or_else(|| (sources.open)(data), Ok);
-            Ok((stores, opened.map_err(|error| Failure::error(format!("cannot open the state: {error}")))?))
+            Ok((stores, finish(restored, data)?))
+        };
+        let (stores, opened) = spawn_blocking(open).await.map_err(StartError::StartupAborted)??;
+        self.startup.begin("reading the log", 0);
+        let Launch { setup, manifest, .. } = &*self.launch;
+        Ok((Arc::new(consensus::spawn(setup, manifest, stores, Box::new(tcp), |_| {}).await?), opened))
+    }
+
+    /// This node redirects its own handles, like those of any other process.
+    fn dialer(&self) -> Dialer<'_> {
+        let (config, manifest) = (self.config, &self.launch.manifest);
+        let certificates = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require);
+        Dialer {
+            cluster: manifest.cluster,
+            seeds: vec![manifest.peer.clone()],
+            tls: certificates.map(|own| (own, config.tls_peer_name.clone())),
         }
-    };
-    let (stores, opened) = spawn_blocking(open).await.map_err(StartError::StartupAborted)??;
-    startup.begin("reading the log", 0);
-    let consensus = consensus::spawn(&launch.setup, &launch.manifest, stores, Box::new(tcp), |_| {}).await?;
-    let started = opened.start(&consensus, origin(&launch.manifest)).await;
-    let (replica, running) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
-    launch.finish()?;
-    Ok(Loaded { consensus, replica, running, clients })
+    }
 }
 
 fn origin(manifest: &Manifest) -> Origin {
@@ -204,31 +180,32 @@ fn origin(manifest: &Manifest) -> Origin {
 
 /// Loads the backup, the archive or the imported database. Blocks.
 fn restore<R>(
-    program: Program,
-    sources: &Sources<R>,
-    config: &Config,
+    setup: &Setup,
+    open: Open<R>,
+    import: Option<Import<R>>,
     data: &DataDir,
     startup: &Startup,
 ) -> Result<Box<dyn Opened<R>>> {
-    let file = config.import.as_ref().or(config.node.restore.as_ref());
-    let file = file.ok_or_else(|| ConfigError::RestoreInterrupted(data.root.clone()))?;
+    let file =
+        setup.config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(data.root.clone()))?;
     tracing::info!("loading {}", file.display());
     // The source is opened first: without it, an earlier attempt's copy may be the only one.
     let load = || -> anyhow::Result<_> {
-        if let (Some(_), Some(import)) = (&config.import, &sources.import) {
+        if let Some(import) = import {
             file.metadata()?;
             data.discard_unfinished_restore()?;
             return Ok(import(file, data)?);
         }
-        let mut machines = ReplayMachine { open: Arc::clone(&sources.open), data: data.clone() };
-        match Source::open(program, &config.node, file)? {
+        let mut machines = ReplayMachines::single(open, data.clone());
+        match Source::open(setup.program, &setup.config, file)? {
             Source::Archive(archive) => {
+                ensure!(archive.groups() <= 1, "it has {} shards", archive.groups());
                 Ok(archive.run(&mut machines, startup)?.pop().context("it has no group")?.0)
             }
             Source::Backup(from, bytes) => {
                 let mut opened = machines.open(GROUP)?;
                 let from = Progress::begin(startup, "restoring the backup", bytes).reading(from);
-                backup::restore(program, from, opened.machine())?;
+                backup::restore(setup.program, from, None, opened.machine())?;
                 Ok(opened)
             }
         }
@@ -239,6 +216,7 @@ fn restore<R>(
 /// Lets handles in other processes connect to the peer port, by the program's or the cluster's name.
 fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch) -> Result<Option<client::Server>> {
     let mut clients = ServerConfig::default();
+    clients.max_connections += CONNECTIONS_PER_SHARD * usize::from(launch.manifest.groups - 1);
     clients.aliases =
         [launch.setup.program.name, &launch.manifest.cluster_label()].map(ClusterId::from_name).into();
     if let Some(certificates) = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require)

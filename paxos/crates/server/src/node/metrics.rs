@@ -1,6 +1,6 @@
 //! A node's metrics in Prometheus' text format.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use paxos::metrics::{Exposition, Kind};
 
@@ -23,7 +23,7 @@ pub(super) fn render(node: &Instance) -> String {
         (
             "paxos_server_service_version",
             "The active version of the service",
-            node.running.versions().0.into(),
+            node.replicas.versions().0.into(),
         ),
         ("paxos_server_stopping", "1 while this node shuts down", node.is_stopping.load(Relaxed).into()),
         ("process_uptime_seconds", "Time since the server started", node.started.elapsed().as_secs()),
@@ -36,7 +36,14 @@ pub(super) fn render(node: &Instance) -> String {
     node.archiver.iter().for_each(|archiver| archiver.expose(&mut to));
     node.reloader.expose(&mut to, node.http.certificates.as_ref(), Reloader::METRICS);
     process::expose(&mut to);
-    node.running.expose(&mut to);
+    let mut gauges = BTreeMap::<_, u64>::new();
+    for (name, help, value) in node.replicas.serving().iter().flat_map(|replica| replica.gauges()) {
+        *gauges.entry((name, help)).or_default() += value;
+    }
+    for ((name, help), value) in gauges {
+        to.family(name, Kind::Gauge, help);
+        to.value(&[], value);
+    }
     (node.own_metrics)(&mut to);
     node.consensus.upgrade().map(|node| node.prometheus()).unwrap_or_default() + &to.into_text()
 }

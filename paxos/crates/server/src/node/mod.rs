@@ -1,11 +1,13 @@
 //! One node of a service: what `serve` runs.
 
+mod layout;
 mod lifecycle;
 mod loading;
 mod metrics;
 mod monitor;
+mod replicas;
 mod routes;
 mod status;
 
+pub(crate) use self::layout::Layout;
 pub use self::lifecycle::Node;
-pub(crate) use self::loading::{check, witness_setup};

@@ -6,13 +6,17 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use paxos::{Group, Incarnation, NodeId, directory::disk_space, node::PeerHealth, storage::Owner};
+use paxos::{
+    Group, Incarnation, NodeId, directory::disk_space, metrics::HistogramSnapshot, node::PeerHealth,
+    storage::Owner,
+};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
     time::{Instant, sleep},
 };
 
+use super::replicas::Replicas;
 use crate::common::{
     admin::{LeaderChange, LocalNode, Second},
     node::{Setup, probe},
@@ -44,24 +48,24 @@ impl Monitor {
         self.0.borrow().endpoints.get(&node).map(|(_, endpoint)| endpoint.clone())
     }
 
+    /// The endpoints of the other nodes that have answered.
+    pub(super) fn endpoints(&self) -> Vec<String> {
+        self.0.borrow().endpoints.values().map(|(_, endpoint)| endpoint.clone()).collect()
+    }
+
     /// Never returns.
-    pub(super) async fn run(&self, setup: &Setup, local: &LocalNode<'_>, group: &Group) {
+    pub(super) async fn run(&self, setup: &Setup, local: &LocalNode<'_>, replicas: &Replicas) {
         tokio::join!(
-            self.sample(setup, group),
-            self.follow_leader(setup, group),
+            self.sample(setup, replicas),
+            self.follow_leader(setup, replicas.first_group()),
             self.find_endpoints(setup, local)
         );
     }
 
-    async fn sample(&self, setup: &Setup, group: &Group) {
-        let metrics = group.metrics();
-        let take = || {
-            let reads = metrics.read_index_duration.snapshot().count
-                + metrics.lease_reads.get()
-                + metrics.bounded_reads.get();
-            (Instant::now(), reads, metrics.commit_duration.snapshot())
-        };
+    async fn sample(&self, setup: &Setup, replicas: &Replicas) {
         loop {
+            let groups: Vec<_> = replicas.serving().iter().map(|replica| replica.group().clone()).collect();
+            let take = || (Instant::now(), groups.iter().map(reads).sum::<u64>(), writes(&groups));
             let ((began, reads_before, writes_before), data_dir) = (take(), setup.config.data_dir.clone());
             if let Ok(Some(disk)) = spawn_blocking(move || disk_space(&data_dir)).await {
                 self.0.send_modify(|seen| seen.disk = (disk.free, disk.total.saturating_sub(disk.free)));
@@ -126,6 +130,19 @@ impl Monitor {
             });
         }
     }
+}
+
+fn reads(group: &Group) -> u64 {
+    let metrics = group.metrics();
+    metrics.read_index_duration.snapshot().count + metrics.lease_reads.get() + metrics.bounded_reads.get()
+}
+
+fn writes(groups: &[Group]) -> HistogramSnapshot {
+    let add = |mut all: HistogramSnapshot, one: HistogramSnapshot| {
+        all.buckets.iter_mut().zip(one.buckets).for_each(|((_, all), (_, one))| *all += one);
+        HistogramSnapshot { sum: all.sum + one.sum, count: all.count + one.count, ..all }
+    };
+    groups.iter().map(|group| group.metrics().commit_duration.snapshot()).reduce(add).unwrap_or_default()
 }
 
 fn push<T>(recent: &mut VecDeque<T>, newest: T, max: usize) {

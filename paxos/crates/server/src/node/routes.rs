@@ -1,30 +1,34 @@
 //! The routes of `--http`, and the guard of the service's own.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
     body::Body,
-    extract::{RawQuery, Request, State},
-    http::{StatusCode, header},
+    extract::{Path, RawQuery, Request, State},
+    http::{Method, StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{get, post},
 };
-use paxos::NodeId;
+use futures_util::future::join_all;
+use paxos::{Group, GroupId, NodeId, Slot};
 use serde_json::{Value, json};
-
 use tokio::sync::Semaphore;
 
 use super::{metrics, status::Instance};
 use crate::{
     backup::{self, BackupHeader},
     common::{
-        admin::{self, FullReport, Protocol as _, Reply, handover_report},
+        admin::{self, FullReport, Protocol as _, Reply, from_json, handover_report},
         http,
     },
     http_error::HttpError,
+    state::Running,
 };
+
+/// Shorter than the archiver's wait for all answers, so that one silent node does not void the others.
+const CHOSEN_TIMEOUT: Duration = Duration::from_millis(250);
 
 type Node = State<Arc<Instance>>;
 
@@ -46,9 +50,10 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
     let administration = Router::new()
         .route("/status", get(status))
         .route("/request", post(execute))
-        .route("/backup", post(move |node| save_backup(node, backups)))
+        .route("/backup", post(move |node, query| save_backup(node, query, backups)))
+        .route("/chosen", get(chosen))
+        .route("/sql/{operation}", post(operate))
         .with_state(Arc::clone(node))
-        .merge(node.running.routes())
         .route_layer(middleware::from_fn(reject_browsers));
     let private = Router::new()
         .route("/", get(http::page(node.setup.program, include_str!("page.js"))))
@@ -61,7 +66,7 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
 
 /// A removed node would hold each request until it times out. Closing the connection moves the client elsewhere.
 pub(super) fn unless_removed(node: &Instance, routes: Router) -> Router {
-    let (id, membership) = (NodeId(node.manifest.node), node.running.group().membership());
+    let (id, membership) = (NodeId(node.manifest.node), node.replicas.first_group().membership());
     routes.layer(middleware::from_fn(move |request: Request, next: Next| {
         let now = membership.borrow();
         let is_removed = now.member(id).is_none() && now.removed.contains(&id);
@@ -86,23 +91,25 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 
 async fn status(State(node): Node) -> Json<FullReport> {
     Json(FullReport {
-        placement: None,
+        placement: node.placement(),
         report: node.report().await,
         archive: node.archiver.as_ref().map(|archiver| archiver.report()),
         automatic_membership: node.activity.lines(),
-        handovers: Vec::from_iter(handover_report(node.running.group())),
+        handovers: node.replicas.groups().iter().filter_map(handover_report).collect(),
     })
 }
 
 async fn overview(State(node): Node) -> Json<Value> {
     let (node, own) = (&*node, node.report().await);
-    let usage = json!({"version": own.level, "applied": own.groups.first().map_or(0, |group| group.applied)});
+    let usage =
+        json!({"version": own.level, "applied": own.groups.iter().map(|group| group.applied).sum::<u64>()});
     let fetch = |peer, timeout| async move {
         let endpoint = node.monitor.endpoint(peer).ok_or("it has not answered since this node started")?;
         Ok(node.http.status(&endpoint, timeout).await.map_err(|error| error.to_string())?.report)
     };
     let mut overview = http::overview(node.setup.program, own, fetch).await;
     overview["usage"] = usage;
+    overview["placement"] = json!(node.placement());
     Json(overview)
 }
 
@@ -114,20 +121,59 @@ async fn execute(State(node): Node, Json(request): Json<admin::Request>) -> Resu
         .map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why.to_string()))
 }
 
-async fn save_backup(State(node): Node, backups: Arc<Semaphore>) -> Result<Body, HttpError> {
-    let unavailable = |why: String| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why);
-    // Another node may be able to provide the backup.
-    if let Some(alarm) = node.running.alarm() {
+/// The replica that the query `group=N` names, or the only one.
+fn select(node: &Instance, query: Option<&str>) -> Result<Arc<dyn Running>, HttpError> {
+    let invalid = || HttpError::new(StatusCode::BAD_REQUEST, "expected ?group=N");
+    let parse = |query: &str| query.strip_prefix("group=")?.parse().ok().map(GroupId);
+    let group = query.map(|query| parse(query).ok_or_else(invalid)).transpose()?;
+    node.replicas.get(group).ok_or_else(|| {
+        group.map_or_else(invalid, |group| unavailable(format!("this node does not serve group {group}")))
+    })
+}
+
+/// Another node may be able to answer.
+fn unavailable(why: impl ToString) -> HttpError {
+    HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why)
+}
+
+async fn operate(
+    State(node): Node,
+    Path(operation): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Result<String, HttpError> {
+    select(&node, query.as_deref())?.operate(&operation).await
+}
+
+async fn save_backup(
+    State(node): Node,
+    RawQuery(query): RawQuery,
+    backups: Arc<Semaphore>,
+) -> Result<Body, HttpError> {
+    let replica = select(&node, query.as_deref())?;
+    if let Some(alarm) = replica.alarm() {
         return Err(unavailable(alarm));
     }
-    let permit = backups.try_acquire_owned().map_err(|_| unavailable("another backup is running".into()))?;
-    let (slot, state) = node.running.freeze().await?;
-    let header = BackupHeader::new(
-        node.setup.program,
-        node.version,
-        node.manifest.cluster_label(),
-        NodeId(node.manifest.node),
-        slot,
-    );
+    let permit = backups.try_acquire_owned().map_err(|_| unavailable("another backup is running"))?;
+    let (slot, state) = replica.freeze().await?;
+    let header =
+        BackupHeader::new(node.setup.program, node.version, &node.manifest, replica.group().id(), slot);
     Ok(backup::send(header, state, permit))
+}
+
+/// The commit indexes of the groups that this node leads.
+async fn chosen(State(node): Node) -> Json<Vec<(GroupId, Slot)>> {
+    let led = node.replicas.groups().into_iter().filter(Group::is_leader);
+    Json(led.filter_map(|group| Some((group.id(), group.known_chosen()?))).collect())
+}
+
+/// Asks all other nodes for theirs.
+pub(super) async fn fetch_chosen(node: Arc<Instance>) -> BTreeMap<GroupId, Slot> {
+    let (endpoints, path) = (node.monitor.endpoints(), node.http.path("chosen"));
+    let ask = |endpoint| node.http.fetch(Method::GET, endpoint, &path, String::new(), CHOSEN_TIMEOUT);
+    let replies = join_all(endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();
+    let mut chosen: Vec<_> =
+        replies.flat_map(|json| from_json::<Vec<_>>(&json).unwrap_or_default()).collect();
+    // Of two leaders, the one that is ahead counts.
+    chosen.sort_unstable();
+    chosen.into_iter().collect()
 }

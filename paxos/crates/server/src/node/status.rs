@@ -9,17 +9,17 @@ use paxos::{GroupId, NodeId, metrics::Exposition};
 use paxos_transports::client;
 use tokio::time::Instant;
 
-use super::monitor::Monitor;
+use super::{monitor::Monitor, replicas::Replicas};
 use crate::{
     admin::Http,
     common::{
-        admin::{LocalNode, Report, groups_and_alarms},
+        admin::{LocalNode, Report, groups_and_alarms, placement::PlacementReport},
         archive::Archiver,
         net::Reloader,
         node::{Activity, Manifest, Setup},
         platform::Startup,
     },
-    state::{self, GROUP, Running},
+    state,
 };
 
 pub(super) struct Instance {
@@ -30,7 +30,7 @@ pub(super) struct Instance {
     pub(super) endpoint: String,
     pub(super) http: Http,
     pub(super) consensus: Weak<paxos::Node>,
-    pub(super) running: Box<dyn Running>,
+    pub(super) replicas: Replicas,
     pub(super) clients: Option<client::Server>,
     pub(super) own_metrics: Box<dyn Fn(&mut Exposition) + Send + Sync>,
     pub(super) startup: Arc<Startup>,
@@ -53,8 +53,8 @@ impl Instance {
             program: self.setup.program,
             id,
             cluster: self.manifest.cluster,
-            groups: vec![self.running.group().clone()],
-            sharding: None,
+            groups: self.replicas.groups(),
+            sharding: self.replicas.sharding(),
             consensus: self.consensus.clone(),
             prober: self.setup.prober.clone(),
             request_timeout: self.setup.config.request_timeout(),
@@ -68,7 +68,13 @@ impl Instance {
 
     /// `None` during a shutdown, when halting is expected.
     pub(super) fn halted(&self) -> Option<(GroupId, String)> {
-        self.running.group().halted().filter(|_| !self.is_stopping.load(Relaxed)).map(|why| (GROUP, why))
+        let halted = self.replicas.groups().iter().find_map(|group| Some((group.id(), group.halted()?)));
+        halted.filter(|_| !self.is_stopping.load(Relaxed))
+    }
+
+    pub(super) fn placement(&self) -> Option<PlacementReport> {
+        let local = self.local();
+        Some(PlacementReport::of(&local, &*local.sharding.as_ref()?.map()?))
     }
 
     pub(super) fn connected_clients(&self) -> usize {
@@ -78,11 +84,17 @@ impl Instance {
     pub(super) async fn report(&self) -> Report {
         let (groups, mut alarms) = groups_and_alarms(&self.local()).await;
         let (is_serving, stopping) = (self.is_serving.load(Relaxed), self.is_stopping.load(Relaxed));
-        alarms.extend(self.running.alarm());
+        let (serving, missing) = (self.replicas.serving(), self.replicas.missing());
+        alarms.extend(
+            serving.iter().filter_map(|it| Some(format!("group {}: {}", it.group().id(), it.alarm()?))),
+        );
+        alarms.extend(
+            missing.iter().map(|group| format!("group {group} is not open on this node; see its log")),
+        );
         alarms.extend(self.archiver.as_deref().and_then(Archiver::alarm));
         alarms.extend(self.reloader.alarms(self.http.certificates.as_ref()));
         alarms.extend((!is_serving).then(|| self.startup.stage().to_string()));
-        let ((active, own), seen) = (self.running.versions(), self.monitor.seen());
+        let ((active, own), seen) = (self.replicas.versions(), self.monitor.seen());
         Report {
             node_id: self.manifest.node,
             cluster_id: self.manifest.cluster_label(),
@@ -93,14 +105,14 @@ impl Instance {
                 format!("version {own} of the service becomes active once all members are up and run it")
             }),
             uptime_seconds: self.started.elapsed().as_secs(),
-            ready: is_serving && !stopping && groups.iter().all(|group| group.in_sync),
+            ready: is_serving && !stopping && missing.is_empty() && groups.iter().all(|group| group.in_sync),
             groups,
             stopping,
             alarms,
             resp: self.endpoint.clone(),
             http: self.endpoint.clone(),
             clients: self.connected_clients(),
-            data_bytes: self.running.data_bytes(),
+            data_bytes: serving.iter().map(|replica| replica.data_bytes()).sum(),
             disk: seen.disk,
             traffic: seen.traffic.into(),
             leader_changes: seen.leader_changes.into(),

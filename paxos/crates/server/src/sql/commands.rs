@@ -9,7 +9,7 @@ use std::{
 use anyhow::Context as _;
 use axum::http::Method;
 use clap::Subcommand;
-use paxos::service::Machine;
+use paxos::{GroupId, service::Machine};
 use paxos_backends::sql::{self, Options, SqlService};
 
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
         cli::{new_file::parent, runtime::unless_interrupted, terminal::print_line},
         failure::{Failure, Result},
     },
+    sharding::HOME,
 };
 
 /// Each operation reads the whole database, so `--timeout` can only lengthen this.
@@ -52,6 +53,9 @@ pub(super) enum Operation {
         backup: PathBuf,
         /// The database to create
         file: PathBuf,
+        /// The shard to extract, if the service is sharded
+        #[arg(long)]
+        group: Option<u32>,
     },
 }
 
@@ -72,65 +76,94 @@ pub(super) async fn run<S: SqlService>(
             }
             print_line!("{} can be imported", file.display());
         }
-        Operation::Verify => _ = on_each(admin, &admin.client().endpoints, "verify").await?,
-        Operation::Vacuum => _ = on_each(admin, &admin.client().endpoints, "vacuum").await?,
+        Operation::Verify => _ = on_each(admin, &targets(admin).await, "verify").await?,
+        Operation::Vacuum => _ = on_each(admin, &targets(admin).await, "vacuum").await?,
         Operation::Compare => compare(admin).await?,
-        Operation::Extract { backup, file } => {
-            unless_interrupted(extract::<S>(admin.http.program, &backup, &file, options)).await?;
+        Operation::Extract { backup, file, group } => {
+            unless_interrupted(extract::<S>(admin.http.program, &backup, group.map(GroupId), &file, options))
+                .await?;
             print_line!("wrote {}", file.display());
         }
     }
     Ok(())
 }
 
-async fn call(admin: &Admin, endpoint: &str, operation: &str) -> Result<String, CallFailure> {
+/// One database: a node's endpoint, and its group if the service is sharded.
+type Target = (String, Option<GroupId>);
+
+/// The databases of the nodes in `--endpoints`. A node that does not answer fails when it is called.
+async fn targets(admin: &Admin) -> Vec<Target> {
+    let (client, mut targets) = (admin.client(), Vec::new());
+    for (endpoint, (_, answer)) in client.endpoints.iter().zip(client.ask_all().await) {
+        match answer.ok().filter(|full| full.placement.is_some()) {
+            Some(full) => {
+                let shards = full.report.groups.iter().map(|it| GroupId(it.group)).filter(|it| *it != HOME);
+                targets.extend(shards.map(|group| (endpoint.clone(), Some(group))));
+            }
+            None => targets.push((endpoint.clone(), None)),
+        }
+    }
+    targets
+}
+
+async fn call(admin: &Admin, (endpoint, group): &Target, operation: &str) -> Result<String, CallFailure> {
     let (http, timeout) = (&admin.http, admin.client().timeout);
     // A node that hangs must not use up the long timeout.
     http.status(endpoint, timeout).await?;
-    let path = http.path(&format!("sql/{operation}"));
+    let path = http.group_path(&format!("sql/{operation}"), *group);
     let reply =
         http.fetch(Method::POST, endpoint, &path, String::new(), timeout.max(OPERATION_TIMEOUT)).await?;
     Ok(String::from_utf8_lossy(&reply).into_owned())
 }
 
-/// Prints each endpoint's result, and fails unless all succeed.
-async fn on_each(admin: &Admin, endpoints: &[String], operation: &str) -> Result<Vec<String>> {
+/// Prints each target's result, and fails unless all succeed.
+async fn on_each(admin: &Admin, targets: &[Target], operation: &str) -> Result<Vec<String>> {
     let mut results = Vec::new();
-    for endpoint in endpoints {
-        let (result, endpoint) = (call(admin, endpoint, operation).await, admin.http.redact(endpoint));
+    for target @ (endpoint, group) in targets {
+        let name = admin.http.redact(endpoint) + &group.map_or_else(String::new, |it| format!(" group {it}"));
+        let result = call(admin, target, operation).await;
         print_line!(
-            "{endpoint}  {}",
+            "{name}  {}",
             result.as_ref().map_or_else(|error| format!("failed: {error}"), Clone::clone)
         );
-        results.push(result.map_err(|error| Failure::error(format!("{endpoint}: {error}"))));
+        results.push(result.map_err(|error| Failure::error(format!("{name}: {error}"))));
     }
     results.into_iter().collect()
 }
 
 async fn compare(admin: &Admin) -> Result<()> {
-    let (members, reports) = (admin.members().await?, admin.status().await);
-    let endpoint_of = |id| {
-        let found =
-            reports.iter().find(|(_, report)| report.as_ref().is_ok_and(|report| report.node_id == id));
-        found
-            .map(|(endpoint, _)| endpoint.clone())
-            .ok_or_else(|| Failure::error(format!("node {id} does not answer; start it, or remove it")))
+    let groups = match admin.ask().await?.placement {
+        Some(placement) => {
+            placement.groups.into_iter().map(|it| (Some(GroupId(it.group)), it.voters)).collect()
+        }
+        None => vec![(None, admin.members().await?.iter().map(|member| member.id).collect())],
     };
-    let endpoints = members.iter().map(|member| endpoint_of(member.id)).collect::<Result<Vec<_>>>()?;
-    let first = endpoints.first().ok_or_else(|| Failure::error("the cluster has no members"))?;
-    call(admin, first, "compare").await.map_err(Failure::error)?;
-    if BTreeSet::from_iter(on_each(admin, &endpoints, "fingerprint").await?).len() > 1 {
-        return Err(Failure::error(
-            "the results differ; if their slots are equal, rebuild the node that differs from the majority",
-        ));
+    let (reports, mut compared) = (admin.status().await, 0);
+    for (group, members) in groups {
+        let target = |id: u64| {
+            let found = reports.iter().find(|(_, report)| report.as_ref().is_ok_and(|it| it.node_id == id));
+            found
+                .map(|(endpoint, _)| (endpoint.clone(), group))
+                .ok_or_else(|| Failure::error(format!("node {id} does not answer; start it, or remove it")))
+        };
+        let targets = members.into_iter().map(target).collect::<Result<Vec<_>>>()?;
+        let first = targets.first().ok_or_else(|| Failure::error("the cluster has no members"))?;
+        call(admin, first, "compare").await.map_err(Failure::error)?;
+        if BTreeSet::from_iter(on_each(admin, &targets, "fingerprint").await?).len() > 1 {
+            return Err(Failure::error(
+                "the results differ; if their slots are equal, rebuild the node that differs from the majority",
+            ));
+        }
+        compared += targets.len();
     }
-    print_line!("all {} replicas are equal", endpoints.len());
+    print_line!("all {compared} replicas are equal");
     Ok(())
 }
 
 async fn extract<S: SqlService>(
     program: Program,
     backup: &Path,
+    shard: Option<GroupId>,
     file: &Path,
     options: Options,
 ) -> Result<()> {
@@ -143,7 +176,7 @@ async fn extract<S: SqlService>(
         sql::open::<S>(scratch.path().join("restored.db"), options).with_context(failed)?;
     let mut machine = Machine::from(sessions);
     std::fs::File::open(backup)
-        .and_then(|from| backup::restore(program, from, &mut machine))
+        .and_then(|from| backup::restore(program, from, shard, &mut machine))
         .with_context(failed)?;
     database.backup(file).await.with_context(failed)?;
     Ok(())

@@ -4,14 +4,14 @@ use std::{
     fmt, io,
     ops::Deref,
     path::Path,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
 use async_trait::async_trait;
-use axum::{Router, extract::State, http::StatusCode, routing::post};
+use axum::http::StatusCode;
 use paxos::{
-    Group, Node, NodeError, ProposeError, ReadError, StateMachine,
-    metrics::{Exposition, Kind},
+    Group, GroupId, Node, NodeError, ProposeError, ReadError, StateMachine,
     service::{Machine, Origin, Replica},
     sessions::Sessions,
 };
@@ -22,7 +22,7 @@ use crate::{
     common::failure::{Failure, Result},
     data_dir::DataDir,
     http_error::HttpError,
-    state::{Frozen, GROUP, Opened, Running},
+    state::{Frozen, Opened, Running},
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -136,13 +136,14 @@ impl<S: SqlService> Opened<SqlReplica<S>> for OpenedDatabase<S> {
     async fn start(
         self: Box<Self>,
         node: &Node,
+        group: GroupId,
         origin: Origin,
-    ) -> Result<(SqlReplica<S>, Box<dyn Running>), NodeError> {
+    ) -> Result<(SqlReplica<S>, Arc<dyn Running>), NodeError> {
         let sql = SqlReplica {
-            replica: Replica::start(node, GROUP, origin, self.machine).await?,
+            replica: Replica::start(node, group, origin, self.machine).await?,
             database: self.database,
         };
-        Ok((sql.clone(), Box::new(RunningDatabase { sql, data: self.data })))
+        Ok((sql.clone(), Arc::new(RunningDatabase { sql, data: self.data })))
     }
 }
 
@@ -197,39 +198,34 @@ impl<S: SqlService> Running for RunningDatabase<S> {
         self.sql.database.damage().map(|why| format!("its database is damaged: {why}"))
     }
 
-    fn expose(&self, to: &mut Exposition) {
+    fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         let [database, wal] = self.file_bytes();
-        for (name, help, value) in [
-            ("paxos_sqlite_database_bytes", "Size of the database file", database),
-            ("paxos_sqlite_wal_bytes", "Size of its write-ahead log", wal),
-            ("paxos_sqlite_damaged", "1 if an integrity check has failed", self.alarm().is_some().into()),
-        ] {
-            to.family(name, Kind::Gauge, help);
-            to.value(&[], value);
-        }
+        vec![
+            ("paxos_sqlite_database_bytes", "Size of the database files", database),
+            ("paxos_sqlite_wal_bytes", "Size of their write-ahead logs", wal),
+            (
+                "paxos_sqlite_damaged",
+                "Databases that have failed an integrity check",
+                self.alarm().is_some().into(),
+            ),
+        ]
     }
 
-    fn routes(&self) -> Router {
-        Router::new().route("/sql/{operation}", post(operate::<S>)).with_state(self.sql.clone())
+    async fn operate(&self, operation: &str) -> Result<String, HttpError> {
+        let (group, database) = (self.group(), &self.sql.database);
+        let result = match operation {
+            "verify" => database.verify().await.map(|()| "intact".into()),
+            "vacuum" => database.vacuum().await.map(|()| "compacted".into()),
+            "compare" => {
+                group.read_barrier().await?;
+                database.fingerprint_replicas(group).await.map(|it| it.to_string())
+            }
+            "fingerprint" => {
+                group.read_barrier().await?;
+                database.fingerprint().await.map(|it| it.to_string())
+            }
+            _ => return Err(StatusCode::NOT_FOUND.into()),
+        };
+        result.map_err(internal)
     }
-}
-
-async fn operate<S: SqlService>(
-    State(sql): State<SqlReplica<S>>,
-    operation: axum::extract::Path<String>,
-) -> Result<String, HttpError> {
-    let result = match operation.as_str() {
-        "verify" => sql.database.verify().await.map(|()| "intact".into()),
-        "vacuum" => sql.database.vacuum().await.map(|()| "compacted".into()),
-        "compare" => {
-            sql.group().read_barrier().await?;
-            sql.database.fingerprint_replicas(sql.group()).await.map(|it| it.to_string())
-        }
-        "fingerprint" => {
-            sql.group().read_barrier().await?;
-            sql.database.fingerprint().await.map(|it| it.to_string())
-        }
-        _ => return Err(StatusCode::NOT_FOUND.into()),
-    };
-    result.map_err(internal)
 }

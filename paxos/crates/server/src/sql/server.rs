@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use paxos_backends::sql::{self, Options, SqlService};
+use paxos_backends::sql::{self, Options, SqlMachine, SqlService};
 
 use super::{
     commands,
     replica::{OpenedDatabase, SqlReplica},
 };
-use crate::server::Server;
+use crate::{definition::State, server::Server, sharding::Shards};
 
 impl<S: SqlService> Server<SqlReplica<S>> {
     /// A service whose state is a SQLite database. Its nodes run the [migrations](SqlService::MIGRATIONS) before
@@ -24,9 +24,17 @@ impl<S: SqlService> Server<SqlReplica<S>> {
             name,
             Arc::new(move |data| OpenedDatabase::open(data, |path| sql::open(path, for_open.clone()))),
         );
-        server.definition.import = Some(Arc::new(move |source, data| {
-            OpenedDatabase::open(data, |path| sql::import_from(source, path, for_import.clone()))
-        }));
+        if let State::Single { import, .. } = &mut server.definition.state {
+            *import = Some(Arc::new(move |source, data| {
+                OpenedDatabase::open(data, |path| sql::import_from(source, path, for_import.clone()))
+            }));
+        }
         server.subcommands(async |command, admin| Ok(commands::run::<S>(command, &admin, options).await?))
+    }
+
+    /// Runs `count` databases, each on three of any number of nodes; see [`sharded`](Server#method.sharded) of other
+    /// services.
+    pub fn sharded(self, count: u16) -> Server<Shards<SqlMachine<S>>> {
+        self.into_shards(count)
     }
 }

@@ -9,6 +9,7 @@ mod operations;
 mod point_in_time;
 mod processes;
 mod remote;
+mod sharding;
 mod sqlite;
 mod tally;
 mod upgrades;

@@ -12,6 +12,8 @@ use std::{
 use kvstore_testkit::free_ports;
 use tempfile::TempDir;
 
+const NODES: usize = 6;
+
 /// Repeats `attempt` until its text contains `expected`.
 #[track_caller]
 pub(crate) fn eventually(expected: &str, mut attempt: impl FnMut() -> String) -> String {
@@ -44,7 +46,7 @@ impl Cluster {
             program,
             release: "1",
             is_secure: false,
-            ports: free_ports(15),
+            ports: free_ports(3 * (NODES + 1)),
             nodes: BTreeMap::new(),
             directory: TempDir::new().unwrap(),
         }
@@ -151,7 +153,7 @@ impl Cluster {
 
     /// Starts nodes 1 to 3 on empty directories, after killing all nodes.
     pub(crate) fn bootstrap(&mut self, flags: &str) {
-        (1..=4).for_each(|node| self.destroy(node));
+        (1..=NODES).for_each(|node| self.destroy(node));
         for node in [3, 2, 1] {
             self.start(node, &format!("{} {flags}", self.members()));
         }
@@ -196,7 +198,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for node in 1..=4 {
+        for node in 1..=NODES {
             self.kill(node);
             if thread::panicking()
                 && let Ok(log) = fs::read_to_string(self.path(&format!("{node}.log")))

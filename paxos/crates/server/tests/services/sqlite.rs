@@ -31,7 +31,7 @@ async fn write(notes: &sql::Handle<Notes>, round: u64) {
     let calls = (0..20).map(|index| notes.call(&format!("{round} {}", index / 2)));
     let outcomes = calls.collect::<tokio::task::JoinSet<_>>().join_all().await;
     let conflicts = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Err(Error::Sql { .. }))));
-    assert_eq!(conflicts.count(), 10, "{outcomes:?}");
+    assert_eq!(conflicts.count(), 10, "round {round}: {outcomes:?}");
 }
 
 #[tokio::test]

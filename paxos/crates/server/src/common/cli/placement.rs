@@ -19,7 +19,7 @@ use crate::common::{
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum PlacementCommand {
-    /// Shard the cluster, or change its policy
+    /// Change the policy
     #[command(group(ArgGroup::new("change").required(true).multiple(true)))]
     Set {
         /// Keep each group on only its voters; off: keep all groups on every node again

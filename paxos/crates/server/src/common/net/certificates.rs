@@ -40,8 +40,12 @@ impl Certificates {
         config.with_tls(self.0.clone())
     }
 
-    pub(crate) fn secure_client(&self, config: ClientConfig) -> Result<ClientConfig, CertificateError> {
-        config.with_tls(self.0.clone(), None)
+    pub(crate) fn secure_client(
+        &self,
+        config: ClientConfig,
+        node_name: Option<String>,
+    ) -> Result<ClientConfig, CertificateError> {
+        config.with_tls(self.0.clone(), node_name)
     }
 
     pub fn can_serve(&self) -> bool {

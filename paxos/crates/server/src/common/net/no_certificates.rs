@@ -37,7 +37,11 @@ impl Certificates {
         match self.0 {}
     }
 
-    pub(crate) fn secure_client(&self, _: ClientConfig) -> Result<ClientConfig, CertificateError> {
+    pub(crate) fn secure_client(
+        &self,
+        _: ClientConfig,
+        _: Option<String>,
+    ) -> Result<ClientConfig, CertificateError> {
         match self.0 {}
     }
 

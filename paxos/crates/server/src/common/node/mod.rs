@@ -34,7 +34,7 @@ pub use self::{
     automatic::Automatic,
     config::{NodeConfig, check_advertised, check_count, check_listener, storage_engine},
     directory::check_data_directory,
-    error::{ConfigError, MAX_GROUPS, StartError},
+    error::{ConfigError, MAX_GROUPS, Mismatch, StartError},
     launch::{Launch, MAX_PEER_CONNECTIONS},
     listeners::BoundService,
     manifest::Manifest,

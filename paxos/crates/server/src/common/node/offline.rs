@@ -10,7 +10,7 @@ use std::{
 };
 
 use paxos::{
-    NodeId, SnapshotError, StorageError,
+    Ballot, NodeId, SnapshotError, StorageError,
     replay::{ReplayError, Replayed},
 };
 use tempfile::TempDir;
@@ -53,10 +53,20 @@ pub fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryEr
     move |cause| DirectoryError::Io { doing, cause }
 }
 
-pub fn single_node_caveat(node: NodeId) -> String {
+pub fn missing_nodes_caveat(used: &[NodeId]) -> String {
+    let (nodes, them) = if used.len() == 1 { ("node", "it") } else { ("nodes", "them") };
+    let ids = used.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     format!(
-        "this backup has only the data of node {node}; writes that the cluster acknowledged without it are missing"
+        "this backup has only the data of {nodes} {ids}; writes that the cluster acknowledged without {them} are missing"
     )
+}
+
+/// The best of several replicas of a group, each with its promise. Like an election, it prefers a later ballot to a
+/// longer log, but it never gives up a slot that is known to be chosen.
+pub fn most_recent<T>(replicas: Vec<(Ballot, Replayed, T)>) -> Option<(Replayed, T)> {
+    let chosen = replicas.iter().map(|(_, it, _)| it.chosen.min(it.upto)).max()?;
+    let complete = replicas.into_iter().filter(|(_, it, _)| it.upto >= chosen);
+    complete.max_by_key(|(promised, it, _)| (*promised, it.upto)).map(|(_, replayed, rest)| (replayed, rest))
 }
 
 pub fn caveats(group: u32, replayed: &Replayed) -> Vec<String> {

@@ -18,6 +18,8 @@ pub struct Sharding {
     pub groups: u16,
     /// Why the cluster cannot be sharded now.
     pub obstacle: Option<String>,
+    /// Whether the program works only with placement.
+    pub is_permanent: bool,
 }
 
 impl Sharding {
@@ -65,15 +67,14 @@ pub(in crate::common::admin) async fn execute(
             return Ok(PlacementReport::default());
         }
         return Err(
-            "the cluster has only one group, which every node stores; to shard it, restore a backup into a \
-                    new cluster with several groups"
-                .into(),
+            "the cluster has only one group, which every node stores; see 'Sharding' in the manual".into()
         );
     };
     let (placement, map) = (&sharding.placement, sharding.placement.map().await?);
     let policy = change.applied_to(map.policy);
     match change.sharded {
         _ if is_query => return Ok(PlacementReport::of(local, &map)),
+        Some(false) if sharding.is_permanent => return Err(format!("{program} is always sharded").into()),
         Some(false) => placement.disable().await?,
         Some(true) if !map.is_enabled() => sharding.enable(policy).await?,
         None if !map.is_enabled() => {

@@ -52,15 +52,18 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// `None` without `--archive`.
-    pub fn new(launch: &Launch, node: &Arc<Node>) -> Result<Option<Arc<Self>>, ConfigError> {
+    /// Archives those of `groups` that this node leads. `None` without `--archive`.
+    pub fn new(
+        launch: &Launch,
+        node: &Arc<Node>,
+        groups: Vec<GroupId>,
+    ) -> Result<Option<Arc<Self>>, ConfigError> {
         let (setup, first) = (&launch.setup, node.groups().into_iter().min_by_key(Group::id));
         let Some(store) = setup.config.archive.open()? else { return Ok(None) };
-        let ids = first.as_ref().map_or(0, |first| first.id().0)..;
         let manifest = Manifest {
             program: setup.program.name.into(),
             cluster: launch.manifest.cluster_label(),
-            groups: ids.take(launch.manifest.groups.into()).map(GroupId).collect(),
+            groups,
             created_at: 0,
         };
         let shared = Arc::new(Shared {
@@ -99,7 +102,7 @@ impl Archiver {
     fn add_new_groups(self: &Arc<Self>, running: &mut JoinSet<()>, stop: &CancellationToken) {
         let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
         let mut sources = self.sources();
-        for group in groups {
+        for group in groups.into_iter().filter(|group| self.manifest.groups.contains(&group.id())) {
             if sources.contains_key(&group.id()) || group.halted().is_some() {
                 continue;
             }

@@ -1,0 +1,141 @@
+//! Opens and deletes this node's shards when placement moves them.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use async_trait::async_trait;
+use paxos::{
+    GroupId, Node, directory,
+    placement::{Host, HostError, Map},
+    service::Origin,
+};
+use tokio::{
+    sync::{SetOnce, watch},
+    task::spawn_blocking,
+};
+
+use super::{restore, state::Parts};
+use crate::{
+    backup::ReplayMachines,
+    common::node::Tasks,
+    state::{Opened, Running},
+};
+
+/// A replica, and the task that prepares it.
+type Shard = (Arc<dyn Running>, Tasks);
+
+/// The open shards of a node.
+pub(super) struct Table {
+    pub(super) parts: Parts,
+    replicas: Mutex<BTreeMap<GroupId, Shard>>,
+    pub(super) map: SetOnce<watch::Receiver<Arc<Map>>>,
+    /// Set once clients may use the shards.
+    pub(super) is_open: Arc<SetOnce<()>>,
+    /// Why a shard could not be prepared.
+    pub(super) failure: Arc<SetOnce<String>>,
+    /// A replay may use the directories of other shards.
+    restoring: tokio::sync::Mutex<()>,
+}
+
+impl Table {
+    pub(super) fn new(parts: Parts) -> Arc<Self> {
+        Arc::new(Self {
+            parts,
+            replicas: Mutex::default(),
+            map: SetOnce::new(),
+            is_open: Arc::default(),
+            failure: Arc::default(),
+            restoring: tokio::sync::Mutex::default(),
+        })
+    }
+
+    fn replicas(&self) -> MutexGuard<'_, BTreeMap<GroupId, Shard>> {
+        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<Arc<dyn Running>> {
+        self.replicas().get(&group).map(|(replica, _)| Arc::clone(replica))
+    }
+
+    /// Offers the replica to clients once it is prepared.
+    fn insert(&self, replica: Arc<dyn Running>) {
+        let (group, tasks, running) = (replica.group().id(), Tasks::default(), Arc::clone(&replica));
+        let (is_open, failure) = (Arc::clone(&self.is_open), Arc::clone(&self.failure));
+        let clients = self.parts.clients.clone();
+        tasks.spawn(async move {
+            is_open.wait().await;
+            match running.prepare().await {
+                Ok(()) => running.offer(&clients),
+                Err(why) => drop(failure.set(format!("group {group}: {why}"))),
+            }
+        });
+        self.replicas().insert(group, (replica, tasks));
+    }
+
+    async fn restore(&self, group: GroupId) -> Result<Box<dyn Opened<()>>, HostError> {
+        let _restoring = self.restoring.lock().await;
+        let (Parts { setup, open, data, .. }, scratch) = (self.parts.clone(), self.parts.data.scratch());
+        let load = move || {
+            let machines = ReplayMachines::keeping(open, data, group);
+            let loaded = restore::load(&setup, machines, group).map_err(|error| format!("{error:#}"));
+            remove(&scratch.root)?;
+            Ok(loaded?)
+        };
+        spawn_blocking(load).await?
+    }
+}
+
+pub(super) struct ShardHost(pub(super) Arc<Table>);
+
+#[async_trait]
+impl Host for ShardHost {
+    async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError> {
+        let Self(table) = self;
+        // Only a restore creates a group whose voters are unconfirmed.
+        let is_restored = matches!(origin, Origin::Members(_))
+            && table.map.wait().await.borrow().groups.get(&group).is_some_and(|entry| entry.is_unconfirmed);
+        let (opened, origin) = if is_restored && !node.stored_groups().contains(&group) {
+            (table.restore(group).await?, Origin::Import { address: table.parts.manifest.peer.clone() })
+        } else {
+            let (open, data) = (Arc::clone(&table.parts.open), table.parts.data.shard(group));
+            let open = move || directory::create(&data.root).and_then(|()| open(&data));
+            (spawn_blocking(open).await??, if is_restored { Origin::Join } else { origin })
+        };
+        table.insert(opened.start(node, group, origin).await?.1);
+        Ok(())
+    }
+
+    async fn close(&self, group: GroupId) -> Result<(), HostError> {
+        self.0.replicas().remove(&group);
+        Ok(())
+    }
+
+    async fn delete(&self, group: GroupId) -> Result<(), HostError> {
+        let root = self.0.parts.data.shard(group).root;
+        Ok(spawn_blocking(move || remove(&root)).await??)
+    }
+
+    async fn bytes(&self, group: GroupId) -> u64 {
+        let data = self.0.parts.data.clone();
+        spawn_blocking(move || data.shard_bytes(group)).await.unwrap_or_default()
+    }
+
+    /// A replica arrives as a snapshot, which needs as much space again.
+    async fn free_bytes(&self) -> u64 {
+        let root = self.0.parts.data.root.clone();
+        let disk = spawn_blocking(move || directory::disk_space(&root)).await;
+        disk.ok().flatten().map_or(u64::MAX, |disk| disk.free / 2)
+    }
+}
+
+/// Durably removes a directory, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => path.parent().filter(|parent| parent.exists()).map_or(Ok(()), directory::sync),
+    }
+}

@@ -1,0 +1,218 @@
+//! Sharded services: the example `tenants` as processes, and a service in memory within this process.
+
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::try_join_all;
+use kvstore_testkit::{free_ports, has_tool};
+use paxos::{service::Error, typed::TypedStateMachine};
+use paxos_server::{
+    Admin, Config, Node, Server, Shards,
+    sql::{Outcome, SqlMachine, SqlService, Transaction, sqlx},
+};
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::processes::{Cluster, eventually};
+
+/// The example's requests.
+struct Notes;
+
+impl SqlService for Notes {
+    type Command = (String, String);
+    type Reply = i64;
+    type Rejection = String;
+    type Query = String;
+    type Answer = Vec<String>;
+
+    const MIGRATIONS: &[&str] = &[];
+
+    async fn apply(_: &mut Transaction, _: (String, String)) -> Outcome<Self> {
+        unreachable!()
+    }
+
+    async fn query(_: &mut sqlx::SqliteConnection, _: String) -> sqlx::Result<Vec<String>> {
+        unreachable!()
+    }
+}
+
+/// Writes to each shard in turn until `stop`. Every call must take effect exactly once.
+async fn write_all(shards: Shards<SqlMachine<Notes>>, stop: Arc<AtomicBool>) -> i64 {
+    let mut rounds = 0;
+    while !stop.load(Relaxed) {
+        rounds += 1;
+        for shard in shards.all() {
+            assert_eq!(shard.call(&("load".into(), "text".into())).await.unwrap().unwrap(), rounds);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    for shard in shards.all() {
+        assert_eq!(shard.query(&"load".into()).await.unwrap().len(), usize::try_from(rounds).unwrap());
+    }
+    rounds
+}
+
+/// Waits until each of `nodes` has `count` shards, in the map and on its disk. Only a standstill times out.
+#[track_caller]
+fn await_shares(cluster: &Cluster, nodes: &[usize], count: usize) {
+    let expected =
+        format!("{:?}, at rest", nodes.iter().map(|node| (*node, count, count)).collect::<Vec<_>>());
+    let observe = || {
+        let shown = cluster.run(&cluster.remote("placement show -o json")).1;
+        let shown: Value = serde_json::from_str(&shown).unwrap_or_default();
+        let share = |node: &Value| {
+            let stored =
+                fs::read_dir(cluster.path(&format!("{}/groups", node["id"]))).map_or(0, Iterator::count);
+            (node["id"].as_u64().unwrap(), node["replicas"].as_u64().unwrap(), stored)
+        };
+        let list = |name: &str| shown[name].as_array().into_iter().flatten();
+        let is_moving = list("groups").any(|group| !group["activity"].is_null());
+        format!(
+            "{:?}{}",
+            list("nodes").map(share).collect::<Vec<_>>(),
+            if is_moving { "" } else { ", at rest" }
+        )
+    };
+    let mut last = String::new();
+    while last != expected {
+        let changed = || Some(observe()).filter(|now| *now != last).map_or(last.clone(), |now| now + " now");
+        last = eventually(" now", changed).replace(" now", "");
+    }
+}
+
+fn post(cluster: &Cluster, node: usize, tenant: char, text: &str) -> String {
+    cluster.curl(&cluster.listen(node), &format!("/{tenant}"), &["-d", text])
+}
+
+/// The tenants `a` to `z` are spread over the shards.
+#[track_caller]
+fn expect_notes(cluster: &Cluster, node: usize, notes: &str) {
+    for tenant in 'a'..='z' {
+        eventually(&format!("{notes} 200"), || cluster.get(node, &format!("/{tenant}")));
+    }
+}
+
+fn join(cluster: &mut Cluster, node: usize, flags: &str) {
+    cluster.start(node, &format!("--join {} --peer {} {flags}", cluster.peer(1), cluster.peer(node)));
+}
+
+#[test]
+fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
+    let (mut cluster, runtime) = (Cluster::new("tenants"), Runtime::new().unwrap());
+    cluster.bootstrap("");
+    await_shares(&cluster, &[1, 2, 3], 24);
+    let (admin, stop) = (Admin::new("tenants", [cluster.http(1)]), Arc::new(AtomicBool::new(false)));
+    let writer = runtime.spawn(write_all(runtime.block_on(admin.connect_shards()).unwrap(), stop.clone()));
+    (4..=6).for_each(|node| join(&mut cluster, node, ""));
+    await_shares(&cluster, &[1, 2, 3, 4, 5, 6], 12);
+    cluster.expect(&cluster.remote("placement set --sharded off"), 1, "always sharded");
+    cluster.expect(&cluster.remote("member remove 2"), 1, "member drain 2");
+
+    cluster.destroy(2);
+    for node in [2, 3, 4] {
+        cluster.admin(&format!("member drain {node}"));
+    }
+    await_shares(&cluster, &[1, 5, 6], 24);
+    stop.store(true, Relaxed);
+    assert!(runtime.block_on(writer).unwrap() > 1);
+    (3..=4).for_each(|node| cluster.stop(node));
+    assert!(cluster.admin("sql compare").ends_with("all 72 replicas are equal"));
+}
+
+#[test]
+fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are_left() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("tenants");
+    let archive = format!("file://{}", cluster.path("archive").display());
+    cluster.bootstrap(&format!("--archive {archive}"));
+    join(&mut cluster, 4, &format!("--archive {archive}"));
+    await_shares(&cluster, &[1, 2, 3, 4], 18);
+    ('a'..='z').for_each(|tenant| assert_eq!(post(&cluster, 4, tenant, "first"), "1 200"));
+    assert!(cluster.admin("backup save online").contains("24 shards"));
+    cluster.expect("backup verify online", 0, "is valid: 24 shards");
+    cluster.expect("sql extract online one.db", 1, "it has 24 shards");
+    cluster.ok("sql extract online one.db --group 24");
+    ('a'..='z').for_each(|tenant| assert_eq!(post(&cluster, 1, tenant, "second"), "2 200"));
+    eventually("The replay", || cluster.run(&format!("archive verify {archive}")).1);
+    for node in 1..=4 {
+        eventually("[\"first\",\"second\"]", || cluster.get(node, "/z"));
+    }
+    eventually("[26]", || {
+        let listed = cluster.run(&format!("archive log {archive} --contains second")).1;
+        format!("[{}]", listed.matches("\"second\"").count())
+    });
+
+    (1..=4).for_each(|node| cluster.kill(node));
+    cluster.expect("backup save offline --data-dir 1", 1, "add a --data-dir");
+    cluster.expect("backup save offline --data-dir 1 --data-dir 2 --data-dir 3", 0, "nodes 1, 2, 3");
+    let whole = fs::read(cluster.path("online")).unwrap();
+    fs::write(cluster.path("cut"), &whole[..whole.len() / 2]).unwrap();
+    let alone = format!("--cluster 1={} --restore cut", cluster.peer(1));
+    cluster.destroy(1);
+    cluster.expect(&cluster.serve(1, &alone), 1, "truncated");
+
+    let both = "[\"first\",\"second\"]";
+    for (source, notes) in [("online", "[\"first\"]"), ("offline", both), (&archive, both)] {
+        cluster.bootstrap(&format!("--restore {source}"));
+        expect_notes(&cluster, 2, notes);
+    }
+    await_shares(&cluster, &[1, 2, 3], 24);
+    (1..=3).for_each(|node| cluster.start(node, ""));
+    expect_notes(&cluster, 3, both);
+}
+
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Counter(i64);
+
+impl TypedStateMachine for Counter {
+    type Command = i64;
+    type Reply = i64;
+    type Query = ();
+    type Answer = i64;
+
+    fn apply(&mut self, add: i64) -> i64 {
+        self.0 += add;
+        self.0
+    }
+
+    fn query(&self, (): ()) -> i64 {
+        self.0
+    }
+}
+
+async fn totals(node: &Node<Shards<Counter>>) -> Result<Vec<i64>, Error> {
+    try_join_all(node.replica().all().iter().map(|shard| shard.query(&()))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_keep_their_shard_and_the_number_of_shards_cannot_change() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = Config::new(1, directory.path());
+    config.node.cluster = Some([(1, format!("127.0.0.1:{}", free_ports(1)[0]))].into());
+    config.http = Some("127.0.0.1:0".into());
+    let server = || Server::in_memory("counter", Counter::default());
+
+    let node = server().sharded(4).start(config.clone()).await.unwrap();
+    node.ready().await.unwrap();
+    // The CRC-32C of this key is 0xe3069283.
+    assert_eq!(node.replica().get("123456789").call(&5).await, Ok(5));
+    assert_eq!(totals(&node).await.unwrap(), [0, 0, 0, 5]);
+    assert!(node.admin().connect::<Counter>().await.unwrap_err().to_string().contains("connect_shards"));
+    node.shutdown().await;
+
+    let other = server().sharded(5).start(config.clone()).await.unwrap_err().to_string();
+    assert!(other.contains("has 5 shards, but the data directory has 4"), "{other}");
+    let unsharded = server().start(config.clone()).await.unwrap_err().to_string();
+    assert!(unsharded.contains("has 0 shards, but the data directory has 4"), "{unsharded}");
+    let node = server().sharded(4).start(config).await.unwrap();
+    assert_eq!(totals(&node).await.unwrap(), [0, 0, 0, 5]);
+    node.shutdown().await;
+}
