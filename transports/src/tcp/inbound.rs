@@ -20,7 +20,7 @@ use super::{
     Stream,
     codec::{BUFFER_BYTES, FrameCodec, KEEPALIVE, ReadError},
     handshake::{self, Caller, HandshakeError},
-    shared::{PeerState, Shared},
+    shared::Shared,
     silence::{Activity, keepalive_interval},
 };
 use crate::client;
@@ -131,12 +131,11 @@ async fn serve_peer(
     mut reverifications: watch::Receiver<()>,
 ) {
     let _plaintext = shared.security.note(&stream);
-    let peer = shared.peer(caller.node);
-    if let Some(peer) = &peer {
+    if let Some(peer) = shared.peer(caller.node) {
         peer.has_called.notify_one();
     }
     let (id, superseded) = shared.register(caller.node, caller.lane);
-    let mut receiving = pin!(receive(shared, &mut stream, caller, inbox, peer.as_deref(), superseded));
+    let mut receiving = pin!(receive(shared, &mut stream, caller, inbox, superseded));
     let end = loop {
         tokio::select! {
             biased;
@@ -162,14 +161,13 @@ async fn receive(
     stream: &mut Stream,
     caller: Caller,
     inbox: &Inbox,
-    peer: Option<&PeerState>,
     superseded: oneshot::Receiver<()>,
 ) -> End {
     let (reader, writer) = split(stream);
     let activity = Activity::default();
     tokio::select! {
         biased;
-        end = read_frames(shared, reader, caller, inbox, peer, &activity) => end,
+        end = read_frames(shared, reader, caller, inbox, &activity) => end,
         end = send_keepalives(shared, writer) => end,
         () = activity.until_silent(shared.config.silence_timeout) => End::Broken("keepalive timeout".into()),
         // A newer connection replaced this one and dropped the sender.
@@ -182,7 +180,6 @@ async fn read_frames(
     reader: ReadHalf<&mut Stream>,
     caller: Caller,
     inbox: &Inbox,
-    peer: Option<&PeerState>,
     activity: &Activity,
 ) -> End {
     // Any bytes count as activity, so that a large frame on a slow link does not time out.
@@ -203,7 +200,12 @@ async fn read_frames(
                 prefix.from, prefix.cluster
             ));
         }
-        shared.count(peer, |counters| &counters.received_bytes, frames.len() as u64);
+        // A node that is joining learns of its peers only after they have connected.
+        shared.count(
+            shared.peer(caller.node).as_deref(),
+            |counters| &counters.received_bytes,
+            frames.len() as u64,
+        );
         activity.pause(true);
         if inbox.deliver(Incoming::Frames(frames)).await.is_err() {
             return End::InboxClosed;

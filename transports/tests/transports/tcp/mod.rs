@@ -416,6 +416,21 @@ async fn a_frame_larger_than_the_queue_is_sent_alone() {
     assert_eq!(two.tcp.counters(Some(NodeId(1))).received_bytes, large.len() as u64);
 }
 
+#[tokio::test]
+async fn bytes_are_counted_for_a_peer_that_connected_before_it_was_known() {
+    let (mut one, mut two) = (Node::start(1, CLUSTER, |_| {}).await, Node::start(2, CLUSTER, |_| {}).await);
+    let sent = frame(1, CLUSTER, 1, 100);
+    one.knows(2, two.address());
+    assert_eq!(one.next().await, Incoming::Connected(NodeId(2)));
+    one.tcp.send(NodeId(2), &sent).unwrap();
+    assert_eq!(two.next().await, Incoming::Frames(sent.to_frames()));
+    two.knows(1, one.address());
+    assert_eq!(two.next().await, Incoming::Connected(NodeId(1)));
+    one.tcp.send(NodeId(2), &sent).unwrap();
+    assert_eq!(two.next().await, Incoming::Frames(sent.to_frames()));
+    assert_eq!(two.tcp.counters(Some(NodeId(1))).received_bytes, sent.len() as u64);
+}
+
 #[test]
 fn a_listen_error_names_the_address() {
     let first = Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap();
