@@ -1,11 +1,16 @@
 //! Backups, archives and restores, none of which needs one node to hold all data.
 
-use std::{path::Path, process::Command};
+use std::{
+    fs,
+    io::Read as _,
+    path::Path,
+    process::{Command, Stdio},
+};
 
 use kvstore_testkit::{Cluster, eventually, kvstore};
 
 use super::sharded::{
-    self, Follower, all_keys, assert_filled, connect, fill, finish, load_function, operate, settle,
+    self, Follower, all_keys, assert_filled, connect, endpoint, fill, finish, load_function, operate, settle,
 };
 
 const KEYS: usize = 150;
@@ -64,6 +69,28 @@ fn a_backup_is_collected_from_running_or_stopped_nodes_and_restored_by_all_initi
     assert!(!Path::new(offline).exists());
     assert!(save(&[1, 2, 3, 4]).unwrap().contains("150 keys"));
     restore(offline, &["--value-cache", "1mb"]);
+}
+
+#[test]
+fn a_backup_fails_if_a_node_dies_before_it_has_sent_its_groups() {
+    let mut cluster = sharded::start(&[]);
+    let mut client = Follower::new(&cluster, 1);
+    for key in 0..40 {
+        assert_eq!(client.say(&format!("SETRANGE key-{key} 999999 x")), ":1000000");
+    }
+    let mut save = kvstore(&["backup", "save", "-", "--endpoints", &endpoint(&cluster, 1)]);
+    let mut save = save.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // All nodes have begun by now, and the unread pipe holds up the first one.
+    let mut first = [0];
+    save.stdout.as_mut().unwrap().read_exact(&mut first).unwrap();
+    (2..=5).for_each(|node| cluster.kill(node));
+    let output = save.wait_with_output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("interrupted"), "{error}");
+
+    let file = cluster.directory.path().join("partial");
+    fs::write(&file, [&first[..], &output.stdout].concat()).unwrap();
+    assert!(run(&format!("backup verify {}", file.display())).is_err());
 }
 
 #[test]

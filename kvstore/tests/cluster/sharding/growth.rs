@@ -1,9 +1,8 @@
 //! Nodes join, fail and leave under load.
 
 use std::{
-    io::Read as _,
     net::TcpStream,
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
     time::Duration,
 };
 
@@ -28,26 +27,64 @@ while not select.select([sys.stdin], [], [], 0.002)[0]:
 print(done > 0, sum(int(client.get(f'counter-{key}') or 0) for key in range(50)) - done, errors)
 ";
 
+/// The same with ioredis.
+const JAVASCRIPT: &str = "
+const client = new (require('ioredis').Cluster)([{ host: '127.0.0.1', port: +process.argv[1] }]), errors = [];
+let done = 0, sum = 0, has_ended = false;
+process.stdin.on('end', () => has_ended = true).resume();
+(async () => {
+  while (!has_ended) {
+    await client.incr(`tally-${done % 50}`).then(() => done++, (error) => errors.push(error.message));
+    await new Promise((resolve) => setTimeout(resolve, 2));
+  }
+  for (let key = 0; key < 50; key++) sum += +await client.get(`tally-${key}`);
+  console.log(`${done > 0} ${sum - done} ${JSON.stringify(errors)}`);
+  client.disconnect();
+})();
+";
+
+fn start_clients(port: u16) -> Vec<(&'static str, Child)> {
+    let modules =
+        Command::new("npm").args(["root", "--global"]).output().map(|it| it.stdout).unwrap_or_default();
+    let script = |program: &str, flag: &str, text: &str| {
+        let mut command = Command::new(program);
+        command
+            .args([flag, text, &port.to_string()])
+            .env("NODE_PATH", String::from_utf8_lossy(&modules).trim());
+        command
+    };
+    let start = |name, programs: &[&str], flag, import, text, remedy| {
+        let works =
+            |program: &&&str| script(program, flag, import).output().is_ok_and(|it| it.status.success());
+        let Some(program) = programs.iter().find(works) else {
+            missing(name, remedy);
+            return None;
+        };
+        Some((
+            name,
+            script(program, flag, text).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(),
+        ))
+    };
+    let clients = [
+        start(
+            "redis-py",
+            &["python3", "/usr/bin/python3"],
+            "-c",
+            "import redis",
+            PYTHON,
+            "install python3-redis",
+        ),
+        start("ioredis", &["node"], "-e", "require('ioredis')", JAVASCRIPT, "npm install --global ioredis"),
+    ];
+    clients.into_iter().flatten().collect()
+}
+
 #[test]
 fn a_cluster_grows_to_six_nodes_and_shrinks_back_under_transactions() {
     let mut cluster = Cluster::start(3, &flags(&["--value-cache", "1mb"]));
     fill(&cluster, 200);
     eventually("sharding", || operate(&cluster, 1, "placement set --sharded --replace-after 1h"));
-    let python = ["python3", "/usr/bin/python3"].into_iter().find(|python| {
-        Command::new(python).args(["-c", "import redis"]).output().is_ok_and(|it| it.status.success())
-    });
-    let python = python.or_else(|| {
-        missing("redis-py", "install python3-redis");
-        None
-    });
-    let mut python = python.map(|python| {
-        let mut command = Command::new(python);
-        command
-            .args(["-c", PYTHON, &cluster.resp[0].to_string()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        command.spawn().unwrap()
-    });
+    let clients = start_clients(cluster.resp[0]);
     operate(&cluster, 1, "placement pause").unwrap();
     for _ in 0..3 {
         cluster.join_node();
@@ -66,12 +103,10 @@ fn a_cluster_grows_to_six_nodes_and_shrinks_back_under_transactions() {
     assert!(operate(&cluster, 4, "member remove 2").unwrap_err().contains("kvstore member drain 2 --wait"));
     assert!(operate(&cluster, 4, "member demote 2 --group 3").unwrap_err().contains("placement chooses"));
     assert_eq!(operate(&cluster, 5, "leader").unwrap().lines().count(), 1 + 7);
-    if let Some(python) = &mut python {
-        let mut output = String::new();
-        drop(python.stdin.take());
-        python.stdout.take().unwrap().read_to_string(&mut output).unwrap();
-        assert!(python.wait().unwrap().success());
-        assert_eq!(output, "True 0 []\n", "every increment counts once, and none fails");
+    for (name, client) in clients {
+        let output = client.wait_with_output().unwrap();
+        let output = String::from_utf8_lossy(&output.stdout).to_lowercase();
+        assert_eq!(output, "true 0 []\n", "{name}: every increment counts once, and none fails");
     }
 
     // An initial member restarts without the groups that it has deleted, and another node fails during the drain.
