@@ -110,13 +110,14 @@ impl<S: SqlService> SqlMachine<S> {
         self.dispatcher.apply(command, |command| writer.apply::<S>(command, watch).map_err(failure))
     }
 
-    /// Applies the commands in one transaction.
+    /// Applies the commands in one transaction, and returns its last slot. That is before `chosen.upto` if a command
+    /// has rolled back the transaction: otherwise each later one would repeat all the work before it.
     fn apply_batch(
         &mut self,
-        chosen: Chosen<'_>,
+        mut chosen: Chosen<'_>,
         replies: &mut Vec<Bytes>,
         watch: &Watch<'_>,
-    ) -> Result<(), MachineError> {
+    ) -> Result<Slot, MachineError> {
         let readers = Arc::clone(&self.readers);
         let _no_vacuum = lock(&readers.is_open);
         let first = replies.len();
@@ -131,11 +132,13 @@ impl<S: SqlService> SqlMachine<S> {
                 if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
                     excluded.insert(index, reply);
                     self.write(Writer::forget_statements)?;
+                    chosen =
+                        Chosen { upto: command.slot, commands: split_after(chosen.commands, command.slot).0 };
                     continue 'batch;
                 }
                 replies.push(reply);
             }
-            return self.write(|writer| writer.commit(chosen.upto, &readers));
+            return self.write(|writer| writer.commit(chosen.upto, &readers)).map(|()| chosen.upto);
         }
     }
 
@@ -175,6 +178,10 @@ impl<S: SqlService> SqlMachine<S> {
     }
 }
 
+fn split_after(commands: &[ApplyCommand], slot: Slot) -> (&[ApplyCommand], &[ApplyCommand]) {
+    commands.split_at(commands.partition_point(|command| command.slot <= slot))
+}
+
 impl<S: SqlService> StateMachine for SqlMachine<S> {
     fn applied(&self) -> Slot {
         self.state().applied
@@ -196,17 +203,20 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         let is_stopping = || has_node && reader.strong_count() == 1;
         let watch = Watch::new(&readers.options, &is_stopping);
         let mut commands = chosen.commands;
-        // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.
-        while let Some(request) = commands.iter().find(|command| command.payload == fingerprint::COMMAND) {
-            let (batch, rest) = commands.split_at(commands.partition_point(|it| it.slot <= request.slot));
-            self.apply_batch(Chosen { upto: request.slot, commands: batch }, replies, &watch)?;
-            self.start_fingerprint();
-            if request.slot == chosen.upto {
+        loop {
+            // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.
+            let request = commands.iter().find(|it| it.payload == fingerprint::COMMAND).map(|it| it.slot);
+            let upto = request.unwrap_or(chosen.upto);
+            let applied =
+                self.apply_batch(Chosen { upto, commands: split_after(commands, upto).0 }, replies, &watch)?;
+            if request == Some(applied) {
+                self.start_fingerprint();
+            }
+            if applied == chosen.upto {
                 return Ok(());
             }
-            commands = rest;
+            commands = split_after(commands, applied).1;
         }
-        self.apply_batch(Chosen { upto: chosen.upto, commands }, replies, &watch)
     }
 
     fn query(&self, query: Bytes) -> Bytes {

@@ -37,7 +37,11 @@ pub(super) enum Step {
     Repeat(String),
     SetTime(i64),
     Reject,
+    /// Increments [`EXECUTIONS`].
+    Count,
 }
+
+static EXECUTIONS: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
 
 pub(super) fn run(sql: &str) -> Step {
     Step::Run(sql.into())
@@ -73,6 +77,7 @@ impl SqlService for Shell {
                     _ = rows(&mut *transaction, sql.clone()).await;
                 },
                 Step::SetTime(unix_ms) => transaction.set_time(unix_ms),
+                Step::Count => _ = EXECUTIONS.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
                 Step::Reject => return Err(Error::Rejected("rejected".into())),
             }
         }
@@ -291,6 +296,16 @@ fn a_failed_command_rolls_back_alone_however_it_fails() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn a_command_that_rolls_back_the_transaction_repeats_only_the_slots_since_the_previous_one() {
+    let mut replica = Replica::new(TABLE);
+    let conflicting = |index: u32| format!("INSERT OR ROLLBACK INTO t VALUES ({}, 0)", index / 2);
+    let commands: Vec<_> = (0..100).map(|index| command([Step::Count, run(&conflicting(index))])).collect();
+    let outcomes = replica.batch(&commands);
+    assert!(outcomes.iter().map(Result::is_ok).eq([true, false].repeat(50)), "{outcomes:?}");
+    assert_eq!(EXECUTIONS.load(std::sync::atomic::Ordering::Relaxed), 150);
 }
 
 #[test]
