@@ -56,9 +56,9 @@ impl Replicas {
         self.sharded().map(Sharded::administration)
     }
 
-    /// The groups that this node should serve, but has not opened.
-    pub(super) fn missing(&self) -> Vec<GroupId> {
-        self.sharded().map(Sharded::missing).unwrap_or_default()
+    /// Why a node that serves its routes is not ready.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        self.sharded()?.obstacle()
     }
 
     /// The lowest active version of the service, and that of this program.

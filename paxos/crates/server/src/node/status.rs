@@ -84,13 +84,11 @@ impl Instance {
     pub(super) async fn report(&self) -> Report {
         let (groups, mut alarms) = groups_and_alarms(&self.local()).await;
         let (is_serving, stopping) = (self.is_serving.load(Relaxed), self.is_stopping.load(Relaxed));
-        let (serving, missing) = (self.replicas.serving(), self.replicas.missing());
+        let (serving, obstacle) = (self.replicas.serving(), self.replicas.obstacle());
         alarms.extend(
             serving.iter().filter_map(|it| Some(format!("group {}: {}", it.group().id(), it.alarm()?))),
         );
-        alarms.extend(
-            missing.iter().map(|group| format!("group {group} is not open on this node; see its log")),
-        );
+        alarms.extend(obstacle.clone());
         alarms.extend(self.archiver.as_deref().and_then(Archiver::alarm));
         alarms.extend(self.reloader.alarms(self.http.certificates.as_ref()));
         alarms.extend((!is_serving).then(|| self.startup.stage().to_string()));
@@ -105,7 +103,7 @@ impl Instance {
                 format!("version {own} of the service becomes active once all members are up and run it")
             }),
             uptime_seconds: self.started.elapsed().as_secs(),
-            ready: is_serving && !stopping && missing.is_empty() && groups.iter().all(|group| group.in_sync),
+            ready: is_serving && !stopping && obstacle.is_none() && groups.iter().all(|group| group.in_sync),
             groups,
             stopping,
             alarms,

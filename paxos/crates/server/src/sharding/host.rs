@@ -4,7 +4,10 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use async_trait::async_trait;
@@ -25,8 +28,11 @@ use crate::{
     state::{Opened, Running},
 };
 
-/// A replica, and the task that prepares it.
-type Shard = (Arc<dyn Running>, Tasks);
+struct Shard {
+    replica: Arc<dyn Running>,
+    is_offered: Arc<AtomicBool>,
+    _preparation: Tasks,
+}
 
 /// The open shards of a node.
 pub(super) struct Table {
@@ -58,22 +64,29 @@ impl Table {
     }
 
     pub(super) fn get(&self, group: GroupId) -> Option<Arc<dyn Running>> {
-        self.replicas().get(&group).map(|(replica, _)| Arc::clone(replica))
+        self.replicas().get(&group).map(|shard| Arc::clone(&shard.replica))
+    }
+
+    pub(super) fn is_offered(&self, group: GroupId) -> bool {
+        self.replicas().get(&group).is_some_and(|shard| shard.is_offered.load(Relaxed))
     }
 
     /// Offers the replica to clients once it is prepared.
     fn insert(&self, replica: Arc<dyn Running>) {
-        let (group, tasks, running) = (replica.group().id(), Tasks::default(), Arc::clone(&replica));
+        let (group, tasks, is_offered) =
+            (replica.group().id(), Tasks::default(), Arc::<AtomicBool>::default());
+        let (running, offered) = (Arc::clone(&replica), Arc::clone(&is_offered));
         let (is_open, failure) = (Arc::clone(&self.is_open), Arc::clone(&self.failure));
         let clients = self.parts.clients.clone();
         tasks.spawn(async move {
             is_open.wait().await;
-            match running.prepare().await {
-                Ok(()) => running.offer(&clients),
-                Err(why) => drop(failure.set(format!("group {group}: {why}"))),
+            if let Err(why) = running.prepare().await {
+                return drop(failure.set(format!("group {group}: {why}")));
             }
+            running.offer(&clients);
+            offered.store(true, Relaxed);
         });
-        self.replicas().insert(group, (replica, tasks));
+        self.replicas().insert(group, Shard { replica, is_offered, _preparation: tasks });
     }
 
     async fn restore(&self, group: GroupId) -> Result<Box<dyn Opened<()>>, HostError> {

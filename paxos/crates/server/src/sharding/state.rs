@@ -80,14 +80,20 @@ impl Sharded {
     /// The replicas that vote, without those that are arriving or leaving.
     pub(crate) fn serving(&self) -> Vec<Arc<dyn Running>> {
         let (map, own) = (self.map(), self.home().node());
-        let has_left =
-            |replica: &Arc<dyn Running>| replica.group().membership().borrow().removed.contains(&own);
+        let has_left = |replica: &Arc<dyn Running>| {
+            let membership = replica.group().membership();
+            let now = membership.borrow();
+            now.member(own).is_none() && now.removed.contains(&own)
+        };
         map.groups_on(own).filter_map(|group| self.table.get(group)).filter(|it| !has_left(it)).collect()
     }
 
-    /// The groups in which this node should vote, but which it has not opened.
-    pub(crate) fn missing(&self) -> Vec<GroupId> {
-        self.map().groups_on(self.home().node()).filter(|group| self.table.get(*group).is_none()).collect()
+    /// Names the shards that this node should serve, but does not.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let map = self.map();
+        let pending = map.groups_on(self.home().node()).filter(|group| !self.table.is_offered(*group));
+        let groups = pending.map(|group| group.to_string()).reduce(|all, group| all + ", " + &group)?;
+        Some(format!("these groups are not open yet, or wait for a leader or a migration: {groups}"))
     }
 
     /// Returns once all shards exist. After a restore, each must also be on a majority of its voters, because a

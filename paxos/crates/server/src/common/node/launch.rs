@@ -57,7 +57,8 @@ impl Launch {
             let manifest = bootstrap::new_manifest(&setup).await?;
             return Ok(Self { setup, manifest, stored: None, has_cluster_moved: false, is_new: true });
         };
-        if config.restore.is_some() && !stored.must_load_backup() {
+        // A sharded restore continues while the node runs, and may still need its source.
+        if config.restore.is_some() && !stored.must_load_backup() && !stored.is_sharded() {
             tracing::warn!(
                 "{} is ignored, because this data directory already belongs to the restored cluster",
                 setup.restore_flag
