@@ -273,13 +273,12 @@ impl State {
         let inbox = running.inbox.clone();
         let now = Instant::now();
         let mut next: Option<Instant> = None;
+        // Round robin: start after the peer that was served last.
+        let mut senders: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let served = senders.partition_point(|sender| sender.0 <= *last_served);
+        senders.rotate_left(served);
         for lane in Lane::ALL {
-            // Round robin: start after the peer that was served last.
-            let mut senders: Vec<NodeId> =
-                self.links.keys().filter(|(_, to)| *to == node).map(|(from, _)| *from).collect();
-            let served = senders.partition_point(|sender| sender.0 <= *last_served);
-            senders.rotate_left(served);
-            for from in senders {
+            for &from in &senders {
                 let Some(link) = self.links.get_mut(&(from, node)) else {
                     continue;
                 };
