@@ -50,6 +50,11 @@ fn client_kill_maxage_disconnects_only_older_clients() {
 /// Runs `check` while `command`, an endless script, is running.
 fn during(command: &str, check: impl Fn(&Cluster)) {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
+    // A new node serves reads before it has recorded its disk ID, which the script would hold up.
+    kvstore_testkit::eventually("the node is ready", || {
+        let body = http::get(cluster.http[0], "/readyz").unwrap().body;
+        if body == "ready\n" { Ok(()) } else { Err(body) }
+    });
     let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
     client.write_all(format!("{command} 'while true do end' 0\r\n").as_bytes()).unwrap();
     for _ in 0..3 {

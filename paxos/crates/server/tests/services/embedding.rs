@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Counter(i64);
+pub(crate) struct Counter(i64);
 
 impl TypedStateMachine for Counter {
     type Command = i64;

@@ -10,16 +10,20 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use kvstore_testkit::{free_ports, has_tool};
-use paxos::{service::Error, typed::TypedStateMachine};
+use kvstore_testkit::has_tool;
+use paxos::{ClusterId, GroupId, service::Error};
 use paxos_server::{
     Admin, Config, Node, Server, Shards,
     sql::{Outcome, SqlMachine, SqlService, Transaction, sqlx},
 };
+use paxos_transports::client::{self, ClientConfig};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::processes::{Cluster, eventually};
+use crate::{
+    embedding::{Counter, address},
+    processes::{Cluster, eventually},
+};
 
 /// The example's requests.
 struct Notes;
@@ -42,18 +46,20 @@ impl SqlService for Notes {
     }
 }
 
-/// Writes to each shard in turn until `stop`. Every call must take effect exactly once.
-async fn write_all(shards: Shards<SqlMachine<Notes>>, stop: Arc<AtomicBool>) -> i64 {
-    let mut rounds = 0;
+/// Writes to each shard in turn until `stop`, and returns how often. Every call must take effect exactly once.
+async fn write_all(seed: String, stop: Arc<AtomicBool>) -> i64 {
+    let connect = |group| {
+        let mut config = ClientConfig::new(ClusterId::from_name("tenants"), GroupId(group), [&seed]);
+        config.options.deadline = Duration::from_mins(1);
+        client::connect::<SqlMachine<Notes>>(config)
+    };
+    let (shards, mut rounds) = (try_join_all((1..=24).map(connect)).await.unwrap(), 0);
     while !stop.load(Relaxed) {
         rounds += 1;
-        for shard in shards.all() {
+        for shard in &shards {
             assert_eq!(shard.call(&("load".into(), "text".into())).await.unwrap().unwrap(), rounds);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-    }
-    for shard in shards.all() {
-        assert_eq!(shard.query(&"load".into()).await.unwrap().len(), usize::try_from(rounds).unwrap());
     }
     rounds
 }
@@ -108,7 +114,8 @@ fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
     cluster.bootstrap("");
     await_shares(&cluster, &[1, 2, 3], 24);
     let (admin, stop) = (Admin::new("tenants", [cluster.http(1)]), Arc::new(AtomicBool::new(false)));
-    let writer = runtime.spawn(write_all(runtime.block_on(admin.connect_shards()).unwrap(), stop.clone()));
+    // Node 1 is the only seed, although it loses half of its shards.
+    let writer = runtime.spawn(write_all(cluster.peer(1), stop.clone()));
     (4..=6).for_each(|node| join(&mut cluster, node, ""));
     await_shares(&cluster, &[1, 2, 3, 4, 5, 6], 12);
     cluster.expect(&cluster.remote("placement set --sharded off"), 1, "always sharded");
@@ -120,7 +127,13 @@ fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
     }
     await_shares(&cluster, &[1, 5, 6], 24);
     stop.store(true, Relaxed);
-    assert!(runtime.block_on(writer).unwrap() > 1);
+    runtime.block_on(async {
+        admin.drain(4, Duration::ZERO).await.unwrap();
+        let (rounds, shards) =
+            (writer.await.unwrap(), admin.connect_shards::<SqlMachine<Notes>>().await.unwrap());
+        let notes = try_join_all(shards.all().iter().map(|shard| shard.query(&"load".into()))).await.unwrap();
+        assert!(rounds > 1 && notes.len() == 24 && notes.iter().all(|it| it.len().try_into() == Ok(rounds)));
+    });
     (3..=4).for_each(|node| cluster.stop(node));
     assert!(cluster.admin("sql compare").ends_with("all 72 replicas are equal"));
 }
@@ -169,25 +182,6 @@ fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are
     expect_notes(&cluster, 3, both);
 }
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Counter(i64);
-
-impl TypedStateMachine for Counter {
-    type Command = i64;
-    type Reply = i64;
-    type Query = ();
-    type Answer = i64;
-
-    fn apply(&mut self, add: i64) -> i64 {
-        self.0 += add;
-        self.0
-    }
-
-    fn query(&self, (): ()) -> i64 {
-        self.0
-    }
-}
-
 async fn totals(node: &Node<Shards<Counter>>) -> Result<Vec<i64>, Error> {
     try_join_all(node.replica().all().iter().map(|shard| shard.query(&()))).await
 }
@@ -196,7 +190,7 @@ async fn totals(node: &Node<Shards<Counter>>) -> Result<Vec<i64>, Error> {
 async fn keys_keep_their_shard_and_the_number_of_shards_cannot_change() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = Config::new(1, directory.path());
-    config.node.cluster = Some([(1, format!("127.0.0.1:{}", free_ports(1)[0]))].into());
+    config.node.cluster = Some([(1, address())].into());
     config.http = Some("127.0.0.1:0".into());
     let server = || Server::in_memory("counter", Counter::default());
 
