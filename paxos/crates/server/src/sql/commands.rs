@@ -17,11 +17,13 @@ use crate::{
     backup,
     common::{
         Program,
-        admin::{CallFailure, Protocol as _},
+        admin::{
+            CallFailure, Protocol as _,
+            placement::{GroupPlacement, PlacementReport},
+        },
         cli::{new_file::parent, runtime::unless_interrupted, terminal::print_line},
         failure::{Failure, Result},
     },
-    sharding::HOME,
 };
 
 /// Each operation reads the whole database, so `--timeout` can only lengthen this.
@@ -76,8 +78,8 @@ pub(super) async fn run<S: SqlService>(
             }
             print_line!("{} can be imported", file.display());
         }
-        Operation::Verify => _ = on_each(admin, &targets(admin).await, "verify").await?,
-        Operation::Vacuum => _ = on_each(admin, &targets(admin).await, "vacuum").await?,
+        Operation::Verify => _ = on_each(admin, &targets(admin).await?, "verify").await?,
+        Operation::Vacuum => _ = on_each(admin, &targets(admin).await?, "vacuum").await?,
         Operation::Compare => compare(admin).await?,
         Operation::Extract { backup, file, group } => {
             unless_interrupted(extract::<S>(admin.http.program, &backup, group.map(GroupId), &file, options))
@@ -91,19 +93,30 @@ pub(super) async fn run<S: SqlService>(
 /// One database: a node's endpoint, and its group if the service is sharded.
 type Target = (String, Option<GroupId>);
 
-/// The databases of the nodes in `--endpoints`. A node that does not answer fails when it is called.
-async fn targets(admin: &Admin) -> Vec<Target> {
+/// The databases that the nodes in `--endpoints` should have. One that is not open, or on a node that does not
+/// answer, fails when it is called.
+async fn targets(admin: &Admin) -> Result<Vec<Target>> {
     let (client, mut targets) = (admin.client(), Vec::new());
     for (endpoint, (_, answer)) in client.endpoints.iter().zip(client.ask_all().await) {
-        match answer.ok().filter(|full| full.placement.is_some()) {
-            Some(full) => {
-                let shards = full.report.groups.iter().map(|it| GroupId(it.group)).filter(|it| *it != HOME);
-                targets.extend(shards.map(|group| (endpoint.clone(), Some(group))));
+        match answer.ok().and_then(|full| Some((full.report.node_id, full.placement?))) {
+            Some((node, placement)) => {
+                let own = shards(placement)?.into_iter().filter(|shard| shard.voters.contains(&node));
+                targets.extend(own.map(|shard| (endpoint.clone(), Some(GroupId(shard.group)))));
             }
             None => targets.push((endpoint.clone(), None)),
         }
     }
-    targets
+    Ok(targets)
+}
+
+/// Fails if the map does not list all shards yet.
+fn shards(placement: PlacementReport) -> Result<Vec<GroupPlacement>> {
+    if placement.groups.len() + 1 < placement.group_count {
+        return Err(Failure::error(
+            "a node does not know where the shards are yet; try again when it is ready",
+        ));
+    }
+    Ok(placement.groups)
 }
 
 async fn call(admin: &Admin, (endpoint, group): &Target, operation: &str) -> Result<String, CallFailure> {
@@ -134,7 +147,7 @@ async fn on_each(admin: &Admin, targets: &[Target], operation: &str) -> Result<V
 async fn compare(admin: &Admin) -> Result<()> {
     let groups = match admin.ask().await?.placement {
         Some(placement) => {
-            placement.groups.into_iter().map(|it| (Some(GroupId(it.group)), it.voters)).collect()
+            shards(placement)?.into_iter().map(|it| (Some(GroupId(it.group)), it.voters)).collect()
         }
         None => vec![(None, admin.members().await?.iter().map(|member| member.id).collect())],
     };

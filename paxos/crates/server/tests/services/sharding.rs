@@ -104,6 +104,13 @@ fn expect_notes(cluster: &Cluster, node: usize, notes: &str) {
     }
 }
 
+fn destroy_a_database(cluster: &Cluster, node: usize) {
+    let shard =
+        fs::read_dir(cluster.path(&format!("{node}/groups"))).unwrap().next().unwrap().unwrap().path();
+    let _ = fs::remove_file(shard.join("tenants.db-wal"));
+    fs::write(shard.join("tenants.db"), [7; 8192]).unwrap();
+}
+
 fn join(cluster: &mut Cluster, node: usize, flags: &str) {
     cluster.start(node, &format!("--join {} --peer {} {flags}", cluster.peer(1), cluster.peer(node)));
 }
@@ -180,6 +187,12 @@ fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are
     await_shares(&cluster, &[1, 2, 3], 24);
     (1..=3).for_each(|node| cluster.start(node, ""));
     expect_notes(&cluster, 3, both);
+
+    cluster.kill(3);
+    destroy_a_database(&cluster, 3);
+    cluster.start(3, "");
+    eventually("this node does not serve group", || cluster.run(&cluster.remote("sql verify")).1);
+    assert!(cluster.curl(&cluster.http(3), "/readyz", &[]).ends_with(" 503"));
 }
 
 async fn totals(node: &Node<Shards<Counter>>) -> Result<Vec<i64>, Error> {
