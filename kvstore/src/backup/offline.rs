@@ -116,6 +116,7 @@ async fn save_merged<W: Write>(
             continue;
         };
         header.caveats.extend(caveats(group, &replayed));
+        header.caveats.extend(described.caveats);
         header.groups.extend(described.groups.into_iter().map(|it| GroupHeader { group, ..it }));
         header.users.extend(described.users);
         chosen.push(at);
@@ -144,7 +145,7 @@ async fn most_recent(
     copies: &mut [NodeCopy<'_>],
     group: u32,
 ) -> Result<Option<(usize, Replayed, Header)>, DirectoryError> {
-    let (mut found, mut failure) = (Vec::new(), None);
+    let (mut found, mut unreadable, mut failure) = (Vec::new(), Vec::new(), None);
     for (at, copy) in copies.iter_mut().enumerate() {
         let promised = copy.recovered.groups.get(&GroupId(group)).map(|log| log.hard_state.promised);
         match copy.replay(group).await {
@@ -154,15 +155,18 @@ async fn most_recent(
                 found.push((promised.unwrap_or_default(), replayed, (at, header)));
             }
             Ok(_) => {}
-            // The replica may have been arriving or leaving.
             Err(error) => {
-                tracing::warn!(directory = %copy.source.directory.display(), "{error}");
+                unreadable.push(offline::unreadable_caveat(
+                    group,
+                    copy.source.owner.node,
+                    &error.to_string(),
+                ));
                 failure = Some(error);
             }
         }
     }
     match offline::most_recent(found) {
-        Some((replayed, (at, header))) => Ok(Some((at, replayed, header))),
+        Some((replayed, (at, header))) => Ok(Some((at, replayed, Header { caveats: unreadable, ..header }))),
         None => failure.map_or(Ok(None), Err),
     }
 }

@@ -61,31 +61,32 @@ async fn most_recent<R: 'static>(
     copies: &mut [NodeCopy],
     group: GroupId,
 ) -> Result<(BackupHeader, Box<dyn StateMachine>)> {
-    let (mut found, mut failure) = (Vec::new(), None);
+    let (mut found, mut unreadable) = (Vec::new(), Vec::new());
     for copy in copies {
         let Some(promised) = copy.recovered.groups.get(&group).map(|log| log.hard_state.promised) else {
             continue;
         };
         match copy.replay(service, group).await {
             Ok((replayed, machine)) => found.push((promised, replayed, (&copy.manifest, machine))),
-            // The replica may have been arriving or leaving.
             Err(error) => {
-                tracing::warn!(node = copy.manifest.node, %group, "{error:#}");
-                failure =
-                    Some(error.context(format!("cannot read group {group} of node {}", copy.manifest.node)));
+                unreadable.push(offline::unreadable_caveat(
+                    group.0,
+                    copy.manifest.owner().node,
+                    &format!("{error:#}"),
+                ));
             }
         }
     }
     let Some((replayed, (manifest, mut machine))) = offline::most_recent(found) else {
-        failure.map_or(Ok(()), Err)?;
-        bail!("no directory has any data of group {group}; add a --data-dir for each node that is left");
+        unreadable.push("add a --data-dir for each node that is left".into());
+        bail!("no directory has readable data of group {group}; {}", unreadable.join("; "));
     };
     // A database may be ahead of the log, and so of the session table.
     if machine.applied() < replayed.upto {
         machine.apply(Chosen { upto: replayed.upto, commands: &[] }, &mut Vec::new())?;
     }
     let mut header = BackupHeader::new(service.program, service.version, manifest, group, machine.applied());
-    header.caveats = offline::caveats(group.0, &replayed);
+    header.caveats = [offline::caveats(group.0, &replayed), unreadable].concat();
     Ok((header, machine))
 }
 

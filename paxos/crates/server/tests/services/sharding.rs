@@ -173,6 +173,8 @@ fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are
     (1..=4).for_each(|node| cluster.kill(node));
     cluster.expect("backup save offline --data-dir 1", 1, "add a --data-dir");
     cluster.expect("backup save offline --data-dir 1 --data-dir 2 --data-dir 3", 0, "nodes 1, 2, 3");
+    destroy_a_database(&cluster, 3);
+    cluster.expect("backup save other --data-dir 1 --data-dir 2 --data-dir 3", 0, "node 3 is unreadable");
     let whole = fs::read(cluster.path("online")).unwrap();
     fs::write(cluster.path("cut"), &whole[..whole.len() / 2]).unwrap();
     let alone = format!("--cluster 1={} --restore cut", cluster.peer(1));

@@ -61,6 +61,13 @@ pub fn missing_nodes_caveat(used: &[NodeId]) -> String {
     )
 }
 
+/// Such a replica may only have been arriving or leaving, so it is no error while another one can be read.
+pub fn unreadable_caveat(group: u32, node: NodeId, why: &str) -> String {
+    format!(
+        "group {group}: the replica of node {node} is unreadable, and writes that only it has are missing: {why}"
+    )
+}
+
 /// The best of several replicas of a group, each with its promise. Like an election, it prefers a later ballot to a
 /// longer log, but it never gives up a slot that is known to be chosen.
 pub fn most_recent<T>(replicas: Vec<(Ballot, Replayed, T)>) -> Option<(Replayed, T)> {
