@@ -71,7 +71,7 @@ impl Table {
         self.replicas().get(&group).is_some_and(|shard| shard.is_offered.load(Relaxed))
     }
 
-    /// Offers the replica to clients once it is prepared.
+    /// Offers the replica to clients once it is prepared and votes.
     fn insert(&self, replica: Arc<dyn Running>) {
         let (group, tasks, is_offered) =
             (replica.group().id(), Tasks::default(), Arc::<AtomicBool>::default());
@@ -82,6 +82,11 @@ impl Table {
             is_open.wait().await;
             if let Err(why) = running.prepare().await {
                 return drop(failure.set(format!("group {group}: {why}")));
+            }
+            // A learner would forward writes to a restored group whose only voter does not serve yet.
+            let (own, mut membership) = (running.group().node(), running.group().membership());
+            if membership.wait_for(|now| now.voters().any(|voter| voter == own)).await.is_err() {
+                return;
             }
             running.offer(&clients);
             offered.store(true, Relaxed);
