@@ -84,21 +84,17 @@ impl Admin {
 
     /// The current members.
     pub async fn members(&self) -> Result<Vec<MemberReport>> {
-        Ok(first(self.client().execute(Action::Members).await?)?.members)
+        Ok(self.in_first_group(Action::Members).await?.members)
     }
 
     /// The id of the leader.
     pub async fn leader(&self) -> Result<u64> {
-        first(self.client().execute(Action::Leader).await?)?
-            .leader
-            .ok_or_else(|| Failure::error("no leader is known"))
+        self.in_first_group(Action::Leader).await?.leader.ok_or_else(|| Failure::error("no leader is known"))
     }
 
     /// Makes `node` the leader.
     pub async fn transfer_leadership(&self, node: u64) -> Result {
-        let group = self.ask().await?.placement.map(|_| HOME.0);
-        first(Client { group, ..self.client() }.execute(Action::Transfer { to: NodeId(node) }).await?)
-            .map(drop)
+        self.in_first_group(Action::Transfer { to: NodeId(node) }).await.map(drop)
     }
 
     /// Adds a node with this peer address as a learner.
@@ -271,6 +267,12 @@ impl Admin {
             force: self.force,
             ..Client::new(Arc::new(self.http.clone()), self.endpoints.clone(), self.timeout)
         }
+    }
+
+    /// A shard without a leader must not fail a request about the cluster's nodes.
+    async fn in_first_group(&self, action: Action) -> Result<Outcome> {
+        let group = self.ask().await?.placement.map(|_| HOME.0);
+        first(Client { group, ..self.client() }.execute(action).await?)
     }
 
     async fn change(&self, node: u64, goal: Goal) -> Result {
