@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::{
+    commit_indexes,
     layout::Layout,
     loading::{CONNECTIONS_PER_SHARD, Claim, Loaded, Loader},
     monitor::Monitor,
@@ -218,7 +219,8 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         });
     }
 
-    /// This node's replica, or the [`Shards`](crate::Shards). Wait until the node is [`ready`](Self::ready) before you send it commands.
+    /// This node's replica, or the [`Shards`](crate::Shards). Wait until the node is [`ready`](Self::ready) before
+    /// you send it commands.
     pub const fn replica(&self) -> &R {
         &self.replica
     }
@@ -304,7 +306,7 @@ fn start_archiving(instance: &Arc<Instance>) -> Tasks {
     if instance.manifest.is_sharded() {
         let instance = Arc::downgrade(instance);
         archiver.set_remote_progress(Box::new(move || {
-            let asked = OptionFuture::from(instance.upgrade().map(routes::fetch_chosen));
+            let asked = OptionFuture::from(instance.upgrade().map(commit_indexes::fetch));
             Box::pin(async { asked.await.unwrap_or_default() })
         }));
     }

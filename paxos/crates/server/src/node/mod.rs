@@ -1,5 +1,6 @@
 //! One node of a service: what `serve` runs.
 
+mod commit_indexes;
 mod layout;
 mod lifecycle;
 mod loading;

@@ -1,34 +1,30 @@
 //! The routes of `--http`, and the guard of the service's own.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use axum::{
     Json, Router,
     body::Body,
     extract::{Path, RawQuery, Request, State},
-    http::{Method, StatusCode, header},
+    http::{StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{get, post},
 };
-use futures_util::future::join_all;
-use paxos::{Group, GroupId, NodeId, Slot};
+use paxos::{GroupId, NodeId};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::{metrics, status::Instance};
+use super::{commit_indexes, metrics, status::Instance};
 use crate::{
     backup::{self, BackupHeader},
     common::{
-        admin::{self, FullReport, Protocol as _, Reply, from_json, handover_report},
+        admin::{self, FullReport, Protocol as _, Reply, handover_report},
         http,
     },
     http_error::HttpError,
     state::Running,
 };
-
-/// Shorter than the archiver's wait for all answers, so that one silent node does not void the others.
-const CHOSEN_TIMEOUT: Duration = Duration::from_millis(250);
 
 type Node = State<Arc<Instance>>;
 
@@ -51,7 +47,7 @@ pub(super) fn all(node: &Arc<Instance>) -> Router {
         .route("/status", get(status))
         .route("/request", post(execute))
         .route("/backup", post(move |node, query| save_backup(node, query, backups)))
-        .route("/chosen", get(chosen))
+        .route("/chosen", get(commit_indexes::report))
         .route("/sql/{operation}", post(operate))
         .with_state(Arc::clone(node))
         .route_layer(middleware::from_fn(reject_browsers));
@@ -158,22 +154,4 @@ async fn save_backup(
     let header =
         BackupHeader::new(node.setup.program, node.version, &node.manifest, replica.group().id(), slot);
     Ok(backup::send(header, state, permit))
-}
-
-/// The commit indexes of the groups that this node leads.
-async fn chosen(State(node): Node) -> Json<Vec<(GroupId, Slot)>> {
-    let led = node.replicas.groups().into_iter().filter(Group::is_leader);
-    Json(led.filter_map(|group| Some((group.id(), group.known_chosen()?))).collect())
-}
-
-/// Asks all other nodes for theirs.
-pub(super) async fn fetch_chosen(node: Arc<Instance>) -> BTreeMap<GroupId, Slot> {
-    let (endpoints, path) = (node.monitor.endpoints(), node.http.path("chosen"));
-    let ask = |endpoint| node.http.fetch(Method::GET, endpoint, &path, String::new(), CHOSEN_TIMEOUT);
-    let replies = join_all(endpoints.iter().map(String::as_str).map(ask)).await.into_iter().flatten();
-    let mut chosen: Vec<_> =
-        replies.flat_map(|json| from_json::<Vec<_>>(&json).unwrap_or_default()).collect();
-    // Of two leaders, the one that is ahead counts.
-    chosen.sort_unstable();
-    chosen.into_iter().collect()
 }

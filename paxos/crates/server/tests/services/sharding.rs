@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -161,7 +162,12 @@ fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are
     cluster.expect("sql extract online one.db", 1, "it has 24 shards");
     cluster.ok("sql extract online one.db --group 24");
     ('a'..='z').for_each(|tenant| assert_eq!(post(&cluster, 1, tenant, "second"), "2 200"));
-    eventually("The replay", || cluster.run(&format!("archive verify {archive}")).1);
+    // Only one shard is written after this time, and its leader lacks some of the others.
+    let time = Command::new("date").args(["-u", "-d", "+1 second", "+%FT%TZ"]).output().unwrap().stdout;
+    eventually("The replay", || {
+        post(&cluster, 1, '0', "later");
+        cluster.run(&format!("archive verify {archive} --to {}", String::from_utf8_lossy(&time))).1
+    });
     for node in 1..=4 {
         eventually("[\"first\",\"second\"]", || cluster.get(node, "/z"));
     }
