@@ -18,7 +18,7 @@
 //! |---|---|
 //! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
 //! | [`Server::start`] | run a [`Node`] inside a program that has its own `main` |
-//! | [`Server::sharded`] | spread the state over more machines than it has copies |
+//! | [`Server::sharded`] | hold more data than fits on one machine |
 //! | [`Admin`] | administer a cluster from Rust |
 //! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
 //!

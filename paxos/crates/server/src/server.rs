@@ -146,7 +146,7 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     }
 
     /// Runs a task with a fencing token whenever this node leads; see [`Group::while_leader`]. In a sharded service,
-    /// that is the leader of the placement map.
+    /// it runs on the leader of group 0.
     pub fn leader_task<F, E>(mut self, task: impl Fn(R, Ballot) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,

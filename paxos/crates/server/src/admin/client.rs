@@ -176,7 +176,7 @@ impl Admin {
     /// A handle of the service, which connects to the nodes' peer ports. It uses TLS if the
     /// [certificates](Self::with_tls) include one to present.
     pub async fn connect<S: Service>(&self) -> Result<Handle<S>> {
-        let full = self.ask().await?;
+        let full = self.any_status().await?;
         if full.placement.is_some() {
             return Err(Failure::usage("the service is sharded; use `Admin::connect_shards`"));
         }
@@ -192,7 +192,7 @@ impl Admin {
 
     /// Like [`connect`](Self::connect), for a [sharded](crate::Server::sharded) service.
     pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
-        let full = self.ask().await?;
+        let full = self.any_status().await?;
         let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
         self.dialer(&full.report).shards(count).map(Shards::new)
     }
@@ -207,14 +207,14 @@ impl Admin {
     }
 
     /// The status of the first endpoint that answers.
-    pub(crate) async fn ask(&self) -> Result<FullReport> {
+    pub(crate) async fn any_status(&self) -> Result<FullReport> {
         let ask = |endpoint, _, timeout| self.http.status(endpoint, timeout);
         failover::call(&self.http, &self.client().endpoints, self.timeout, Effect::Idempotent, ask).await
     }
 
     /// Returns the first header, with the caveats of all parts.
     pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {
-        let Some(count) = shard_count(&self.ask().await.map_err(|it| self.no_backup(&it))?) else {
+        let Some(count) = shard_count(&self.any_status().await.map_err(|it| self.no_backup(&it))?) else {
             return Ok(self.download_part(&self.client().endpoints, None, to).await?.0);
         };
         let (mut whole, mut to) = self.download_shard(GROUP, to).await?;
@@ -231,7 +231,8 @@ impl Admin {
         group: GroupId,
         to: W,
     ) -> Result<(BackupHeader, W)> {
-        let (known, placement) = (self.client().endpoints, self.ask().await?.placement.unwrap_or_default());
+        let (known, placement) =
+            (self.client().endpoints, self.any_status().await?.placement.unwrap_or_default());
         let voters = placement.groups.iter().filter(|it| it.group == group.0).flat_map(|it| &it.voters);
         let nodes = voters.filter_map(|voter| placement.nodes.iter().find(|node| node.id == *voter));
         let endpoint =
@@ -271,7 +272,7 @@ impl Admin {
 
     /// A shard without a leader must not fail a request about the cluster's nodes.
     async fn in_first_group(&self, action: Action) -> Result<Outcome> {
-        let group = self.ask().await?.placement.map(|_| HOME.0);
+        let group = self.any_status().await?.placement.map(|_| HOME.0);
         first(Client { group, ..self.client() }.execute(action).await?)
     }
 

@@ -28,8 +28,8 @@ impl<R> ReplayMachines<R> {
         Self { open, directory: Box::new(move |group| data.shard(group)) }
     }
 
-    /// Only `kept` is opened in its place in `data`, whose other shards may be running.
-    pub(crate) fn keeping(open: Open<R>, data: DataDir, kept: GroupId) -> Self {
+    /// Opens `kept` in its own directory, and all other groups in the scratch directory, since their own may be in use.
+    pub(crate) fn for_shard(open: Open<R>, data: DataDir, kept: GroupId) -> Self {
         let directory =
             move |group| if group == kept { data.shard(group) } else { data.scratch().shard(group) };
         Self { open, directory: Box::new(directory) }

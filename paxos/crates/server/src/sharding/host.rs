@@ -39,11 +39,10 @@ pub(super) struct Table {
     pub(super) parts: Parts,
     replicas: Mutex<BTreeMap<GroupId, Shard>>,
     pub(super) map: SetOnce<watch::Receiver<Arc<Map>>>,
-    /// Set once clients may use the shards.
-    pub(super) is_open: Arc<SetOnce<()>>,
+    pub(super) accepts_clients: Arc<SetOnce<()>>,
     /// Why a shard could not be prepared.
     pub(super) failure: Arc<SetOnce<String>>,
-    /// A replay may use the directories of other shards.
+    /// Shards are restored one at a time, because they share the scratch directory.
     restoring: tokio::sync::Mutex<()>,
 }
 
@@ -53,7 +52,7 @@ impl Table {
             parts,
             replicas: Mutex::default(),
             map: SetOnce::new(),
-            is_open: Arc::default(),
+            accepts_clients: Arc::default(),
             failure: Arc::default(),
             restoring: tokio::sync::Mutex::default(),
         })
@@ -76,10 +75,10 @@ impl Table {
         let (group, tasks, is_offered) =
             (replica.group().id(), Tasks::default(), Arc::<AtomicBool>::default());
         let (running, offered) = (Arc::clone(&replica), Arc::clone(&is_offered));
-        let (is_open, failure) = (Arc::clone(&self.is_open), Arc::clone(&self.failure));
+        let (accepts_clients, failure) = (Arc::clone(&self.accepts_clients), Arc::clone(&self.failure));
         let clients = self.parts.clients.clone();
         tasks.spawn(async move {
-            is_open.wait().await;
+            accepts_clients.wait().await;
             if let Err(why) = running.prepare().await {
                 return drop(failure.set(format!("group {group}: {why}")));
             }
@@ -98,7 +97,7 @@ impl Table {
         let _restoring = self.restoring.lock().await;
         let (Parts { setup, open, data, .. }, scratch) = (self.parts.clone(), self.parts.data.scratch());
         let load = move || {
-            let machines = ReplayMachines::keeping(open, data, group);
+            let machines = ReplayMachines::for_shard(open, data, group);
             let loaded = restore::load(&setup, machines, group).map_err(|error| format!("{error:#}"));
             remove(&scratch.root)?;
             Ok(loaded?)

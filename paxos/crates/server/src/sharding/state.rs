@@ -47,7 +47,7 @@ impl Sharded {
         let origin = parts.manifest.initial_membership().map_or(Origin::Join, Origin::Members);
         let table = Table::new(parts);
         if table.parts.manifest.backup.is_none() {
-            let _ = table.is_open.set(());
+            let _ = table.accepts_clients.set(());
         }
         let placement = Placement::start(node, origin, config, ShardHost(Arc::clone(&table))).await;
         let placement = placement.map_err(|error| StartError::Group(HOME.0, error))?;
@@ -113,7 +113,7 @@ impl Sharded {
                     tracing::info!(why = logged, "the shards do not exist yet");
                 }
             } else if manifest.backup.is_none() || is_copied(&map) {
-                let _ = self.table.is_open.set(());
+                let _ = self.table.accepts_clients.set(());
                 return;
             }
             sleep(RETRY_DELAY).await;

@@ -145,7 +145,7 @@ async fn on_each(admin: &Admin, targets: &[Target], operation: &str) -> Result<V
 }
 
 async fn compare(admin: &Admin) -> Result<()> {
-    let groups = match admin.ask().await?.placement {
+    let groups = match admin.any_status().await?.placement {
         Some(placement) => {
             shards(placement)?.into_iter().map(|it| (Some(GroupId(it.group)), it.voters)).collect()
         }
