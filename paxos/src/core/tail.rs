@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::Replica;
+use super::{PersistId, Replica};
 use crate::{
     snapshot::Origins,
     types::{Entry, Slot},
@@ -23,6 +23,13 @@ impl Replica {
 
     pub(crate) const fn trimmed(&self) -> Slot {
         self.base.log.trimmed()
+    }
+
+    /// Writes the commit index with a sync. Once that write is durable, the chosen entries survive a restart
+    /// even if a snapshot covers them.
+    pub(crate) fn sync_commit_index(&mut self) -> PersistId {
+        self.base.needs_flush = true;
+        self.base.log.write_hard_state()
     }
 
     /// The start of `first..=last`, which must be chosen and not trimmed.

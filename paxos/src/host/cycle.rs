@@ -169,7 +169,7 @@ impl<C> Host<C> {
 
     /// See [`Replica::awaits`]. Valid after [`flush`](Self::flush).
     pub(crate) fn awaits(&self) -> Option<PersistId> {
-        self.base.replica.awaits()
+        self.base.replica.awaits().into_iter().chain(self.parts.snapshots.awaits()).min()
     }
 
     pub(crate) fn handle<I: Io<Caller = C>>(
@@ -193,7 +193,10 @@ impl<C> Host<C> {
                     parts.audit.on_message(cx, (from, storage), message);
                 }
             }
-            Event::Persisted(id) => cx.step(Input::Persisted(id)),
+            Event::Persisted(id) => {
+                cx.step(Input::Persisted(id));
+                parts.snapshots.persisted(cx, id);
+            }
             Event::Loaded { from, loaded } => {
                 repair(cx, &loaded);
                 cx.step(Input::Loaded { from, entries: loaded.entries });

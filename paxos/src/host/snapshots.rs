@@ -19,7 +19,7 @@ use super::{
     store::{self, Cancel, CancelOnDrop},
 };
 use crate::{
-    core::{Input, Token},
+    core::{Input, PersistId, Token},
     planted,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::SnapshotSource,
@@ -47,6 +47,10 @@ pub(super) struct Snapshots {
     newest: Slot,
     /// Requests for a snapshot at or after the given slot.
     wanted: Vec<(Slot, Token)>,
+    /// The job that saves a frozen state, and the write of the commit index that it waits for. A restart takes
+    /// a snapshot above the stored commit index for a half-installed one, and drops the whole log before it,
+    /// including the tail that is retained for peers and subscribers.
+    frozen: Option<(PersistId, Job)>,
     /// Received chunks with their snapshot's slot and their offset. They are stored one at a time.
     to_store: VecDeque<(Slot, u64, Chunk)>,
     is_storing: bool,
@@ -125,11 +129,24 @@ impl Snapshots {
         let (cancel, began) = (Cancel::clone(&self.cancel), cx.io.clock());
         let is_checkpoint = cx.replica.wants_checkpoint();
         let kind = if is_checkpoint { JobKind::SaveCheckpoint(upto) } else { JobKind::SaveSnapshot(upto) };
-        cx.io.spawn(Job::new(kind, move |runner| {
+        let job = Job::new(kind, move |runner| {
             let save = if is_checkpoint { store::save_checkpoint } else { store::save };
             let bytes = runner.store().and_then(|store| save(store, &header, source, cancel));
             runner.report(Done::Saved(Saved { upto, is_checkpoint, began, bytes }));
-        }));
+        });
+        self.frozen = Some((cx.replica.sync_commit_index(), job));
+        cx.is_busy = true;
+    }
+
+    /// The write that a save is waiting for.
+    pub(super) fn awaits(&self) -> Option<PersistId> {
+        self.frozen.as_ref().map(|(write, _)| *write)
+    }
+
+    pub(super) fn persisted<I: Io>(&mut self, cx: &mut Context<'_, I>, durable: PersistId) {
+        if let Some((_, save)) = self.frozen.take_if(|(write, _)| *write <= durable) {
+            cx.io.spawn(save);
+        }
     }
 
     fn freeze<I: Io>(
@@ -336,6 +353,10 @@ impl Snapshots {
 
     /// Restores the machine in a job, unless it is already past `upto`. No job may be reading its state.
     pub(super) fn restore<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot) {
+        // A machine may wait for its frozen state to be released, and the installation drops the log anyway.
+        if let Some((_, save)) = self.frozen.take() {
+            cx.io.spawn(save);
+        }
         let opened = self.opened.remove(&upto);
         let Some(machine) = cx.machine.lend_for_restore(upto, cx.io.clock()) else { return };
         log!(info, cx, %upto, "restoring the state machine from a snapshot");

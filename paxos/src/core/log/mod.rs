@@ -410,9 +410,9 @@ impl Log {
         WriteOp::HardState { group, state }
     }
 
-    pub(super) fn write_hard_state(&mut self) {
+    pub(super) fn write_hard_state(&mut self) -> PersistId {
         let op = self.hard_state_op();
-        self.gate.write(op);
+        self.gate.write(op)
     }
 
     /// Lazily writes the commit index at most once per `interval`, so that little has to be relearned after a

@@ -50,6 +50,23 @@ async fn trimming_can_be_paused() {
     assert!(group.status().await.replica.trimmed > Slot(50));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_retained_tail_survives_a_crash_right_after_a_snapshot() {
+    for write_takes in [Duration::ZERO, Duration::from_millis(200)] {
+        let mut config = eager();
+        config.replica.keep_entries = 1_000;
+        let mut cluster = Cluster::start_with_snapshots(config).await;
+        let leader = cluster.leader().await;
+        cluster.disks[&leader].write_takes(write_takes);
+        write(&cluster.group(leader), 0..10).await;
+        let snapshot = cluster.group(leader).save_snapshot().await.unwrap();
+        cluster.crash(leader).await;
+        cluster.start_node(leader).await;
+        let status = cluster.group(leader).status().await.replica;
+        assert_eq!((status.snapshot, status.trimmed), (snapshot, Slot::ZERO));
+    }
+}
+
 /// A node that stores its snapshots in files.
 async fn node_with_files(disk: &Disk, directory: &std::path::Path, config: &Config) -> Node {
     Node::builder(disk.clone(), Network::default().transport())
