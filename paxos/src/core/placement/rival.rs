@@ -26,6 +26,14 @@ const ADVANTAGE_TIMEOUTS: u32 = 10;
 /// The number of consecutive reports that settle a [`Streak`].
 const STREAK: i8 = 16;
 
+/// How many of the leader's delays are remembered to excuse a rival's.
+const MAX_EXCUSED_DELAYS: u8 = 8;
+
+/// Stricter than [`is_clearly_lower`], so that a move for balance is not reversed for latency.
+fn is_about_as_low(latency: Duration, other: Duration) -> bool {
+    latency <= other.saturating_add(other / 4).saturating_add(MARGIN / 2)
+}
+
 pub(super) fn is_clearly_lower(latency: Duration, than: Duration) -> bool {
     latency.saturating_add(latency / 2).saturating_add(MARGIN) < than
 }
@@ -66,9 +74,11 @@ pub(super) struct Benchmark {
 pub(super) struct Rival {
     /// Whether it reaches a quorum.
     pub(super) reaches: Streak,
-    /// Whether it reaches a quorum about as fast as the leader. The limit is stricter than
-    /// [`is_clearly_lower`], so that a move for balance is not reversed for latency.
+    /// Whether it reaches a quorum about as fast as the leader.
     pub(super) keeps_up: Streak,
+    /// Each report in which the leader was slower excuses one in which the rival is. On busy machines both are
+    /// frequent, and `keeps_up` would otherwise never be settled.
+    excused_delays: u8,
     /// For how long it has been clearly faster than the leader, less the evidence to the contrary.
     advantage: Duration,
     /// Its average quorum latency.
@@ -145,7 +155,16 @@ impl Rival {
 
     fn compare(&mut self, took: Option<Duration>, leader: Benchmark, weight: Duration) {
         self.reaches.note(took.is_some());
-        self.keeps_up.note(took.is_some_and(|took| took <= leader.current + leader.current / 4 + MARGIN / 2));
+        match took {
+            Some(took) if is_about_as_low(took, leader.current) => {
+                let is_leader_delayed = !is_about_as_low(leader.current, took);
+                self.excused_delays =
+                    MAX_EXCUSED_DELAYS.min(self.excused_delays + u8::from(is_leader_delayed));
+                self.keeps_up.note(true);
+            }
+            Some(_) if self.excused_delays > 0 => self.excused_delays -= 1,
+            _ => self.keeps_up.note(false),
+        }
         if let Some(took) = took {
             self.latency = Some(smooth(self.latency.unwrap_or(took), took));
         }

@@ -110,22 +110,44 @@ fn small_differences_in_latency_are_ignored_and_let_the_group_quiesce() {
     }
 }
 
-#[test]
-fn noise_that_affects_all_nodes_alike_never_moves_the_leader() {
+/// Draws latencies from one of several distributions, the same for all nodes.
+fn noise(seed: u64) -> impl FnMut(u64) -> u64 {
     let distributions: [fn(u64) -> u64; 4] = [
         |bits| bits % 400,
         |bits| 20 * u64::from(bits.trailing_zeros()),
         |bits| 400 / (1 + bits % 400),
         |bits| 1 + 200 * (bits % 2),
     ];
-    for seed in 0..200_u64 {
-        let (mut state, distribution) = (seed, distributions[seed as usize % 4]);
-        let noise = |_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            distribution(state >> 32 | 1 << 32)
-        };
-        assert_eq!(Bench::new().run_with(120, noise), None, "seed {seed}");
+    let (mut state, distribution) = (seed, distributions[seed as usize % 4]);
+    move |_| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        distribution(state >> 32 | 1 << 32)
     }
+}
+
+fn balancing() -> Bench {
+    Bench { config: Config { balance_leaders: true, ..Config::default() }, ..Bench::new() }
+}
+
+#[test]
+fn noise_that_affects_all_nodes_alike_never_moves_the_leader() {
+    for seed in 0..200 {
+        assert_eq!(Bench::new().run_with(120, noise(seed)), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn noise_that_affects_all_nodes_alike_does_not_prevent_balance() {
+    for seed in 0..200 {
+        let handover = balancing().run_with(20, noise(seed));
+        assert!(matches!(handover, Some((_, 2, "balance"))), "seed {seed}: {handover:?}");
+    }
+}
+
+#[test]
+fn occasional_delays_of_the_leader_do_not_excuse_a_distant_voter() {
+    let mut leader = [2, 2, 2, 2, 2, 2, 2, 2, 200, 200].into_iter().cycle();
+    assert_eq!(balancing().run_with(600, |node| if node == 1 { leader.next().unwrap() } else { 70 }), None);
 }
 
 #[test]
@@ -169,8 +191,6 @@ fn a_pin_outranks_distance_and_priority_until_the_leader_becomes_much_slower() {
 
 #[test]
 fn balance_yields_to_latency() {
-    let balancing =
-        || Bench { config: Config { balance_leaders: true, ..Config::default() }, ..Bench::new() };
     assert_eq!(balancing().run(60, [60, 75, 60]), Some((1_800, 2, "balance")));
     assert_eq!(balancing().run(60, [2, 70, 70]), None);
 }
