@@ -176,7 +176,7 @@ impl Waiter<'_> {
     /// client with several keys must try every key that has elements: only the head of a queue is woken, and
     /// the clients behind it rely on it to pass the wakeup on.
     pub(crate) fn claim(&self, key: &[u8], elements: usize) -> Option<Claim<'_>> {
-        let key = &self.keys[self.keys.binary_search_by(|(_, known)| known[..].cmp(key)).ok()?];
+        let key = self.key(key)?;
         let is_claimed = self.blocked.lock().with_queue(key, &self.awaited, |queue| {
             if elements <= queue.claims {
                 return false;
@@ -192,6 +192,16 @@ impl Waiter<'_> {
             is_first
         });
         is_claimed.then(|| Claim { waiter: self, key })
+    }
+
+    /// How many elements at one of this client's keys are claimed.
+    pub(crate) fn claims(&self, key: &[u8]) -> usize {
+        self.key(key)
+            .map_or(0, |key| self.blocked.lock().with_queue(key, &self.awaited, |queue| queue.claims))
+    }
+
+    fn key(&self, name: &[u8]) -> Option<&Key> {
+        self.keys.get(self.keys.binary_search_by(|(_, known)| known[..].cmp(name)).ok()?)
     }
 }
 

@@ -41,6 +41,8 @@ use crate::{
 
 /// The delay before retrying a pop while the group is overloaded or has no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a client with several keys waits for earlier clients to claim their elements.
+const YIELD_DELAY: Duration = Duration::from_millis(1);
 /// A client first trusts the local replica, which normally sees a new element promptly. After this long, or
 /// at its timeout, it probes linearizably, so that it does not wait in vain on a node that is cut off.
 const LOCAL_TRUST: Duration = Duration::from_millis(100);
@@ -223,21 +225,28 @@ impl BlockingCall<'_> {
     }
 
     /// Proposes the command if the probe has found an element that is not reserved for an earlier client.
+    /// After an attempt without a reply, releasing the claim wakes this client again.
     async fn pop(&self, cx: &mut Context<'_>, probe: Probe) -> Attempt {
         let ready = match probe {
             Probe::Ready(ready) => ready,
             Probe::Error(error) => return Err(error.into()),
             Probe::Elsewhere => return self.check_route(cx).map(|()| None),
         };
-        let claim =
-            ready.iter().find_map(|ready| self.waiter.claim(cx.args.get(ready.position), ready.elements));
-        if claim.is_none() || cx.socket.closed_by_peer().now_or_never().is_some() {
+        let claim = ready.iter().enumerate().find_map(|(index, ready)| {
+            Some((index, self.waiter.claim(cx.args.get(ready.position), ready.elements)?))
+        });
+        let Some((index, _claim)) = claim else { return Ok(None) };
+        if cx.socket.closed_by_peer().now_or_never().is_some() {
+            return Ok(None);
+        }
+        // The command pops from its first key with elements, whichever key was claimed.
+        if ready.iter().take(index).any(|it| self.waiter.claims(cx.args.get(it.position)) < it.elements) {
+            sleep(YIELD_DELAY).await;
             return Ok(None);
         }
         match cx.submit(self.group, self.request(cx)).await {
             Ok(reply) => Ok(unless_null(reply)),
             Err(failure) if failure.is_transient_write() => {
-                // Releasing the claim wakes this client again.
                 sleep(RETRY_DELAY).await;
                 Ok(None)
             }
