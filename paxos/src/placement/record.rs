@@ -109,7 +109,7 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    ciborium::from_reader(bytes).map_err(|error| format!("malformed placement data: {error}"))
+    ciborium::from_reader(&mut &*bytes).map_err(|error| format!("malformed placement data: {error}"))
 }
 
 fn checked(policy: Policy) -> Result<Policy, String> {

@@ -76,7 +76,7 @@ impl Field for SkipFrame {
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         from.message = "Skip";
         let ((_kind, group), message) = <((u8, GroupId), Bytes)>::take(from)?;
-        match ciborium::from_reader(&message[..]) {
+        match ciborium::from_reader(&mut &message[..]) {
             Ok(message) => Some(Self(group, message)),
             Err(_) => from.refuse("invalid CBOR"),
         }

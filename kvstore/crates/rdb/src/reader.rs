@@ -19,21 +19,26 @@ enum Length {
 
 /// Reads primitives, and tracks the position, the checksum and the memory budget.
 #[derive(Debug)]
-pub(crate) struct Reader<R> {
-    from: R,
+pub(crate) struct Reader<R: ?Sized> {
     dialect: Dialect,
     pub(crate) checksum: u64,
     pub(crate) read_bytes: u64,
     pub(crate) max_string_bytes: u64,
     pub(crate) memory_budget: usize,
+    from: R,
 }
 
-impl<R: Read> Reader<R> {
+/// Lets the decoders of values be compiled once, rather than for each source of bytes.
+pub(crate) type AnyReader<'a> = Reader<dyn Read + 'a>;
+
+impl<R> Reader<R> {
     pub(crate) fn new(from: R, dialect: Dialect) -> Self {
         let (max_string_bytes, memory_budget) = (MAX_STRING_BYTES, usize::MAX);
-        Self { from, dialect, checksum: 0, read_bytes: 0, max_string_bytes, memory_budget }
+        Self { dialect, checksum: 0, read_bytes: 0, max_string_bytes, memory_budget, from }
     }
+}
 
+impl<R: Read + ?Sized> Reader<R> {
     /// Charges the memory budget for `strings` strings with a total length of `bytes`.
     pub(crate) fn reserve(&mut self, strings: usize, bytes: usize) -> Result<()> {
         /// The memory overhead of each string.

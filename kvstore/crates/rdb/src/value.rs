@@ -1,12 +1,10 @@
 //! Decoding of values by RDB type.
 
-use std::io::Read;
-
 use super::{
     error::Result,
     packs::{intset, ziplist, zipmap},
     part::{Field, Part, StreamId},
-    reader::Reader,
+    reader::AnyReader,
 };
 
 /// The value of a key.
@@ -24,7 +22,7 @@ pub enum Value {
 const ELEMENTS_PER_PART: u64 = 256;
 
 /// Reads a value of the RDB type `kind`.
-pub(crate) fn read_value<R: Read>(r: &mut Reader<R>, kind: u8, is_valkey: bool) -> Result<Value> {
+pub(crate) fn read_value(r: &mut AnyReader<'_>, kind: u8, is_valkey: bool) -> Result<Value> {
     let parts = match kind {
         0 => return r.string().map(Value::String),
         7 => {
@@ -32,8 +30,8 @@ pub(crate) fn read_value<R: Read>(r: &mut Reader<R>, kind: u8, is_valkey: bool) 
             skip_module(r)?;
             return Ok(Value::Other(describe_module_type(module_type)));
         }
-        1 => read_parts(r, Part::Elements, Reader::string)?,
-        2 => read_parts(r, Part::Members, Reader::string)?,
+        1 => read_parts(r, Part::Elements, AnyReader::string)?,
+        2 => read_parts(r, Part::Members, AnyReader::string)?,
         3 => read_parts(r, Part::Scores, |r| Ok((r.string()?, decimal_score(r)?)))?,
         5 => read_parts(r, Part::Scores, |r| Ok((r.string()?, f64::from_le_bytes(r.take()?))))?,
         4 => read_parts(r, Part::Fields, field)?,
@@ -84,10 +82,10 @@ pub(crate) fn read_value<R: Read>(r: &mut Reader<R>, kind: u8, is_valkey: bool) 
 }
 
 /// Reads an element count followed by the elements, and groups them into parts.
-fn read_parts<R: Read, T>(
-    r: &mut Reader<R>,
+fn read_parts<'a, T>(
+    r: &mut AnyReader<'a>,
     part: impl Fn(Vec<T>) -> Part,
-    mut read: impl FnMut(&mut Reader<R>) -> Result<T>,
+    mut read: impl FnMut(&mut AnyReader<'a>) -> Result<T>,
 ) -> Result<Vec<Part>> {
     let (mut left, mut parts) = (r.length()?, Vec::new());
     while left > 0 {
@@ -98,11 +96,11 @@ fn read_parts<R: Read, T>(
     Ok(parts)
 }
 
-fn field<R: Read>(r: &mut Reader<R>) -> Result<Field> {
+fn field(r: &mut AnyReader<'_>) -> Result<Field> {
     Ok(Field { name: r.string()?, value: r.string()?, deadline: None })
 }
 
-fn fields<R: Read>(r: &Reader<R>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
+fn fields(r: &AnyReader<'_>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
     let mut all = all.into_iter();
     let mut fields = Vec::new();
     while let Some(name) = all.next() {
@@ -113,7 +111,7 @@ fn fields<R: Read>(r: &Reader<R>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
 }
 
 /// Reads a listpack with the name, value and expiry time of each field.
-fn expiring_fields<R: Read>(r: &mut Reader<R>) -> Result<Vec<Part>> {
+fn expiring_fields(r: &mut AnyReader<'_>) -> Result<Vec<Part>> {
     let all = r.listpack()?;
     let fields = all.chunks_exact(3).map(|field| {
         let deadline = std::str::from_utf8(&field[2]).ok()?.parse().ok()?;
@@ -124,7 +122,7 @@ fn expiring_fields<R: Read>(r: &mut Reader<R>) -> Result<Vec<Part>> {
     Ok(vec![Part::Fields(fields.ok_or_else(|| r.damaged("invalid expiry time of a hash field"))?)])
 }
 
-fn scores<R: Read>(r: &Reader<R>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
+fn scores(r: &AnyReader<'_>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
     let mut all = all.into_iter();
     let mut scores = Vec::new();
     while let Some(member) = all.next() {
@@ -136,7 +134,7 @@ fn scores<R: Read>(r: &Reader<R>, all: Vec<Vec<u8>>) -> Result<Vec<Part>> {
 
 /// Reads a score stored as a length-prefixed decimal string. The lengths 253 to 255 mean NaN and the
 /// infinities.
-fn decimal_score<R: Read>(r: &mut Reader<R>) -> Result<f64> {
+fn decimal_score(r: &mut AnyReader<'_>) -> Result<f64> {
     match r.byte()? {
         253 => Ok(f64::NAN),
         254 => Ok(f64::INFINITY),
@@ -149,7 +147,7 @@ fn decimal_score<R: Read>(r: &mut Reader<R>) -> Result<f64> {
     }
 }
 
-fn stream<R: Read>(r: &mut Reader<R>, kind: u8) -> Result<Vec<Part>> {
+fn stream(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
     let mut parts = Vec::new();
     for _ in 0..r.length()? {
         let first = r.string()?.try_into().map_err(|_| r.damaged("a stream ID is not 16 bytes long"))?;
@@ -179,7 +177,7 @@ fn stream<R: Read>(r: &mut Reader<R>, kind: u8) -> Result<Vec<Part>> {
     Ok(parts)
 }
 
-fn consumer_group<R: Read>(r: &mut Reader<R>, kind: u8) -> Result<Vec<Part>> {
+fn consumer_group(r: &mut AnyReader<'_>, kind: u8) -> Result<Vec<Part>> {
     let group = r.string()?;
     let last = StreamId(r.length()?, r.length()?);
     // The number of entries that the group has read; -1 means unknown.
@@ -189,7 +187,7 @@ fn consumer_group<R: Read>(r: &mut Reader<R>, kind: u8) -> Result<Vec<Part>> {
         Ok((id, u64::from_le_bytes(r.take()?), r.length()?))
     })?;
     let mut parts = vec![Part::Group { name: group.clone(), last, read }];
-    let ids = |r: &mut Reader<R>| r.each(|r| r.take().map(id));
+    let ids = |r: &mut AnyReader<'_>| r.each(|r| r.take().map(id));
     let mut consumers = r.each(|r| {
         let name = r.string()?;
         // Skip the consumer's seen time and, from type 21 on, its active time.
@@ -216,7 +214,7 @@ fn consumer_group<R: Read>(r: &mut Reader<R>, kind: u8) -> Result<Vec<Part>> {
 }
 
 /// Skips the deduplication state of a stream's idempotent producers.
-fn skip_producers<R: Read>(r: &mut Reader<R>) -> Result<()> {
+fn skip_producers(r: &mut AnyReader<'_>) -> Result<()> {
     r.skip_lengths(2)?;
     r.each(|r| {
         r.skip_string()?;
@@ -230,7 +228,7 @@ fn skip_producers<R: Read>(r: &mut Reader<R>) -> Result<()> {
 
 /// Skips a sparse array: the element count, an optional insert position, then the index, encoding and
 /// value of each element.
-fn skip_array<R: Read>(r: &mut Reader<R>) -> Result<()> {
+fn skip_array(r: &mut AnyReader<'_>) -> Result<()> {
     let count = r.length()?;
     if r.length()? > 0 {
         r.length()?;
@@ -260,7 +258,7 @@ fn describe_module_type(id: u64) -> &'static str {
 }
 
 /// Skips a module value, in which each field is preceded by its type.
-pub(crate) fn skip_module<R: Read>(r: &mut Reader<R>) -> Result<()> {
+pub(crate) fn skip_module(r: &mut AnyReader<'_>) -> Result<()> {
     loop {
         match r.length()? {
             0 => return Ok(()),

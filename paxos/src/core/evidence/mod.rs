@@ -261,7 +261,9 @@ impl Replica {
     /// Handles a peer's evidence. Anything that cannot be decoded is ignored, like a lost message.
     pub(super) fn on_evidence(&mut self, sender: AcceptorId, encoded: &[u8]) {
         let base = &mut self.base;
-        let Ok(Evidence { addressee, voters, lineage, .. }) = ciborium::from_reader(encoded) else { return };
+        let Ok(Evidence { addressee, voters, lineage, .. }) = ciborium::from_reader(&mut &*encoded) else {
+            return;
+        };
         let is_misdirected = addressee.is_some_and(|disk| disk != base.identity.storage);
         if is_misdirected || base.observer.forked.contains(&sender) {
             return;
