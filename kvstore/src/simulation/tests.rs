@@ -82,6 +82,36 @@ fn reach_every_situation() {
     panic!("no run got to the situation that {}", missing[0].0);
 }
 
+/// Runs the first three seeds whose plans are `suitable`. One of them must get to the `situation`.
+fn pass(suitable: Filter, situation: &str) {
+    let mut is_reached = false;
+    for plan in (0..).map(Plan::new).filter(suitable).take(3) {
+        let record = run(plan.clone(), None);
+        assert!(record.violations.is_empty(), "{}", describe(&plan, &record));
+        is_reached |= record.reached.contains(&situation);
+    }
+    assert!(is_reached, "no run got to the situation that {situation}");
+}
+
+#[test]
+fn transactions_stay_isolated_while_all_nodes_restart() {
+    pass(
+        |plan| plan.incidents == [Incident::Outage] && plan.workloads.contains(&Workload::Lists),
+        "all nodes are down",
+    );
+}
+
+#[test]
+fn replicas_with_values_in_memory_and_on_disk_stay_equal_and_within_the_limit_while_they_evict() {
+    let suitable = |plan: &Plan| {
+        plan.evicts
+            && matches!(plan.value_caches, [None, Some(_), _])
+            && plan.incidents == [Incident::Outage]
+            && !plan.disturbances.is_empty()
+    };
+    pass(suitable, "a key is evicted");
+}
+
 /// Runs the seeds of the environment, or else one.
 #[test]
 fn a_sharded_cluster_grows_and_shrinks_under_faults() {

@@ -5,7 +5,11 @@
 
 #![allow(deprecated, reason = "`Node` would run on other threads, whose allocations are not counted")]
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, mpsc},
+    time::Duration,
+};
 
 use allocation_counter::measure;
 use kvstore::{
@@ -41,6 +45,15 @@ impl Cluster {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let (leader, nodes, stop) = runtime.block_on(started());
         Self { runtime, leader, _nodes: nodes, _stop: stop }
+    }
+
+    /// Stops the clock while the result lives, so that neither timers nor time slices affect a count.
+    fn freeze_clock(&self) -> mpsc::Sender<()> {
+        let (frozen, thawed) = mpsc::channel();
+        self.runtime.block_on(async { tokio::time::pause() });
+        // A paused clock jumps to the next timer, unless a blocking task is running.
+        self.runtime.spawn_blocking(move || thawed.recv());
+        frozen
     }
 
     /// Allocations per command when each of `clients` clients sends `pipeline` commands at a time.
@@ -116,18 +129,6 @@ async fn exchange(server: SocketAddr, clients: usize, rounds: usize, request: &[
     }
 }
 
-/// The lowest of up to three measurements, because batches are smaller on a busy machine.
-fn least(most: f64, mut count: impl FnMut() -> f64) -> f64 {
-    let mut least = f64::MAX;
-    for _ in 0..3 {
-        least = count().min(least);
-        if least <= most {
-            break;
-        }
-    }
-    least
-}
-
 /// The bounds allow for variation in batching, but not for one more allocation per command.
 #[test]
 fn a_command_costs_few_allocations() {
@@ -136,14 +137,15 @@ fn a_command_costs_few_allocations() {
     let set = format!("*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$256\r\n{value}\r\n");
     let get = "*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n";
     let found = format!("$256\r\n{value}\r\n");
+    cluster.runtime.block_on(exchange(cluster.leader, 1, 100, set.as_bytes(), b"+OK\r\n"));
+    let _frozen = cluster.freeze_clock();
     for (clients, pipeline, most_sets, most_gets) in
         [(1, 1, 72.0, 36.0), (64, 1, 4.3, 3.8), (16, 16, 2.6, 1.2)]
     {
         let case = format!("{clients} clients x {pipeline}");
         // The values have equal lengths, so each node overwrites the previous value in place.
-        let sets = least(most_sets, || cluster.allocations(clients, pipeline, set.as_bytes(), b"+OK\r\n"));
-        let gets =
-            least(most_gets, || cluster.allocations(clients, pipeline, get.as_bytes(), found.as_bytes()));
+        let sets = cluster.allocations(clients, pipeline, set.as_bytes(), b"+OK\r\n");
+        let gets = cluster.allocations(clients, pipeline, get.as_bytes(), found.as_bytes());
         println!("{case}: {sets:.2} allocations per SET, {gets:.2} per GET");
         assert!(sets <= most_sets, "{case}: {sets:.2} allocations per SET");
         assert!(gets <= most_gets, "{case}: {gets:.2} allocations per GET");

@@ -13,15 +13,11 @@
 mod changes;
 #[cfg(all(feature = "wal", feature = "fjall"))]
 mod checkpoints;
-#[cfg(feature = "wal")]
-mod eviction;
 mod full_disk;
 mod links;
 mod nemesis;
 mod nodes;
 mod replace;
-#[cfg(feature = "wal")]
-mod restarts;
 mod run;
 
 use std::time::Duration;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use kvstore::{admin::Report, net::Client};
-use kvstore_testkit::{free_ports, kvstore, missing, signal};
+use kvstore_testkit::{HOST, free_ports, kvstore, missing, signal};
 
 use crate::links::Links;
 
@@ -49,7 +49,7 @@ impl Nodes {
     ) -> Self {
         let size = initial_members + spares;
         let ports = free_ports(size * 3);
-        let mut addresses = ports.into_iter().map(|port| format!("127.0.0.1:{port}"));
+        let mut addresses = ports.into_iter().map(|port| format!("{HOST}:{port}"));
         let mut take = || -> Vec<String> { addresses.by_ref().take(size).collect() };
         let (peers, resp, http) = (take(), take(), take());
         let mut nodes = Self {
@@ -111,10 +111,6 @@ impl Nodes {
     }
 
     pub(crate) fn start_node(&mut self, node: usize) {
-        self.start_node_with(node, &[]);
-    }
-
-    pub(crate) fn start_node_with(&mut self, node: usize, flags: &[&str]) {
         let members = self.members.iter().map(|member| {
             let member = *member;
             // A node lists its own listen address, and the proxy addresses of the others.
@@ -126,7 +122,7 @@ impl Nodes {
             format!("{member}={address}")
         });
         let cluster = members.collect::<Vec<_>>().join(",");
-        self.spawn(node, &[&["--cluster", &cluster], flags].concat());
+        self.spawn(node, &["--cluster", &cluster]);
     }
 
     fn spawn(&mut self, node: usize, flags: &[&str]) {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use kvstore_testkit::{
-    Cluster, TIMEOUT, eventually, run,
+    Cluster, HOST, TIMEOUT, eventually, run,
     wire::{Client, command},
 };
 use redis::{Connection, FromRedisValue, RedisResult, cmd};
@@ -172,9 +172,7 @@ fn a_restored_cluster_records_at_once_and_reports_old_positions_as_gaps() {
     let (_, position) = positions(&mut client).remove(0);
     let file = old.directory.path().join("backup").display().to_string();
     assert!(
-        run(&["backup", "save", &file, "--endpoints", &format!("127.0.0.1:{}", old.resp[0])])
-            .status
-            .success()
+        run(&["backup", "save", &file, "--endpoints", &format!("{HOST}:{}", old.resp[0])]).status.success()
     );
     for groups in [1, 3] {
         let new = Cluster::start(1, &["--restore", &file, "--groups", &groups.to_string()]);

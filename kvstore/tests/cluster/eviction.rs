@@ -9,7 +9,7 @@ use std::{
 };
 
 use kvstore_testkit::{
-    Cluster, eventually, program, skip,
+    Cluster, HOST, eventually, program, skip,
     wire::{Client, command},
 };
 
@@ -321,7 +321,7 @@ fn a_node_derives_its_limit_from_its_cgroup_and_survives_more_data_than_that_hol
 fn the_cache_benchmark_reports_the_hit_rate() {
     let cluster = start(1, "allkeys-lfu", &[]);
     let load = "--keys 3000 --value-size 1000 --warm-up-lookups 6000 --lookups 6000 --clients 4";
-    let line = format!("bench cache {load} -o json --endpoints 127.0.0.1:{}", cluster.resp[0]);
+    let line = format!("bench cache {load} -o json --endpoints {HOST}:{}", cluster.resp[0]);
     let output = kvstore_testkit::run(&line.split(' ').collect::<Vec<_>>());
     let outcome: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     // The 900 most popular keys get 85% of the lookups.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use kvstore_testkit::{
-    Cluster, TIMEOUT, eventually, run, signal,
+    Cluster, HOST, TIMEOUT, eventually, run, signal,
     wire::{Client, Reply, command},
 };
 
@@ -53,7 +53,7 @@ fn master(port: u16) -> Option<u16> {
 
 fn sentinel_port(cluster: &Cluster, node: usize) -> u16 {
     let log = cluster.log(node);
-    let (_, address) = log.split_once("sentinel=\"127.0.0.1:").expect("the log has the Sentinel port");
+    let (_, address) = log.split_once(&format!("sentinel=\"{HOST}:")).expect("the log has the Sentinel port");
     address.split('"').next().unwrap().parse().unwrap()
 }
 
@@ -73,7 +73,7 @@ fn await_events(subscriber: &mut Client, expected: impl IntoIterator<Item = Stri
 }
 
 fn send(port: u16, commands: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let mut stream = TcpStream::connect((HOST.ip(), port)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(commands.as_bytes()).unwrap();
     stream
@@ -143,8 +143,8 @@ fn every_node_publishes_a_failover_under_both_master_names() {
     for (subscriber, port) in subscribers.iter_mut().zip(others) {
         let events = NAMES.map(|name| {
             [
-                format!("+switch-master {name} 127.0.0.1 {old} 127.0.0.1 {new}"),
-                format!("+sdown slave 127.0.0.1:{old} 127.0.0.1 {old} @ {name} 127.0.0.1 {new}"),
+                format!("+switch-master {name} {HOST} {old} {HOST} {new}"),
+                format!("+sdown slave {HOST}:{old} {HOST} {old} @ {name} {HOST} {new}"),
             ]
         });
         await_events(subscriber, events.concat());
@@ -154,7 +154,7 @@ fn every_node_publishes_a_failover_under_both_master_names() {
 
 #[test]
 fn the_sentinel_port_acts_as_a_sentinel_and_replicas_report_their_role() {
-    let cluster = start(&["--sentinel", "127.0.0.1:0"]);
+    let cluster = start(&["--sentinel", &format!("{HOST}:0")]);
     let [own, second, third] = [1, 2, 3].map(|node| sentinel_port(&cluster, node));
     eventually("the Sentinels are listed", || expect(ports(own, "sentinels"), &[second, third].into()));
     let info = text(&ask(own, "INFO"));
@@ -172,12 +172,12 @@ fn the_sentinel_port_acts_as_a_sentinel_and_replicas_report_their_role() {
     let next = leader % 3 + 1;
     let (old, new) = (cluster.resp[leader - 1], cluster.resp[next - 1]);
     assert!(!ask(old, &format!("KV.LEADER TRANSFER {next}")).is_error());
-    await_events(&mut subscriber, [format!("+switch-master shop 127.0.0.1 {old} 127.0.0.1 {new}")]);
+    await_events(&mut subscriber, [format!("+switch-master shop {HOST} {old} {HOST} {new}")]);
     eventually("the master reports its role", || expect(text(&ask(new, "ROLE").items[0]), &"master".into()));
     let replicas = ports(own, "replicas");
     assert_eq!(replicas.len(), 2);
     for replica in replicas {
-        let expected = format!("role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:{new}\r\n");
+        let expected = format!("role:slave\r\nmaster_host:{HOST}\r\nmaster_port:{new}\r\n");
         eventually("the replica names the master", || {
             let info = text(&ask(replica, "INFO replication"));
             if info.contains(&expected) { Ok(()) } else { Err(info) }
@@ -222,8 +222,7 @@ fn a_removed_node_disconnects_clients_without_a_redirect() {
     let removed = cluster.leader();
     let port = cluster.resp[removed - 1];
     let [idle, (blocked, _), subscriber] = waiting_clients(port);
-    let output =
-        run(&["member", "remove", &removed.to_string(), "--endpoints", &format!("127.0.0.1:{port}")]);
+    let output = run(&["member", "remove", &removed.to_string(), "--endpoints", &format!("{HOST}:{port}")]);
     assert!(output.status.success(), "{output:?}");
     for (client, expected) in [idle, subscriber] {
         assert_eq!(read_until_closed(client), expected);
@@ -238,7 +237,7 @@ fn a_removed_node_disconnects_clients_without_a_redirect() {
 fn a_node_that_has_left_one_group_serves_the_others_and_does_not_redirect() {
     let cluster = start(&["--groups", "2"]);
     let port = cluster.resp[0];
-    let output = run(&["member", "remove", "1", "--group", "1", "--endpoints", &format!("127.0.0.1:{port}")]);
+    let output = run(&["member", "remove", "1", "--group", "1", "--endpoints", &format!("{HOST}:{port}")]);
     assert!(output.status.success(), "{output:?}");
     // The hash slots of `bar` and `foo` are 5061 and 12182.
     eventually("the node knows that it has left", || {
@@ -275,7 +274,8 @@ fn a_sentinel_failover_moves_the_master_and_ends_a_pause() {
 
 #[test]
 fn right_after_a_bootstrap_only_a_leader_calls_itself_master() {
-    let cluster = Cluster::start_without_waiting(3, &["--storage", "memory", "--sentinel", "127.0.0.1:0"]);
+    let cluster =
+        Cluster::start_without_waiting(3, &["--storage", "memory", "--sentinel", &format!("{HOST}:0")]);
     for node in 1..=3 {
         eventually("the node starts", || cluster.status(node));
     }
@@ -294,7 +294,7 @@ fn right_after_a_bootstrap_only_a_leader_calls_itself_master() {
 
 #[test]
 fn a_sentinel_port_without_a_password_reveals_only_the_topology() {
-    let cluster = start(&["--sentinel", "127.0.0.1:0", "--sentinel-without-password"]);
+    let cluster = start(&["--sentinel", &format!("{HOST}:0"), "--sentinel-without-password"]);
     let (mut admin, sentinel) = (Client::of_node(cluster.resp[0]), sentinel_port(&cluster, 1));
     for line in ["CONFIG SET requirepass secret", "AUTH secret"] {
         assert_eq!(text(&admin.ask(command(line))), "+OK\r\n");

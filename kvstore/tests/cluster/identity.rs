@@ -5,11 +5,11 @@ use std::{
     process::{Child, Stdio},
 };
 
-use kvstore_testkit::{Cluster, eventually, free_ports, kvstore, run, signal, wait_for_end};
+use kvstore_testkit::{Cluster, HOST, eventually, free_ports, kvstore, run, signal, wait_for_end};
 
 /// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
 fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[node - 1]);
     let output = run(&[words, &["--endpoints", &endpoint]].concat());
     let text = [&output.stdout[..], &output.stderr].concat();
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned())
@@ -57,8 +57,8 @@ impl Copy {
 
     fn start(node: usize, directory: &Path, peer: u16, flags: &[&str]) -> Self {
         let ports = free_ports(2);
-        let peer = format!("127.0.0.1:{peer}");
-        let (resp, http) = (format!("127.0.0.1:{}", ports[0]), format!("127.0.0.1:{}", ports[1]));
+        let peer = format!("{HOST}:{peer}");
+        let (resp, http) = (format!("{HOST}:{}", ports[0]), format!("{HOST}:{}", ports[1]));
         let (id, data_dir) = (node.to_string(), directory.display().to_string());
         let args = [
             "serve",
@@ -148,7 +148,7 @@ fn a_cloned_cluster_started_while_the_original_is_down_does_not_disturb_it() {
         .map(|node| {
             let directory = Copy::of(&cluster, node);
             let others =
-                (1..=3).filter(|other| *other != node).map(|other| format!("127.0.0.1:{}", ports[other - 1]));
+                (1..=3).filter(|other| *other != node).map(|other| format!("{HOST}:{}", ports[other - 1]));
             let others = others.collect::<Vec<String>>().join(",");
             Copy::start(node, &directory, ports[node - 1], &["--join", &others])
         })
@@ -176,11 +176,13 @@ fn a_cloned_cluster_started_while_the_original_is_down_does_not_disturb_it() {
 fn a_member_cannot_take_the_address_of_another_member() {
     let cluster = Cluster::start(3, &[]);
     let taken = cluster.peers[1];
+    // Like a host name, an address in decimal notation is understood only by the resolver.
+    let name = HOST.ip().to_bits();
     for (words, address) in [
-        (&["member", "add"][..], format!("7=127.0.0.1:{taken}")),
-        (&["member", "add", "--force"], format!("7=localhost:{taken}")),
-        (&["member", "update"], format!("3=[::ffff:127.0.0.1]:{taken}")),
-        (&["member", "replace", "3"], format!("7=localhost:{taken}")),
+        (&["member", "add"][..], format!("7={HOST}:{taken}")),
+        (&["member", "add", "--force"], format!("7={name}:{taken}")),
+        (&["member", "update"], format!("3=[::ffff:{HOST}]:{taken}")),
+        (&["member", "replace", "3"], format!("7={name}:{taken}")),
     ] {
         let (code, output) = run_cli(&cluster, 1, &[words, &[&address]].concat());
         assert_eq!(code, 1, "{words:?} {address}: {output}");
@@ -297,7 +299,7 @@ fn a_new_node_at_a_reused_address_does_not_join_the_cluster_that_dials_it() {
     std::fs::remove_dir_all(cluster.data_dir(3)).expect("the directory is removed");
     std::fs::create_dir(cluster.data_dir(3)).expect("a directory");
     let others = free_ports(2);
-    let staging = format!("1=127.0.0.1:{},2=127.0.0.1:{},3={}", others[0], others[1], cluster.peer(3));
+    let staging = format!("1={HOST}:{},2={HOST}:{},3={}", others[0], others[1], cluster.peer(3));
     cluster.flags.extend(["--cluster".into(), staging]);
     cluster.start_node(3);
     eventually("the node warns", || {
@@ -316,7 +318,7 @@ fn a_new_node_at_a_reused_address_does_not_join_the_cluster_that_dials_it() {
 fn a_longer_cluster_flag_does_not_start_a_second_cluster() {
     let cluster = Cluster::start(1, &[]);
     let ports = free_ports(2);
-    let members = format!("1={},2=127.0.0.1:{},3=127.0.0.1:{}", cluster.peer(1), ports[0], ports[1]);
+    let members = format!("1={},2={HOST}:{},3={HOST}:{}", cluster.peer(1), ports[0], ports[1]);
     let directory = cluster.directory.path().join("new").display().to_string();
     for members in [members, cluster.members()] {
         let serve = ["serve", "--id", "2", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
@@ -346,11 +348,11 @@ fn empty_nodes_wait_for_a_member_that_is_slow_to_answer_and_do_not_bootstrap_aga
 
 /// Forwards connections from `port` to `to`, like a container's published port.
 fn publish(port: u16, to: u16) {
-    let listener = std::net::TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+    let listener = std::net::TcpListener::bind((HOST.ip(), port)).expect("a free port");
     std::thread::spawn(move || {
         for outer in listener.incoming().map_while(Result::ok) {
             // Drop the connection if nothing listens on the target port.
-            let Ok(inner) = std::net::TcpStream::connect(("127.0.0.1", to)) else { continue };
+            let Ok(inner) = std::net::TcpStream::connect((HOST.ip(), to)) else { continue };
             let (mut from, mut back) = (outer.try_clone().unwrap(), inner.try_clone().unwrap());
             let (mut into, mut out) = (inner, outer);
             std::thread::spawn(move || {
@@ -385,8 +387,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
         publish(*from, *to);
     }
     let directory = tempfile::tempdir().unwrap();
-    let members: Vec<String> =
-        (0..3).map(|node| format!("{}=127.0.0.1:{}", node + 1, outside[node])).collect();
+    let members: Vec<String> = (0..3).map(|node| format!("{}={HOST}:{}", node + 1, outside[node])).collect();
     let mut nodes = KillOnDrop(Vec::new());
     for node in 0..3 {
         let data = directory.path().join(node.to_string());
@@ -395,7 +396,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
             ("--cluster", members.join(",")),
             ("--peer", format!("0.0.0.0:{}", inside[node])),
             ("--resp", format!("0.0.0.0:{}", inside[node + 3])),
-            ("--advertise-resp", format!("127.0.0.1:{}", outside[node + 3])),
+            ("--advertise-resp", format!("{HOST}:{}", outside[node + 3])),
             ("--http", "127.0.0.1:0".to_owned()),
             ("--data-dir", data.display().to_string()),
         ];
@@ -403,11 +404,11 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
         command.args(flags.iter().flat_map(|(flag, value)| [*flag, value]));
         nodes.0.push(command.stderr(Stdio::null()).spawn().unwrap());
     }
-    let client = |port: u16| redis::Client::open(format!("redis://127.0.0.1:{port}/"))?.get_connection();
+    let client = |port: u16| redis::Client::open(format!("redis://{HOST}:{port}/"))?.get_connection();
     // Nodes give clients the advertised addresses, never the listen addresses.
     let listing: String = eventually("the nodes know each other", || {
         let listing: String = redis::cmd("CLUSTER").arg("NODES").query(&mut client(inside[3])?)?;
-        let is_known = |port: &u16| listing.contains(&format!(" 127.0.0.1:{port}@"));
+        let is_known = |port: &u16| listing.contains(&format!(" {HOST}:{port}@"));
         if outside[3..].iter().all(is_known) {
             Ok(listing)
         } else {

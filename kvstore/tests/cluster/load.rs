@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use kvstore_testkit::HOST;
 use redis::cmd;
 
 /// The results of one client's increments.
@@ -69,8 +70,7 @@ fn increment(ports: &[u16], first: usize, pause: Duration, stop: &AtomicBool) ->
     let mut turn = first;
     'connect: while !stop.load(SeqCst) {
         turn += 1;
-        let client =
-            redis::Client::open(format!("redis://127.0.0.1:{}/", ports[turn % ports.len()])).unwrap();
+        let client = redis::Client::open(format!("redis://{HOST}:{}/", ports[turn % ports.len()])).unwrap();
         let Ok(mut connection) = client.get_connection_with_timeout(Duration::from_secs(1)) else {
             std::thread::sleep(Duration::from_millis(20));
             continue;

@@ -1,7 +1,7 @@
 //! A command that ends the process on every node, and `kvstore skip`.
 
 use kvstore_testkit::{
-    Cluster, eventually, has_tool, http, run,
+    Cluster, HOST, eventually, has_tool, http, run,
     wire::{Client, command},
 };
 
@@ -10,7 +10,7 @@ const POISON: &str = "return#string.rep('x',500*2^20)..string.rep('y',500*2^20)"
 
 fn kvstore(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
     let endpoints: Vec<_> =
-        cluster.resp.iter().map(|port| format!("redis://:secret@127.0.0.1:{port}")).collect();
+        cluster.resp.iter().map(|port| format!("redis://:secret@{HOST}:{port}")).collect();
     let output = run(&[args, &["--endpoints", &endpoints.join(",")]].concat());
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use redis::cmd;
 
 fn status(cluster: &Cluster, node: usize, path: &str) -> u16 {
@@ -118,7 +118,7 @@ fn a_login_before_the_users_are_loaded_is_checked_again_afterwards() {
 fn the_only_member_exits_if_its_snapshots_are_gone() {
     let mut cluster = Cluster::start(1, &["--snapshot-tail", "0"]);
     wait_until_ready(&cluster, 1);
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     assert!(run(&["snapshot", "save", "--endpoints", &endpoint]).status.success());
     // The trim becomes durable with a later write.
     (0..3).for_each(|_| cmd("INCR").arg("key").exec(&mut cluster.connect(1)).unwrap());

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvstore_testkit::{Cluster, eventually, http, run, signal};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run, signal};
 use redis::cmd;
 
 const SMALL: [&str; 4] = ["--max-memory", "100kb", "--max-memory-policy", "allkeys-lru"];
@@ -21,7 +21,7 @@ fn fill_and_save(cluster: &Cluster) -> String {
     let pairs: Vec<_> = (0..KEYS).map(|key| (key, "v".repeat(3_000))).collect();
     cmd("MSET").arg(pairs).exec(&mut cluster.connect(1)).unwrap();
     let file = cluster.directory.path().join("backup").display().to_string();
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     assert!(run(&["backup", "save", &file, "--endpoints", &endpoint]).status.success());
     file
 }

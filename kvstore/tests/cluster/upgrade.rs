@@ -1,6 +1,7 @@
 //! Rolling upgrades and rollbacks between an earlier release and this one, under load.
 //!
-//! `KVSTORE_RELEASED` names the directory with the release binaries, which `.ci/releases` builds.
+//! `KVSTORE_RELEASED` names the directory with the release binaries, which `.ci/releases` builds. The tests with
+//! `older_release` in their path need releases before the last one, and `.ci/run` leaves them to `.ci/full`.
 
 use std::{
     fs::File,
@@ -9,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_testkit::{eventually, free_ports, http, missing, program};
+use kvstore_testkit::{HOST, eventually, free_ports, http, missing, program};
 use redis::{Cmd, Connection, ErrorKind, RedisResult, ServerErrorKind, cmd};
 use serde_json::Value;
 
@@ -24,6 +25,8 @@ const FIRST: &str = "bf358fe";
 const SECOND: &str = "debf896";
 /// Release 0.2.1, which has cluster version 4.
 const THIRD: &str = "8fe12f38";
+/// Release 0.2.2, which has cluster version 5.
+const LAST: &str = "5ef03584";
 
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
@@ -61,7 +64,7 @@ impl Mixed {
     }
 
     fn address(&self, kind: usize, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[4 * kind + node - 1])
+        format!("{HOST}:{}", self.ports[4 * kind + node - 1])
     }
 
     /// Starts `node` with `program`. Node 4 joins the existing cluster.
@@ -350,14 +353,14 @@ fn types_in_both_releases(release: &str, storage: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
-fn an_upgrade_may_skip_a_release() {
+fn an_upgrade_from_an_older_release_may_skip_others() {
     types_in_both_releases(SECOND, "wal");
 }
 
 /// Release 0.2.1 knows nothing of the cluster's identity, but must preserve it as a leader and in snapshots.
 #[cfg(feature = "wal")]
 #[test]
-fn a_mixed_cluster_acquires_an_identity_and_keeps_it_while_disks_are_replaced() {
+fn a_cluster_with_an_older_release_acquires_an_identity_and_keeps_it_while_disks_are_replaced() {
     let Some(released) = released(THIRD) else {
         return;
     };
@@ -407,9 +410,8 @@ fn a_mixed_cluster_acquires_an_identity_and_keeps_it_while_disks_are_replaced() 
 
 /// The transfers span many messages, and the releases differ in how they pace them.
 #[cfg(feature = "wal")]
-#[test]
-fn each_release_catches_up_from_the_other_by_log_and_by_snapshot() {
-    let Some(released) = released(THIRD) else {
+fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
+    let Some(released) = released(release) else {
         return;
     };
     let programs = [(released.as_path(), &[][..]), (Path::new(program()), &["--hold-level"][..])];
@@ -447,30 +449,45 @@ fn each_release_catches_up_from_the_other_by_log_and_by_snapshot() {
     }
 }
 
+#[cfg(feature = "wal")]
+#[test]
+fn catching_up_works_with_the_last_release() {
+    each_catches_up_from_the_other_by_log_and_by_snapshot(LAST);
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn catching_up_works_with_an_older_release() {
+    each_catches_up_from_the_other_by_log_and_by_snapshot(THIRD);
+}
+
 macro_rules! with_storage {
-    ($($feature:literal $upgraded:ident $rolled_back:ident $types:ident)*) => {$(
+    ($($module:ident $feature:literal),*) => {$(
         #[cfg(feature = $feature)]
-        #[test]
-        fn $upgraded() {
-            upgraded_under_load($feature);
-        }
+        mod $module {
+            use super::*;
 
-        #[cfg(feature = $feature)]
-        #[test]
-        fn $rolled_back() {
-            rolled_back_under_load($feature);
-        }
+            #[test]
+            fn all_types_survive_an_upgrade_from_the_last_release_and_a_rollback() {
+                types_in_both_releases(LAST, $feature);
+            }
 
-        #[cfg(feature = $feature)]
-        #[test]
-        fn $types() {
-            types_in_both_releases(THIRD, $feature);
+            #[test]
+            fn all_types_survive_an_upgrade_from_an_older_release_and_a_rollback() {
+                types_in_both_releases(THIRD, $feature);
+            }
+
+            #[test]
+            fn an_older_release_is_upgraded_under_load() {
+                upgraded_under_load($feature);
+            }
+
+            #[test]
+            fn an_older_release_is_restored_under_load() {
+                rolled_back_under_load($feature);
+            }
         }
     )*};
 }
 
-with_storage! {
-    "wal" wal_upgraded_under_load wal_rolled_back_under_load wal_has_all_types_in_both_releases
-    "leveldb" leveldb_upgraded_under_load leveldb_rolled_back_under_load leveldb_has_all_types_in_both_releases
-    "sqlite" sqlite_upgraded_under_load sqlite_rolled_back_under_load sqlite_has_all_types_in_both_releases
-}
+with_storage!(wal "wal", leveldb "leveldb", sqlite "sqlite");

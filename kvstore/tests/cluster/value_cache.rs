@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use redis::{Connection, RedisResult, cmd};
 
 const CACHE: [&str; 2] = ["--value-cache", "1mb"];
@@ -71,7 +71,7 @@ fn wait_for(cluster: &Cluster, node: usize, name: &str, is_wanted: impl Fn(u64) 
 }
 
 fn checkpoint(cluster: &Cluster, node: usize) {
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[node - 1]);
     eventually("a checkpoint", || {
         let saved = run(&["snapshot", "save", "--endpoints", &endpoint]);
         if saved.status.success() { Ok(()) } else { Err(saved) }
@@ -173,7 +173,7 @@ fn backups_of_a_running_and_of_a_stopped_node_are_restored_through_the_cache() {
     checkpoint(&cluster, 1);
     fill(&cluster, KEYS);
     let (endpoint, data_dir) =
-        (format!("127.0.0.1:{}", cluster.resp[0]), cluster.data_dir(1).display().to_string());
+        (format!("{HOST}:{}", cluster.resp[0]), cluster.data_dir(1).display().to_string());
     for source in [["--endpoints", &endpoint], ["--data-dir", &data_dir]] {
         let file = cluster.directory.path().join("backup").display().to_string();
         let saved = run(&[&["backup", "save", &file], &source[..]].concat());

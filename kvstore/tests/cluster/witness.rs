@@ -1,6 +1,6 @@
 //! Two nodes with data, and node 3 as a witness.
 
-use kvstore_testkit::{Cluster, eventually, http, run, wire::Client};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run, wire::Client};
 
 const HEALTHY: &str = "3 of 3 voters are up, 1 failure is tolerated NODE";
 
@@ -14,7 +14,7 @@ fn output(args: &[&str]) -> String {
 
 #[track_caller]
 fn expect(cluster: &Cluster, line: &str, expected: &str) {
-    let line = format!("{line} --endpoints 127.0.0.1:{},127.0.0.1:{}", cluster.resp[0], cluster.resp[1]);
+    let line = format!("{line} --endpoints {HOST}:{},{HOST}:{}", cluster.resp[0], cluster.resp[1]);
     eventually(expected, || {
         let text = output(&line.split(' ').collect::<Vec<_>>());
         if text.contains(expected) { Ok(()) } else { Err(text) }
@@ -41,7 +41,7 @@ fn pair() -> Cluster {
     expect(&cluster, "member list", "learner");
     eventually("the promotion", || {
         let promoted =
-            run(&["member", "promote", "3", "--endpoints", &format!("127.0.0.1:{}", cluster.resp[0])]);
+            run(&["member", "promote", "3", "--endpoints", &format!("{HOST}:{}", cluster.resp[0])]);
         if promoted.status.success() { Ok(()) } else { Err(promoted) }
     });
     expect(&cluster, "status", HEALTHY);

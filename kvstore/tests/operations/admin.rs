@@ -10,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-use kvstore_testkit::{Cluster, eventually, run};
+use kvstore_testkit::{Cluster, HOST, eventually, run};
 
 /// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
 fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[node - 1]);
     let output = run(&[words, &["--endpoints", &endpoint]].concat());
     let text = [&output.stdout[..], &output.stderr].concat();
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned())
@@ -158,18 +158,18 @@ impl Load {
     /// Starts writing through `node`.
     fn at(cluster: &Cluster, node: usize) -> Self {
         let mut client = cluster.connect(node);
-        let address = ("127.0.0.1", cluster.resp[node - 1]);
+        let address = (HOST.to_string(), cluster.resp[node - 1]);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let writer = std::thread::spawn(move || {
             let (mut written, mut errors) = (0, Vec::new());
-            while !stopped.load(Relaxed) {
+            while !stopped.load(Relaxed) || (written == 0 && errors.is_empty()) {
                 let set = redis::cmd("SET").arg(format!("key-{written}")).arg(written).exec(&mut client);
                 match set {
                     Ok(()) => written += 1,
                     // A removed node disconnects its clients.
                     Err(error) if error.is_connection_dropped() => {
-                        client = redis::Client::open(address).unwrap().get_connection().unwrap();
+                        client = redis::Client::open(address.clone()).unwrap().get_connection().unwrap();
                     }
                     Err(error) => {
                         errors.push(format!("{} {error}", error.code().unwrap_or_default()));

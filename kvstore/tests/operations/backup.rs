@@ -9,7 +9,7 @@ use std::{
 };
 
 use kvstore::{backup::Reader, engine::Kind};
-use kvstore_testkit::{Cluster, eventually, run};
+use kvstore_testkit::{Cluster, HOST, eventually, run};
 
 /// The value and expiry time of each string, by database and key.
 type Contents = BTreeMap<(u8, Vec<u8>), (Vec<u8>, Option<u64>)>;
@@ -41,7 +41,7 @@ fn refused(words: &[&str]) -> String {
 }
 
 fn save(cluster: &Cluster, node: usize, file: &Path) {
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[node - 1]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[node - 1]);
     kvstore(&["backup", "save", &file.display().to_string(), "--endpoints", &endpoint]);
 }
 
@@ -208,7 +208,7 @@ fn backed_up_under_load(storage: &str) {
     // An initial member that lost its disk must not bootstrap a second cluster from the same backup.
     three.kill(1);
     let initial_members = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
-    let (resp, http) = (format!("127.0.0.1:{}", three.resp[0]), format!("127.0.0.1:{}", three.http[0]));
+    let (resp, http) = (format!("{HOST}:{}", three.resp[0]), format!("{HOST}:{}", three.http[0]));
     let empty = three.directory.path().join("empty").display().to_string();
     let mut words = vec!["serve", "--id", "1", "--cluster", &initial_members, "--data-dir", &empty];
     words.extend(["--resp", &resp, "--http", &http]);
@@ -255,7 +255,7 @@ fn a_lost_majority(storage: &str) {
     let mut cluster = Cluster::start(3, &["--storage", storage, "--groups", "2"]);
     let expected = fill(&cluster);
     wait_until_all_applied(&cluster);
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     kvstore(&["snapshot", "save", "--endpoints", &endpoint]);
     redis::cmd("SET").arg("behind").arg("the snapshot").exec(&mut cluster.connect(1)).expect("a write");
     wait_until_all_applied(&cluster);
@@ -334,7 +334,7 @@ fn an_invalid_restore_names_the_file_and_changes_nothing() {
     fs::write(at("foreign"), b"REDIS0011").expect("a file");
     let ports = kvstore_testkit::free_ports(3);
     let serve = |file: &str, data_dir: &str| {
-        let [peer, resp, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
+        let [peer, resp, http] = [0, 1, 2].map(|index| format!("{HOST}:{}", ports[index]));
         let (file, data_dir) = (at(file).display().to_string(), at(data_dir).display().to_string());
         let found = format!("1={peer}");
         let place = ["--resp", &resp, "--http", &http, "--data-dir", &data_dir];

@@ -1,11 +1,11 @@
 //! The load generator against a real node.
 
-use kvstore_testkit::{Cluster, run};
+use kvstore_testkit::{Cluster, HOST, run};
 use serde_json::Value;
 
 /// Runs `kvstore bench` against the cluster's nodes; the result is JSON.
 fn bench(cluster: &Cluster, args: &[&str]) -> Value {
-    let endpoints: Vec<_> = cluster.resp.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let endpoints: Vec<_> = cluster.resp.iter().map(|port| format!("{HOST}:{port}")).collect();
     let mut all = vec!["bench"];
     all.extend(args);
     let endpoints = endpoints.join(",");
@@ -82,7 +82,7 @@ fn errors_are_counted_by_kind() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     cluster.kill(2);
     cluster.kill(3);
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     let args = with(&[
         "--clients",
         "4",

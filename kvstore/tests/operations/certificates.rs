@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use kvstore_testkit::{Cluster, eventually, free_ports, has_tool, http, kvstore, signal};
+use kvstore_testkit::{Cluster, HOST, eventually, free_ports, has_tool, http, kvstore, signal};
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 
@@ -10,7 +10,7 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
-/// A directory with `ca.crt`, which is self-signed, names 127.0.0.1, and expires in 20 days.
+/// A directory with `ca.crt`, which is self-signed, names the host, and expires in 20 days.
 struct Files(tempfile::TempDir);
 
 impl Files {
@@ -18,7 +18,7 @@ impl Files {
         let files = has_tool("openssl").then(|| Self(tempfile::tempdir().unwrap()))?;
         files.shell(&format!(
             "openssl req -x509 {NEW_KEY} -keyout ca.key -out ca.crt -days 20 -subj /CN=ca \
-             -addext subjectAltName=IP:127.0.0.1"
+             -addext subjectAltName=IP:{HOST}"
         ));
         Some(files)
     }
@@ -33,7 +33,7 @@ impl Files {
         let extfile = if extensions.is_empty() { "" } else { "-extfile extensions" };
         self.shell(&format!(
             "echo '{extensions}' > extensions
-             openssl req {NEW_KEY} -keyout old.key -subj /CN=127.0.0.1 |
+             openssl req {NEW_KEY} -keyout old.key -subj /CN={HOST} |
              openssl x509 -req -CA ca.crt -CAkey ca.key -CAcreateserial -out old.crt {options} {extfile}"
         ));
     }
@@ -70,7 +70,7 @@ impl Files {
 }
 
 fn free_address() -> String {
-    format!("127.0.0.1:{}", free_ports(1)[0])
+    format!("{HOST}:{}", free_ports(1)[0])
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn the_printed_command_fixes_a_server_certificate() {
     for (options, extensions) in [
         ("", ""),
         ("", "basicConstraints=CA:FALSE"),
-        ("-sha1", "subjectAltName=IP:127.0.0.1"),
-        ("", "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=clientAuth"),
+        ("-sha1", &format!("subjectAltName=IP:{HOST}")),
+        ("", &format!("subjectAltName=IP:{HOST}\nextendedKeyUsage=clientAuth")),
     ] {
         files.issue(options, extensions);
         let address = free_address();

@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, net::TcpStream, process::Output};
 
-use kvstore_testkit::{Cluster, eventually, http, kvstore, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, kvstore, run};
 
 fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -57,7 +57,7 @@ fn config_check_accepts_a_file_that_all_nodes_share() {
 fn config_check_compares_the_file_with_the_data_directory_of_a_running_node() {
     let cluster = Cluster::start(1, &[]);
     let node =
-        format!("data-dir = '{}'\nresp = '127.0.0.1:{}'\n", cluster.data_dir(1).display(), cluster.resp[0]);
+        format!("data-dir = '{}'\nresp = '{HOST}:{}'\n", cluster.data_dir(1).display(), cluster.resp[0]);
     let check = |settings: &str| with_file(settings, &["config", "check"]);
     assert!(check(&format!("{node}id = 1")).status.success());
     for (settings, expected) in [
@@ -74,7 +74,7 @@ fn config_check_compares_the_file_with_the_data_directory_of_a_running_node() {
 fn status_fits_100_columns_and_reports_login_errors() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kill(3);
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     let status = |flags: &[&str], password: &str| {
         let mut command = kvstore(&["status", "--endpoints", &endpoint]);
         let text = stdout(&command.args(flags).env("KVSTORE_PASSWORD", password).output().unwrap());
@@ -97,7 +97,7 @@ fn status_fits_100_columns_and_reports_login_errors() {
 #[test]
 fn set_works_like_put() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     assert_eq!(stdout(&run(&["set", "key", "value", "--endpoints", &endpoint])), "OK\n");
     assert_eq!(stdout(&run(&["get", "key", "--endpoints", &endpoint])), "value\n");
 }
@@ -146,7 +146,7 @@ fn a_converted_redis_configuration_starts_a_node_with_its_limits_password_and_us
     assert!(!setup.contains("s3cret"));
     let checks =
         "CONFIG GET maxmemory\nCONFIG GET timeout\nAUTH shop s3cret\nGET \"it's:1\"\nSET b 1\nGET b\nQUIT\n";
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    let mut stream = TcpStream::connect((HOST.ip(), cluster.resp[0])).unwrap();
     stream.write_all(format!("PING\nAUTH 'a b'\n{setup}{checks}").as_bytes()).unwrap();
     let replies = std::io::read_to_string(stream).unwrap();
     let errors: Vec<_> =

@@ -3,30 +3,10 @@
 use std::{
     io::{BufRead, BufReader, Write},
     process::{Child, Stdio},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
-use kvstore_testkit::{eventually, free_ports, is_alive, kvstore, signal, wait_for_end};
-
-/// A base port for which all of the demo's ports are free.
-fn base_port() -> u16 {
-    // Two tests that searched concurrently would get alternating ports, and never three in a row.
-    static LOOKING: Mutex<()> = Mutex::new(());
-    let _alone = LOOKING.lock().unwrap_or_else(PoisonError::into_inner);
-    let others_are_free = |base: &u16| {
-        [100, 101, 102, 200, 201, 202]
-            .iter()
-            .all(|offset| std::net::TcpListener::bind(("127.0.0.1", base + offset)).is_ok())
-    };
-    // Reserve three ports at a time, so that another test's range cannot overlap this one.
-    (0..100)
-        .map(|_| free_ports(3))
-        .filter(|ports| ports[2] == ports[0] + 2)
-        .map(|ports| ports[0])
-        .find(others_are_free)
-        .expect("free ports")
-}
+use kvstore_testkit::{eventually, free_port_block, is_alive, kvstore, signal, wait_for_end};
 
 /// Starts the demo and waits until it has a leader.
 fn start(base: u16) -> (Child, BufReader<std::process::ChildStdout>) {
@@ -76,7 +56,7 @@ fn get(port: u16) -> redis::RedisResult<String> {
 
 #[test]
 fn keyboard_commands_kill_and_start_nodes_and_quit() {
-    let base = base_port();
+    let base = free_port_block().start;
     let (mut demo, mut lines) = start(base);
     let pids = children(&demo);
     assert_eq!(pids.len(), 3);
@@ -106,7 +86,7 @@ fn keyboard_commands_kill_and_start_nodes_and_quit() {
 #[test]
 fn no_node_outlives_the_demo_however_it_ends() {
     for (how, pause) in [("-INT", false), ("-TERM", false), ("-KILL", false), ("-KILL", true)] {
-        let (mut demo, mut lines) = start(base_port());
+        let (mut demo, mut lines) = start(free_port_block().start);
         let pids = children(&demo);
         // The demo keeps running when stdin is closed.
         let mut keyboard = demo.stdin.take().expect("its input");
@@ -132,7 +112,7 @@ fn no_node_outlives_the_demo_however_it_ends() {
 
 #[test]
 fn a_port_in_use_is_named_in_the_error() {
-    let base = base_port();
+    let base = free_port_block().start;
     let _taken = std::net::TcpListener::bind(("127.0.0.1", base + 101)).unwrap();
     let output = kvstore_testkit::run(&["demo", "--base-port", &base.to_string()]);
     let text = String::from_utf8_lossy(&output.stderr);

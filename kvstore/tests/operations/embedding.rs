@@ -7,11 +7,11 @@ use kvstore::{
     node::{Config, Node},
     resp::Value,
 };
-use kvstore_testkit::{TIMEOUT, free_ports};
+use kvstore_testkit::{HOST, TIMEOUT, free_ports};
 
 fn config(data_dir: &Path) -> Config {
     let mut config = Config::new(1, data_dir);
-    config.cluster = Some([(1, format!("127.0.0.1:{}", free_ports(1)[0]))].into());
+    config.cluster = Some([(1, format!("{HOST}:{}", free_ports(1)[0]))].into());
     config.resp = Some("127.0.0.1:0".into());
     config.http = Some("127.0.0.1:0".into());
     config

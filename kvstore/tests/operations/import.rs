@@ -11,13 +11,13 @@ use std::{
     process::Output,
 };
 
-use kvstore_testkit::{Cluster, eventually, run};
+use kvstore_testkit::{Cluster, HOST, eventually, run};
 
 /// Written by Redis 7.0, with a value of each type.
 const SNAPSHOT: &[u8] = include_bytes!("../../crates/rdb/fixtures/redis-7.rdb");
 
 fn kvstore(cluster: &Cluster, words: &[&str]) -> Output {
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     run(&[words, &["--endpoints", &endpoint]].concat())
 }
 
@@ -249,7 +249,7 @@ fn exported_data_can_be_imported_again() {
 
     // Send the export as `redis-cli --pipe` does.
     flush(&cluster);
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.resp[0])).expect("a connection");
+    let mut stream = TcpStream::connect((HOST.ip(), cluster.resp[0])).expect("a connection");
     stream.write_all(&commands).expect("the node reads");
     stream.write_all(b"QUIT\r\n").expect("the node reads");
     let mut replies = String::new();

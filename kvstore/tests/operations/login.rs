@@ -1,6 +1,6 @@
 //! The CLI authenticates with a password from a file, a variable or the URL, and never prints it.
 
-use kvstore_testkit::{Cluster, kvstore};
+use kvstore_testkit::{Cluster, HOST, kvstore};
 
 const PASSWORD: &str = "s3cret@";
 
@@ -21,7 +21,7 @@ fn the_cli_authenticates_and_never_prints_the_password() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), format!("{PASSWORD}\n")).expect("a password");
     let path = file.path().to_str().expect("a path");
-    let address = format!("127.0.0.1:{}", cluster.resp[0]);
+    let address = format!("{HOST}:{}", cluster.resp[0]);
 
     let (succeeded, output) = put(&address, &[], &[]);
     assert!(!succeeded && output.contains("NOAUTH"), "{output}");

@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use kvstore_testkit::{Cluster, eventually, has_tool, http, wire};
+use kvstore_testkit::{Cluster, HOST, eventually, has_tool, http, wire};
 
 /// The prefixes of the metrics that `kvstore` exports.
 const OURS: [&str; 3] = ["paxos_", "kvstore_", "process_"];
@@ -114,7 +114,7 @@ fn rendered_page(port: u16) -> Option<String> {
             "--virtual-time-budget=5000",
             "--dump-dom",
         ];
-        Command::new(browser).args(flags).arg(format!("http://127.0.0.1:{port}/")).output().ok()
+        Command::new(browser).args(flags).arg(format!("http://{HOST}:{port}/")).output().ok()
     });
     if browser.is_none() {
         kvstore_testkit::missing("chromium", "install the Debian package chromium");
@@ -133,7 +133,7 @@ fn the_status_page_shows_the_whole_cluster_from_any_node_and_escapes_html() {
         "{page}"
     );
     for port in &cluster.resp {
-        assert!(page.contains(&format!("127.0.0.1:{port}")), "{page}");
+        assert!(page.contains(&format!("{HOST}:{port}")), "{page}");
     }
     cluster.kill(3);
     let page = rendered_page(cluster.http[0]).unwrap_or_default();

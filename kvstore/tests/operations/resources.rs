@@ -8,7 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use kvstore_testkit::{Cluster, eventually, http, kvstore, program, signal, wait_for_end};
+use kvstore_testkit::{Cluster, HOST, eventually, http, kvstore, program, signal, wait_for_end};
 
 /// A single-node cluster whose process is started with custom limits.
 struct Node {
@@ -72,7 +72,7 @@ fn idle_connections_cannot_exhaust_file_descriptors() {
     let node = Node::start(600, Stdio::null());
     let places = node.metric("kvstore_max_clients");
     assert!((1.0..600.0).contains(&places), "{places}");
-    let connect = |port| TcpStream::connect(("127.0.0.1", port)).expect("a connection");
+    let connect = |port| TcpStream::connect((HOST.ip(), port)).expect("a connection");
     let _idle: Vec<_> = (0..800).map(|_| connect(node.cluster.http[0])).collect();
     let clients: Vec<_> = (0..900).map(|_| connect(node.cluster.resp[0])).collect();
     eventually("the client limit is reached", || {
@@ -90,7 +90,7 @@ fn idle_connections_cannot_exhaust_file_descriptors() {
 #[test]
 fn the_cli_handles_binary_keys_and_values() {
     let cluster = Cluster::start(1, &[]);
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     let run = |words: &[&[u8]]| {
         let mut command = kvstore(&[]);
         command.args(words.iter().map(|word| OsStr::from_bytes(word))).args(["--endpoints", &endpoint]);
@@ -124,7 +124,7 @@ fn a_stopping_node_reports_it_and_answers_the_commands_it_has_read() {
     };
     until("/metrics", "\npaxos_has_leader{group=\"0\"} 0\n");
     // Without a leader the command waits, which delays the shutdown.
-    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).expect("a connection");
+    let mut client = TcpStream::connect((HOST.ip(), cluster.resp[0])).expect("a connection");
     client.write_all(b"SET key value\r\n").expect("a command");
     until("/metrics", "\nkvstore_parked_requests 1\n");
     // The connection may close without a reply.

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use kvstore_testkit::{free_ports, kvstore, wait_for_end};
+use kvstore_testkit::{HOST, free_ports, kvstore, wait_for_end};
 
 /// Runs a command that must fail. Returns its exit code and the error lines on stderr.
 fn refused(args: &[&str]) -> (i32, Vec<String>) {
@@ -32,9 +32,9 @@ impl Flags {
         Self {
             values: vec![
                 ("--id", "1".into()),
-                ("--cluster", format!("1=127.0.0.1:{}", ports[0])),
-                ("--resp", format!("127.0.0.1:{}", ports[1])),
-                ("--http", format!("127.0.0.1:{}", ports[2])),
+                ("--cluster", format!("1={HOST}:{}", ports[0])),
+                ("--resp", format!("{HOST}:{}", ports[1])),
+                ("--http", format!("{HOST}:{}", ports[2])),
                 ("--data-dir", directory.path().join("data").display().to_string()),
             ],
             _directory: directory,
@@ -152,17 +152,17 @@ mod directories {
                 .with("--cluster", cluster.members())
         };
         here()
-            .with("--cluster", format!("1=127.0.0.1:{}", free_ports(1)[0]))
+            .with("--cluster", format!("1={HOST}:{}", free_ports(1)[0]))
             .refused(1, &["belongs to cluster", "data directory", "--peer"]);
         here()
             .with("--cluster-id", "another")
             .refused(1, &["--cluster-id (none), not another", "data directory"]);
         here()
-            .with("--cluster", format!("{},2=127.0.0.1:{}", cluster.members(), free_ports(1)[0]))
+            .with("--cluster", format!("{},2={HOST}:{}", cluster.members(), free_ports(1)[0]))
             .refused(1, &["was created for a cluster of the nodes 1, not 1, 2", "--cluster"]);
         here()
             .with("--id", "2")
-            .with("--cluster", format!("1=127.0.0.1:1,2=127.0.0.1:{}", free_ports(1)[0]))
+            .with("--cluster", format!("1=127.0.0.1:1,2={HOST}:{}", free_ports(1)[0]))
             .refused(1, &["was created with --id 1, not 2", "--id 1"]);
         here().with("--groups", "3").refused(1, &["was created with --groups 2, not 3", "--groups 2"]);
         if cfg!(feature = "sqlite") {

@@ -9,12 +9,12 @@ use std::{
 };
 
 use kvstore::net::{Certificates, Client, install_certificates};
-use kvstore_testkit::{Cluster, TIMEOUT, eventually, free_ports, has_tool, http, run, signal};
+use kvstore_testkit::{Cluster, HOST, TIMEOUT, eventually, free_ports, has_tool, http, run, signal};
 use paxos_transports::tcp::introduction;
 
-/// Generates certificates for nodes on 127.0.0.1.
+/// Generates certificates for nodes on [`HOST`].
 fn certificates(directory: &Path) {
-    let made = run(&["certs", &directory.display().to_string(), "--nodes", "127.0.0.1"]);
+    let made = run(&["certs", &directory.display().to_string(), "--nodes", &HOST.to_string()]);
     assert!(made.status.success(), "{}", output_text(&made));
 }
 
@@ -50,9 +50,9 @@ impl Served {
         let mut given = flags(&certificates.path().join("set"), "node-1");
         given.extend([
             "--tls-resp".into(),
-            format!("127.0.0.1:{resp}"),
+            format!("{HOST}:{resp}"),
             "--tls-http".into(),
-            format!("127.0.0.1:{http}"),
+            format!("{HOST}:{http}"),
         ]);
         given.extend(more.iter().map(|flag| (*flag).to_owned()));
         let given: Vec<&str> = given.iter().map(String::as_str).collect();
@@ -70,7 +70,7 @@ impl Served {
 
 /// Runs a CLI subcommand against `port` over TLS.
 fn over_tls(port: u16, subcommand: &[&str], trust: &[String]) -> Output {
-    let endpoint = format!("rediss://127.0.0.1:{port}");
+    let endpoint = format!("rediss://{HOST}:{port}");
     let trust = trust.iter().map(String::as_str);
     let args: Vec<&str> = subcommand.iter().copied().chain(["--endpoints", &endpoint]).chain(trust).collect();
     run(&args)
@@ -90,11 +90,12 @@ fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error()
     let value: String = redis::cmd("GET").arg("key").query(&mut served.cluster.connect(1)).expect("a value");
     assert_eq!(value, "value");
 
-    let port = served.resp.to_string();
-    if let Some(got) = tool("redis-cli", &["--tls", "--cacert", &ca, "-p", &port, "get", "key"]) {
+    let (host, port) = (HOST.to_string(), served.resp.to_string());
+    if let Some(got) = tool("redis-cli", &["--tls", "--cacert", &ca, "-h", &host, "-p", &port, "get", "key"])
+    {
         assert_eq!(output_text(&got).trim(), "value");
     }
-    let page = format!("https://127.0.0.1:{}/livez", served.http);
+    let page = format!("https://{HOST}:{}/livez", served.http);
     if let Some(got) = tool("curl", &["--silent", "--show-error", "--cacert", &ca, &page]) {
         assert_eq!(output_text(&got), "ok\n");
     }
@@ -113,7 +114,7 @@ fn clients_connect_with_and_without_tls_and_the_wrong_port_gives_a_clear_error()
         (served.resp, &b"*1\r\n$4\r\nPING\r\n"[..], "-ERR this port speaks TLS only: connect with rediss://"),
         (served.http, b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n", "use https://"),
     ] {
-        let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
+        let mut stream = TcpStream::connect((HOST.ip(), port)).expect("a connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         stream.write_all(words).expect("the request is sent");
         let mut answer = String::new();
@@ -201,12 +202,12 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
         assert!(cluster.terminate(node).success());
         cluster.flags = flags(&set, "node-1");
         cluster.flags.extend(redirects.map(str::to_owned));
-        cluster.flags.extend(["--tls-resp".into(), format!("127.0.0.1:{}", with_tls[node - 1])]);
+        cluster.flags.extend(["--tls-resp".into(), format!("{HOST}:{}", with_tls[node - 1])]);
         cluster.start_node(node);
         cluster.wait_until_it_reads(node);
         if node == 1 {
             // The leader has no TLS listener yet, so this node serves its keys instead of redirecting.
-            let endpoint = format!("rediss://127.0.0.1:{}", with_tls[0]);
+            let endpoint = format!("rediss://{HOST}:{}", with_tls[0]);
             for (words, right) in
                 [("SET key value", "OK"), ("DBSIZE", "(1)"), ("KEYS *", "key"), ("ROLE", "master")]
             {
@@ -221,7 +222,7 @@ fn clients_are_redirected_to_a_port_with_the_same_scheme() {
     let follower = leader % 3;
     for (scheme, right, wrong) in [("redis", &cluster.resp, &with_tls), ("rediss", &with_tls, &cluster.resp)]
     {
-        let endpoint = format!("{scheme}://127.0.0.1:{}", right[follower]);
+        let endpoint = format!("{scheme}://{HOST}:{}", right[follower]);
         for words in [
             "GET key",
             "CLUSTER SLOTS",
@@ -256,7 +257,7 @@ fn a_browsers_password_is_forwarded_to_other_nodes_over_tls() {
         cluster.kill(node);
         cluster.flags = flags(&set, "node-1");
         // Nothing listens on the advertised plaintext address.
-        let [with_tls, nobody] = [ports[node], ports[0]].map(|port| format!("127.0.0.1:{port}"));
+        let [with_tls, nobody] = [ports[node], ports[0]].map(|port| format!("{HOST}:{port}"));
         cluster.flags.extend(["--tls-resp".into(), with_tls, "--advertise-resp".into(), nobody]);
         cluster.start_node(node);
     }
@@ -280,12 +281,12 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
     let mut redis = Command::new("redis-server")
         .args(["--port", "0", "--tls-port", &port.to_string(), "--tls-cert-file", &file("node-1.crt")])
         .args(["--tls-key-file", &file("node-1.key"), "--tls-ca-cert-file", &file("ca.crt")])
-        .args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0", "--dir"])
+        .args(["--bind", &HOST.to_string(), "--save", "", "--repl-diskless-sync-delay", "0", "--dir"])
         .arg(directory.path())
         .stdout(std::process::Stdio::null())
         .spawn()
         .expect("redis-server starts");
-    let from = format!("rediss://127.0.0.1:{port}");
+    let from = format!("rediss://{HOST}:{port}");
     let client = flags(&set, "client");
     let client: Vec<&str> = client.iter().map(String::as_str).collect();
     eventually("Redis has a key", || {
@@ -293,7 +294,7 @@ fn keys_are_imported_from_redis_over_tls_without_sending_it_the_clusters_passwor
         if put.status.success() { Ok(()) } else { Err(output_text(&put)) }
     });
     // This password is for the cluster. Redis has none, and would reject it.
-    let to = format!("redis://127.0.0.1:{}", served.cluster.resp[0]);
+    let to = format!("redis://{HOST}:{}", served.cluster.resp[0]);
     redis::cmd("ACL")
         .arg(&["SETUSER", "default", ">secret"])
         .exec(&mut served.cluster.connect(1))
@@ -318,8 +319,7 @@ fn a_cluster_migrates_to_tls_node_by_node_under_load() {
     certificates(&set);
     let mut cluster = Cluster::start(3, &[]);
     let (counted, unknown, is_over) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
-    let endpoints: Vec<String> =
-        cluster.resp.iter().map(|port| format!("redis://127.0.0.1:{port}/")).collect();
+    let endpoints: Vec<String> = cluster.resp.iter().map(|port| format!("redis://{HOST}:{port}/")).collect();
     let count = |at: usize| {
         let client = redis::Client::open(endpoints[at % 3].as_str()).expect("an address");
         let Ok(mut connection) = client.get_connection() else { return };

@@ -1,12 +1,12 @@
 //! Authentication and ACL permissions.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use redis::{Connection, RedisResult, cmd};
 
 /// Connects with `user` as the credentials in the URL, for example `name:password@`.
 fn client(cluster: &Cluster, node: usize, user: &str) -> RedisResult<Connection> {
-    redis::Client::open(format!("redis://{user}127.0.0.1:{}/", cluster.resp[node - 1]))?.get_connection()
+    redis::Client::open(format!("redis://{user}{HOST}:{}/", cluster.resp[node - 1]))?.get_connection()
 }
 
 fn ask(client: &mut Connection, line: &str) -> Result<redis::Value, String> {
@@ -169,7 +169,7 @@ fn a_node_without_a_majority_still_requires_the_password_and_suggests_a_remedy()
     let get = |login| http_status(cluster.http[0], "/status", login);
     eventually("the node serves HTTP", || if get(Some("default:word")) == 200 { Ok(()) } else { Err(()) });
     assert_eq!([get(None), get(Some("nobody:word"))], [401, 401]);
-    let endpoint = format!("redis://default:word@127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("redis://default:word@{HOST}:{}", cluster.resp[0]);
     eventually("status reports the cluster's health", || {
         let stdout = String::from_utf8(run(&["status", "--endpoints", &endpoint]).stdout).unwrap();
         if stdout.contains("1 of 3 voters") { Ok(()) } else { Err(stdout) }

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_testkit::{Cluster, TIMEOUT, eventually};
+use kvstore_testkit::{Cluster, HOST, TIMEOUT, eventually};
 use redis::{Connection, FromRedisValue, RedisResult, Value, cmd};
 
 fn ask<T: FromRedisValue>(client: &mut Connection, command: &str) -> RedisResult<T> {
@@ -61,15 +61,6 @@ fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
         assert_eq!(ask::<i64>(&mut client, "DEL moved queue").unwrap(), 1);
     }
 
-    // A client blocked on several keys gets what earlier clients leave.
-    let [first, second, third] =
-        ["BLPOP x 0", "BLPOP x 0", "BLPOP x y 0"].map(|command| start_blocked(&cluster, 2, command));
-    redis::pipe().atomic().rpush("x", "1").rpush("y", "2").exec(&mut client).unwrap();
-    assert_eq!(strings(first.join().unwrap()), ["x", "1"]);
-    assert_eq!(strings(third.join().unwrap()), ["y", "2"]);
-    ask::<()>(&mut client, "RPUSH x 3").unwrap();
-    assert_eq!(strings(second.join().unwrap()), ["x", "3"]);
-
     // `RENAME` can also create the list.
     let waiting = start_blocked(&cluster, 2, "BLMPOP 0 1 queue left count 9");
     for command in ["RPUSH {queue}new 1 2", "RENAME {queue}new queue"] {
@@ -77,14 +68,30 @@ fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
     }
     let expected = "array([bulk-string('\"queue\"'), array([bulk-string('\"1\"'), bulk-string('\"2\"')])])";
     assert_eq!(format!("{:?}", waiting.join().unwrap().unwrap()), expected);
-    // A string under the key does not wake the client.
-    let waiting = start_blocked(&cluster, 2, "BLPOP queue 0");
-    // The client counts as blocked before it has checked the key. This read is ordered after that check.
-    ask::<i64>(&mut cluster.connect(2), "EXISTS queue").unwrap();
-    for command in ["SET queue text", "DEL queue", "RPUSH queue a"] {
-        ask::<()>(&mut client, command).unwrap();
+    // A client counts as blocked before it has checked the key's type, so a string may also precede its command.
+    let popped = eventually("a string under the key does not wake the client", || {
+        let waiting = start_blocked(&cluster, 2, "BLPOP queue 0");
+        for command in ["SET queue text", "DEL queue", "RPUSH queue a"] {
+            ask::<()>(&mut client, command).unwrap();
+        }
+        waiting.join().unwrap().inspect_err(|_| ask::<()>(&mut client, "DEL queue").unwrap())
+    });
+    assert_eq!(strings(Ok(popped)), ["queue", "a"]);
+}
+
+#[test]
+fn a_client_blocked_on_several_keys_gets_what_earlier_clients_leave() {
+    let cluster = Cluster::start(1, &["--storage", "memory"]);
+    let mut client = cluster.connect(1);
+    for [one, other] in [["x", "y"], ["y", "x"]] {
+        let [first, second, third] =
+            ["BLPOP x 0", "BLPOP x 0", "BLPOP x y 0"].map(|command| start_blocked(&cluster, 1, command));
+        redis::pipe().atomic().rpush(one, "1").rpush(other, "1").exec(&mut client).unwrap();
+        assert_eq!(strings(third.join().unwrap()), ["y", "1"]);
+        assert_eq!(strings(first.join().unwrap()), ["x", "1"]);
+        ask::<()>(&mut client, "RPUSH x 2").unwrap();
+        assert_eq!(strings(second.join().unwrap()), ["x", "2"]);
     }
-    assert_eq!(strings(waiting.join().unwrap()), ["queue", "a"]);
 }
 
 #[test]
@@ -175,7 +182,7 @@ fn answer(client: &mut TcpStream, command: &str, bytes: usize) -> String {
 fn a_pipelined_blocking_pop_keeps_its_order_and_overtakes_no_client() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut other = cluster.connect(1);
-    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    let mut client = TcpStream::connect((HOST.ip(), cluster.resp[0])).unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut check = |commands: &str, expected: &str| {
         let expected = expected.replace(' ', "\r\n") + "\r\n";
@@ -209,7 +216,7 @@ fn a_pipelined_blocking_pop_keeps_its_order_and_overtakes_no_client() {
     // Nothing is popped for a client that disconnected before its command ran.
     ask::<()>(&mut other, "RPUSH q f").unwrap();
     ask::<()>(&mut other, "CLIENT PAUSE 600000 WRITE").unwrap();
-    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    let mut client = TcpStream::connect((HOST.ip(), cluster.resp[0])).unwrap();
     assert_eq!(answer(&mut client, "PING", 7), "+PONG\r\n");
     client.write_all(b"SET k 2\r\nBLPOP q 0\r\n").unwrap();
     client.shutdown(std::net::Shutdown::Write).unwrap();
@@ -221,7 +228,7 @@ fn a_pipelined_blocking_pop_keeps_its_order_and_overtakes_no_client() {
 #[test]
 fn a_blocked_command_ends_on_timeout_or_client_unblock() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
-    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    let mut client = TcpStream::connect((HOST.ip(), cluster.resp[0])).unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let began = Instant::now();
     for command in
@@ -264,7 +271,7 @@ fn a_blocked_command_ends_on_timeout_or_client_unblock() {
 fn blocked_clients_add_no_log_entries_and_pop_nothing_after_disconnecting() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
-    let connect = || TcpStream::connect(("127.0.0.1", cluster.resp[1])).unwrap();
+    let connect = || TcpStream::connect((HOST.ip(), cluster.resp[1])).unwrap();
     let mut waiting: Vec<_> = (0..300).map(|_| connect()).collect();
     let revision = |client: &mut Connection| {
         ask::<()>(client, "SET revision 1").unwrap();

@@ -1,7 +1,7 @@
 //! A cluster that appears as one server behaves as one, whichever nodes its clients use.
 
 use kvstore_testkit::{
-    Cluster, eventually, signal,
+    Cluster, HOST, eventually, signal,
     wire::{Client, command},
 };
 
@@ -125,7 +125,7 @@ async fn an_address_that_matches_clients_of_two_nodes_kills_neither() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).unwrap();
         address = socket.local_addr().unwrap();
-        connections.push(socket.connect(([127, 0, 0, 1], *port).into()).await.unwrap());
+        connections.push(socket.connect((HOST.ip(), *port).into()).await.unwrap());
     }
     let mut admin = connect(&cluster, 1);
     let wait_for_clients = |admin: &mut Client, count| {
@@ -142,7 +142,7 @@ async fn an_address_that_matches_clients_of_two_nodes_kills_neither() {
     for line in [format!("CLIENT KILL {address}"), format!("CLIENT KILL ADDR {address}")] {
         assert!(admin.say(&line).starts_with("-ERR the address matches clients of 2 nodes"), "{line}");
     }
-    assert_eq!(admin.say(&format!("CLIENT KILL ADDR {address} LADDR 127.0.0.1:{}", cluster.resp[0])), ":1");
+    assert_eq!(admin.say(&format!("CLIENT KILL ADDR {address} LADDR {HOST}:{}", cluster.resp[0])), ":1");
     wait_for_clients(&mut admin, 1);
     assert_eq!(admin.say(&format!("CLIENT KILL {address}")), "+OK");
 }

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use kvstore_testkit::{
-    Cluster, RedisServer, eventually,
+    Cluster, HOST, RedisServer, eventually,
     wire::{Client, command},
 };
 
@@ -65,7 +65,7 @@ fn a_password_file_that_the_stored_password_overrides_is_reported() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "first").unwrap();
     let cluster = Cluster::start_without_waiting(1, &["--password-file", file.path().to_str().unwrap()]);
-    eventually("the node listens", || std::net::TcpStream::connect(("127.0.0.1", cluster.resp[0])));
+    eventually("the node listens", || std::net::TcpStream::connect((HOST.ip(), cluster.resp[0])));
     eventually("logging in", || {
         Some(Client::of_node(cluster.resp[0]).say("AUTH first")).filter(|it| it != "+OK").map_or(Ok(()), Err)
     });
@@ -115,7 +115,7 @@ fn zero_means_no_limit_and_timeout_closes_only_idle_clients() {
 
     blocked.send(&[command("BLPOP list 0")]);
     assert_eq!(client.say("CONFIG SET timeout 1"), "+OK");
-    let mut idle = std::net::TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    let mut idle = std::net::TcpStream::connect((HOST.ip(), cluster.resp[0])).unwrap();
     idle.set_read_timeout(Some(kvstore_testkit::TIMEOUT)).unwrap();
     assert_eq!(idle.read(&mut [0]).unwrap(), 0);
     let mut client = Client::of_node(cluster.resp[0]);

@@ -5,7 +5,7 @@ use std::{
     net::TcpStream,
 };
 
-use kvstore_testkit::{Cluster, TIMEOUT, eventually};
+use kvstore_testkit::{Cluster, HOST, TIMEOUT, eventually};
 use redis::{Connection, Value, cmd, pipe};
 
 fn ask(client: &mut Connection, command: &str) -> Value {
@@ -120,7 +120,7 @@ fn a_connection_uses_its_selected_database() {
     }
     assert_eq!(ask(&mut other, "DBSIZE"), Value::Int(0));
     // A URL can also select a database.
-    let url = format!("redis://127.0.0.1:{}/7", cluster.resp[0]);
+    let url = format!("redis://{HOST}:{}/7", cluster.resp[0]);
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     assert_eq!(ask(&mut client, "SET a 1"), Value::Okay);
     assert!(ask_text(&mut client, "INFO keyspace").contains("db7:keys=1,expires=0,avg_ttl=0"));
@@ -149,7 +149,7 @@ fn a_transaction_may_have_more_than_65_536_commands() {
 
 /// Sends `first` while the node cannot serve requests, and `later` once it can. Returns the reply to `first`.
 fn with_an_outage_between(cluster: &mut Cluster, first: &str, later: &[&str]) -> String {
-    let mut stream = eventually("the node listens", || TcpStream::connect(("127.0.0.1", cluster.resp[0])));
+    let mut stream = eventually("the node listens", || TcpStream::connect((HOST.ip(), cluster.resp[0])));
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "{first}\r\n").unwrap();
     let mut reply = String::new();

@@ -28,6 +28,12 @@ async fn in_process_conforms_on_one_thread() {
     conformance(|node, _| (network.transport(node), String::new())).await.unwrap();
 }
 
+/// A restarted node listens where it did `before`, so nothing else may take that port in between.
+#[cfg(feature = "tcp")]
+fn address(before: Option<&str>) -> String {
+    before.map_or_else(|| format!("127.0.0.1:{}", kvstore_testkit::free_ports(1)[0]), String::from)
+}
+
 #[cfg(feature = "tcp")]
 mod tcp {
     use paxos_transports::tcp::{Tcp, TcpConfig};
@@ -35,7 +41,7 @@ mod tcp {
     use super::*;
 
     fn tcp(_: NodeId, before: Option<&str>) -> (Tcp, String) {
-        let listen = before.unwrap_or("127.0.0.1:0");
+        let listen = address(before);
         let transport = Tcp::bind(TcpConfig {
             max_control_queue_bytes: 4 << 20,
             max_bulk_queue_bytes: 4 << 20,
@@ -85,7 +91,7 @@ mod tls {
             let config = TcpConfig {
                 max_control_queue_bytes: 4 << 20,
                 max_bulk_queue_bytes: 4 << 20,
-                ..TcpConfig::new(before.unwrap_or("127.0.0.1:0"))
+                ..TcpConfig::new(address(before))
             };
             let transport = Tcp::bind_with(config, security.clone()).unwrap();
             let address = transport.local_addr().to_string();

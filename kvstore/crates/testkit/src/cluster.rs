@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{TIMEOUT, eventually, free_ports, process::wrapped, signal, wait_for_end};
+use crate::{HOST, TIMEOUT, eventually, free_ports, process::wrapped, signal, wait_for_end};
 
 /// The nodes of a cluster, one process each. Dropping it kills them.
 pub struct Cluster {
@@ -89,8 +89,8 @@ impl Cluster {
         let mut args: Vec<String> = ["serve", "--id", &node.to_string()]
             .into_iter()
             .chain(cluster)
-            .chain(["--resp", &format!("127.0.0.1:{}", self.resp[node - 1])])
-            .chain(["--http", &format!("127.0.0.1:{}", self.http[node - 1])])
+            .chain(["--resp", &format!("{HOST}:{}", self.resp[node - 1])])
+            .chain(["--http", &format!("{HOST}:{}", self.http[node - 1])])
             .chain(["--data-dir", &self.data_dir(node).display().to_string()])
             .map(str::to_owned)
             .collect();
@@ -113,7 +113,7 @@ impl Cluster {
 
     /// A node's peer address.
     pub fn peer(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.peers[node - 1])
+        format!("{HOST}:{}", self.peers[node - 1])
     }
 
     /// The running nodes with data.
@@ -177,7 +177,7 @@ impl Cluster {
     }
 
     pub fn client(&self, node: usize) -> redis::RedisResult<redis::Connection> {
-        let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.resp[node - 1]))?;
+        let client = redis::Client::open(format!("redis://{HOST}:{}/", self.resp[node - 1]))?;
         let connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
         connection.set_read_timeout(Some(Duration::from_secs(10)))?;
         Ok(connection)

@@ -5,7 +5,7 @@ use std::{
     net::TcpStream,
 };
 
-use crate::TIMEOUT;
+use crate::{HOST, TIMEOUT};
 
 #[derive(Debug)]
 pub struct Response {
@@ -20,7 +20,7 @@ pub fn get(port: u16, path: &str) -> io::Result<Response> {
 
 /// Like [`get`], with additional header lines.
 pub fn get_with(port: u16, path: &str, headers: &[&str]) -> io::Result<Response> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    let mut stream = TcpStream::connect((HOST.ip(), port))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let headers = headers.iter().flat_map(|header| [header, "\r\n"]).collect::<String>();
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n");

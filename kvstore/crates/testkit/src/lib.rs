@@ -5,11 +5,11 @@
 
 #![allow(missing_docs, reason = "not published; items are documented where the name does not suffice")]
 
+mod addresses;
 mod cluster;
 pub mod http;
 pub mod manual;
 pub mod oracle;
-mod ports;
 mod process;
 mod redis_server;
 mod tools;
@@ -18,8 +18,8 @@ pub mod wire;
 #[cfg(feature = "workloads")]
 pub mod workloads;
 
+pub use addresses::{HOST, Host, free_port_block, free_ports};
 pub use cluster::Cluster;
-pub use ports::free_ports;
 pub use process::{is_alive, kvstore, program, run, signal, wait_for_end};
 pub use redis_server::RedisServer;
 pub use tools::{has_tool, missing, skip};

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::BytesMut;
 
-use crate::TIMEOUT;
+use crate::{HOST, TIMEOUT};
 
 /// A command's name and arguments.
 pub type Command = Vec<Vec<u8>>;
@@ -79,7 +79,7 @@ impl Client {
     }
 
     pub fn of_node(port: u16) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).expect("the node accepts connections");
+        let stream = TcpStream::connect((HOST.ip(), port)).expect("the node accepts connections");
         stream.set_nodelay(true).expect("an option of every connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("an option of every connection");
         Self(BufReader::new(Box::new(stream)))

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 
 use super::archive::{Archive, ask, outcome, point, states};
 
@@ -123,7 +123,7 @@ fn a_restored_cluster_starts_its_own_history_at_the_same_url() {
 #[test]
 fn an_encrypted_backup_is_restored_from_its_url() {
     let (archive, old) = (Archive::new(), Cluster::start(1, &["--groups", "2"]));
-    let (key, endpoint) = (archive.path("key"), format!("127.0.0.1:{}", old.resp[0]));
+    let (key, endpoint) = (archive.path("key"), format!("{HOST}:{}", old.resp[0]));
     fs::write(&key, "5a".repeat(32)).unwrap();
     let key = ["--archive-key-file", key.to_str().unwrap()];
     ask::<()>(&old, "SET a 1");

@@ -11,7 +11,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use kvstore_testkit::{eventually, free_ports, program};
+use kvstore_testkit::{HOST, eventually, free_ports, program};
 use redis::Connection;
 
 use crate::everything::{after, ask, before, text, values, words};
@@ -51,7 +51,7 @@ struct Node {
 impl Node {
     fn start(program: &Path, storage: &str, data: &Path, more: &[&str]) -> Self {
         let ports = free_ports(3);
-        let [peer, resp, http] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
+        let [peer, resp, http] = [0, 1, 2].map(|at| format!("{HOST}:{}", ports[at]));
         let mut command = Command::new(program);
         command.args(["serve", "--id", "1", "--storage", storage, "--data-dir"]).arg(data).args(more);
         if data.exists() {
@@ -76,7 +76,7 @@ impl Node {
 
     /// Connects and waits until the cluster version supports TTLs.
     fn client(&self) -> Connection {
-        let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).expect("an address");
+        let client = redis::Client::open(format!("redis://{HOST}:{}/", self.port)).expect("an address");
         eventually("the node serves", || {
             let mut connection = client.get_connection()?;
             redis::cmd("PEXPIRETIME").arg("text").query::<i64>(&mut connection).map(|_| connection)
@@ -171,7 +171,7 @@ fn write_archives() {
         let values = values(&mut client);
         fs::write(directory.join("told"), values.clone() + &local_state(&mut client)).expect("a file");
         if storage == "wal" {
-            let endpoint = format!("127.0.0.1:{}", node.port);
+            let endpoint = format!("{HOST}:{}", node.port);
             let save = ["backup", "save", "--endpoints", &endpoint];
             let file = directory.join("backup");
             let saved = Command::new(program).args(save).arg(file).stdout(Stdio::null()).status();

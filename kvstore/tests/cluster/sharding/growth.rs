@@ -7,7 +7,7 @@ use std::{
 };
 
 use kvstore_testkit::{
-    Cluster, eventually, free_ports, missing,
+    Cluster, HOST, eventually, free_ports, missing,
     workloads::{ListAppend, Target},
 };
 
@@ -17,7 +17,7 @@ use super::sharded::{all_keys, assert_filled, endpoint, fill, flags, operate, se
 const PYTHON: &str = "
 import logging, redis, select, sys
 logging.disable()
-client, done, errors = redis.RedisCluster(host='127.0.0.1', port=int(sys.argv[1])), 0, []
+client, done, errors = redis.RedisCluster(host=sys.argv[2], port=int(sys.argv[1])), 0, []
 while not select.select([sys.stdin], [], [], 0.002)[0]:
     try:
         client.incr(f'counter-{done % 50}')
@@ -29,7 +29,7 @@ print(done > 0, sum(int(client.get(f'counter-{key}') or 0) for key in range(50))
 
 /// The same with ioredis.
 const JAVASCRIPT: &str = "
-const client = new (require('ioredis').Cluster)([{ host: '127.0.0.1', port: +process.argv[1] }]), errors = [];
+const client = new (require('ioredis').Cluster)([{ host: process.argv[2], port: +process.argv[1] }]), errors = [];
 let done = 0, sum = 0, has_ended = false;
 process.stdin.on('end', () => has_ended = true).resume();
 (async () => {
@@ -49,7 +49,7 @@ fn start_clients(port: u16) -> Vec<(&'static str, Child)> {
     let script = |program: &str, flag: &str, text: &str| {
         let mut command = Command::new(program);
         command
-            .args([flag, text, &port.to_string()])
+            .args([flag, text, &port.to_string(), &HOST.to_string()])
             .env("NODE_PATH", String::from_utf8_lossy(&modules).trim());
         command
     };

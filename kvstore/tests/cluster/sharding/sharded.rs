@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::TcpStream, process::Command};
 
 use kvstore_testkit::{
-    Cluster, eventually, kvstore,
+    Cluster, HOST, eventually, kvstore,
     wire::{self, Client, Reply},
 };
 use serde_json::Value;
@@ -23,7 +23,7 @@ pub(super) fn start(more: &[&str]) -> Cluster {
 }
 
 pub(super) fn endpoint(cluster: &Cluster, node: usize) -> String {
-    format!("127.0.0.1:{}", cluster.resp[node - 1])
+    format!("{HOST}:{}", cluster.resp[node - 1])
 }
 
 pub(super) fn finish(mut command: Command) -> Result<String, String> {
@@ -107,7 +107,7 @@ impl Follower {
                     .ask(command.clone());
                 let line = String::from_utf8_lossy(&reply.line).into_owned();
                 match line.trim_end().rsplit_once(':').filter(|_| line.starts_with("-MOVED")) {
-                    Some((_, port)) if TcpStream::connect(format!("127.0.0.1:{port}")).is_ok() => {
+                    Some((_, port)) if TcpStream::connect(format!("{HOST}:{port}")).is_ok() => {
                         self.port = port.parse().unwrap();
                     }
                     None if !line.starts_with("-CLUSTERDOWN") => return Ok(reply),

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use paxos_server::{
     ArchiveAccess,
     common::archive::{Catalog, History, Store, Target},
@@ -30,7 +30,7 @@ fn kvstore(words: &[&str]) -> Result<String, String> {
 }
 
 fn endpoint(cluster: &Cluster) -> String {
-    format!("--endpoints=127.0.0.1:{}", cluster.resp[0])
+    format!("--endpoints={HOST}:{}", cluster.resp[0])
 }
 
 fn write(cluster: &Cluster, node: usize, numbers: Range<u32>) {

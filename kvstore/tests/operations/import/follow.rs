@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_testkit::{Cluster, eventually, has_tool, program, signal, wait_for_end};
+use kvstore_testkit::{Cluster, HOST, eventually, has_tool, program, signal, wait_for_end};
 
 use super::{
     Contents, cluster, cluster_with, contents, contents_of, flush,
@@ -78,7 +78,7 @@ impl Drop for Import {
 }
 
 fn endpoints(cluster: &Cluster) -> String {
-    cluster.resp.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
+    cluster.resp.iter().map(|port| format!("{HOST}:{port}")).collect::<Vec<_>>().join(",")
 }
 
 /// `#` stands for a random number, which is the same within a line. Most of these commands are not
@@ -194,7 +194,7 @@ fn the_migration_guide_works_as_written_under_write_load() {
         let commands = commands
             .replace("10.0.0.9 -p 6379", &format!("127.0.0.1 -p {}", redis.port))
             .replace("10.0.0.9:6379", &format!("127.0.0.1:{}", redis.port))
-            .replace("10.0.0.1 -p 7001", &format!("127.0.0.1 -p {}", cluster.resp[0]))
+            .replace("10.0.0.1 -p 7001", &format!("{HOST} -p {}", cluster.resp[0]))
             .replace("10.0.0.1:7001", &endpoints(&cluster))
             .replace("/etc/redis", &redis.directory.path().to_string_lossy());
         assert!(!commands.contains("10.0.0."), "{commands}");

@@ -11,7 +11,7 @@ use std::{
 };
 
 use kvstore_testkit::{
-    Cluster, TIMEOUT, http,
+    Cluster, HOST, TIMEOUT, http,
     wire::{Client, command},
 };
 use redis::{Connection, RedisResult, cmd, pipe};
@@ -22,7 +22,7 @@ fn error_of<T: redis::FromRedisValue + std::fmt::Debug>(outcome: RedisResult<T>)
 
 /// Sends raw bytes, then reads until the server closes the connection or the reply contains `until`.
 fn raw(port: u16, bytes: &[u8], until: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let mut stream = TcpStream::connect((HOST.ip(), port)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     let mut text = String::new();
@@ -43,8 +43,10 @@ fn client_kill_maxage_disconnects_only_older_clients() {
     let id = old.ask(command("CLIENT ID")).number().unwrap();
     assert_eq!(admin.say("CLIENT KILL MAXAGE 0"), "-ERR maxage should be greater than 0");
     assert_eq!(admin.say("CLIENT KILL MAXAGE 100000"), ":0");
-    std::thread::sleep(std::time::Duration::from_secs(1));
-    assert_eq!(admin.say(&format!("CLIENT KILL ID {id} MAXAGE 1")), ":1");
+    kvstore_testkit::eventually("the client is a second old", || {
+        let killed = admin.say(&format!("CLIENT KILL ID {id} MAXAGE 1"));
+        if killed == ":1" { Ok(()) } else { Err(killed) }
+    });
 }
 
 /// Runs `check` while `command`, an endless script, is running.
@@ -55,10 +57,10 @@ fn during(command: &str, check: impl Fn(&Cluster)) {
         let body = http::get(cluster.http[0], "/readyz").unwrap().body;
         if body == "ready\n" { Ok(()) } else { Err(body) }
     });
-    let mut client = TcpStream::connect(("127.0.0.1", cluster.resp[0])).unwrap();
+    let mut client = TcpStream::connect((HOST.ip(), cluster.resp[0])).unwrap();
     client.write_all(format!("{command} 'while true do end' 0\r\n").as_bytes()).unwrap();
+    // The first round may overtake the script.
     for _ in 0..3 {
-        std::thread::sleep(std::time::Duration::from_millis(50));
         check(&cluster);
     }
     client.set_nonblocking(true).unwrap();
@@ -114,7 +116,7 @@ fn sentinel_and_wait_report_the_replicas(cluster: &Cluster) {
     let master: (String, u16) =
         cmd("SENTINEL").arg(&["get-master-addr-by-name", "mymaster"]).query(&mut cluster.connect(3)).unwrap();
     let leader = cluster.resp.iter().position(|port| *port == master.1).unwrap() + 1;
-    assert_eq!(master.0, "127.0.0.1");
+    assert_eq!(master.0, HOST.to_string());
     let mut client = cluster.connect(leader);
     let _: () = cmd("SET").arg("a").arg(1).query(&mut client).unwrap();
     // On any node, a majority has the write immediately, and all replicas have it soon after.
@@ -271,7 +273,7 @@ fn broken_clients_do_not_affect_others(cluster: &Cluster, other: &mut Connection
         raw(port, b"AUTH default x\r\nAUTH x y\r\nQUIT\r\n", ""),
         "+OK\r\n-WRONGPASS invalid username-password pair or user is disabled.\r\n+OK\r\n"
     );
-    drop(TcpStream::connect(("127.0.0.1", port)).unwrap());
+    drop(TcpStream::connect((HOST.ip(), port)).unwrap());
     assert_eq!(cmd("PING").query::<String>(other).unwrap(), "PONG");
 }
 
@@ -335,7 +337,7 @@ fn http_reports_node_status(cluster: &Cluster) {
 #[test]
 fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
-    let endpoints = format!("127.0.0.1:1,127.0.0.1:{}", cluster.resp[2]);
+    let endpoints = format!("127.0.0.1:1,{HOST}:{}", cluster.resp[2]);
     let run_cli = |args: &[&str]| {
         let output = kvstore_testkit::run(&[args, &["--endpoints", &endpoints, "--timeout", "5s"]].concat());
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -377,7 +379,7 @@ fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     // With an endpoint that accepts connections but never replies, a read fails over to the next endpoint,
     // and a write reports an unknown outcome.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent = format!("{},127.0.0.1:{}", listener.local_addr().unwrap(), cluster.resp[2]);
+    let silent = format!("{},{HOST}:{}", listener.local_addr().unwrap(), cluster.resp[2]);
     let asked =
         |args: &[&str]| kvstore_testkit::run(&[args, &["--endpoints", &silent, "--timeout", "2s"]].concat());
     assert_eq!(asked(&["get", "n"]).status.code(), Some(3));

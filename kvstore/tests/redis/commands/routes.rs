@@ -60,7 +60,7 @@ fn masters(client: &mut Connection) -> Vec<(u16, u16, u16)> {
     let number = |value: &redis::Value| redis::from_redis_value_ref::<u16>(value).unwrap();
     let port = |node: &redis::Value| {
         let (host, port, ..): (String, u16, String, Vec<String>) = redis::from_redis_value_ref(node).unwrap();
-        assert_eq!(host, "127.0.0.1");
+        assert_eq!(host, HOST.to_string());
         port
     };
     let masters: BTreeSet<u16> = ranges.iter().map(|range| port(&range[2])).collect();
@@ -81,10 +81,11 @@ fn cluster_clients_find_the_leader_of_each_slot() {
         if !is_known || !info.contains("cluster_state:ok") || !info.contains("cluster_size:3") {
             return Err(info);
         }
-        // Leadership may still be moving to the preferred nodes.
-        let before = masters(&mut client);
-        std::thread::sleep(std::time::Duration::from_secs(3));
-        if masters(&mut client) == before { Ok(before) } else { Err("the leaders have moved".into()) }
+        let ranges = masters(&mut client);
+        let preferred = [0, 1, 2, 0].map(|node| cluster.resp[node]);
+        let is_final = ranges.iter().map(|(_, _, port)| *port).eq(preferred)
+            && (2..=3).all(|node| masters(&mut cluster.connect(node)) == ranges);
+        if is_final { Ok(ranges) } else { Err(format!("{ranges:?}")) }
     });
     let mut next = 0;
     for (first, last, port) in ranges {
@@ -103,7 +104,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     let id: String = cmd("CLUSTER").arg("MYID").query(&mut client).unwrap();
     let nodes: String = cmd("CLUSTER").arg("NODES").query(&mut client).unwrap();
     assert_eq!(nodes.lines().count(), 3, "{nodes}");
-    let own = format!("{id} 127.0.0.1:{}@0 myself,master - 0 0 0 connected ", cluster.resp[0]);
+    let own = format!("{id} {HOST}:{}@0 myself,master - 0 0 0 connected ", cluster.resp[0]);
     assert!(nodes.lines().any(|line| line.starts_with(&own)), "{nodes}");
     let columns = nodes.lines().flat_map(|line| line.split(' ').skip(8));
     let ranges = columns.map(|range| range.split_once('-').expect("more than one slot"));
@@ -116,7 +117,7 @@ fn cluster_clients_find_the_leader_of_each_slot() {
     for key in &keys {
         let port = cluster.resp[0];
         let columns = raw(port, format!("SET {key} 1\r\nQUIT\r\n").as_bytes(), "");
-        if let Some((_, leader)) = columns.trim().split_once("127.0.0.1:") {
+        if let Some((_, leader)) = columns.trim().split_once(&format!("{HOST}:")) {
             let leader: u16 = leader.lines().next().unwrap().parse().unwrap();
             assert!(raw(leader, format!("SET {key} 1\r\nQUIT\r\n").as_bytes(), "").starts_with("+OK"));
         }
@@ -178,10 +179,10 @@ fn a_removed_node_that_redirects_sends_clients_to_the_leader() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--route", "redirect"]);
     let leader = cluster.leader();
     let removed = leader % 3 + 1;
-    let endpoints = format!("127.0.0.1:{}", cluster.resp[leader - 1]);
+    let endpoints = format!("{HOST}:{}", cluster.resp[leader - 1]);
     kvstore_testkit::eventually("the nodes know each other's addresses", || {
         let slots: redis::Value = cmd("CLUSTER").arg("SLOTS").query(&mut cluster.connect(removed)).unwrap();
-        if format!("{slots:?}").matches("127.0.0.1").count() == 3 { Ok(()) } else { Err(slots) }
+        if format!("{slots:?}").matches(&HOST.to_string()).count() == 3 { Ok(()) } else { Err(slots) }
     });
     let output = kvstore_testkit::run(&["member", "remove", &removed.to_string(), "--endpoints", &endpoints]);
     assert!(output.status.success(), "{output:?}");
@@ -200,7 +201,7 @@ fn redirects_contain_the_leaders_address() {
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
     let request = b"SET foo 1\r\nQUIT\r\n";
-    let expected = format!("-MOVED 12182 127.0.0.1:{}\r\n+OK\r\n", cluster.resp[leader - 1]);
+    let expected = format!("-MOVED 12182 {HOST}:{}\r\n+OK\r\n", cluster.resp[leader - 1]);
     // Nodes announce their addresses shortly after they start.
     kvstore_testkit::eventually("the leader's address is known", || {
         let reply = raw(cluster.resp[follower - 1], request, "");
@@ -212,7 +213,7 @@ fn redirects_contain_the_leaders_address() {
     let moved = expected.trim_end_matches("+OK\r\n");
     let replies = format!("+OK\r\n$1\r\n1\r\n{moved}+OK\r\n{moved}+OK\r\n");
     assert_eq!(raw(cluster.resp[follower - 1], request, ""), replies);
-    let endpoints = format!("127.0.0.1:{}", cluster.resp[follower - 1]);
+    let endpoints = format!("{HOST}:{}", cluster.resp[follower - 1]);
     let output = kvstore_testkit::run(&["get", "foo", "--endpoints", &endpoints]);
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"1\n"[..]));
 }

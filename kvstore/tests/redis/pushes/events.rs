@@ -1,7 +1,7 @@
 //! Keyspace notifications.
 
 use kvstore_testkit::{
-    Cluster, RedisServer, eventually,
+    Cluster, HOST, RedisServer, eventually,
     wire::{Client, Reply, command},
 };
 
@@ -201,7 +201,7 @@ fn in_a_redis_cluster_a_master_publishes_the_events_of_its_slots_and_a_replica_a
     let flags = "--storage memory --groups 2 --cluster-mode yes --notify-keyspace-events E$ \
                  --balance-leaders false --election-timeout 1500ms";
     let cluster = Cluster::start(3, &flags.split_whitespace().collect::<Vec<_>>());
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     for (group, leader) in [(0, 1), (1, 2)] {
         let line = format!("leader transfer {leader} --group {group} --endpoints {endpoint}");
         eventually("all nodes know the leader", || {

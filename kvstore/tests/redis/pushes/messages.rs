@@ -7,7 +7,7 @@ use std::{
 };
 
 use kvstore_testkit::{
-    Cluster, RedisServer, eventually, signal,
+    Cluster, HOST, RedisServer, eventually, signal,
     wire::{Client, command},
 };
 
@@ -50,7 +50,7 @@ fn only_the_subscribers_that_missed_a_message_are_disconnected() {
     let stopped = cluster.leader() % 3 + 1;
     let (near, far) = (cluster.resp[stopped % 3], cluster.resp[stopped - 1]);
     let [mut publisher, mut other] = [near, far].map(Client::of_node);
-    let mut missing = TcpStream::connect(("127.0.0.1", far)).expect("a connection");
+    let mut missing = TcpStream::connect((HOST.ip(), far)).expect("a connection");
     missing.set_read_timeout(Some(Duration::from_mins(1))).expect("a timeout");
     missing
         .write_all(b"SUBSCRIBE pages\r\n")

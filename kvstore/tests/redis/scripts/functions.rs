@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use kvstore_testkit::{Cluster, RedisServer, eventually, oracle::Line, run};
+use kvstore_testkit::{Cluster, HOST, RedisServer, eventually, oracle::Line, run};
 use redis::cmd;
 
 use super::wire::{ask, connect};
@@ -236,7 +236,7 @@ fn a_leader_fetches_a_change_that_its_group_has_missed() {
     };
     eventually("the library is loaded", || load(2, 1));
     // From now on, node 2 can change the libraries of the first group but cannot copy them to the second.
-    let endpoint = format!("127.0.0.1:{}", cluster.resp[0]);
+    let endpoint = format!("{HOST}:{}", cluster.resp[0]);
     let removed = run(&["member", "remove", "2", "--group", "1", "--force", "--endpoints", &endpoint]);
     assert!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
     let mut version = 1;
@@ -259,7 +259,7 @@ fn a_leader_outside_the_first_group_fetches_the_libraries_from_a_peer() {
     eventually("the library is loaded", || load(1));
     // Node 1 keeps the first group and node 2 the second, so neither can copy the libraries by itself.
     for (node, group, stays) in [("2", "0", 0), ("1", "1", 1)] {
-        let endpoint = format!("127.0.0.1:{}", cluster.resp[stays]);
+        let endpoint = format!("{HOST}:{}", cluster.resp[stays]);
         let removed = run(&["member", "remove", node, "--group", group, "--force", "--endpoints", &endpoint]);
         assert!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
     }

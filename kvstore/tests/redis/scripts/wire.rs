@@ -2,11 +2,11 @@
 
 use std::{net::TcpStream, time::Duration};
 
-use kvstore_testkit::{Cluster, oracle::Line};
+use kvstore_testkit::{Cluster, HOST, oracle::Line};
 
 /// Connects to a running node with the given protocol version.
 pub(crate) fn connect(cluster: &Cluster, node: usize, version: &str) -> Line<TcpStream> {
-    let stream = TcpStream::connect(("127.0.0.1", cluster.resp[node - 1])).expect("the node accepts clients");
+    let stream = TcpStream::connect((HOST.ip(), cluster.resp[node - 1])).expect("the node accepts clients");
     stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a socket");
     let mut line = Line(stream);
     line.call(&[b"HELLO", version.as_bytes()]);

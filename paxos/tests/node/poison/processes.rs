@@ -6,7 +6,6 @@
 use std::{
     fs::File,
     io::{Read as _, Write as _},
-    net::TcpListener,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio, exit},
@@ -14,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kvstore_testkit::{HOST, free_ports};
 use paxos::{
     ClusterId, FileSnapshots, Group, Member, Membership, Node, NodeId, Read,
     sessions::{self, Sessions},
@@ -98,8 +98,7 @@ impl Cluster {
         if let Ok(settings) = std::env::var(NODE) {
             node(&settings);
         }
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = listeners.map(|listener| listener.local_addr().unwrap().to_string()).into();
+        let addresses = free_ports(3).iter().map(|port| format!("{HOST}:{port}")).collect();
         let mut cluster =
             Self { test, directory: tempfile::tempdir().unwrap(), addresses, nodes: Vec::new() };
         cluster.nodes = (1..=3).map(|id| cluster.spawn(id)).collect();

@@ -300,16 +300,21 @@ fn random_programs_behave_as_in_redis() {
     let number =
         |name, otherwise| std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"));
     let mut random = Rng::with_seed(number("LUA_SEED", 1));
-    let mut differences = Vec::new();
-    for _ in 0..number("LUA_PROGRAMS", 3_000) {
+    let (programs, mut compared, mut differences) = (number("LUA_PROGRAMS", 3_000), 0, Vec::new());
+    for _ in 0..programs {
         let source = if random.bool() { call(&mut random) } else { program(&mut random) };
         let ours = reply(&mut Store::default(), source.as_bytes(), &[], &[], Limits::default());
         let Ok(ours) = ours.map(|reply| comparable(&reply)) else { continue };
+        compared += 1;
         let theirs = comparable(&redis.eval(source.as_bytes(), &[], &[]));
         if ours != theirs {
             differences.push(format!("{source}\n   ours {ours}\n  redis {theirs}\n"));
         }
     }
+    assert!(
+        compared >= programs * 99 / 100,
+        "only {compared} of {programs} programs stayed within the limits"
+    );
     assert!(
         differences.is_empty(),
         "{} differ:\n{}",

@@ -3,11 +3,10 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
-    net::TcpListener,
     process::Stdio,
 };
 
-use kvstore_testkit::{free_ports, has_tool};
+use kvstore_testkit::{free_port_block, has_tool};
 
 use crate::processes::{Cluster, eventually};
 
@@ -130,9 +129,7 @@ fn the_demo_runs_the_service_with_its_flags() {
         return;
     }
     let cluster = Cluster::new("ledger");
-    let is_free =
-        |port: &u16| [100, 200].iter().all(|offset| TcpListener::bind(("127.0.0.1", port + offset)).is_ok());
-    let port = free_ports(10).into_iter().find(is_free).unwrap();
+    let port = free_port_block().start;
     let mut command = cluster.command(&format!("demo --nodes 1 --base-port {port} -- --currency NOK"));
     let mut demo = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     assert!(

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, fs, path::Path, time::Duration};
 
-use kvstore_testkit::free_ports;
+use kvstore_testkit::{HOST, free_ports};
 use paxos::{
     ClusterId, Group, Read,
     service::Error,
@@ -34,7 +34,7 @@ impl TypedStateMachine for Counter {
 }
 
 pub(crate) fn address() -> String {
-    format!("127.0.0.1:{}", free_ports(1)[0])
+    format!("{HOST}:{}", free_ports(1)[0])
 }
 
 pub(crate) fn alone(directory: &Path, peer: &str) -> Config {

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_testkit::free_ports;
+use kvstore_testkit::{HOST, free_ports};
 use tempfile::TempDir;
 
 const NODES: usize = 6;
@@ -55,7 +55,7 @@ impl Cluster {
     /// With TLS on all ports, and a password.
     pub(crate) fn secure(name: &str) -> Self {
         let mut cluster = Self::new(name);
-        cluster.ok("certs . --nodes 127.0.0.1,127.0.0.1,127.0.0.1,127.0.0.1");
+        cluster.ok(&format!("certs . --nodes {HOST},{HOST},{HOST},{HOST}"));
         fs::write(cluster.path("password"), "open: sesame\n").unwrap();
         cluster.is_secure = true;
         cluster
@@ -66,15 +66,15 @@ impl Cluster {
     }
 
     pub(crate) fn listen(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[3 * node])
+        format!("{HOST}:{}", self.ports[3 * node])
     }
 
     pub(crate) fn peer(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[3 * node + 1])
+        format!("{HOST}:{}", self.ports[3 * node + 1])
     }
 
     pub(crate) fn http(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[3 * node + 2])
+        format!("{HOST}:{}", self.ports[3 * node + 2])
     }
 
     pub(crate) fn members(&self) -> String {
