@@ -12,7 +12,6 @@ from control_plane import ControlPlane
 from dns import Dns
 from kubelet import Kubelet
 from release import Release
-from rendering import check_rendering
 from suites import SUITES
 from waiting import spawn
 
@@ -60,7 +59,6 @@ def main():
     directory = Path(tempfile.mkdtemp(prefix="kubernetes-test-"))
     print(f"logs and volumes: {directory}")
     api = ControlPlane(directory)
-    check_rendering(api)
     kubelet = Kubelet(api, images)
     spawn(kubelet.run)
     spawn(Dns(kubelet, arguments.dns_ttl).serve)

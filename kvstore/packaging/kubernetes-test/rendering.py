@@ -1,6 +1,10 @@
-"""Checks of the chart that need no pods."""
+"""Checks of the chart that need no cluster."""
 
+import os
+import subprocess
+import tempfile
 import textwrap
+from pathlib import Path
 
 from release import CHART, set_flags
 
@@ -17,16 +21,27 @@ INVALID = [
 ]
 
 
-def check_rendering(api):
+def check_rendering(directory):
+    def run(*command, succeeds=True):
+        env = {"PATH": os.environ["PATH"], "HOME": str(directory), "HELM_NAMESPACE": "test"}
+        result = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True)
+        assert (result.returncode == 0) == succeeds, result
+        return result.stdout if succeeds else result.stderr
+
     for values, name in INVALID:
-        error = api.run("helm", "template", CHART, *set_flags(IMAGE | values), succeeds=False)
+        error = run("helm", "template", CHART, *set_flags(IMAGE | values), succeeds=False)
         assert name in error, error
 
     flags = set_flags(IMAGE | MONITORING)
-    api.run("helm", "lint", "--strict", CHART, *flags)
-    manifests = api.run("helm", "template", "db", CHART, *flags).split("\n---\n")
+    run("helm", "lint", "--strict", CHART, *flags)
+    manifests = run("helm", "template", "db", CHART, *flags).split("\n---\n")
     (manifest,) = [manifest for manifest in manifests if "kind: PrometheusRule" in manifest]
     rules = textwrap.dedent(manifest.partition("\nspec:\n")[2])
     assert 'job="kvstore/test/db"' in rules and "job=~" not in rules, "the alerts must select only this release"
-    (api.directory / "rules.yml").write_text(rules)
-    api.run("promtool", "check", "rules", "rules.yml")
+    (directory / "rules.yml").write_text(rules)
+    run("promtool", "check", "rules", "rules.yml")
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as temporary:
+        check_rendering(Path(temporary))
