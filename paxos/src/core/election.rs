@@ -196,12 +196,7 @@ impl Base {
     }
 
     /// Sends `Prepare` to each of `voters`, starting at the slot paired with it.
-    pub(super) fn ask_for_promises(
-        &mut self,
-        ballot: Ballot,
-        voters: Vec<(NodeId, Slot)>,
-        released: Option<Ballot>,
-    ) {
+    fn ask_for_promises(&mut self, ballot: Ballot, voters: Vec<(NodeId, Slot)>, released: Option<Ballot>) {
         for (voter, from) in voters {
             if voter != self.identity.node {
                 self.send_when_durable(voter, Message::Prepare { ballot, from, released });

@@ -84,6 +84,7 @@ impl<C> Host<C> {
         let (id, identity) = (start.group, start.identity);
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
+        metrics.quarantined.set(start.hard_state.quarantine.is_some().into());
         let config = settings.replica.clone();
         let proposed = GroupIdentity::new(start.seed, identity.storage, start.incarnation);
         let screen = config
@@ -449,6 +450,8 @@ impl Parts {
 
     fn execute<I: Io>(&mut self, cx: &mut Context<'_, I>, output: Output) -> Result<(), End> {
         match output {
+            // Without a reply, the peer's fetch times out and moves to another node.
+            Output::Send { message, .. } if message.is_preparing() && self.snapshots.is_stalled(cx) => {}
             Output::Send { to, message } => send(cx, &to, message),
             Output::Persist { id, ops, sync } => {
                 cx.io.persist(id, ops, sync, std::iter::from_fn(|| cx.replica.message_after(id)));

@@ -23,8 +23,11 @@ use crate::{
     planted,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::SnapshotSource,
-    types::Slot,
+    types::{Slot, Time},
 };
+
+/// A snapshot for a peer is stalled after this many election timeouts without a read or a write.
+const STALL_TIMEOUTS: u32 = 20;
 
 /// Sets how many bytes must be logged after a snapshot of this size before the next one is taken. Requiring
 /// half the snapshot's size limits snapshot writes to twice the volume of user writes.
@@ -59,6 +62,8 @@ pub(super) struct Snapshots {
     opened: BTreeMap<Slot, store::Opened>,
     /// Ends running saves and restores with the host.
     cancel: CancelOnDrop,
+    /// The progress of those jobs when a waiting peer last saw it change, and that time.
+    progress: Option<(u64, Time)>,
 }
 
 impl Snapshots {
@@ -138,6 +143,15 @@ impl Snapshots {
         cx.is_busy = true;
     }
 
+    /// Whether the snapshot that a peer is waiting for makes no progress, because a disk hangs or the machine is
+    /// stuck or paused.
+    pub(super) fn is_stalled<I: Io>(&mut self, cx: &Context<'_, I>) -> bool {
+        let progress = self.cancel.progress();
+        self.progress.take_if(|(seen, _)| *seen != progress);
+        let (_, since) = *self.progress.get_or_insert((progress, cx.now));
+        cx.now.since(since) >= cx.group.settings.replica.election_timeout * STALL_TIMEOUTS
+    }
+
     /// The write that a save is waiting for.
     pub(super) fn awaits(&self) -> Option<PersistId> {
         self.frozen.as_ref().map(|(write, _)| *write)
@@ -187,6 +201,7 @@ impl Snapshots {
 
     pub(super) fn saved<I: Io>(&mut self, cx: &mut Context<'_, I>, saved: Saved) {
         let Saved { upto, is_checkpoint, began, bytes } = saved;
+        self.progress = None;
         let bytes = match bytes {
             Ok(bytes) => bytes,
             Err(error) => return self.save_failed(cx, upto, &error),

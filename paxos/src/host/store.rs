@@ -7,7 +7,7 @@ use std::{
     string::{String, ToString},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -23,20 +23,32 @@ use crate::{
 /// A reader of a snapshot's state. It stays valid when the store deletes the snapshot.
 pub(crate) type Opened = Box<dyn io::Read + Send>;
 
-/// A cancellation token for jobs.
+/// A cancellation token for jobs. They check it before each read and write, so it also shows their progress.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Cancel(Arc<AtomicBool>);
+pub(crate) struct Cancel(Arc<CancelState>);
+
+#[derive(Debug, Default)]
+struct CancelState {
+    is_cancelled: AtomicBool,
+    checks: AtomicU64,
+}
 
 impl Cancel {
     pub(super) fn cancel(&self) {
-        self.0.store(true, Relaxed);
+        self.0.is_cancelled.store(true, Relaxed);
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        self.0.load(Relaxed)
+        self.0.is_cancelled.load(Relaxed)
+    }
+
+    pub(super) fn progress(&self) -> u64 {
+        self.0.checks.load(Relaxed)
     }
 
     fn check(&self) -> io::Result<()> {
+        // Cheaper than an atomic increment, and a lost update does no harm.
+        self.0.checks.store(self.progress() + 1, Relaxed);
         if self.is_cancelled() { Err(io::Error::other("the node is stopping")) } else { Ok(()) }
     }
 }

@@ -1,6 +1,7 @@
 //! Fetches a snapshot from a peer and installs it.
 
-use alloc::{collections::BTreeMap, sync::Arc};
+use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
+use core::cmp::Reverse;
 
 use bytes::Bytes;
 
@@ -24,14 +25,17 @@ const MAX_UNANSWERED: u8 = 4;
 /// The backoff after a failed fetch starts at one election timeout and doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
 
+/// Maximum number of peers whose failures are remembered.
+const MAX_FAILED: usize = 64;
+
 /// The state of snapshot fetching.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Fetching {
     pub(super) open: Option<Fetch>,
     /// The peer that was last asked for a snapshot to replace this node's lost snapshots.
     sought: Option<NodeId>,
-    /// The peer of the last failed fetch.
-    failed: Option<NodeId>,
+    /// The peers whose fetches have failed or timed out since the last success, most recent last.
+    failed: Vec<NodeId>,
     partial: Partial,
     /// When the last chunk arrived, or the first one was requested. Like `timeout`, this outlasts a fetch that
     /// timed out, so that a late chunk shows how slow the link is.
@@ -89,6 +93,16 @@ impl Fetch {
 }
 
 impl Fetching {
+    /// Ends the open fetch, and makes its peer the last choice for the next one.
+    fn abandon(&mut self) {
+        let Some(Fetch { peer, .. }) = self.open.take() else { return };
+        self.failed.retain(|failed| *failed != peer);
+        self.failed.push(peer);
+        if self.failed.len() > MAX_FAILED {
+            self.failed.remove(0);
+        }
+    }
+
     fn forget_measurements(&mut self) {
         (self.waits_since, self.timeout) = (None, Timeout::default());
     }
@@ -148,10 +162,11 @@ impl Base {
         offers.retain(|_, upto| self.needs_snapshot_at(*upto));
         let leader = self.leader().map(|ballot| ballot.node);
         let Fetching { failed, partial, .. } = &self.catch_up.fetching;
-        // Avoid the peer that failed last. Then prefer resuming, then the newest snapshot, then a peer other
+        // Avoid the peers that failed. Then prefer resuming, then the newest snapshot, then a peer other
         // than the leader, which is the busiest.
         let best = offers.into_iter().max_by_key(|(peer, upto)| {
-            (*failed != Some(*peer), *upto == partial.upto, *upto, Some(*peer) != leader)
+            let failure = failed.iter().position(|failed| failed == peer);
+            (Reverse(failure), *upto == partial.upto, *upto, Some(*peer) != leader)
         });
         let Some((peer, upto)) = best else {
             return false;
@@ -232,7 +247,7 @@ impl Base {
         } else if is_overdue && let Some(fetch) = &mut fetching.open {
             fetch.unanswered += 1;
             if fetch.unanswered > MAX_UNANSWERED {
-                fetching.open = None;
+                fetching.abandon();
                 self.catch_up.missing.reset();
             } else {
                 self.ask_for_chunk();
@@ -305,7 +320,7 @@ impl Base {
     }
 
     /// Handles a peer's reply that it is still writing its snapshot. That may take minutes, so the fetch
-    /// keeps retrying instead of timing out.
+    /// keeps retrying instead of timing out. A peer whose snapshot makes no progress stops sending this reply.
     fn on_preparing(&mut self, from: NodeId) {
         self.catch_up.fetching.waits_since = None;
         self.keep_fetching_from(from);
@@ -348,7 +363,7 @@ impl Base {
     /// Abandons the fetch. Another peer is tried after a backoff.
     pub(super) fn fail_fetch(&mut self) {
         let fetching = &mut self.catch_up.fetching;
-        fetching.failed = fetching.open.take().map(|fetch| fetch.peer);
+        fetching.abandon();
         fetching.partial = Partial::default();
         fetching.forget_measurements();
         // Back off exponentially: a full disk tends to stay full, and each attempt may transfer a whole
@@ -400,7 +415,7 @@ impl Base {
         if let Some(fetch) = fetching.open.take_if(|fetch| fetch.upto == upto) {
             fetching.partial = Partial::default();
             fetching.forget_measurements();
-            fetching.failed = None;
+            fetching.failed.clear();
             fetching.failures = 0;
             self.catch_up.missing.reset();
             if self.snapshots.checkpoints.is_some() {

@@ -33,3 +33,11 @@ impl NoChunk {
         Message::SnapshotChunk { upto, total: self.total(), offset: 0, data: Bytes::new() }
     }
 }
+
+#[cfg(feature = "runtime")]
+impl Message {
+    /// Whether this is [`NoChunk::Preparing`].
+    pub(crate) const fn is_preparing(&self) -> bool {
+        matches!(self, Self::SnapshotChunk { total, .. } if *total == NoChunk::Preparing.total())
+    }
+}

@@ -259,6 +259,7 @@ impl Leader {
             contact.answered = pulse.round;
             contact.is_ready = pulse.ready;
             peer.has_state = pulse.checkpoint != LogHash::NO_STATE;
+            peer.last_stored = pulse.life.holds.slot;
         }
         if is_behind {
             self.review_backlog(base, from);

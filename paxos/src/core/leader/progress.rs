@@ -112,6 +112,8 @@ pub(super) struct Progress {
     pub(super) missed: Slot,
     /// Whether the peer has replied to a heartbeat, and did not report that its state is lost.
     pub(super) has_state: bool,
+    /// The highest slot for which the peer has a record, at any ballot, even a damaged one.
+    pub(super) last_stored: Slot,
     pub(super) sending: Sending,
     pub(super) contact: Contact,
     /// The highest commit index sent to the peer.

@@ -215,3 +215,19 @@ async fn a_snapshot_from_the_checkpoint_replaces_the_database_unless_that_is_ahe
     assert_eq!(cluster.hosts[&1].database.file().restores, 1);
     assert_eq!(cluster.snapshots_taken(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_leaves_a_peer_whose_snapshot_makes_no_progress() {
+    // In one of the runs, the disk that hangs is that of the peer that is asked first.
+    for (hung, healthy) in [(1, 2), (2, 1)] {
+        let mut cluster = Cluster::with_rows(1).await;
+        cluster.crash(3).await;
+        sleep(Duration::from_secs(3)).await;
+        cluster.write(1, 1..100).await;
+        sleep(Duration::from_secs(1)).await;
+        cluster.host(hung).disk.write_takes(Duration::from_hours(24));
+        let returned = cluster.start(3).await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(returned.status().await.applied, cluster.group(healthy).status().await.applied);
+    }
+}

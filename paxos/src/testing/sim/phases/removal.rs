@@ -24,10 +24,6 @@ use crate::{
 pub(super) fn remove_and_rejoin(sim: &mut Simulation<'_>) -> Check {
     let cluster = &mut sim.cluster;
     let (group, victim) = (cluster.any_group(), cluster.any_node());
-    // The remaining voters might have no quorum of intact records for a slot that is still free.
-    if cluster.has_damage(group) {
-        return Ok(());
-    }
     let node = cluster.nodes[victim].id();
     // A voter must not forget its promises, and a learner may be promoted at any time.
     let may_stay = !cluster.world.plan.config.promote_learners && cluster.world.random.chance(500);

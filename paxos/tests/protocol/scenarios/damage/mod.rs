@@ -389,3 +389,40 @@ fn damage_covered_by_the_nodes_own_snapshot_is_trimmed() {
     rig.pass(300);
     assert_eq!(rig.applied(3), rig.applied(1));
 }
+
+#[test]
+fn going_from_three_voters_to_two_first_overwrites_a_damaged_tail() {
+    let mut rig = after_commands(1, Config::default());
+    rig.isolate(1);
+    write(&mut rig, 8);
+    rig.flush(1);
+    restart_damaged(&mut rig, 1, &[8]);
+    rig.elect(2);
+    rig.take(|_| true);
+    rig.heal();
+    rig.pass(1_000);
+    assert_eq!(rig.status(1).damaged, 1);
+    rig.change(2, &[Change::Remove { node: NodeId(3) }], false);
+    rig.pass(2_000);
+    rig.propose(2, b"after");
+    rig.pass(1_000);
+    assert_eq!((rig.membership().voters().count(), rig.applied(1)), (2, vec!["command 0", "after"]));
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_finishes_a_membership_change_and_hands_over() {
+    let mut rig = Rig::new(5);
+    [4, 5].into_iter().for_each(|node| rig.isolate(node));
+    rig.elect(1);
+    rig.take(|_| true);
+    rig.heal();
+    rig.pass(1_000);
+    rig.hold_disk(1);
+    // Of the remaining voters, only the leader has promised its ballot.
+    rig.change(1, &[2, 3].map(|node| Change::Remove { node: NodeId(node) }), false);
+    rig.pass(5_000);
+    rig.propose(4, b"after");
+    rig.pass(1_000);
+    assert_eq!((rig.membership().voters().count(), rig.applied(5)), (3, vec!["after"]));
+    assert_ne!(rig.leader(), Some(1));
+}

@@ -285,3 +285,16 @@ fn local_proposals_covered_by_a_snapshot_are_unknown_and_applied_once() {
     assert!(matches!(rig.ending(next), Some(Ending::Applied(_))));
     assert_eq!(rig.applied(3), ["from n3", "next"]);
 }
+
+#[test]
+fn a_fetch_reaches_the_leader_if_every_follower_offers_a_snapshot_but_sends_none() {
+    let mut rig = led_by(1, 5, on_request());
+    rig.isolate(5);
+    write(&mut rig, 1, 10);
+    rig.pass(200);
+    (1..=4).for_each(|node| _ = take_snapshot(&mut rig, node));
+    rig.take(|_| true);
+    rig.heal();
+    rig.pass_for_where(&[1, 2, 3, 4, 5], 20_000, |packet| !is_chunk(packet) || packet.from == 1);
+    assert!(in_sync(&rig, 5, 1) && rig.snapshot(5) > Slot::ZERO);
+}
