@@ -1,8 +1,8 @@
 //! Coordinates the agreement to skip a command.
 //!
-//! 1. Every voter is asked whether it has applied the command. Nothing is stored, so a refusal changes
-//!    nothing.
-//! 2. Every voter durably promises not to apply it.
+//! 1. Every member is asked whether it has applied the command, because learners answer clients too. Nothing
+//!    is stored, so a refusal changes nothing.
+//! 2. Every member durably promises not to apply it.
 //! 3. The coordinator stores the decision, and every replica passes it on.
 //!
 //! A promise is never withdrawn, so coordinators cannot disagree, and any node can finish an interrupted
@@ -34,10 +34,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SkipError {
-    /// Some voters did not confirm. The command is not skipped.
+    /// Some members did not confirm. The command is not skipped.
     #[error("not skipped: {}", list(voters))]
     Unconfirmed {
-        /// Each such voter, with the reason and what to do about it.
+        /// Each such member, with the reason and what to do about it.
         voters: Vec<(NodeId, String)>,
     },
     /// The voters have confirmed, but this node could not store the decision. Repeat the call on any node.
@@ -56,9 +56,9 @@ impl Group {
     /// Skips a poison command (`paxos/book/library/service.md#poison-commands`) on all replicas, present and
     /// future. Take `command` from the [suspects](crate::node::Poison::suspects) of [`poison`](Self::poison).
     ///
-    /// Every voter must confirm that it has not applied the command. With `force`, a majority is enough, and
-    /// a voter confirms even if it applied the command before its last restart. That can lose a write that
-    /// was acknowledged, and any replica whose state includes the command is
+    /// Every member must confirm that it has not applied the command. With `force`, a majority of the voters
+    /// is enough, and one confirms even if it applied the command before its last restart. That can lose a write
+    /// that was acknowledged, and any replica whose state includes the command is
     /// [quarantined](crate::Quarantine).
     ///
     /// Returns when the decision is durable on this node and the voters that confirmed have acknowledged it,
@@ -67,7 +67,7 @@ impl Group {
     pub async fn skip(&self, command: &ApplyCommand, force: bool) -> Result<(), SkipError> {
         let group = &self.0;
         let mut voters = group.membership.borrow().members.clone();
-        voters.retain(|member| member.role == Role::Voter);
+        voters.retain(|member| !force || member.role == Role::Voter);
         if voters.is_empty() || group.exchange.is_closed() {
             return Err(SkipError::Unavailable);
         }

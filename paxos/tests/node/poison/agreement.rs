@@ -306,3 +306,21 @@ async fn a_subscriber_gets_a_poisoned_entry_only_after_the_skip() {
     assert!(entry.commands.into_iter().map(|command| command.payload).eq(["a", "b"].map(word)));
     assert_eq!(entry.skipped, [command]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_has_applied_the_command_prevents_a_skip_unless_it_is_forced() {
+    let mut cluster = Cluster::start(|| words(false)).await;
+    cluster.restart(4, words(true)).await;
+    sleep(Duration::from_secs(3)).await;
+    let group = cluster.group(1);
+    let version = group.membership().borrow().version;
+    let add = Change::AddLearner { node: NodeId(4), address: "node-4".into() };
+    group.change_membership(version, vec![add], false).await.unwrap();
+    drop(group.propose_all(["a", "panic", "b"].map(word).into(), None));
+    let command = cluster.supervise(&[1, 2, 3], || words(false)).await.suspects.remove(0);
+    sleep(Duration::from_secs(3)).await;
+    let error = objections(cluster.group(1).skip(&command, false).await.unwrap_err());
+    assert!(error.starts_with("not skipped: node 4 has applied the command"), "{error}");
+    cluster.group(1).skip(&command, true).await.unwrap();
+    assert_eq!(cluster.words(1).await, "a b");
+}
