@@ -92,6 +92,13 @@ impl Node {
         lock(&self.recovered).get(&group).is_some_and(|log| log.hard_state.membership > Slot::ZERO)
     }
 
+    /// Whether this node's replica of `group` is quarantined, be it open or only stored.
+    pub(crate) fn is_quarantined(&self, group: GroupId) -> bool {
+        let is_stored =
+            lock(&self.recovered).get(&group).is_some_and(|log| log.hard_state.quarantine.is_some());
+        is_stored || self.group(group).is_some_and(|replica| replica.metrics().quarantined.get() > 0)
+    }
+
     pub(crate) fn replica_config(&self) -> &crate::core::Config {
         &self.environment.replica_config
     }

@@ -166,6 +166,8 @@ impl Agent {
             Some(Some(_)) => ReplicaState::Halted,
         };
         let step = steps::for_replica(entry, (own.node, own.storage), state);
+        // A quarantined replica may have the only copy of some writes.
+        let step = step.filter(|step| *step != ReplicaStep::Release || !self.node.is_quarantined(group));
         // A node that has left the cluster keeps what it has.
         step.filter(|step| *step != ReplicaStep::Disown || map.nodes.contains_key(&own.node))
             .map(Step::Replica)

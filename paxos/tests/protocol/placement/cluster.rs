@@ -8,7 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    Change, ClusterId, Group, GroupId, Member, Membership, MemorySnapshots, Node, NodeId, Read,
+    Change, ClusterId, Group, GroupId, Member, Membership, MemorySnapshots, Node, NodeId, Quarantine, Read,
+    Storage as _, WriteBatch, WriteOp,
     placement::{Config, Map, Placement, Policy},
     service::Origin,
     storage::Owner,
@@ -116,6 +117,15 @@ impl Cluster {
     /// Deletes the evidence of rolled-back disks, which is saved without a sync. The node must have no snapshot.
     pub(super) fn lose_evidence(&mut self, id: u64) {
         self.machines.entry(id).or_default().snapshots = MemorySnapshots::default();
+    }
+
+    /// Marks a stopped node's replica as quarantined.
+    pub(super) async fn quarantine(&self, id: u64, group: GroupId) {
+        let owner = Owner { cluster: ClusterId(1), node: NodeId(id) };
+        let mut log = Memory::open(&self.machines[&id].disk, owner).unwrap();
+        let mut state = log.recover().await.unwrap().groups[&group].hard_state;
+        state.quarantine = Some(Quarantine::Diverged { slot: state.chosen });
+        log.write(WriteBatch { sync: true, ops: vec![WriteOp::HardState { group, state }] }).await.unwrap();
     }
 
     /// Starts the node unless it runs, and tries once to add it to the home group. Returns whether it is a member.

@@ -245,3 +245,16 @@ fn invalid_requests_are_rejected_with_advice() {
         assert_eq!(placement.map().await.unwrap(), before);
     });
 }
+
+#[test]
+fn a_quarantined_replica_is_kept_after_its_group_has_moved() {
+    simulate(1, async || {
+        let mut cluster = one_group(4).await;
+        replace(&mut cluster, 1, 4).await;
+        cluster.quarantine(1, GROUP).await;
+        cluster.start(1).await;
+        sleep(30 * SECOND).await;
+        assert!(cluster.replica(1, GROUP).unwrap().halted().unwrap().contains("quarantined"));
+        assert!(cluster.local_map().groups[&GROUP].unreleased.contains(&NodeId(1)));
+    });
+}

@@ -79,7 +79,9 @@ impl PlacementReport {
             ) {
                 _ if entry.is_unconfirmed => Some("confirming its voters".into()),
                 (Some(moving), _) => Some(moving.to_string()),
-                (None, node) => node.map(|node| format!("node {node} has yet to delete its old replica")),
+                (None, node) => node.map(|node| {
+                    format!("node {node} has yet to delete its old replica, unless that is quarantined")
+                }),
             },
         });
         Self {
