@@ -60,6 +60,13 @@ impl Expiry {
             if let (Some(node), Some(first)) = (peers.node(), replicas.first()) {
                 let logged = times.iter().map(|(_, logged)| *logged).max().unwrap_or_default();
                 clock.synchronize(&node, own, &first.voters(), logged);
+                // A sharded group serves without the first group's majority, so its own voters set the time.
+                if clock.now().is_none() && first.leader().is_none() {
+                    let serving = replicas.local().into_iter().filter(|replica| replica.leader().is_some());
+                    if let Some(voters) = serving.map(|replica| replica.voters()).max_by_key(Vec::len) {
+                        clock.synchronize(&node, own, &voters, logged);
+                    }
+                }
             }
             let Some(now) = clock.now() else { continue };
             let due = checked.iter().zip(times);

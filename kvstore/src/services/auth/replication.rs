@@ -10,7 +10,7 @@ use kvstore_engine::{ClusterVersion, Reply, op};
 use paxos::{
     ReadError, Slot,
     core::Standing,
-    node::{PoisonState, Read},
+    node::{GroupStatus, PoisonState, Read},
 };
 
 use super::users::{Snapshot, Users};
@@ -117,7 +117,18 @@ impl Auth {
         match self.read_users(read, known).await {
             Ok(Some(snapshot)) => self.users.install(snapshot),
             Ok(None) => {}
-            Err(_) => return false,
+            Err(_) => {
+                // The other groups of a sharded cluster serve without the first group's majority.
+                if known.is_none()
+                    && self.cluster.sharding.is_on()
+                    && let Some(first) = self.cluster.replicas.first()
+                    && self.has_state(&first.status().await)
+                    && let Ok(Some(last_known)) = self.read_users(LOCAL, None).await
+                {
+                    self.users.install(last_known);
+                }
+                return false;
+            }
         }
         if version != self.users.version() {
             self.clients.kill(|session| !self.may_stay_connected(session));
@@ -253,15 +264,20 @@ impl Auth {
         let status = self.cluster.replicas.first()?.status().await;
         let stored = self.read_users(LOCAL, None).await.ok()??;
         // A replica without users proves that no password is needed only if it has the group's state.
-        let own = status.replica.membership.member(self.cluster.settings.node);
-        let has_state = own.is_some_and(|member| member.storage.is_some())
-            && matches!(status.replica.standing, Standing::Voter | Standing::Learner)
-            && !status.replica.lacks_snapshot
-            && status.applied >= status.replica.known;
+        let has_state = self.has_state(&status);
         // A removed node never catches up, so its last state is the best that it will have.
         let has_left = status.replica.standing == Standing::Removed && status.applied > Slot::ZERO;
         (has_state || has_left || stored.revision > 0 || self.users.has_initial_password())
             .then(|| self.users.with_default(stored).users.remove(name))
+    }
+
+    /// Whether a member's replica has applied everything that it knows to be chosen.
+    fn has_state(&self, status: &GroupStatus) -> bool {
+        let own = status.replica.membership.member(self.cluster.settings.node);
+        own.is_some_and(|member| member.storage.is_some())
+            && matches!(status.replica.standing, Standing::Voter | Standing::Learner)
+            && !status.replica.lacks_snapshot
+            && status.applied >= status.replica.known
     }
 
     /// Asks the other nodes for a user; `None` if none of them can tell.

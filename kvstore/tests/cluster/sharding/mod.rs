@@ -4,4 +4,5 @@ mod backups;
 mod commands;
 mod growth;
 mod memory;
+mod outages;
 mod sharded;

@@ -1,0 +1,37 @@
+//! Groups that keep their majority while others lose theirs.
+
+use kvstore::engine::Shards;
+use kvstore_testkit::eventually;
+
+use super::sharded::{self, GROUPS, connect, voters};
+
+#[test]
+fn a_group_serves_its_last_known_users_after_a_restart_while_the_first_group_has_no_majority() {
+    let mut cluster = sharded::start(&[]);
+    let (group, voters) = voters(&cluster, 1).unwrap().pop_last().unwrap();
+    let is_in_group = |key: &String| Shards::new(GROUPS as u16).group_of(key.as_bytes()) == group;
+    let (key, survivors) = ((0..1_000).map(|key| key.to_string()).find(is_in_group).unwrap(), &voters[1..]);
+    assert_eq!(connect(&cluster, 1).say("CONFIG SET requirepass secret"), "+OK");
+    (1..=5)
+        .filter(|node| !survivors.contains(node))
+        .for_each(|node| assert!(cluster.terminate(node).success()));
+    for node in survivors {
+        assert!(cluster.terminate(*node).success());
+        cluster.start_node(*node);
+        cluster.connect(*node);
+    }
+    let write = format!("SET {key} 1 EX 100");
+    eventually("a write with a password and a TTL", || {
+        let replies = [survivors[0], survivors[1]].map(|node| {
+            let url = format!("redis://:secret@{}", sharded::endpoint(&cluster, node));
+            redis::cmd("SETEX")
+                .arg(&[&key, "100", "1"])
+                .exec(&mut redis::Client::open(url)?.get_connection()?)
+        });
+        if replies.iter().any(Result::is_ok) { Ok(()) } else { Err(replies) }
+    });
+    eventually("a write without a password is rejected", || {
+        let reply = connect(&cluster, survivors[0]).say(&write);
+        if reply.starts_with("-NOAUTH") { Ok(()) } else { Err(reply) }
+    });
+}
