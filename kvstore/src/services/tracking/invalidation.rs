@@ -165,8 +165,15 @@ impl Tracking {
     /// Flushes all clients' caches whenever this node may be missing a group's writes. Never returns.
     pub(crate) async fn guard_against_staleness(&self, cluster: &Cluster, group: usize) {
         let mut has_left = cluster.replicas.get(group).is_none();
+        let mut changes = cluster.view.subscribe();
         loop {
-            sleep(STALENESS_LIMIT).await;
+            let leaves = async {
+                while has_left || cluster.serving(group).is_some() {
+                    // `view` owns the sender, so this cannot fail.
+                    let _ = changes.changed().await;
+                }
+            };
+            let _ = timeout(STALENESS_LIMIT, leaves).await;
             // After its removal from a group, this node serves no more of its keys.
             let replica = cluster.serving(group);
             let had_left = std::mem::replace(&mut has_left, replica.is_none());
