@@ -27,7 +27,12 @@ pub(crate) fn local_node(cluster: &Cluster, listener: ListenerKind) -> LocalNode
             security: cluster.directory.tls().security.clone(),
         },
         request_timeout: cluster.settings.request_timeout,
-        awaits_promotion: cluster.availability.awaits_promotion.load(Relaxed),
+        restorers: cluster
+            .availability
+            .restorers
+            .get()
+            .filter(|_| cluster.availability.awaits_promotion.load(Relaxed))
+            .cloned(),
         endpoint_of: Box::new(client_address),
         describe_command: poison::describe,
     }

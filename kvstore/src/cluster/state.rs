@@ -1,7 +1,7 @@
 //! The components of the cluster layer, and the queries that involve several of them.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -149,6 +149,11 @@ impl Cluster {
         let mut replicas = self.replicas.local();
         replicas.retain(|replica| self.is_resident(replica.index));
         replicas
+    }
+
+    /// Whether a restored group may still have fewer voters than a majority of the intended ones.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.availability.awaits_promotion.load(Relaxed) || self.sharding.awaits_copies.load(Relaxed)
     }
 
     /// A group of which this node should have a replica, but has none.

@@ -42,6 +42,8 @@ pub(crate) enum Failure {
     Write(WriteError),
     /// A read between two writes was not executed, because this replica did not execute the write before it.
     Skipped,
+    /// A write was not executed, because too few nodes of a restored cluster would have stored it.
+    Restoring,
 }
 
 impl Failure {

@@ -215,11 +215,23 @@ impl Coordinator {
             }
             Request::Write(proposal) => {
                 let _in_flight = self.reserve(proposal.command().len()).await?;
-                let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
-                self.update_limit(&replica).await;
-                replica.write(proposal).await.map_err(Failure::Write)
+                self.write(group, proposal).await
             }
         }
+    }
+
+    /// Submits a change of settings, even during a restore, which may be waiting for a higher `maxmemory`.
+    pub(crate) async fn submit_settings(&self, request: Request) -> Result<Bytes, Failure> {
+        match request {
+            Request::Write(proposal) if self.cluster.is_restoring() => self.write(0, proposal).await,
+            request => self.submit(0, request).await,
+        }
+    }
+
+    async fn write(&self, group: usize, proposal: Proposal) -> Result<Bytes, Failure> {
+        let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
+        self.update_limit(&replica).await;
+        replica.write(proposal).await.map_err(Failure::Write)
     }
 
     /// A group can move away between the routing of a command and its execution.
@@ -230,6 +242,9 @@ impl Coordinator {
     /// Waits until writes of this size may be proposed. Keep the result until they are answered. Meanwhile
     /// their connection is not read from.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, Failure> {
+        if bytes > 0 && self.cluster.is_restoring() {
+            return Err(Failure::Restoring);
+        }
         self.quota.memory.count_write(&self.cluster, bytes as u64);
         if bytes < MIN_COUNTED_BYTES {
             return Ok(None);
@@ -342,6 +357,10 @@ impl Coordinator {
                 }
                 _ => self.no_leader(NOT_EXECUTED),
             },
+            Failure::Restoring => self.unavailable(format!(
+                "the cluster is being restored, and accepts writes once a majority of its initial members has the \
+                 data{NOT_EXECUTED}"
+            )),
             Failure::Skipped => self.unavailable(format!(
                 "this node could not order the read after the write before it{NOT_EXECUTED}"
             )),

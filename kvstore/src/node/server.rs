@@ -174,6 +174,7 @@ impl Servers {
         }
 
         server.cluster.availability.awaits_promotion.store(manifest.awaits_promotion(), Relaxed);
+        let _ = server.cluster.availability.restorers.set(manifest.members.keys().copied().collect());
 
         let [background, resp] = <[Tasks; 2]>::default();
         let stranded = Arc::new(SetOnce::new());

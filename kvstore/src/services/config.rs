@@ -123,7 +123,8 @@ impl Config {
             return if is_blocked { Ok(false) } else { Err(error) };
         }
         let request = coordinator.encode(Caller::default(), operation, operands);
-        let reply = coordinator.submit(0, request).await.map_err(|failure| coordinator.explain(&failure))?;
+        let reply =
+            coordinator.submit_settings(request).await.map_err(|failure| coordinator.explain(&failure))?;
         if let Reply::Error(error) = Reply::of(&reply) {
             return Err(error.into());
         }

@@ -205,7 +205,7 @@ fn backed_up_under_load(storage: &str) {
     three.start_node(1);
     three.wait_until_it_reads(1);
     assert_serves(&three, 1, &expected);
-    // An initial member that lost its disk must not bootstrap a second cluster from the same backup.
+    // An initial member that lost its disk must not bootstrap a second cluster, even from a newer backup.
     three.kill(1);
     let initial_members = [1, 2, 3].map(|node| format!("{node}={}", three.peer(node))).join(",");
     let (resp, http) = (format!("{HOST}:{}", three.resp[0]), format!("{HOST}:{}", three.http[0]));
@@ -213,8 +213,38 @@ fn backed_up_under_load(storage: &str) {
     let mut words = vec!["serve", "--id", "1", "--cluster", &initial_members, "--data-dir", &empty];
     words.extend(["--resp", &resp, "--http", &http]);
     words.extend(flags.iter().copied());
+    save(&three, 2, &file.path().join("backup"));
     let error = refused(&words);
-    assert!(error.contains("already restored from this backup"), "{error}");
+    assert!(error.contains("already running in a cluster"), "{error}");
+}
+
+#[test]
+fn a_restored_cluster_accepts_neither_writes_nor_new_nodes_before_a_majority_has_the_data() {
+    let source = Cluster::start(1, &[]);
+    let file = source.directory.path().join("backup");
+    save(&source, 1, &file);
+    let mut cluster = Cluster::new(5, &["--restore", file.to_str().unwrap()]);
+    let write =
+        |cluster: &Cluster, node| redis::cmd("INCR").arg("writes").query::<u64>(&mut cluster.connect(node));
+    for node in 1..=2 {
+        cluster.start_node(node);
+        cluster.wait_until_it_reads(node);
+        eventually("the node votes", || {
+            let status = cluster.status(node).unwrap();
+            if status["groups"][0]["standing"] == "voter" { Ok(()) } else { Err(status) }
+        });
+        let error = write(&cluster, node).unwrap_err().to_string();
+        assert!(error.contains("is being restored"), "{error}");
+    }
+    let flags = std::mem::take(&mut cluster.flags);
+    let new = cluster.join_node();
+    eventually("the new node has to wait", || {
+        let log = cluster.log(new);
+        if log.contains("is being restored") { Ok(()) } else { Err(log) }
+    });
+    cluster.flags = flags;
+    cluster.start_node(3);
+    assert_eq!([1, new].map(|node| eventually("a write", || write(&cluster, node))), [1, 2]);
 }
 
 /// Copies a file out of a cluster's directory, which is deleted with the cluster.

@@ -37,6 +37,13 @@ impl Cluster {
 
     /// Starts `size` nodes with the extra `flags`.
     pub fn start_without_waiting(size: usize, flags: &[&str]) -> Self {
+        let mut cluster = Self::new(size, flags);
+        (1..=size).for_each(|node| cluster.start_node(node));
+        cluster
+    }
+
+    /// A cluster whose nodes have yet to be started.
+    pub fn new(size: usize, flags: &[&str]) -> Self {
         let mut ports = free_ports(size * 3);
         let http = ports.split_off(size * 2);
         let resp = ports.split_off(size);
@@ -53,9 +60,6 @@ impl Cluster {
         };
         let member = |node| format!("{node}={}", cluster.peer(node));
         cluster.initial_members = (1..=size).map(member).collect();
-        for node in 1..=size {
-            cluster.start_node(node);
-        }
         cluster
     }
 

@@ -96,6 +96,7 @@ impl Client {
     }
 
     /// Reads the next reply.
+    #[track_caller]
     pub fn reply(&mut self) -> Reply {
         let mut reply = Reply::default();
         self.0.read_until(b'\n', &mut reply.line).expect("the server answers");
@@ -119,12 +120,14 @@ impl Client {
         reply
     }
 
+    #[track_caller]
     pub fn ask(&mut self, command: Command) -> Reply {
         self.send(&[command]);
         self.reply()
     }
 
     /// The reply to a command of space-separated words, formatted for comparison with a literal.
+    #[track_caller]
     pub fn say(&mut self, line: &str) -> String {
         self.ask(command(line)).to_string()
     }

@@ -132,11 +132,6 @@ impl Layout {
         }
         let mut launch = Launch::new(setup, startup).await.map_err(|error| self.explain(error))?;
         launch.manifest = launch.manifest.sharded_if(self.shards > 0);
-        if launch.manifest.must_load_backup()
-            && let Some(backup) = &mut launch.manifest.backup
-        {
-            backup.is_only_copy = true;
-        }
         Ok(launch)
     }
 

@@ -58,7 +58,10 @@ impl Instance {
             consensus: self.consensus.clone(),
             prober: self.setup.prober.clone(),
             request_timeout: self.setup.config.request_timeout(),
-            awaits_promotion: self.awaits_promotion.load(Relaxed),
+            restorers: self
+                .awaits_promotion
+                .load(Relaxed)
+                .then(|| self.manifest.members.keys().copied().collect()),
             endpoint_of: Box::new(move |node| {
                 if node == id { Some(self.endpoint.clone()) } else { self.monitor.endpoint(node) }
             }),

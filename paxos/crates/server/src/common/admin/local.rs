@@ -20,8 +20,8 @@ pub struct LocalNode<'a> {
     pub consensus: Weak<Node>,
     pub prober: Prober,
     pub request_timeout: Duration,
-    /// Whether this is an initial member of a restored cluster that is not fully promoted yet.
-    pub awaits_promotion: bool,
+    /// The initial members of a restored cluster, until this one and a majority of them vote.
+    pub restorers: Option<Vec<u64>>,
     /// The address at which a member accepts administrative requests, if it is known.
     pub endpoint_of: Box<dyn Fn(NodeId) -> Option<String> + Send + Sync + 'a>,
     /// Summarizes a poison command in one line.

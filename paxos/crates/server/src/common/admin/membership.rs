@@ -135,6 +135,12 @@ pub(super) async fn change(
     goal: &Goal,
     force: bool,
 ) -> Vec<Outcome> {
+    // A node that joins does not know of the restore, and would forward writes to the only voter.
+    let is_outsider = local.restorers.as_ref().is_some_and(|initial| !initial.contains(&node.0));
+    if is_outsider && !force && matches!(goal, Goal::Added(_) | Goal::Enrolled(_)) {
+        let why = "the cluster is being restored; start a majority of its initial members first";
+        return replicas.iter().map(|replica| Outcome::failure(replica, Reason::Busy, why)).collect();
+    }
     if let Err(error) = check_address(local, replicas, node, goal, force).await {
         return replicas
             .iter()

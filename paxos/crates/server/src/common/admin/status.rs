@@ -160,7 +160,7 @@ fn pending_admission(local: &LocalNode<'_>, status: &Status) -> Option<String> {
         Role::Learner => "it has not become a voter of the restored cluster yet",
         Role::Voter => "too few nodes of the restored cluster are voters yet",
     };
-    local.awaits_promotion.then(|| why.into())
+    local.restorers.is_some().then(|| why.into())
 }
 
 /// Why a replica is not in sync, and what to do.

@@ -1,20 +1,19 @@
 //! The first start of a node: it bootstraps a cluster, restores one from a backup, or joins a running one.
 
-use std::{collections::BTreeMap, io::ErrorKind::TimedOut, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
-use futures_util::future::try_join_all;
 use paxos::ClusterId;
 use tokio::time::Instant;
 
 use super::{
     config::NodeConfig,
-    discovery::{self, Introduction, PEER_TIMEOUT, RETRY_DELAY},
+    discovery::{self, Introduction, RETRY_DELAY},
     error::{ConfigError, StartError},
     manifest::{FORMAT, Manifest},
     restore,
     setup::Setup,
 };
-use crate::common::{Program, net::is_wildcard, platform::Prober};
+use crate::common::{Program, net::is_wildcard};
 
 /// How long a joining node waits for a seed to answer. Nodes may be started in any order.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,9 +56,10 @@ pub(super) async fn new_manifest(setup: &Setup) -> Result<Manifest, StartError> 
     match Origin::of(config)? {
         Origin::Bootstrap(members) => {
             let manifest = initial_member(setup, members);
-            let others = members.iter().filter(|(id, _)| **id != config.id);
-            try_join_all(others.map(|(id, address)| check_member(prober, manifest.cluster, *id, address)))
-                .await?;
+            // Whether a member with the same settings has data is checked by the library, before the first election.
+            if let Some((id, address)) = discovery::member_of_other_cluster(prober, &manifest).await {
+                return Err(ConfigError::ClusterExists(id, address).into());
+            }
             Ok(manifest)
         }
         Origin::Restore(members, file) => {
@@ -91,27 +91,6 @@ pub(super) fn initial_member(setup: &Setup, members: &BTreeMap<u64, String>) -> 
         backup: None,
         tokens: Vec::new(),
         witness: setup.is_witness,
-    }
-}
-
-/// Fails if another initial member is running in a cluster with other bootstrap settings. Whether a member
-/// with the same settings has data is checked by the library, before the first election.
-async fn check_member(prober: &Prober, ours: ClusterId, id: u64, address: &str) -> Result<(), ConfigError> {
-    loop {
-        match prober.who_is_at(address, PEER_TIMEOUT).await {
-            Ok(answer) if answer.introduction.cluster != ours => {
-                return Err(ConfigError::ClusterExists(id, address.into()));
-            }
-            // A node answers only after it has opened its data directory, which takes long if it has much data.
-            Err(error)
-                if error.kind() == TimedOut && prober.platform.is_listening(address, PEER_TIMEOUT).await =>
-            {
-                tracing::warn!(
-                    "waiting for node {id} at {address}, which is starting and may hold the cluster's data"
-                );
-            }
-            _ => return Ok(()),
-        }
     }
 }
 

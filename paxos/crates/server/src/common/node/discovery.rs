@@ -2,15 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::ErrorKind::TimedOut,
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
 use serde::{Deserialize, Serialize};
 
 use super::{
     error::{ConfigError, GroupCountError, PeerError, SeedErrors},
+    manifest::Manifest,
     setup::Setup,
 };
 use crate::common::{Program, platform::Prober};
@@ -97,6 +99,29 @@ async fn ask(program: Program, prober: &Prober, address: &str) -> Result<(Owner,
 pub(super) async fn identify(prober: &Prober, address: &str) -> Option<Owner> {
     let answer = prober.who_is_at(address, PEER_TIMEOUT).await.ok()?.introduction;
     Some(Owner { cluster: answer.cluster, node: answer.node })
+}
+
+/// The id and the address of an initial member that is running in another cluster than that of the `new` manifest.
+pub(super) async fn member_of_other_cluster(prober: &Prober, new: &Manifest) -> Option<(u64, String)> {
+    let others = new.members.iter().filter(|(id, _)| **id != new.node);
+    try_join_all(others.map(|(id, address)| check_member(prober, new.cluster, *id, address))).await.err()
+}
+
+async fn check_member(prober: &Prober, ours: ClusterId, id: u64, address: &str) -> Result<(), (u64, String)> {
+    loop {
+        match prober.who_is_at(address, PEER_TIMEOUT).await {
+            Ok(answer) if answer.introduction.cluster != ours => return Err((id, address.into())),
+            // A node answers only after it has opened its data directory, which takes long if it has much data.
+            Err(error)
+                if error.kind() == TimedOut && prober.platform.is_listening(address, PEER_TIMEOUT).await =>
+            {
+                tracing::warn!(
+                    "waiting for node {id} at {address}, which is starting and may hold the cluster's data"
+                );
+            }
+            _ => return Ok(()),
+        }
+    }
 }
 
 /// Probes `seeds` in order, and returns the first other node that passes `check`.

@@ -72,10 +72,10 @@ pub enum ConfigError {
     #[error("{flag} {given} does not match the cluster, which has {actual}; omit the flag")]
     ClusterDiffers { flag: &'static str, given: String, actual: String },
     #[error(
-        "node {0} at {1} is in a cluster that was already restored from this backup; to rejoin it, pass \
-         --join {1} and --peer instead of --cluster and {2}"
+        "node {0} at {1} is already running in a cluster. To rejoin it, pass --join {1} and --peer instead of \
+         --cluster and {2}; to replace it, first stop all its nodes and move their data directories away"
     )]
-    AlreadyRestored(u64, String, &'static str),
+    AlreadyRunning(u64, String, &'static str),
     #[error(
         "node {0} at {1} is already in a cluster that was started with another --cluster, --cluster-id, \
          --groups or --restore. To add this node to it, pass --join {1} and --peer instead of --cluster; for a \

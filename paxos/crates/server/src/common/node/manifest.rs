@@ -61,10 +61,10 @@ pub struct RestoreState {
     /// The backup's id.
     pub id: String,
     /// Whether this node has finished its part: the member with the lowest id has loaded the backup, or any
-    /// other member has become a voter.
+    /// other member is one of a majority that votes.
     pub done: bool,
-    /// Set on the member with the lowest id until a majority of the initial members votes. It is not ready until
-    /// then, because it would acknowledge writes alone. If it has merely lost its disk and loaded the old file
+    /// Set on the member with the lowest id until a majority of the initial members votes. It accepts no writes
+    /// until then, because it would acknowledge them alone. If it has merely lost its disk and loaded the old file
     /// again, that never happens.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_only_copy: bool,

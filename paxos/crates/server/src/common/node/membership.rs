@@ -250,12 +250,7 @@ impl MembershipTask {
             if !self.manifest.awaits_promotion() {
                 return;
             }
-            if backup.is_only_copy {
-                // Placement keeps at most five voters in the first group.
-                let needed =
-                    self.manifest.members.len().min(if self.placed.is_some() { 5 } else { usize::MAX });
-                self.wait_until(|now| now.voters().count() > needed / 2).await;
-            } else {
+            if !backup.is_only_copy {
                 promotion.wait_until_safe().await;
                 // The seed may be lost just after it has promoted this node.
                 let is_voter = |now: &Membership| now.voters().any(|voter| voter.0 == self.manifest.node);
@@ -266,6 +261,10 @@ impl MembershipTask {
                 }
                 tracing::info!("this node has caught up and is now a voter");
             }
+            // Placement keeps at most five voters in the first group.
+            let limit = if self.placed.is_some() { Some(5) } else { self.setup.config.automatic.voters };
+            let intended = self.manifest.members.len().min(limit.map_or(usize::MAX, usize::from));
+            self.wait_until(|now| now.voters().count() > intended / 2).await;
             promotion.finish();
             let backup = Some(RestoreState { done: true, ..RestoreState::new(backup.id.clone()) });
             let finish = |stored| Manifest { backup, ..stored };

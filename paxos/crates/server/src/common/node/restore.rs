@@ -9,7 +9,7 @@ use std::path::Path;
 use paxos::ClusterId;
 
 use super::{
-    discovery::{Introduction, RETRY_DELAY, probe},
+    discovery::{Introduction, RETRY_DELAY, member_of_other_cluster, probe},
     error::{ConfigError, PeerError, StartError},
     manifest::{Manifest, RestoreState},
     setup::{BackupIdentity, Setup},
@@ -35,20 +35,18 @@ pub(super) async fn new_manifest(
         return Ok(Manifest { cluster, groups: introduction.groups, join, backup, ..manifest });
     }
     let BackupIdentity { id, groups } = setup.plan_restore(file).await?;
-    // A first member that has lost its disk must not restore the old backup again and serve it alone.
-    for (node, address) in manifest.members.iter().skip(1) {
-        let answer = probe(setup, address).await;
-        if answer.is_ok_and(|(_, introduction)| introduction.backup.as_ref() == Some(&id)) {
-            return Err(ConfigError::AlreadyRestored(*node, address.clone(), setup.restore_flag).into());
-        }
-    }
-    let cluster = ClusterId(fastrand::u64(1..));
-    Ok(Manifest {
-        cluster,
+    let backup = Some(RestoreState { is_only_copy: manifest.members.len() > 1, ..RestoreState::new(id) });
+    let manifest = Manifest {
+        cluster: ClusterId(fastrand::u64(1..)),
         groups,
-        backup: Some(RestoreState::new(id)),
+        backup,
         ..manifest.sharded_if(setup.is_sharded)
-    })
+    };
+    // A first member that has lost its disk must not start a second cluster.
+    if let Some((node, address)) = member_of_other_cluster(&setup.prober, &manifest).await {
+        return Err(ConfigError::AlreadyRunning(node, address, setup.restore_flag).into());
+    }
+    Ok(manifest)
 }
 
 async fn wait_for_first_member(

@@ -49,7 +49,7 @@ impl Instance {
             consensus: self.consensus.clone(),
             prober: setup.prober.clone(),
             request_timeout: setup.config.request_timeout(),
-            awaits_promotion: false,
+            restorers: None,
             endpoint_of: Box::new(|_| None),
             describe_command: |_| String::new(),
         }
