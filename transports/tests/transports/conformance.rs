@@ -11,7 +11,7 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     NodeId, Transport, TransportError,
-    testing::transport::{conformance, conformance_within},
+    testing::transport::conformance,
     transport::{Deliver, Frames, Inbox, InboxClosed, Incoming, Outgoing, Peer, SendError},
 };
 use paxos_transports::in_process::{InProcess, Network};
@@ -313,13 +313,11 @@ fn late(number: u64) -> Frames {
 /// Runs the suite on a transport with a fault and returns the scenario that noticed it.
 async fn noticed_by(fault: Fault) -> &'static str {
     let network = Network::new();
-    // The timeout below is short, so that runs with a fault that causes a timeout end quickly.
-    network.set_queue_bytes(2 << 20);
-    let violation = conformance_within(Duration::from_secs(3), |node, _| {
-        (Faulty::new(network.transport(node), fault), String::new())
-    })
-    .await
-    .expect_err(&format!("{fault:?} was not detected"));
+    // Only the scenarios that stop the receiver can fill this, however slowly it reads.
+    network.set_queue_bytes(6 << 20);
+    let violation = conformance(|node, _| (Faulty::new(network.transport(node), fault), String::new()))
+        .await
+        .expect_err(&format!("{fault:?} was not detected"));
     println!("{fault:?}: {violation}");
     violation.scenario
 }

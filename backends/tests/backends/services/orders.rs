@@ -184,7 +184,16 @@ async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
     let node = builder.snapshots(FileSnapshots::open(data.join("snapshots")).unwrap()).spawn().await.unwrap();
     let group = node.join_group(GroupId(1), Machine::from(sessions)).await.unwrap();
     group.read_barrier().await.unwrap();
-    assert_eq!(group.status().await.digest, Some(0x9526_99e0_8916_4403));
+    // The status has no digest while the machine is busy on another thread.
+    let digest = async {
+        loop {
+            match group.status().await.digest {
+                Some(digest) => return digest,
+                None => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(Duration::from_mins(1), digest).await, Ok(0x9526_99e0_8916_4403));
 }
 
 #[test]
