@@ -148,6 +148,10 @@ impl Nemesis {
             Exposure::Checkpoint { node, duration } => crash_during(world, node, duration, 200),
             Exposure::Restore { node, duration } if !world.is_calm => {
                 crash_during(world, node, duration, 600);
+                if duration < 4 * SECOND && world.goes_wrong(400) {
+                    // The received snapshot is durable, but the log has yet to record it.
+                    self.steps.push(world.now, Step::Strike(Fault::Crash, node));
+                }
                 if duration >= 4 * SECOND && world.has(Fault::Absence) {
                     // The node falls behind again, so another snapshot may arrive during this installation.
                     self.steps.push(world.now + 1, Step::Absent(node));
