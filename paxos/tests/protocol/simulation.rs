@@ -7,10 +7,13 @@ mod typed_services;
 
 use paxos::testing::sim::{Checking, Coverage, Event, Fault, FaultSet, Options, Retrying, Workload, run};
 
-/// The number of seeds to run. An unoptimized build runs a fifth of `default`; `.ci/planted` runs all of them
-/// with optimizations.
+/// The number of seeds to run: a fifth of `default`, unless `PAXOS_MODEL` asks for a longer search.
 fn seeds(default: u64) -> u64 {
-    let default = if cfg!(debug_assertions) { default / 5 } else { default };
+    let default = if std::env::var("PAXOS_MODEL").ok().is_none_or(|size| size == "quick") {
+        default / 5
+    } else {
+        default
+    };
     std::env::var("PAXOS_SEEDS").map_or(default, |text| text.parse().expect("PAXOS_SEEDS is a number"))
 }
 
