@@ -72,6 +72,8 @@ fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
         cluster.settle().await;
         cluster.crash(1).await;
         cluster.change(1, |it| it.read_delay = SECOND / 10);
+        // One entry per read, so that the replay is still going on when the replicas have been opened.
+        cluster.config.replica.max_message_bytes = 1;
         cluster.start(1).await;
         cluster.verify().await;
     });
