@@ -182,7 +182,7 @@ impl Pipeline {
         let mut allowed = Ok(());
         if !services.auth.users.are_known() {
             // A provisional login has not waited for the users, so the commands that follow it do.
-            let waits = io.session.access.provisional.is_some() && !spec.traits.has(Traits::DIAGNOSTIC);
+            let waits = io.session.access.provisional.is_some() && !spec.is_diagnostic(args);
             if spec.flags.has(Flags::STALE) && !waits {
                 allowed = Box::pin(services.auth.check_provisionally(io.session, spec)).await;
             } else {

@@ -50,6 +50,16 @@ fn a_node_that_is_loading_is_alive_and_reports_its_progress() {
 }
 
 #[test]
+fn the_handshake_of_a_client_library_succeeds_before_the_users_are_loaded() {
+    let mut cluster = Cluster::new(3, &[]);
+    cluster.start_node(1);
+    eventually("the node has started", || cmd("PING").exec(&mut cluster.connect(1)));
+    let mut client = cluster.connect(1);
+    cmd("CLIENT").arg(&["SETINFO", "LIB-NAME", "test"]).exec(&mut client).unwrap();
+    assert_eq!(cmd("CLIENT").arg("LIST").exec(&mut client).unwrap_err().code(), Some("LOADING"));
+}
+
+#[test]
 fn a_node_without_data_serves_its_status_only_with_the_clusters_password() {
     let mut cluster = Cluster::start(2, &[]);
     (1..=2).for_each(|node| wait_until_ready(&cluster, node));

@@ -21,7 +21,7 @@ use crate::{
     resp::Args,
     services::{
         acl::{Access, DEFAULT_USER, User},
-        catalog::{Catalog, CommandSpec, Traits},
+        catalog::{Catalog, CommandSpec},
         clients::Session,
     },
     settings::Tuned,
@@ -253,7 +253,7 @@ impl Users {
             return Ok(());
         }
         if !self.are_known() {
-            return if spec.traits.has(Traits::DIAGNOSTIC) { Ok(()) } else { Err(Self::not_loaded()) };
+            return if spec.is_diagnostic(args) { Ok(()) } else { Err(Self::not_loaded()) };
         }
         if self.rejects_remote(session) {
             session.close();

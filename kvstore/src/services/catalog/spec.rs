@@ -127,6 +127,12 @@ impl CommandSpec {
         part.map_or_else(|| self.name.to_owned(), |(name, _)| name)
     }
 
+    /// Whether it is answered before the node has loaded its users. Client libraries send `CLIENT SETINFO` when they
+    /// connect, and a `-LOADING` there would also reject the commands that follow at once.
+    pub(crate) fn is_diagnostic(&self, args: Args<'_>) -> bool {
+        self.traits.has(Traits::DIAGNOSTIC) || self.called(args).is_some_and(|part| part.name == "setinfo")
+    }
+
     pub(crate) fn sets_context(&self, args: Args<'_>) -> bool {
         self.traits.has(Traits::SETS_CONTEXT) || self.called(args).is_some_and(|part| part.sets_context)
     }
