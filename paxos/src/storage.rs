@@ -258,6 +258,13 @@ pub trait Storage: Send + 'static {
         max_bytes: usize,
     ) -> Result<Vec<(Slot, Accepted)>, StorageError>;
 
+    /// Frees a bounded part of the space of trimmed and removed entries, and returns whether to call it again. After
+    /// a trim or a removal, the node calls it while it has nothing else for the store. A store needs it only if
+    /// freeing takes too long for one write, and must not wait for later ones. An error is fatal.
+    async fn reclaim(&mut self) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
     /// Makes all writes durable and releases the store. This is the last call.
     async fn close(&mut self) -> Result<(), StorageError> {
         Ok(())
@@ -281,6 +288,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
         max_bytes: usize,
     ) -> Result<Vec<(Slot, Accepted)>, StorageError> {
         (**self).read(group, slots, max_bytes).await
+    }
+
+    async fn reclaim(&mut self) -> Result<bool, StorageError> {
+        (**self).reclaim().await
     }
 
     async fn close(&mut self) -> Result<(), StorageError> {

@@ -141,6 +141,7 @@ pub(super) async fn start<S: Storage>(
     let (jobs, receiver) = mpsc::unbounded_channel();
     let (opened, recovered) = oneshot::channel();
     let server = Server {
+        may_reclaim: false,
         storage,
         transport,
         jobs: receiver,
@@ -173,6 +174,8 @@ pub(super) async fn start<S: Storage>(
 }
 
 struct Server<S> {
+    /// Whether [`Storage::reclaim`] may have work.
+    may_reclaim: bool,
     storage: S,
     transport: Weak<dyn Transport>,
     jobs: mpsc::UnboundedReceiver<Job>,
@@ -231,6 +234,13 @@ impl<S: Storage> Server<S> {
         let mut received = Vec::new();
         let mut merged = Merged::default();
         loop {
+            while self.may_reclaim
+                && self.waiting.is_empty()
+                && self.jobs.is_empty()
+                && merged.writes.is_empty()
+            {
+                self.may_reclaim = self.storage.reclaim().await? && !self.jobs.is_closed();
+            }
             if self.waiting.is_empty() {
                 let receiving = self.jobs.recv_many(&mut received, MAX_JOBS_AT_ONCE);
                 if merged.writes.is_empty() {
@@ -331,7 +341,10 @@ impl<S: Storage> Server<S> {
             return Ok(());
         }
         let Merged { bytes, sync, .. } = *merged;
-        let took = self.store(merged.take_batch()).await?;
+        let batch = merged.take_batch();
+        self.may_reclaim |=
+            batch.ops.iter().any(|op| matches!(op, WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. }));
+        let took = self.store(batch).await?;
         if sync {
             self.metrics.log_sync_duration.record(took);
             self.metrics.log_sync_writes.record_value(merged.writes.len() as u64);

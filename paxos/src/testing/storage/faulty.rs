@@ -209,6 +209,11 @@ impl<S: Storage> Storage for FaultyStorage<S> {
         Ok(entries)
     }
 
+    async fn reclaim(&mut self) -> Result<bool, StorageError> {
+        self.refuse()?;
+        self.inner.reclaim().await
+    }
+
     async fn close(&mut self) -> Result<(), StorageError> {
         self.refuse()?;
         self.flush().await?;

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! These checks cannot detect a missing sync. [`crashes`] adds tests with killed processes and power
-//! failures.
+//! failures. They do not look at what a store consumes either, which [`Endurance`] does.
 //!
 //! [`run_all`] runs the suite without the test harness and returns a [`Report`]. If your store's disk can be
 //! made to fail, or its records can be corrupted, implement [`Place`] instead of passing a closure. The suite
@@ -26,6 +26,7 @@ mod support;
 mod batches;
 pub mod crashes;
 mod damage;
+mod endurance;
 mod entries;
 mod faults;
 mod faulty;
@@ -39,6 +40,7 @@ use std::{boxed::Box, fmt, format, future::Future, pin::Pin, string::String, vec
 
 pub use self::{
     damage::flip_in_files,
+    endurance::{Endurance, directory_bytes},
     faulty::{Fault, FaultyStorage},
     model::{Model, ModelGroup},
 };
