@@ -46,8 +46,7 @@ impl Backend {
         match self {
             Self::Memory => 0,
             Self::Wal => 200,
-            Self::LevelDb => 220,
-            Self::Sqlite => 10,
+            Self::LevelDb | Self::Sqlite => 10,
         }
     }
 
@@ -67,7 +66,7 @@ impl FromStr for Backend {
     type Err = UnknownBackend;
 
     fn from_str(name: &str) -> Result<Self, UnknownBackend> {
-        let found = Self::ALL.into_iter().find(|backend| backend.name() == name);
+        let found = Self::ALL.into_iter().find(|backend| backend.name().eq_ignore_ascii_case(name));
         found.ok_or_else(|| UnknownBackend(name.to_owned()))
     }
 }

@@ -16,12 +16,12 @@ pub(crate) fn write_all_at(mut file: &File, bytes: &[u8], at: u64) -> io::Result
 }
 
 /// Fills `buffer` from offset `at`.
-#[cfg(all(unix, feature = "wal"))]
+#[cfg(all(unix, any(feature = "leveldb", feature = "wal")))]
 pub(crate) fn read_exact_at(file: &File, buffer: &mut [u8], at: u64) -> io::Result<()> {
     std::os::unix::fs::FileExt::read_exact_at(file, buffer, at)
 }
 
-#[cfg(all(not(unix), feature = "wal"))]
+#[cfg(all(not(unix), any(feature = "leveldb", feature = "wal")))]
 pub(crate) fn read_exact_at(mut file: &File, buffer: &mut [u8], at: u64) -> io::Result<()> {
     use std::io::{Read, Seek};
     file.seek(io::SeekFrom::Start(at))?;

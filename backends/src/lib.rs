@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | [`Memory`] | `memory` (default) | nothing | tests, and services that can afford to lose all data |
 //! | `Wal` | `wal` | `kill -9`, power failure | the highest speed: a purpose-built log |
-//! | `LevelDb` | `leveldb` | `kill -9`, power failure | an LSM tree in a well-known format |
+//! | `LevelDb` | `leveldb` | `kill -9`, power failure | files in a well-known format |
 //! | `Sqlite` | `sqlite` | `kill -9`, power failure | data that any SQLite tool can inspect |
 //!
 //! [`open`] selects one of the compiled-in backends at run time. Every backend keeps many groups in one

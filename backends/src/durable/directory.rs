@@ -5,6 +5,7 @@
 //! identity     format, backend, cluster, node and storage id: text, written once
 //! last-commit  the number of the last commit that was acknowledged as durable: commit u64, crc32c u32
 //! reserve      preallocated space for opening the store on a full disk
+//! headroom     preallocated space for the first commits on a full disk
 //! ```
 //!
 //! An engine cannot detect that it has lost its latest commits, because a damaged log simply ends earlier.
@@ -23,7 +24,7 @@ use paxos::{
     storage::{Owner, StorageError},
 };
 
-use super::space::RESERVE;
+use super::space::{HEADROOM, RESERVE};
 use crate::files::write_all_at;
 
 const LOCK: &str = "lock";
@@ -172,7 +173,7 @@ fn restrict_permissions(path: &Path) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if is_data(&name) || [LOCK, IDENTITY, LAST_COMMIT, RESERVE].contains(&&*name) {
+        if is_data(&name) || [LOCK, IDENTITY, LAST_COMMIT, RESERVE, HEADROOM].contains(&&*name) {
             directory::make_existing_private(&entry.path())?;
         }
     }

@@ -17,8 +17,10 @@ use paxos::{
 
 use super::{Changes, Extent, GroupMap, Key, SlotMap};
 
-/// The maximum number of trimmed slots deleted per commit, so that a large trim does not stall other writes.
-const MAX_SWEPT_SLOTS: usize = 1_000;
+/// The maximum number of trimmed slots deleted by a small commit, so that a large trim does not stall it.
+pub(super) const MAX_SWEPT_SLOTS: u64 = 1_000;
+/// The limit on a full disk, where deleting needs space too.
+pub(super) const MIN_SWEPT_SLOTS: u64 = 16;
 
 /// A slot's metadata.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +32,7 @@ pub(super) struct SlotState {
 }
 
 impl SlotState {
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.entry.map_or(0, |entry| entry.bytes.into())
     }
 }
@@ -42,8 +44,8 @@ pub(super) struct GroupState {
     pub(super) checksum: Option<u32>,
     /// All slots above the trim point.
     pub(super) slots: SlotMap<SlotState>,
-    /// Slots that are trimmed but not yet deleted from the engine, in order.
-    pub(super) unswept: VecDeque<Slot>,
+    /// Slots that are trimmed but not yet deleted from the engine, in order, each with its size.
+    pub(super) unswept: VecDeque<(Slot, u64)>,
 }
 
 impl GroupState {
@@ -69,7 +71,7 @@ impl GroupState {
             contents.digest.remove(slot.0, state.checksum);
             contents.entries -= 1;
             bytes += state.bytes();
-            self.unswept.push_back(slot);
+            self.unswept.push_back((slot, state.bytes()));
         }
         bytes
     }
@@ -186,7 +188,7 @@ impl Ledger {
     }
 
     /// An upper bound on the size of the commit that applying `batch` produces.
-    pub(super) fn extent(&self, batch: &WriteBatch) -> Extent {
+    pub(super) fn extent(&self, batch: &WriteBatch, max_swept: Extent) -> Extent {
         let held = |id| self.groups.get(id).map_or(0, |group| group.slots.len() + group.unswept.len());
         let mut payloads = 0;
         // One store record, plus one group record per operation.
@@ -207,7 +209,7 @@ impl Ledger {
             }
         }
         Extent {
-            changes: (summaries + slots + to_sweep.min(MAX_SWEPT_SLOTS)) as u64,
+            changes: (summaries + slots) as u64 + max_swept.changes.min(to_sweep as u64),
             bytes: (payloads + summaries * SUMMARY_BYTES) as u64,
         }
     }
@@ -220,8 +222,8 @@ impl Ledger {
     }
 
     /// Applies `batch` to the ledger and appends the resulting engine changes to `changes`, including the
-    /// updated summaries and a bounded number of deletes for trimmed slots.
-    pub(super) fn apply(&mut self, batch: &WriteBatch, changes: &mut Changes) {
+    /// updated summaries and up to `max_swept` deletes for trimmed slots.
+    pub(super) fn apply(&mut self, batch: &WriteBatch, max_swept: Extent, changes: &mut Changes) {
         for ops in batch.ops.chunk_by(|one, next| one.group() == next.group()) {
             let Some(id) = ops.first().map(WriteOp::group) else {
                 continue;
@@ -256,7 +258,7 @@ impl Ledger {
                 seal_group(self.records, changes, &mut self.store, id, group);
             }
         }
-        self.sweep(changes);
+        self.sweep(max_swept, changes);
         self.seal(changes);
     }
 
@@ -281,17 +283,15 @@ impl Ledger {
         }
     }
 
-    fn sweep(&mut self, changes: &mut Changes) {
-        let mut left = MAX_SWEPT_SLOTS;
-        while left > 0
-            && let Some(id) = self.unswept.first().copied()
-        {
+    fn sweep(&mut self, mut left: Extent, changes: &mut Changes) {
+        while let Some(id) = self.unswept.first().copied() {
             if let Some(group) = self.groups.get_mut(&id) {
-                let swept = left.min(group.unswept.len());
-                for slot in group.unswept.drain(..swept) {
+                while let Some((slot, bytes)) =
+                    group.unswept.pop_front_if(|_| left.changes > 0 && left.bytes > 0)
+                {
                     changes.remove(Key::Slot(id, slot));
+                    left = Extent { changes: left.changes - 1, bytes: left.bytes.saturating_sub(bytes) };
                 }
-                left -= swept;
                 if !group.unswept.is_empty() {
                     return;
                 }
@@ -351,7 +351,7 @@ fn remove(changes: &mut Changes, store: &mut StoreRecord, id: GroupId, group: Gr
         store.groups -= 1;
     }
     changes.remove(Key::Group(id));
-    for slot in group.unswept {
+    for (slot, _) in group.unswept {
         changes.remove(Key::Slot(id, slot));
     }
     for (slot, _) in group.slots.iter() {

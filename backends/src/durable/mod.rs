@@ -25,18 +25,19 @@ use paxos::{
     storage::{Finding, Owner, Recovered, Storage, StorageError, WriteBatch, next_incarnation},
 };
 
-#[cfg(feature = "leveldb")]
-pub(crate) use self::space::disk_full;
-#[cfg(any(feature = "sqlite", feature = "wal"))]
-pub(crate) use self::space::require;
 pub(crate) use self::{
     changes::{Changes, Key},
     group_map::GroupMap,
     ledger::Ledger,
     slots::SlotMap,
-    space::Extent,
+    space::{Extent, require},
 };
-use self::{directory::Directory, ledger::damaged, space::Reserve, verify::Loaded};
+use self::{
+    directory::Directory,
+    ledger::{MAX_SWEPT_SLOTS, MIN_SWEPT_SLOTS, damaged},
+    space::{HEADROOM, RESERVE, Reserve},
+    verify::Loaded,
+};
 
 /// The parameters with which an engine opens its files.
 #[derive(Clone, Copy, Debug)]
@@ -64,14 +65,22 @@ pub(crate) type Visit<'a> = dyn FnMut(Key, Option<Bytes>) + Send + 'a;
 pub(crate) trait Engine: Send + 'static {
     /// The disk space that opening the files may need.
     const OPENING_BYTES: u64;
+    /// The size of the trimmed records that one commit may delete, if deleting has to read them.
+    const MAX_SWEPT_BYTES: u64 = u64::MAX;
 
     /// Opens the engine's files and passes every record to `visit`. Returns findings about the files
-    /// themselves; the caller detects damaged, missing and stale records.
+    /// themselves; the caller detects damaged, missing and stale records. It may refuse the store, so the data
+    /// must be left as it is.
     fn load(
         &mut self,
         opening: Opening,
         visit: &mut Visit<'_>,
     ) -> impl Future<Output = Result<Vec<Finding>, StorageError>> + Send;
+
+    /// Prepares for commits, once the loaded records have been accepted.
+    fn start(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
+        async { Ok(()) }
+    }
 
     /// Ensures that there is disk space for the next commit, whose size is at most `extent`. Otherwise
     /// returns an error and leaves the stored data unchanged.
@@ -94,9 +103,9 @@ pub(crate) trait Engine: Send + 'static {
         slots: &[Slot],
     ) -> impl Future<Output = Result<Vec<Option<Bytes>>, StorageError>> + Send;
 
-    /// Releases the space of deleted records to the filesystem, as far as possible.
-    fn reclaim_space(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
-        async { Ok(()) }
+    /// Releases a bounded part of the space of deleted records to the filesystem. Returns whether to call it again.
+    fn reclaim_space(&mut self) -> impl Future<Output = Result<bool, StorageError>> + Send {
+        async { Ok(false) }
     }
 
     /// Makes all commits durable and closes the files.
@@ -109,7 +118,10 @@ pub(crate) struct Store<E> {
     state: State,
     /// The changes of the last commit, kept to reuse their buffers.
     changes: Changes,
+    /// Released to open the store on a full disk.
     reserve: Reserve,
+    /// Released when the disk fills up, so that a service can still commit what reads and deletes need.
+    headroom: Reserve,
     /// Declared after `engine`, so that the lock is released only after the engine is dropped.
     directory: Directory,
 }
@@ -140,13 +152,12 @@ impl<E: Engine> Store<E> {
         engine: E,
     ) -> Result<Self, StorageError> {
         let directory = Directory::open(path, backend, owner)?;
-        Ok(Self {
-            reserve: Reserve::open(path, E::OPENING_BYTES),
-            directory,
-            engine,
-            state: State::Opened,
-            changes: Changes::default(),
-        })
+        let [mut reserve, headroom] =
+            [RESERVE, HEADROOM].map(|name| Reserve::open(path, name, E::OPENING_BYTES));
+        if require(path, reserve.bytes()).is_err() {
+            reserve.release();
+        }
+        Ok(Self { reserve, headroom, directory, engine, state: State::Opened, changes: Changes::default() })
     }
 
     async fn load(&mut self) -> Result<(Recovered, Ledger), StorageError> {
@@ -156,6 +167,7 @@ impl<E: Engine> Store<E> {
         let mut findings = self.engine.load(opening, &mut |key, record| loaded.visit(key, record)).await?;
         let store = loaded.store(&self.directory)?;
         let mut verified = loaded.verify(store)?;
+        self.engine.start().await?;
         let incarnation = next_incarnation(store.incarnation);
         let ledger = &mut verified.ledger;
         ledger.begin_incarnation(incarnation);
@@ -165,6 +177,7 @@ impl<E: Engine> Store<E> {
         self.directory.synced(number)?;
         self.directory.sync()?;
         self.reserve.renew(number);
+        self.headroom.renew(number);
         for finding in &findings {
             tracing::warn!(directory = %self.directory, ?finding, "the last write was incomplete");
         }
@@ -176,47 +189,62 @@ impl<E: Engine> Store<E> {
         Ok((recovered, verified.ledger))
     }
 
-    fn ensure_space(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
-        match &self.state {
-            State::Running(ledger) => self.engine.ensure_space(ledger.extent(batch), ledger),
-            _ => Err(misuse("written to")),
+    /// Returns how many trimmed slots the commit of `batch` has the space to delete.
+    fn ensure_space(&mut self, batch: &WriteBatch) -> Result<Extent, StorageError> {
+        let State::Running(ledger) = &self.state else {
+            return Err(misuse("written to"));
+        };
+        // Deleting must keep up with writing.
+        let mut swept =
+            Extent { changes: MAX_SWEPT_SLOTS.max(2 * batch.ops.len() as u64), bytes: E::MAX_SWEPT_BYTES };
+        loop {
+            let extent = ledger.extent(batch, swept);
+            match self.engine.ensure_space(extent, ledger) {
+                Err(StorageError::Full { .. }) if swept.changes > MIN_SWEPT_SLOTS => {
+                    swept.changes = MIN_SWEPT_SLOTS;
+                }
+                Err(StorageError::Full { .. }) if self.headroom.release() => {}
+                ensured => {
+                    return ensured.map(|()| Extent { bytes: swept.bytes.max(2 * extent.bytes), ..swept });
+                }
+            }
         }
     }
 
-    async fn commit(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+    async fn commit(&mut self, batch: &WriteBatch, swept: Extent) -> Result<(), StorageError> {
         let State::Running(ledger) = &mut self.state else {
             return Err(misuse("written to"));
         };
         self.changes.clear();
-        ledger.apply(batch, &mut self.changes);
+        ledger.apply(batch, swept, &mut self.changes);
         self.engine.commit(&mut self.changes, ledger, batch.sync).await?;
         if batch.sync {
             self.directory.synced(ledger.commit())?;
         }
         self.reserve.renew(ledger.commit());
+        self.headroom.renew(ledger.commit());
         Ok(())
     }
 
-    /// If the disk is nearly full, immediately reclaims the space of trimmed and removed entries. Later
-    /// writes normally delete those entries incrementally, but may themselves be blocked by the lack of
-    /// space.
-    async fn reclaim_space(&mut self) -> Result<(), StorageError> {
-        let State::Running(ledger) = &mut self.state else {
-            return Ok(());
-        };
-        if !space::should_reclaim(self.directory.path(), ledger.dropped_bytes()) {
-            return Ok(());
+    /// If space is scarce, takes one step to reclaim that of trimmed and removed entries. Later writes normally do
+    /// that, but a service stops writing when its disk is nearly full. Returns whether steps may remain.
+    async fn reclaim_step(&mut self) -> Result<bool, StorageError> {
+        let dropped = self.running("written to")?.dropped_bytes();
+        if !space::should_reclaim(self.directory.path(), dropped) {
+            return Ok(false);
         }
-        ledger.forget_dropped();
-        let nothing = WriteBatch { sync: true, ops: Vec::new() };
-        while matches!(&self.state, State::Running(ledger) if ledger.is_unswept()) {
+        if self.running("written to")?.is_unswept() {
+            let nothing = WriteBatch { sync: true, ops: Vec::new() };
             match self.ensure_space(&nothing) {
-                Ok(()) => self.commit(&nothing).await?,
-                Err(StorageError::Full { .. }) => return Ok(()),
-                Err(error) => return Err(error),
+                Err(StorageError::Full { .. }) => return self.engine.reclaim_space().await,
+                swept => return self.commit(&nothing, swept?).await.map(|()| true),
             }
         }
-        self.engine.reclaim_space().await
+        let has_more = self.engine.reclaim_space().await?;
+        if !has_more {
+            self.running("written to")?.forget_dropped();
+        }
+        Ok(has_more)
     }
 
     fn running(&mut self, used: &str) -> Result<&mut Ledger, StorageError> {
@@ -261,19 +289,20 @@ impl<E: Engine> Storage for Store<E> {
 
     async fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
         self.running("written to")?.check(&batch)?;
-        match self.ensure_space(&batch) {
-            Ok(()) => {}
-            Err(full @ StorageError::Full { .. }) => return Err(full.with_batch(batch)),
-            Err(error) => return self.fail(error),
-        }
-        let written = match self.commit(&batch).await {
-            Ok(()) => self.reclaim_space().await,
-            failed => failed,
+        let written = match self.ensure_space(&batch) {
+            Ok(swept) => self.commit(&batch, swept).await,
+            Err(full @ StorageError::Full { .. }) => {
+                return self.reclaim().await.and(Err(full.with_batch(batch)));
+            }
+            Err(error) => Err(error),
         };
-        match written {
-            Ok(()) => Ok(()),
-            Err(error) => self.fail(error),
-        }
+        written.or_else(|error| self.fail(error))?;
+        self.reclaim_step().await.map(drop).or_else(|error| self.fail(error))
+    }
+
+    async fn reclaim(&mut self) -> Result<bool, StorageError> {
+        self.running("written to")?;
+        self.reclaim_step().await.or_else(|error| self.fail(error))
     }
 
     async fn read(
@@ -354,6 +383,10 @@ macro_rules! storage_by_store {
                 max_bytes: usize,
             ) -> Result<Vec<(paxos::Slot, paxos::Accepted)>, paxos::StorageError> {
                 self.0.read(group, slots, max_bytes).await
+            }
+
+            async fn reclaim(&mut self) -> Result<bool, paxos::StorageError> {
+                self.0.reclaim().await
             }
 
             async fn close(&mut self) -> Result<(), paxos::StorageError> {

@@ -1,4 +1,4 @@
-//! Disk space: how much a commit may need, and how much is reserved for the next start.
+//! Disk space: how much a commit may need, and how much is reserved for a full disk.
 
 use std::{
     fs,
@@ -10,8 +10,9 @@ use paxos::{
     storage::StorageError,
 };
 
-/// The name of the file that reserves space.
+/// The names of the files that reserve space.
 pub(super) const RESERVE: &str = "reserve";
+pub(super) const HEADROOM: &str = "headroom";
 /// The reserve takes at most `1 / MAX_DISK_FRACTION` of the disk.
 const MAX_DISK_FRACTION: u64 = 16;
 /// The reserve is created only if the free space is at least this many times its size.
@@ -45,10 +46,6 @@ pub(crate) struct Extent {
 }
 
 /// Fails if fewer than `bytes` are free. Succeeds if the operating system does not report free space.
-#[cfg_attr(
-    not(any(feature = "sqlite", feature = "wal")),
-    allow(dead_code, reason = "some engines check free space themselves")
-)]
 pub(crate) fn require(path: &Path, bytes: u64) -> Result<(), StorageError> {
     match directory::disk_space(path) {
         Some(DiskSpace { free, .. }) if free < bytes => Err(disk_full(path, bytes, free)),
@@ -57,14 +54,13 @@ pub(crate) fn require(path: &Path, bytes: u64) -> Result<(), StorageError> {
 }
 
 /// The disk-full error for an operation that needs `bytes`.
-pub(crate) fn disk_full(path: &Path, bytes: u64, free: u64) -> StorageError {
+fn disk_full(path: &Path, bytes: u64, free: u64) -> StorageError {
     let doing = format!("reserving {bytes} bytes for {}", path.display());
     let cause = format!("{free} bytes are free");
     StorageError::io(doing, std::io::Error::new(std::io::ErrorKind::StorageFull, cause))
 }
 
-/// A file that holds disk space in reserve. It is deleted when the store is opened on a full disk, so that
-/// opening still succeeds.
+/// A file that holds disk space in reserve.
 #[derive(Debug)]
 pub(super) struct Reserve {
     path: PathBuf,
@@ -75,18 +71,24 @@ pub(super) struct Reserve {
 }
 
 impl Reserve {
-    /// Sizes the reserve for a store that needs `needed` bytes to open. If less than the reserve's size is
-    /// free, deletes the reserve file that an earlier incarnation left.
-    pub(super) fn open(store: &Path, needed: u64) -> Self {
-        let path = store.join(RESERVE);
-        let space = directory::disk_space(store);
-        let bytes = space.map_or(0, |space| needed.min(space.total / MAX_DISK_FRACTION));
-        let mut exists = path.exists();
-        if exists && space.is_some_and(|space| space.free < bytes) {
-            tracing::warn!(directory = %store.display(), "disk full: releasing the reserved space to open the store");
-            exists = fs::remove_file(&path).is_err();
+    pub(super) fn open(store: &Path, name: &str, needed: u64) -> Self {
+        let bytes =
+            directory::disk_space(store).map_or(0, |space| needed.min(space.total / MAX_DISK_FRACTION));
+        let path = store.join(name);
+        Self { exists: path.exists(), path, bytes, next_try: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns whether it has freed space.
+    pub(super) fn release(&mut self) -> bool {
+        let is_released = std::mem::take(&mut self.exists) && fs::remove_file(&self.path).is_ok();
+        if is_released {
+            tracing::warn!(file = %self.path.display(), "disk full: released the reserved space");
         }
-        Self { path, bytes, exists, next_try: 0 }
+        is_released
     }
 
     /// Creates the reserve if it is missing and there is ample free space.
@@ -114,12 +116,12 @@ mod tests {
     fn a_reserve_is_created_if_space_allows_and_survives_reopening() {
         let store = tempfile::tempdir().expect("a temporary directory");
         let path = store.path().join(RESERVE);
-        let mut reserve = Reserve::open(store.path(), 1 << 20);
+        let mut reserve = Reserve::open(store.path(), RESERVE, 1 << 20);
         assert!(!path.exists());
         reserve.renew(1);
         assert_eq!(path.exists(), reserve.exists);
-        let again = Reserve::open(store.path(), 1 << 20);
-        assert_eq!(path.exists(), again.exists, "the reserve is released only when the disk is full");
+        let again = Reserve::open(store.path(), RESERVE, 1 << 20);
+        assert_eq!(path.exists(), again.exists);
     }
 
     #[test]

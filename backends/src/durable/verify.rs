@@ -191,7 +191,7 @@ fn verify_slots(
     for (slot, state) in found {
         match state {
             _ if slot <= expected.trimmed => {
-                group.unswept.push_back(slot);
+                group.unswept.push_back((slot, state.map_or(0, |state| state.bytes())));
             }
             Ok(state) => group.put(slot, state),
             Err(checksum) => {

@@ -57,6 +57,17 @@ pub(super) struct Segment {
     pub(super) live_bytes: u64,
 }
 
+/// The changes that a replay postpones until the store has been accepted.
+#[derive(Debug, Default)]
+pub(super) struct Cleanup {
+    /// The number and size of each spare file.
+    pub(super) spares: Vec<(u64, u64)>,
+    /// The number and size of each segment before a gap in the numbers.
+    pub(super) recycled: Vec<(u64, u64)>,
+    /// What to write over the last frame, with the index of its segment and its offset.
+    pub(super) rewrite: Option<(usize, u64, Bytes)>,
+}
+
 /// The write-ahead log engine.
 #[derive(Debug)]
 pub(crate) struct Log {
@@ -80,6 +91,7 @@ pub(crate) struct Log {
     /// The offset and contents of the last read-ahead from the oldest segment.
     read_to_move: (u64, Bytes),
     pub(super) spares: Spares,
+    pub(super) cleanup: Cleanup,
     /// The last frame, kept for its allocation.
     buffer: Blocks,
 }
@@ -92,6 +104,7 @@ impl Log {
             max_segment_bytes,
             disk,
             frames: None,
+            cleanup: Cleanup::default(),
             segments: VecDeque::new(),
             sequence: 0,
             slots: GroupMap::default(),
@@ -358,6 +371,10 @@ impl Engine for Log {
 
     async fn load(&mut self, opening: Opening, visit: &mut Visit<'_>) -> Result<Vec<Finding>, StorageError> {
         self.replay(opening, visit)
+    }
+
+    async fn start(&mut self) -> Result<(), StorageError> {
+        self.clean_up()
     }
 
     fn ensure_space(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError> {

@@ -6,7 +6,7 @@ use paxos::storage::{Finding, StorageError};
 use super::{
     blocks::{BLOCK_BYTES, whole_blocks},
     frame::{self, Change, Frame, Frames},
-    log::{Log, Place, Segment},
+    log::{Cleanup, Log, Place, Segment},
     spares,
 };
 use crate::durable::{Key, Opening, Visit};
@@ -72,17 +72,35 @@ impl Log {
             last.frame.position.commit > opening.last_synced && !frames.is_complete(&last.frame)
         });
         let torn = if is_torn {
-            self.drop_torn(last)?
+            self.drop_torn(last)
         } else {
-            self.keep_last(last, visit)?;
+            self.keep_last(last, visit);
             begun
         };
+        let finding = torn.map(|detail| Finding::TornTail { detail });
+        Ok(finding.into_iter().collect())
+    }
+
+    pub(super) fn clean_up(&mut self) -> Result<(), StorageError> {
+        let (Cleanup { spares, recycled, rewrite }, wanted) =
+            (std::mem::take(&mut self.cleanup), self.wanted_bytes());
+        for (number, bytes) in spares {
+            self.spares.found(&mut self.disk, number, bytes, wanted)?;
+        }
+        for (number, bytes) in recycled {
+            let path = self.segment_path(number);
+            self.spares.recycle(&mut self.disk, &path, bytes, wanted)?;
+        }
+        if let Some((segment, at, bytes)) = rewrite {
+            let file = &mut self.segments[segment].file;
+            self.disk.write(file, &bytes, at)?;
+            self.disk.sync(file)?;
+        }
         self.drop_unused()?;
         let finished = self.segments.len().saturating_sub(1);
         self.segments.iter_mut().take(finished).for_each(|segment| segment.file.finish());
         self.select_moves();
-        let finding = torn.map(|detail| Finding::TornTail { detail });
-        Ok(finding.into_iter().collect())
+        Ok(())
     }
 
     /// Opens the run of consecutively numbered segments that ends with the newest. Other files become spares.
@@ -119,14 +137,7 @@ impl Log {
                 live_bytes: 0,
             });
         }
-        let wanted = self.wanted_bytes();
-        for (number, bytes) in spare {
-            self.spares.found(&mut self.disk, number, bytes, wanted)?;
-        }
-        for (number, bytes) in numbers {
-            let path = self.segment_path(number);
-            self.spares.recycle(&mut self.disk, &path, bytes, wanted)?;
-        }
+        (self.cleanup.spares, self.cleanup.recycled) = (spare, numbers);
         Ok(())
     }
 
@@ -162,32 +173,20 @@ impl Log {
     }
 
     /// Keeps a last frame that is intact or was acknowledged, and ensures that it is durable.
-    fn keep_last(&mut self, last: Option<Last>, visit: &mut Visit<'_>) -> Result<(), StorageError> {
-        let Some(last) = last else {
-            return Ok(());
-        };
-        let file = &mut self.segments[last.segment].file;
-        self.disk.write(file, &last.frame.bytes, last.at)?;
-        self.disk.sync(file)?;
-        self.replay_frame(last, visit);
-        Ok(())
+    fn keep_last(&mut self, last: Option<Last>, visit: &mut Visit<'_>) {
+        if let Some(last) = last {
+            self.cleanup.rewrite = Some((last.segment, last.at, last.frame.bytes.clone()));
+            self.replay_frame(last, visit);
+        }
     }
 
     /// Erases a torn last frame, so that no later replay finds it.
-    fn drop_torn(&mut self, last: Option<Last>) -> Result<Option<String>, StorageError> {
-        let Some(last) = last else {
-            return Ok(None);
-        };
-        let file = &mut self.segments[last.segment].file;
-        self.disk.write(file, &[0; BLOCK_BYTES], last.at)?;
-        self.disk.sync(file)?;
+    fn drop_torn(&mut self, last: Option<Last>) -> Option<String> {
+        let Last { at, segment, frame } = last?;
+        self.cleanup.rewrite = Some((segment, at, Bytes::from_static(&[0; BLOCK_BYTES])));
         self.sequence -= 1;
-        let at = file.path.display();
-        Ok(Some(format!(
-            "{at}: the frame at byte {} is missing some of its {} bytes",
-            last.at,
-            last.frame.bytes.len()
-        )))
+        let path = self.segments[segment].file.path.display();
+        Some(format!("{path}: the frame at byte {at} is missing some of its {} bytes", frame.bytes.len()))
     }
 
     /// Describes the partially written frame at offset `at`, if it is the successor of the last frame.

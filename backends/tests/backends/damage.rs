@@ -74,7 +74,7 @@ fn copy(from: &Path, to: &Path) {
         if path.is_dir() {
             fs::create_dir(&target).expect("a directory");
             copy(&path, &target);
-        } else {
+        } else if !path.ends_with("reserve") && !path.ends_with("headroom") {
             fs::copy(&path, &target).expect("a copy");
         }
     }
@@ -105,10 +105,15 @@ struct Outcomes {
 /// Opens a damaged store, which must either refuse to open or return everything that it does not report as
 /// damaged.
 fn examine(backend: Backend, directory: &Path, model: &Model, outcomes: &mut Outcomes, what: &str) {
+    let contents = || -> Vec<_> {
+        files(directory).into_iter().map(|file| (fs::read(&file).expect("a file"), file)).collect()
+    };
+    let before = contents();
     block_on(async {
         let (mut storage, recovered) = match recover(backend, directory).await {
             Ok(opened) => opened,
             Err(StorageError::Corrupt(_) | StorageError::WrongFormat { .. } | StorageError::Io { .. }) => {
+                assert!(contents() == before, "{what}: the refused start has changed the files");
                 outcomes.refused += 1;
                 return;
             }

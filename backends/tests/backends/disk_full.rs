@@ -82,6 +82,22 @@ fn a_full_disk_is_not_fatal_and_loses_nothing() {
     }
 }
 
+#[tokio::test]
+async fn small_commits_continue_when_another_program_fills_the_disk() {
+    for backend in DURABLE {
+        let Some(disk) = SmallDisk::mount(120) else { return };
+        let (mut storage, _) = recover(backend, &disk.store()).await.expect("the store opens");
+        for slot in 1..=2_200 {
+            if slot == 2_000 {
+                disk.fill();
+                write(&mut *storage, trim(1_900)).await.unwrap_or_else(|error| panic!("{backend}: {error}"));
+            }
+            let written = write(&mut *storage, vec![accept(0, slot, 1, vec![1; 1_000].into())]).await;
+            written.unwrap_or_else(|error| panic!("{backend}, slot {slot}: {error}"));
+        }
+    }
+}
+
 #[test]
 fn a_store_can_fill_the_disk_and_still_reopen() {
     for backend in DURABLE {
@@ -100,9 +116,7 @@ fn a_store_can_fill_the_disk_and_still_reopen() {
                 }
                 written += 20_000;
             }
-            // Expect only a third of the disk, because LevelDB keeps as much free for a compaction as it
-            // stores.
-            assert!(written > 8 << 20, "{backend}: full with {written} bytes on 24 MiB");
+            assert!(written > 16 << 20, "{backend}: full with {written} bytes on 24 MiB");
             disk.fill();
             for incarnation in 0..3 {
                 drop(storage);

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod disk_full;
 mod faulty;
+mod growth;
 mod opening;
 mod power;
 #[cfg(feature = "sql")]

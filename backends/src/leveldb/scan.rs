@@ -1,0 +1,78 @@
+//! Finds the keys in a LevelDB table, including the deletions and the old versions that an iterator hides.
+//!
+//! ```text
+//! table  = data blocks, other blocks, index block, footer of 48 bytes
+//! footer = handle of the meta index, handle of the index, padding       a handle is an offset and a length
+//! block  = entries, restart offsets u32, their count u32, compression u8, checksum u32
+//! entry  = shared key length, further key length, value length, further key bytes, value
+//! ```
+
+use std::ops::Range;
+
+use paxos::StorageError;
+
+use super::{
+    encoding::{checksum, decode_key, take_bytes, take_varint},
+    files::Reader,
+};
+use crate::durable::Key;
+
+const FOOTER_BYTES: u64 = 48;
+const TRAILER_BYTES: u64 = 5;
+
+/// One version of a key.
+pub(super) struct Version {
+    pub(super) key: Key,
+    pub(super) sequence: u64,
+    /// Where the record is in the file. `None` for a deletion.
+    pub(super) record: Option<Range<u64>>,
+}
+
+/// Visits the versions in key order, each key's newest first. Returns `false` if it has skipped a damaged block.
+pub(super) fn scan(table: &Reader, bytes: u64, mut visit: impl FnMut(Version)) -> Result<bool, StorageError> {
+    let damaged = || StorageError::Corrupt(format!("{}: the table's index is damaged", table.path.display()));
+    let footer = table.read(bytes.saturating_sub(FOOTER_BYTES)..bytes)?;
+    let from = &mut &footer[..];
+    let index = take_handle(from, bytes).and_then(|_| take_handle(from, bytes)).ok_or_else(damaged)?;
+    let mut blocks = Vec::new();
+    let indexed = entries(&table.read(index)?, |_, _, mut handle| {
+        take_handle(&mut handle, bytes).map(|it| blocks.push(it))
+    });
+    indexed.ok_or_else(damaged)?;
+    let mut is_intact = true;
+    for block in blocks {
+        let scanned = entries(&table.read(block.clone())?, |key, offset, value| {
+            let (key, tag) = key.split_last_chunk()?;
+            let (tag, at) = (u64::from_le_bytes(*tag), block.start + offset as u64);
+            if let Some(key) = decode_key(key) {
+                let record = (tag & 0xff != 0).then_some(at..at + value.len() as u64);
+                visit(Version { key, sequence: tag >> 8, record });
+            }
+            Some(())
+        });
+        is_intact &= scanned.is_some();
+    }
+    Ok(is_intact)
+}
+
+/// The bytes of a block with its trailer, if they are within the file.
+fn take_handle(from: &mut &[u8], file_bytes: u64) -> Option<Range<u64>> {
+    let at = take_varint(from)?;
+    let end = at.checked_add(take_varint(from)?)?.checked_add(TRAILER_BYTES)?;
+    (end <= file_bytes).then_some(at..end)
+}
+
+/// Visits each key of an uncompressed block, with the offset of its value and that value.
+fn entries(block: &[u8], mut visit: impl FnMut(&[u8], usize, &[u8]) -> Option<()>) -> Option<()> {
+    let (checked, _) = block.split_last_chunk().filter(|(checked, stored)| checksum(checked) == **stored)?;
+    let (body, restarts) = checked.strip_suffix(&[0])?.split_last_chunk()?;
+    let length = body.len().checked_sub((u32::from_le_bytes(*restarts) as usize).checked_mul(4)?)?;
+    let (from, mut key) = (&mut body.get(..length)?, Vec::new());
+    while !from.is_empty() {
+        let (shared, further, value) = (take_varint(from)?, take_varint(from)?, take_varint(from)?);
+        key.truncate(usize::try_from(shared).ok()?);
+        key.extend_from_slice(take_bytes(from, further)?);
+        visit(&key, length - from.len(), take_bytes(from, value)?)?;
+    }
+    Some(())
+}
