@@ -5,24 +5,41 @@
 //! at a *fence*, as if it had lost only its snapshots: it knows that the earlier slots are chosen, and waits for a
 //! peer's snapshot of them.
 
+use alloc::{vec, vec::Vec};
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    planted,
     storage::RecoveredGroup,
-    types::{Ballot, ChosenMembership, HardState, Slot},
+    types::{Ballot, ChosenMembership, GroupId, HardState, Slot, WriteOp},
 };
 
-/// The slot of a chosen membership, and a ballot that was promised by then. It covers every vote of the nodes that
-/// had left.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Fence {
+/// A point in a group's log that covers every vote of the nodes that were no longer voters by then. It comes from
+/// `Group::fence_for`, and can be serialized for the node that calls `Node::rejoin_group`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Default))]
+pub struct Fence {
+    /// The slot of a chosen membership.
     pub(crate) slot: Slot,
+    /// A ballot that was promised by then.
     pub(crate) ballot: Ballot,
 }
 
 impl Fence {
     pub(crate) const fn at(chosen: &ChosenMembership) -> Self {
         Self { slot: chosen.at, ballot: chosen.ballot }
+    }
+
+    /// The writes that turn an empty log into [`log`](Self::log).
+    pub(crate) fn writes(self, group: GroupId) -> Vec<WriteOp> {
+        if planted::is("rejoin_without_fence") {
+            return Vec::new();
+        }
+        vec![
+            WriteOp::HardState { group, state: self.log().hard_state },
+            WriteOp::Trim { group, upto: self.slot },
+        ]
     }
 
     pub(crate) fn log(self) -> RecoveredGroup {

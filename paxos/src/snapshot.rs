@@ -15,7 +15,10 @@ mod read_back;
 #[cfg(feature = "std")]
 mod store;
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +32,8 @@ pub use self::{
     read_back::ReadBack,
     store::{CheckpointStore, Chunk, Found, Metadata, MetadataStore, Received, SnapshotError, SnapshotStore},
 };
+#[cfg(feature = "runtime")]
+use crate::poison::Skip;
 use crate::types::{ChosenMembership, GroupId, Incarnation, NodeId, ProposalId, Slot};
 
 /// The metadata that a replica needs, in addition to the machine's state, to resume from a snapshot. A
@@ -53,6 +58,18 @@ pub struct SnapshotHeader {
     pub hash: u64,
 }
 
+/// The encoding of a [`SnapshotHeader`], whose public fields are fixed.
+#[derive(Serialize, Deserialize)]
+struct StoredHeader {
+    group: GroupId,
+    upto: Slot,
+    membership: ChosenMembership,
+    origins: Origins,
+    hash: u64,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    skipped: BTreeSet<(Slot, ProposalId)>,
+}
+
 /// A snapshot header could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed snapshot header: {0}")]
@@ -61,17 +78,35 @@ pub struct MalformedHeader(alloc::string::String);
 impl SnapshotHeader {
     /// Encodes the header as a CBOR map with named fields, so that later versions can add fields.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(self, &mut bytes).expect("plain fields can be encoded into memory");
+        let Self { group, upto, membership, mut origins, hash } = self.clone();
+        let (skipped, mut bytes) = (core::mem::take(&mut origins.skipped), Vec::new());
+        let stored = StoredHeader { group, upto, membership, origins, hash, skipped };
+        ciborium::into_writer(&stored, &mut bytes).expect("plain fields can be encoded into memory");
         bytes
     }
 
     /// Decodes the output of [`encode`](Self::encode). Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedHeader> {
         let mut rest = bytes;
-        let header =
+        let StoredHeader { group, upto, membership, origins, hash, skipped } =
             ciborium::from_reader(&mut rest).map_err(|error| MalformedHeader(alloc::format!("{error}")))?;
+        let header = Self { group, upto, membership, origins: Origins { skipped, ..origins }, hash };
         if rest.is_empty() { Ok(header) } else { Err(MalformedHeader("trailing bytes".into())) }
+    }
+
+    /// Records which of the `decided` commands the state has skipped.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn set_skips(&mut self, decided: &BTreeSet<Skip>) {
+        let covered = decided.iter().filter(|skip| skip.slot <= self.upto);
+        self.origins.skipped = covered.map(|skip| (skip.slot, skip.command)).collect();
+    }
+
+    #[cfg(feature = "runtime")]
+    pub(crate) fn take_skips(&mut self) -> BTreeSet<Skip> {
+        core::mem::take(&mut self.origins.skipped)
+            .into_iter()
+            .map(|(slot, command)| Skip { slot, command })
+            .collect()
     }
 }
 
@@ -82,7 +117,12 @@ impl SnapshotHeader {
 /// the same log and skip the same commands, so each takes effect at most once and in its node's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Origins(BTreeMap<NodeId, (Incarnation, u64)>);
+pub struct Origins {
+    last: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// The admitted commands that the group has agreed to skip. Set only in the header of a stored snapshot.
+    #[serde(skip)]
+    skipped: BTreeSet<(Slot, ProposalId)>,
+}
 
 impl Origins {
     /// Records the command. Returns `false` if it must be skipped.
@@ -93,21 +133,21 @@ impl Origins {
     /// Records the commands from `first` to the sequence number `last`. Returns the number of leading
     /// duplicates to skip, or `None` if the whole run must be skipped.
     pub(crate) fn admit_run(&mut self, first: ProposalId, last: u64) -> Option<u64> {
-        let known = self.0.get_mut(&first.node);
+        let known = self.last.get_mut(&first.node);
         let next = next_of(known.as_deref(), first.incarnation);
         if next == 0 || !(first.sequence..=last).contains(&next) {
             return None;
         }
         match known {
             Some(known) => *known = (first.incarnation, last),
-            None => _ = self.0.insert(first.node, (first.incarnation, last)),
+            None => _ = self.last.insert(first.node, (first.incarnation, last)),
         }
         Some(next - first.sequence)
     }
 
     /// The next sequence number of a node's incarnation, or zero if a later incarnation has been seen.
     pub(crate) fn next(&self, node: NodeId, incarnation: Incarnation) -> u64 {
-        next_of(self.0.get(&node), incarnation)
+        next_of(self.last.get(&node), incarnation)
     }
 }
 
@@ -159,6 +199,7 @@ mod tests {
     fn a_header_round_trips_and_a_damaged_one_is_rejected() {
         let mut origins = Origins::default();
         assert!(origins.admit(id(7, 1)));
+        origins.skipped.insert((Slot(9), id(7, 1)));
         let header = SnapshotHeader {
             group: GroupId(3),
             upto: Slot(1_000),
@@ -167,6 +208,11 @@ mod tests {
             hash: u64::MAX,
         };
         let bytes = header.encode();
+        let earlier_release: SnapshotHeader = ciborium::from_reader(&bytes[..]).unwrap();
+        assert_eq!(
+            (earlier_release.hash, &earlier_release.origins.last),
+            (header.hash, &header.origins.last)
+        );
         assert_eq!(SnapshotHeader::decode(&bytes), Ok(header));
         for cut in 0..bytes.len() {
             assert!(SnapshotHeader::decode(&bytes[..cut]).is_err(), "cut after {cut}");

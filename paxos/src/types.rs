@@ -296,9 +296,9 @@ pub enum Quarantine {
 
 impl Quarantine {
     /// Ends every explanation of a quarantine.
-    pub(crate) const ADVICE: &str = "do not delete its files: stop the node, move the node's data directory \
-        away with any files of the state machine, and keep them until you have compared them with the \
-        group's data. Started without them, the node is readmitted once it has caught up";
+    pub(crate) const ADVICE: &str = "do not delete its files, which may hold the only copy of some writes. If a \
+        majority of the voters is healthy, stop the node, move its data directory away with any files of the \
+        state machine, and start it empty";
 }
 
 impl fmt::Display for Quarantine {

@@ -37,6 +37,7 @@ impl PreVote {
     pub(super) fn begin(base: &mut Base, is_retry: bool) -> Option<Self> {
         if !base.is_voter() || base.is_witness() {
             base.announce_membership();
+            base.repeat_evidence_of_fork();
             return None;
         }
         if base.bound_until(None).is_some() {

@@ -41,6 +41,15 @@ impl Base {
         }
     }
 
+    /// Acts as a voter again if `silent` has reported this node's removal, but has not supplied that entry. It may
+    /// have been the only node to know that the entry is chosen, so the former voters must be able to choose it again.
+    pub(super) fn doubt_removal(&mut self, silent: NodeId) {
+        let log = &self.log;
+        self.hints
+            .barred
+            .take_if(|(at, _)| *at > log.chosen() && log.get(*at).is_some() && log.source() == Some(silent));
+    }
+
     pub(super) fn is_voter(&self) -> bool {
         self.standing() == Standing::Voter
     }
@@ -177,6 +186,8 @@ impl Base {
             return self.hint_commit_index(from);
         }
         self.log.note_commit_index(from, at);
+        // Former members may have the only copies of the log, and the first one to announce it may hang.
+        self.log.note_source(from);
         if at > self.hints.members.0 {
             self.hints.members = (at, membership.clone());
             self.outputs.push_back(Output::Peers(membership));

@@ -112,7 +112,7 @@ impl Replica {
             Message::Trimmed { snapshot } => base.on_trimmed(from, snapshot),
             Message::FetchSnapshot { upto, offset } => base.on_fetch_snapshot(from, upto, offset),
             Message::SnapshotChunk { upto, total, offset, data } => {
-                base.on_snapshot_chunk(from, upto, total, offset, data);
+                base.on_snapshot_chunk(sender, upto, total, offset, data);
             }
             Message::Forwarded { ballot, incarnation, expected } => {
                 base.on_forwarded(ballot, incarnation, expected);

@@ -1,7 +1,7 @@
 //! Wakes a quiesced replica, and handles the driver's connectivity and liveness reports. For how a group
 //! quiesces, see [`leader::quiescence`](super::leader).
 
-use super::{Replica, io::Input, role::Role, transition::Transition};
+use super::{Replica, io::Input, message::Message, role::Role, transition::Transition};
 use crate::planted;
 use crate::types::{Ballot, NodeId, Slot};
 
@@ -23,6 +23,13 @@ impl Replica {
     /// Wakes the replica if `input` creates work.
     pub(super) fn wake_for(&mut self, input: &Input) {
         let brings_work = match input {
+            // A member that cannot start a pre-vote says in this way that it has no leader.
+            Input::Message { from, message: Message::Members { at, .. }, .. }
+                if self.role.leader().is_none() =>
+            {
+                let is_leader = self.base.leader().is_some_and(|ballot| ballot.node == *from);
+                *at > Slot::ZERO && !is_leader && self.base.log.members().member(*from).is_some()
+            }
             Input::Message { message, .. } => {
                 self.role.leader().is_some() && !message.is_reply() && message.as_extension().is_none()
             }
@@ -80,6 +87,7 @@ impl Replica {
 
     pub(super) fn on_peer_silent(&mut self, peer: NodeId) {
         self.base.nodes.on_silent(peer);
+        self.base.doubt_removal(peer);
         if !self.is_quiesced() {
             return;
         }

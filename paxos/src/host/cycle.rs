@@ -80,10 +80,13 @@ struct Parts {
 impl<C> Host<C> {
     /// Fails if the recovered state contradicts itself.
     pub(crate) fn new(now: Time, setup: Setup<'_>) -> Result<Self, String> {
-        let Setup { settings, start, mut machine, opened, has_checkpoints, guard, metrics } = setup;
+        let Setup { settings, mut start, mut machine, opened, has_checkpoints, guard, metrics } = setup;
         let (id, identity) = (start.group, start.identity);
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
+        if let Some(header) = &mut start.snapshot {
+            guard.adopt(&header.take_skips());
+        }
         metrics.quarantined.set(start.hard_state.quarantine.is_some().into());
         let config = settings.replica.clone();
         let proposed = GroupIdentity::new(start.seed, identity.storage, start.incarnation);
@@ -107,7 +110,7 @@ impl<C> Host<C> {
         }
         let status = replica.status(now);
         let offload = Offload::new(machine.may_block(), settings.has_threads);
-        let unconfirmed = Unconfirmed::new(&mut *machine, chosen, now);
+        let unconfirmed = Unconfirmed::new(&mut *machine, chosen, guard.needs_read_index(), now);
         let machine = if let Some(slot) = opened.distrusted {
             replica.distrust_state(slot);
             if planted::is("distrusted_state_is_read") {
@@ -204,9 +207,12 @@ impl<C> Host<C> {
             }
             Event::Damaged(loaded) => repair(cx, &loaded),
             Event::Done(done) => parts.finish_job(cx, done)?,
-            Event::Connected(peer) => cx.step(Input::Connected(peer)),
+            Event::Connected(peer) => {
+                cx.group.guard.gate.forget(peer);
+                cx.step(Input::Connected(peer));
+            }
             Event::Disconnected(peer) => {
-                cx.group.guard.gate.disconnected(peer);
+                cx.group.guard.gate.forget(peer);
                 cx.step(Input::Disconnected(peer));
             }
             Event::Peer(change) => cx.step(change.into()),
@@ -403,6 +409,9 @@ impl Parts {
         storage: StorageId,
         message: Message,
     ) {
+        if !cx.group.guard.gate.may_receive(from, storage) && !is_introduction(&message) {
+            return;
+        }
         let check = |screen: &mut Screen| screen.check(cx.replica, cx.now, (from, storage), &message);
         match self.screen.as_mut().map_or(Verdict::Deliver, check) {
             Verdict::Deliver => {}
@@ -585,13 +594,18 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
 /// Sends a message to the peers that know all commands that the group has skipped.
 fn send<I: Io>(cx: &mut Context<'_, I>, to: &[NodeId], message: Message) {
     let gate = &cx.group.guard.gate;
-    if !gate.has_decisions() {
+    if !gate.has_decisions() || is_introduction(&message) {
         return cx.io.send(to, message);
     }
     let informed: Vec<_> = to.iter().copied().filter(|peer| gate.may_send(*peer)).collect();
     if !informed.is_empty() {
         cx.io.send(&informed, message);
     }
+}
+
+/// Such a message passes the gate: it has no commands, and shows whether a disk is foreign or rolled back.
+fn is_introduction(message: &Message) -> bool {
+    matches!(message, Message::Members { .. } | Message::NotAdmitted { .. }) || message.is_evidence()
 }
 
 /// Asks the replica to repair slots that the store could not read.

@@ -1,7 +1,8 @@
 //! Keeps a group from running on state that its log did not produce.
 //!
 //! Every slot in the machine's initial state must have been chosen before the group started on this node. It
-//! therefore cannot contain a command proposed since then, or lie above a read index.
+//! therefore cannot contain a command proposed since then, or lie above a read index. The same limit holds for
+//! what earlier incarnations have applied, so the first read index also goes to the poison guard.
 
 use std::format;
 
@@ -20,6 +21,7 @@ use crate::{
 pub(super) struct Unconfirmed {
     /// The machine's slot at the start, if that was above everything known to be chosen; otherwise zero.
     slot: Slot,
+    is_guard_waiting: bool,
     probe: Probe,
 }
 
@@ -33,10 +35,10 @@ enum Probe {
 }
 
 impl Unconfirmed {
-    pub(super) fn new(machine: &mut dyn AnyMachine, chosen: Slot, now: Time) -> Self {
+    pub(super) fn new(machine: &mut dyn AnyMachine, chosen: Slot, is_guard_waiting: bool, now: Time) -> Self {
         let slot = Some(machine.reaches()).filter(|reaches| *reaches > chosen).unwrap_or_default();
-        let needs_probe = slot > Slot::ZERO && machine.persistent().is_none();
-        Self { slot, probe: if needs_probe { Probe::Due(now) } else { Probe::Unneeded } }
+        let needs_probe = is_guard_waiting || (slot > Slot::ZERO && machine.persistent().is_none());
+        Self { slot, is_guard_waiting, probe: if needs_probe { Probe::Due(now) } else { Probe::Unneeded } }
     }
 
     pub(super) const fn deadline(&self) -> Option<Time> {
@@ -47,6 +49,10 @@ impl Unconfirmed {
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         match self.probe {
             Probe::Due(_) if cx.group.has_left() => self.probe = Probe::Unneeded,
+            // Without forwarding, each rejected attempt would only wake a quiesced follower.
+            Probe::Due(_) if self.slot == Slot::ZERO && !cx.group.settings.replica.forward => {
+                self.probe = Probe::Unneeded;
+            }
             Probe::Pending(token) if cx.group.has_left() => cx.step(Input::Cancel { token }),
             Probe::Due(at) if at <= cx.now => {
                 let token = cx.waiting.next_token();
@@ -59,7 +65,7 @@ impl Unconfirmed {
 
     /// Halts the group if `output` shows that the initial state came from another log.
     pub(super) fn check<I: Io>(&mut self, cx: &Context<'_, I>, output: &Output) -> Result<(), End> {
-        if self.slot == Slot::ZERO {
+        if self.slot == Slot::ZERO && !self.is_guard_waiting {
             return Ok(());
         }
         match output {
@@ -70,7 +76,10 @@ impl Unconfirmed {
                 return Err(self.reject(cx));
             }
             Output::ReadReady { slot, .. } if *slot < self.slot => return Err(self.reject(cx)),
-            Output::ReadReady { token, .. } if self.probe == Probe::Pending(*token) => {
+            Output::ReadReady { slot, .. } => {
+                if core::mem::take(&mut self.is_guard_waiting) {
+                    cx.group.guard.note_read_index(*slot);
+                }
                 self.probe = Probe::Unneeded;
             }
             Output::Rejected { token, .. } if self.probe == Probe::Pending(*token) => {

@@ -326,7 +326,7 @@ mod tests {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("expected a pending run");
         };
-        let guard = Arc::new(Guard::open(None, Default::default(), Slot::ZERO, Slot::ZERO).unwrap());
+        let guard = Arc::new(Guard::open(None, Default::default(), Slot::ZERO, Slot::ZERO, 0).unwrap());
         let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), &guard, Time::default());
         machine.reclaim(back?, run.upto);
         let answers = run.tokens.iter().copied().zip(run.replies.iter().cloned()).collect();

@@ -108,7 +108,7 @@ impl Run {
     ) -> Applied {
         let chosen = Chosen { upto: self.upto, commands: &self.commands };
         let mut apply = || apply_checked(&mut *machine, chosen, &mut self.replies);
-        let applied = guard.apply(chosen.commands, || {
+        let applied = guard.apply(chosen.commands, self.is_declared_slow, || {
             if self.skipped.is_empty() {
                 apply()
             } else {

@@ -5,7 +5,7 @@
 
 use std::{
     boxed::Box,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     format,
     string::{String, ToString},
     vec::Vec,
@@ -21,6 +21,7 @@ use super::{
 use crate::{
     core::{Input, PersistId, Token},
     planted,
+    poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::SnapshotSource,
     types::{Slot, Time},
@@ -57,9 +58,9 @@ pub(super) struct Snapshots {
     /// Received chunks with their snapshot's slot and their offset. They are stored one at a time.
     to_store: VecDeque<(Slot, u64, Chunk)>,
     is_storing: bool,
-    /// Received snapshots that await their restore. They are kept open, because the store deletes old snapshots
-    /// when newer ones arrive.
-    opened: BTreeMap<Slot, store::Opened>,
+    /// Received snapshots that await their restore, each with the commands that its state has skipped. They are
+    /// kept open, because the store deletes old snapshots when newer ones arrive.
+    opened: BTreeMap<Slot, (Option<store::Opened>, BTreeSet<Skip>)>,
     /// Ends running saves and restores with the host.
     cancel: CancelOnDrop,
     /// The progress of those jobs when a waiting peer last saw it change, and that time.
@@ -124,7 +125,8 @@ impl Snapshots {
     }
 
     /// Freezes the machine, which should be at the header's slot, and saves that state in a job.
-    pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, header: SnapshotHeader) {
+    pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, mut header: SnapshotHeader) {
+        header.set_skips(&cx.group.guard.decided());
         let upto = header.upto;
         let source = match self.freeze(cx, upto) {
             Ok(source) => source,
@@ -344,14 +346,14 @@ impl Snapshots {
         opened: Option<store::Opened>,
     ) {
         self.is_storing = false;
-        self.opened.extend(opened.map(|opened| (upto, opened)));
         if !matches!(stored, Ok(Received::UpTo(_))) {
             // The snapshot's remaining chunks are no longer needed.
             self.to_store.retain(|(of, ..)| *of != upto);
         }
         let input = match stored {
             Ok(Received::UpTo(next_offset)) => Input::ChunkStored { upto, next_offset },
-            Ok(Received::Whole(header)) => {
+            Ok(Received::Whole(mut header)) => {
+                self.opened.insert(upto, (opened, header.take_skips()));
                 log!(info, cx, %upto, "received a peer's snapshot");
                 self.newest = self.newest.max(upto);
                 Input::SnapshotReceived(*header)
@@ -372,9 +374,10 @@ impl Snapshots {
         if let Some((_, save)) = self.frozen.take() {
             cx.io.spawn(save);
         }
-        let opened = self.opened.remove(&upto);
+        let (opened, skips) = self.opened.remove(&upto).unwrap_or_default();
         let Some(machine) = cx.machine.lend_for_restore(upto, cx.io.clock()) else { return };
         log!(info, cx, %upto, "restoring the state machine from a snapshot");
+        cx.group.guard.adopt(&skips);
         cx.group.guard.restoring(upto);
         let (own, cancel) = (cx.group.provenance(), Cancel::clone(&self.cancel));
         cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {

@@ -6,10 +6,13 @@
 //!
 //! | component | one per | filters | accepts a disk that |
 //! |---|---|---|---|
-//! | [`Screen`] | replica | messages to its group | has presented a membership with the group's identity |
-//! | [`Contacts`] | node | beats, broadcasts and skips | has echoed a beat, and so is at the address that this node lists |
+//! | [`Screen`] | replica | protocol messages and digests | has presented a membership with the group's identity |
+//! | [`Contacts`] | node | all other frames | has echoed a beat, and so is at the address that this node lists |
 //!
-//! Both are pure, and rely only on messages that earlier releases send too.
+//! Messages about a skip are also answered for a replica that has halted, so instead of its screen they pass
+//! [`belongs_to_group`].
+//!
+//! All are pure, and work with peers of earlier releases.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -22,6 +25,6 @@ mod tests;
 pub use self::stranger::Stranger;
 pub(crate) use self::{
     contacts::Contacts,
-    screen::{Screen, Verdict},
+    screen::{Screen, Verdict, belongs_to_group},
     stranger::Sighting,
 };

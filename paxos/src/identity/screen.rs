@@ -185,7 +185,9 @@ impl Screen {
         let (candidate, is_behind) = match *message {
             _ if planted::is("empty_nodes_bootstrap_again") => return true,
             Message::Canvass { chosen, .. } => {
-                (chosen, replica.lag().is_some_and(|lag| chosen < lag.known && replica.is_up(lag.source)))
+                // A replica that has accepted the entry may be needed to choose it again.
+                let lag = replica.lag().filter(|lag| !lag.holds_next);
+                (chosen, lag.is_some_and(|lag| chosen < lag.known && replica.is_up(lag.source)))
             }
             // A grant from a peer that is ahead makes the replica catch up, in phase 1 at the latest.
             Message::CanvassReply { granted: true, chosen, .. } if chosen <= replica.commit_index() => {
@@ -209,6 +211,16 @@ impl Screen {
         }
         self.is_strict || now.since(*self.waits_since.get_or_insert(now)) < self.election_timeout
     }
+}
+
+/// Whether a replica may obey a peer that has `claimed` an identity, or none. A replica without an identity relies
+/// on [`Contacts`](super::Contacts), like a new one.
+pub(crate) fn belongs_to_group(
+    (membership, identity): (&Membership, Option<GroupIdentity>),
+    (node, storage): (NodeId, StorageId),
+    claimed: Option<GroupIdentity>,
+) -> bool {
+    identity.is_none() || claimed.map_or_else(|| membership.lists(node, storage), |it| Some(it) == identity)
 }
 
 fn is_new(own: &ChosenMembership) -> bool {

@@ -201,3 +201,40 @@ fn an_unreached_node_is_reported_once_and_only_if_it_stays_unreached() {
     contacts.heard((node, storage), echo_of(5), at(7), || false);
     assert_eq!(contacts.strangers(at(7)), []);
 }
+
+#[test]
+fn a_new_replica_that_has_accepted_the_chosen_entry_answers_a_pre_vote() {
+    let mut node = Node::empty(false);
+    let (ballot, entries) = (Ballot { round: 1, node: NodeId(1) }, vec![]);
+    node.receive((1, 10), Message::Learned { from: Slot(2), entries, chosen: Slot(1) });
+    node.receive((2, 20), Message::Learned { from: Slot(1), entries: vec![], chosen: Slot::ZERO });
+    let pre_vote = Message::Canvass { ballot: Ballot { round: 2, node: NodeId(2) }, chosen: Slot::ZERO };
+    assert_eq!(node.receive((2, 20), pre_vote.clone()), Verdict::Drop);
+    let entries = vec![crate::core::batch::encode(ballot, &[])];
+    node.receive(
+        (1, 10),
+        Message::Accept { ballot, start: Slot(1), first: Slot(1), entries, chosen: Slot::ZERO },
+    );
+    assert_eq!(node.receive((2, 20), pre_vote), Verdict::Deliver);
+}
+
+#[test]
+fn only_admitted_disks_can_show_that_a_database_is_foreign() {
+    for (disk, is_foreign) in [(20, true), (21, false)] {
+        let Node(_, mut replica, _) = Node::with(1, members([10, 20, 30], Some(7)), false);
+        replica.distrust_state(Slot(9));
+        for second in 0..20 {
+            replica.step(at(second), Input::Tick);
+            while replica.poll().is_some() {}
+            for (from, disk) in [(1, 10), (2, disk)] {
+                let beyond_log =
+                    Message::SnapshotChunk { upto: Slot(9), total: u64::MAX - 1, offset: 0, data: "".into() };
+                replica.step(
+                    at(second),
+                    Input::Message { from: NodeId(from), storage: StorageId(disk), message: beyond_log },
+                );
+            }
+        }
+        assert_eq!(replica.is_state_foreign(), is_foreign);
+    }
+}

@@ -9,7 +9,7 @@ use crate::{
     types::{GroupId, Identity, NodeId, StorageId},
     wire::{
         Outgoing,
-        skip::{Request, SkipMessage, Vote},
+        skip::{Request, SkipFrame, Vote},
     },
 };
 
@@ -17,15 +17,10 @@ use crate::{
 const MAX_QUEUED: usize = 256;
 
 /// A message from a peer, or from this node to itself.
-pub(super) struct Received {
-    pub(super) group: GroupId,
-    pub(super) from: NodeId,
-    pub(super) storage: StorageId,
-    pub(super) message: SkipMessage,
-}
+pub(super) type Received = ((NodeId, StorageId), SkipFrame);
 
 /// A vote that has arrived, with the voter's node and disk.
-type ReceivedVote = (GroupId, Request, NodeId, StorageId, Vote);
+type ReceivedVote = (GroupId, (NodeId, StorageId), Request, Vote);
 
 #[derive(Clone)]
 pub(super) struct Exchange {
@@ -53,11 +48,11 @@ impl Exchange {
     }
 
     /// Sends a message to a peer, or to this node itself. It may be lost.
-    pub(super) fn send(&self, group: GroupId, to: NodeId, message: SkipMessage) {
+    pub(super) fn send(&self, to: NodeId, message: SkipFrame) {
         if to == self.own.node {
-            self.deliver(Received { group, from: to, storage: self.own.storage, message });
+            self.deliver(((to, self.own.storage), message));
         } else if let Some(transport) = self.transport.upgrade()
-            && let Ok(frame) = Outgoing::encode_skip(self.own, group, message)
+            && let Ok(frame) = Outgoing::encode_skip(self.own, message)
         {
             let _ = transport.send(to, &frame);
         }

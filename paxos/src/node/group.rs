@@ -399,6 +399,14 @@ impl Group {
         *lock(&self.0.identity)
     }
 
+    /// The fence with which `node` can [rejoin](crate::Node::rejoin_group) the group, or `None` while it is a voter.
+    /// Call this where the [change](Self::change_membership) that removed, demoted or added it again has returned,
+    /// because another replica may not know of that change yet.
+    pub fn fence_for(&self, node: NodeId) -> Option<Fence> {
+        let is_voter = self.0.membership.borrow().voters().any(|voter| voter == node);
+        Some(self.fence()).filter(|fence| !is_voter && fence.slot > Slot::ZERO)
+    }
+
     /// The fence at the latest membership that this node knows.
     pub(crate) fn fence(&self) -> Fence {
         *lock(&self.0.fence)

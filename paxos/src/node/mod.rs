@@ -83,4 +83,4 @@ pub use crate::host::{
     DigestComparison, GroupStatus, InSync, Obstacle, Read,
     poison::{Poison, PoisonState},
 };
-pub use crate::identity::Stranger;
+pub use crate::{fence::Fence, identity::Stranger};

@@ -23,7 +23,7 @@ impl Node {
     /// The incarnation for a new replica. The log may hold commands from a replica that this same process has
     /// since removed, and the new replica's proposal ids must not collide with those.
     pub(super) fn replica_incarnation(&self, group: GroupId) -> Result<Incarnation, NodeError> {
-        let removals = lock(&self.removals).get(&group).copied().unwrap_or_default();
+        let removals = lock(&self.removals).get(&group).map_or(0, |removals| removals.count);
         if removals >> REMOVAL_BITS > 0 {
             return Err(NodeError::Configuration(format!(
                 "group {group} was removed {removals} times since the node was started; restart the node to \
@@ -44,9 +44,9 @@ impl Node {
     /// If this node is a voter, demote it or remove it from the membership *first*, and do not add the group
     /// again with the old membership. A voter that has forgotten its promises can violate safety.
     ///
-    /// For the same reason, join the group again only after every other replica has learned that this node
-    /// left, or has been deleted. A stale replica still counts this disk as a voter, and could form a quorum
-    /// with the empty replica. [`placement`](crate::placement) moves replicas without that condition.
+    /// For the same reason, a former voter returns with [`rejoin_group`](Self::rejoin_group). A stale replica
+    /// still counts this disk as a voter, and could form a quorum with an empty replica, so
+    /// [`join_group`](Self::join_group) is safe only once every other replica knows that this node left.
     ///
     /// Once started, the removal completes even if the future is dropped.
     ///
@@ -61,8 +61,11 @@ impl Node {
         lock(&self.recovered).remove(&group);
         self.environment.routes.remove(group);
         let served = lock(&self.groups).remove(&group);
-        if served.is_some() {
-            *lock(&self.removals).entry(group).or_default() += 1;
+        if let Some(served) = &served {
+            let mut all = lock(&self.removals);
+            let removals = all.entry(group).or_default();
+            removals.count += 1;
+            removals.had_decisions |= served.handle.0.guard.gate.has_decisions();
         }
         let environment = self.environment.clone();
         let removal = tokio::spawn(async move {

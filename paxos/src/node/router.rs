@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::{
     event::Event,
-    exchange::{Exchange, Received},
+    exchange::Exchange,
     inbox::Dropped,
     liveness::Liveness,
     shared::{Routes, Shared},
@@ -60,22 +60,25 @@ impl Router {
         decoded.ok()
     }
 
+    /// The [identity check](crate::identity) of the node, for frames of every kind.
+    fn admits(&self, frame: Frame<'_>) -> bool {
+        let Prefix { cluster, from, storage, .. } = frame.prefix();
+        let is_admitted = cluster == self.identity.cluster
+            && from != self.identity.node
+            && (!frame.needs_known_sender() || self.liveness.is_peer((from, storage)));
+        if !is_admitted {
+            self.metrics.stranger_frames.increment();
+            tracing::debug!(node = %self.identity.node, %cluster, %from, "dropped a stranger's frame");
+        }
+        is_admitted
+    }
+
     /// Returns the local group that a protocol message is for. All other frames are handled or dropped here.
     fn route(&self, frame: Frame<'_>) -> Option<(Arc<Shared>, Prefix)> {
-        let prefix @ Prefix { cluster, from, .. } = frame.prefix();
-        if cluster != self.identity.cluster || from == self.identity.node {
-            self.metrics.stranger_frames.increment();
-            tracing::debug!(
-                node = %self.identity.node, %cluster, %from,
-                "dropped a frame from another cluster or from a node with this node's id"
-            );
-        } else if frame.is_beat() {
+        let prefix @ Prefix { from, .. } = frame.prefix();
+        if frame.is_beat() {
             let echo = self.well_formed(self.liveness.heard(frame))??;
             let _ = self.transport.upgrade()?.send(from, &Outgoing::encode_beat(self.identity, &echo).ok()?);
-        } else if (frame.is_peer_message() || frame.is_skip())
-            && !self.liveness.is_peer((from, prefix.storage))
-        {
-            self.metrics.stranger_frames.increment();
         } else if frame.is_peer_message() {
             if let (Some(message), Some(handler)) =
                 (self.well_formed(frame.peer_message()), self.peer_message_handler.get())
@@ -91,10 +94,9 @@ impl Router {
                 reserved,
             ));
         } else if frame.is_skip() {
-            let (group, message) = self.well_formed(frame.skip())?;
-            self.exchange.deliver(Received { group, from, storage: prefix.storage, message });
+            self.exchange.deliver(((from, prefix.storage), self.well_formed(frame.skip())?));
         } else if let Some(group) = self.routes.get(prefix.group) {
-            return group.guard.gate.may_receive(from, prefix.storage).then_some((group, prefix));
+            return Some((group, prefix));
         } else {
             self.metrics.unknown_group_frames.increment();
         }
@@ -103,11 +105,6 @@ impl Router {
 
     /// Forwards a relayed frame, or returns the frame in it if this node is its target.
     fn unwrap_relayed(&self, frame: Frame<'_>) -> Option<Frames> {
-        let Prefix { cluster, from, storage, .. } = frame.prefix();
-        if cluster != self.identity.cluster || !self.liveness.is_peer((from, storage)) {
-            self.metrics.stranger_frames.increment();
-            return None;
-        }
         match self.well_formed(self.liveness.relayed(frame))? {
             Arrival::Deliver(enclosed) => return Some(enclosed),
             // A refused frame is lost, and its origin retransmits.
@@ -120,11 +117,12 @@ impl Router {
     /// Dispatches frames that arrived together as one batch.
     async fn frames(&self, frames: Frames) {
         let mut events = Vec::with_capacity(frames.iter().count());
-        for mut frame in frames.iter() {
+        for mut frame in frames.iter().filter(|frame| self.admits(*frame)) {
             let enclosed;
             if frame.is_relayed() {
                 enclosed = self.unwrap_relayed(frame);
-                let Some(inner) = enclosed.iter().flat_map(Frames::iter).next() else { continue };
+                let inner = enclosed.iter().flat_map(Frames::iter).next();
+                let Some(inner) = inner.filter(|inner| self.admits(*inner)) else { continue };
                 frame = inner;
             }
             let Some((group, Prefix { from, storage, .. })) = self.route(frame) else { continue };

@@ -26,6 +26,7 @@ use crate::{
     host::{DigestComparison, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
     types::{Ballot, GroupId, GroupIdentity, Membership, NodeId},
+    wire::skip::{SkipFrame, SkipMessage},
 };
 
 pub(super) struct Shared {
@@ -60,6 +61,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    pub(super) fn send_skip(&self, to: NodeId, message: SkipMessage) {
+        let identity = *lock(&self.identity);
+        self.exchange.send(to, SkipFrame { group: self.id, identity, message });
+    }
+
     pub(super) fn leads(&self) -> bool {
         self.leader.borrow().is_some_and(|ballot| ballot.node == self.node)
     }

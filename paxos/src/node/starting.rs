@@ -82,6 +82,11 @@ fn newest_slot(found: &Found) -> Slot {
     found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto)
 }
 
+/// Changes when Linux restarts. It is constant on other systems.
+fn boot_id() -> u32 {
+    crc32c::crc32c(&std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default())
+}
+
 /// Wakes the groups when the node halts, since they check for that only at the start of an iteration.
 async fn wake_when_halted(mut reason: watch::Receiver<Option<String>>, routes: Arc<Routes>) {
     if reason.wait_for(Option::is_some).await.is_ok() {
@@ -265,7 +270,7 @@ impl Node {
     /// way.
     ///
     /// Unlike [`add_group`](Self::add_group), this never bootstraps a new group, even if the node has lost
-    /// its data. See [`remove_group`](Self::remove_group) before joining a group that this node has removed.
+    /// its data. For a group that this node has removed, use [`rejoin_group`](Self::rejoin_group).
     ///
     /// # Errors
     ///
@@ -414,8 +419,12 @@ impl Node {
     async fn open_guard(&self, group: GroupId, reached: Slot, stored: Slot) -> Result<Guard, NodeError> {
         let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
-        let open = move || Guard::open(store.as_ref(), (group, node), reached, stored);
-        Ok(self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??)
+        let open = move || Guard::open(store.as_ref(), (group, node), reached, stored, boot_id());
+        let guard = self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??;
+        if lock(&self.removals).get(&group).is_some_and(|removals| removals.had_decisions) {
+            guard.expect_decisions();
+        }
+        Ok(guard)
     }
 
     fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {

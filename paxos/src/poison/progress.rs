@@ -69,8 +69,15 @@ impl fmt::Display for Attempt {
 /// The stored progress of one replica's state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// The highest slot applied in any incarnation. The stored value lags by about a second.
+    /// The highest slot applied in any incarnation. The stored value lags by about a second, unless it is exact.
     pub(crate) applied: Slot,
+    /// Set if the record is rewritten before any further command is answered. It is never synced, so that holds
+    /// only within this boot of the operating system.
+    #[serde(default)]
+    pub(crate) exact_in_boot: Option<u32>,
+    /// An incarnation that left no exact record may have applied the slots up to this one.
+    #[serde(default)]
+    pub(crate) unrecorded: Slot,
     /// The call that is running or has failed. At a start, this is where the last incarnation ended.
     pub(crate) attempt: Option<Attempt>,
     /// Where an earlier incarnation failed. Cleared once the machine is past it.

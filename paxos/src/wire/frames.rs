@@ -168,10 +168,17 @@ impl<'a> Frame<'a> {
         self.bytes.get(PREFIX_BYTES) == Some(&super::skip::KIND)
     }
 
+    /// Whether the sender must have passed the node's identity check. Beats are how it does that, and messages to a
+    /// host pass its screen instead.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn needs_known_sender(&self) -> bool {
+        self.is_peer_message() || self.is_skip() || self.is_relayed()
+    }
+
     /// Decodes a frame for which [`is_skip`](Self::is_skip) holds.
     #[cfg(feature = "runtime")]
-    pub(crate) fn skip(&self) -> Result<(crate::GroupId, super::skip::SkipMessage), WireError> {
-        self.from(PREFIX_BYTES).take_all().map(|super::skip::SkipFrame(group, message)| (group, message))
+    pub(crate) fn skip(&self) -> Result<super::skip::SkipFrame, WireError> {
+        self.from(PREFIX_BYTES).take_all()
     }
 
     #[cfg(feature = "runtime")]

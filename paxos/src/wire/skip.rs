@@ -1,10 +1,11 @@
 //! The frames in which replicas agree to skip a command.
 //!
 //! ```text
-//! skip = kind 254, group u32, length u32, a `SkipMessage` in CBOR
+//! skip = kind 254, group u32, length u32, a `SkipMessage` in CBOR, the group's identity u64
 //! ```
 //!
-//! The prefix carries `NO_GROUP`, so releases up to 0.2.1 count the frame as addressed to an unknown group.
+//! The prefix carries `NO_GROUP`, so releases up to 0.2.1 count the frame as addressed to an unknown group. The
+//! identity is missing if the sender has none yet or runs 0.2.2, which ignores it.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::{
     poison::Skip,
-    types::{GroupId, Identity},
+    types::{GroupId, GroupIdentity, Identity},
 };
 
 pub(super) const KIND: u8 = 254;
@@ -60,7 +61,11 @@ pub(crate) enum SkipMessage {
 }
 
 /// The contents of a frame of this kind.
-pub(super) struct SkipFrame(pub(super) GroupId, pub(super) SkipMessage);
+pub(crate) struct SkipFrame {
+    pub(crate) group: GroupId,
+    pub(crate) identity: Option<GroupIdentity>,
+    pub(crate) message: SkipMessage,
+}
 
 impl Field for SkipFrame {
     fn size_hint(&self) -> usize {
@@ -69,28 +74,25 @@ impl Field for SkipFrame {
 
     fn put(&self, to: &mut FrameWriter) {
         let mut message = Vec::new();
-        ciborium::into_writer(&self.1, &mut message).expect("plain fields can be encoded into memory");
-        ((KIND, self.0), Bytes::from(message)).put(to);
+        ciborium::into_writer(&self.message, &mut message).expect("plain fields can be encoded into memory");
+        message.extend(self.identity.iter().flat_map(|identity| identity.0.to_le_bytes()));
+        ((KIND, self.group), Bytes::from(message)).put(to);
     }
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         from.message = "Skip";
         let ((_kind, group), message) = <((u8, GroupId), Bytes)>::take(from)?;
-        match ciborium::from_reader(&mut &message[..]) {
-            Ok(message) => Some(Self(group, message)),
-            Err(_) => from.refuse("invalid CBOR"),
-        }
+        let mut rest = &message[..];
+        let Ok(message) = ciborium::from_reader(&mut rest) else { return from.refuse("invalid CBOR") };
+        let identity = rest.first_chunk().map(|bytes| GroupIdentity(u64::from_le_bytes(*bytes)));
+        Some(Self { group, identity, message })
     }
 }
 
 impl Outgoing {
-    pub(crate) fn encode_skip(
-        sender: Identity,
-        group: GroupId,
-        message: SkipMessage,
-    ) -> Result<Self, WireError> {
+    pub(crate) fn encode_skip(sender: Identity, frame: SkipFrame) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
         let prefix = Prefix { cluster, from, storage, group: NO_GROUP };
-        Self::of(&(prefix, SkipFrame(group, message)), Lane::Control)
+        Self::of(&(prefix, frame), Lane::Control)
     }
 }

@@ -17,7 +17,7 @@ fn seeds(default: u64) -> u64 {
     std::env::var("PAXOS_SEEDS").map_or(default, |text| text.parse().expect("PAXOS_SEEDS is a number"))
 }
 
-/// All faults, in runs that are cheap enough for many seeds in an unoptimized build.
+/// All faults, in runs that are cheap enough for many seeds.
 fn short_runs() -> Options {
     Options { groups: Some(1), clients: Some(2), storms: Some(1), ..Options::default() }
 }

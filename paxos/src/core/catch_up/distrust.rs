@@ -6,11 +6,11 @@
 //! database's slot. The database is declared foreign once so many voters' logs end below that slot that the
 //! remaining voters cannot form a quorum.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::BTreeMap;
 
 use crate::{
     core::{Base, Replica},
-    types::{NodeId, Slot, Time},
+    types::{Member, NodeId, Slot, StorageId, Time},
 };
 
 /// How many election timeouts a replica keeps answering its peers after finding that its database is foreign.
@@ -22,7 +22,7 @@ pub(crate) struct Distrust {
     /// The database's slot.
     pub(super) slot: Slot,
     /// The peers that have reported that their logs end below `slot`.
-    behind: BTreeSet<NodeId>,
+    behind: BTreeMap<NodeId, StorageId>,
     foreign_at: Option<Time>,
 }
 
@@ -32,13 +32,16 @@ impl Base {
     }
 
     /// Records that the log of `peer` ends below `slot`.
-    pub(super) fn note_peer_behind(&mut self, peer: NodeId, slot: Slot) {
+    pub(super) fn note_peer_behind(&mut self, (peer, storage): (NodeId, StorageId), slot: Slot) {
         let Some(distrust) = self.catch_up.distrust.as_mut().filter(|distrust| distrust.slot == slot) else {
             return;
         };
-        distrust.behind.insert(peer);
+        distrust.behind.insert(peer, storage);
         let members = self.log.members();
-        if members.version > 0 && !members.is_quorum(|voter| !distrust.behind.contains(&voter.node)) {
+        // A new disk says nothing about what its voter has accepted.
+        let may_have_voted =
+            |voter: &Member| distrust.behind.get(&voter.node).is_none_or(|disk| !voter.admits(*disk));
+        if members.version > 0 && !members.is_quorum(may_have_voted) {
             let linger = self.config.election_timeout * LINGER_TIMEOUTS;
             // The verdict is final: the log may reach the slot later, but with different commands.
             if self.log.known() < slot {

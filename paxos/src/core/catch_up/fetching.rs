@@ -17,7 +17,7 @@ use crate::core::{
 };
 use crate::planted;
 use crate::snapshot::SnapshotHeader;
-use crate::types::{NodeId, Slot, Time};
+use crate::types::{NodeId, Slot, StorageId, Time};
 
 /// Number of unanswered retries after which the fetch moves to another peer.
 const MAX_UNANSWERED: u8 = 4;
@@ -96,6 +96,9 @@ impl Fetching {
     /// Ends the open fetch, and makes its peer the last choice for the next one.
     fn abandon(&mut self) {
         let Some(Fetch { peer, .. }) = self.open.take() else { return };
+        if planted::is("hung_donor_is_asked_again") {
+            return;
+        }
         self.failed.retain(|failed| *failed != peer);
         self.failed.push(peer);
         if self.failed.len() > MAX_FAILED {
@@ -257,7 +260,7 @@ impl Base {
 
     pub(crate) fn on_snapshot_chunk(
         &mut self,
-        from: NodeId,
+        sender @ (from, _): (NodeId, StorageId),
         upto: Slot,
         total: u64,
         offset: u64,
@@ -268,7 +271,7 @@ impl Base {
         }
         match NoChunk::from_total(total) {
             Some(NoChunk::Preparing) => return self.on_preparing(from),
-            Some(NoChunk::BeyondLog) => return self.on_beyond_log(from, upto),
+            Some(NoChunk::BeyondLog) => return self.on_beyond_log(sender, upto),
             Some(NoChunk::Gone) | None => {}
         }
         let is_wanted = self.needs_snapshot_at(upto);
@@ -342,12 +345,12 @@ impl Base {
     }
 
     /// Handles a peer's reply that its log ends below the requested slot. The fetch moves to the next peer.
-    fn on_beyond_log(&mut self, from: NodeId, upto: Slot) {
+    fn on_beyond_log(&mut self, sender @ (from, _): (NodeId, StorageId), upto: Slot) {
         let fetching = &mut self.catch_up.fetching;
         if fetching.open.take_if(|fetch| (fetch.peer, fetch.upto) == (from, upto)).is_some() {
             fetching.not_before = self.now.plus(self.config.heartbeat_interval);
             self.catch_up.missing.reset();
-            self.note_peer_behind(from, upto);
+            self.note_peer_behind(sender, upto);
         }
     }
 

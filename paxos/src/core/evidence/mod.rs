@@ -175,6 +175,13 @@ impl Base {
         }
     }
 
+    /// Asks again which voters are on the other side of a fork. A voter does that with each pre-vote.
+    pub(super) fn repeat_evidence_of_fork(&mut self) {
+        if !self.observer.forked.is_empty() {
+            self.broadcast_evidence();
+        }
+    }
+
     /// Answers a message from an excluded peer, so that the peer reaches the same conclusion.
     pub(super) fn answer_excluded(&mut self, peer: AcceptorId, message: &Message) {
         match (message, self.observer.lost_by(peer)) {
@@ -320,6 +327,13 @@ impl Replica {
             (None, _) => Transition::StepDown,
         };
         self.transition(next);
+    }
+}
+
+#[cfg(feature = "runtime")]
+impl Message {
+    pub(crate) fn is_evidence(&self) -> bool {
+        matches!(self.as_extension(), Some((Extension::Evidence, _)))
     }
 }
 

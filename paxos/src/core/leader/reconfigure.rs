@@ -268,7 +268,9 @@ impl Leader {
         // A leader's ballot is already durable. Waiting for its disk would block the handover if that disk hangs.
         let own = base.identity.node;
         for (voter, from) in asked.into_iter().filter(|(voter, _)| *voter != own) {
-            base.send(voter, Message::Prepare { ballot: self.ballot, from, released: None });
+            let send =
+                if planted::is("prepare_waits_for_own_disk") { Base::send_when_durable } else { Base::send };
+            send(base, voter, Message::Prepare { ballot: self.ballot, from, released: None });
         }
     }
 

@@ -264,7 +264,7 @@ impl Log {
         }
     }
 
-    /// Records that `from` has just supplied entries, so that it is asked first for more.
+    /// Records that `from` has just supplied or offered entries, so that it is asked first.
     pub(super) const fn note_source(&mut self, from: NodeId) {
         self.known.1 = Some(from);
     }

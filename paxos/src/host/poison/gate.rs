@@ -48,12 +48,12 @@ impl Gate {
         acknowledged.is_some()
     }
 
-    /// Forgets a peer's acknowledgement, since it may return with another disk.
-    pub(crate) fn disconnected(&self, peer: NodeId) {
+    /// Forgets a peer's acknowledgement, since it may have restarted, with another disk or replica.
+    pub(crate) fn forget(&self, peer: NodeId) {
         lock(&self.peers).remove(&peer);
     }
 
-    /// Closes the gate for all peers, because there is a new decision.
+    /// Closes the gate for all peers, because there is a decision that they or this replica may lack.
     pub(crate) fn close(&self) {
         lock(&self.peers).clear();
         self.has_decisions.store(true, SeqCst);

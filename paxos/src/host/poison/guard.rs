@@ -8,7 +8,11 @@
 //! 2. In a run that has failed, it applies one entry at a time and records each command.
 //! 3. After a second failure there, it pauses before the entry.
 //!
-//! A panic, an error or a stall is recorded when it happens, which saves the first step.
+//! A panic, an error or a stall is recorded when it happens, which saves the first step. So does a run that
+//! the machine declares slow, for which two writes are cheap.
+//!
+//! These records are also the evidence that a command was never acknowledged. An incarnation that ends without
+//! one may have applied anything that was chosen by then.
 
 use std::{
     collections::BTreeSet,
@@ -31,6 +35,7 @@ use super::{
 use crate::{
     core::Evidence,
     host::{store, unwind::lock},
+    planted,
     poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
     snapshot::{Metadata, SnapshotError, SnapshotStore},
     state_machine::{ApplyCommand, MachineError},
@@ -64,6 +69,7 @@ pub(crate) struct Guard {
     node: NodeId,
     /// Weak, because a group's handles may outlive the node, and the store locks its directory.
     store: Option<Weak<dyn SnapshotStore>>,
+    boot: u32,
     recorded_upto: Slot,
     /// Never locked during I/O.
     state: Mutex<State>,
@@ -73,6 +79,8 @@ pub(crate) struct Guard {
     executing: [AtomicU64; 4],
     /// Whether the current run records each command.
     records_commands: AtomicBool,
+    /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
+    is_stored_exact: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
     /// The evidence that an earlier incarnation saved, until the replica takes it.
     evidence: Mutex<Option<Evidence>>,
@@ -108,12 +116,13 @@ impl State {
 
 impl Guard {
     /// Reads the group's records, which may block. `reached` is the machine's slot, and `stored` the last slot
-    /// in the log.
+    /// in the log. `boot` changes when the operating system restarts.
     pub(crate) fn open(
         store: Option<&Arc<dyn SnapshotStore>>,
         (group, node): (GroupId, NodeId),
         reached: Slot,
         stored: Slot,
+        boot: u32,
     ) -> Result<Self, SnapshotError> {
         let store = store.filter(|store| store.metadata().is_some());
         let (mut progress, skips) =
@@ -126,6 +135,10 @@ impl Guard {
         progress.advance(reached);
         let pause_at = progress.repeated_failure().filter(|_| !progress.has_paused);
         let is_restart = store.is_some() && stored > Slot::ZERO;
+        let is_exact = progress.exact_in_boot == Some(boot);
+        if is_restart && !is_exact && !planted::is("lagging_progress_is_trusted") {
+            progress.unrecorded = Slot::MAX;
+        }
         let metadata = store.and_then(|store| store.metadata());
         // Evidence is never synced, and a replica can do without it.
         let evidence = metadata.and_then(|store| store.read_metadata(group, Metadata::Evidence).ok()?);
@@ -135,6 +148,8 @@ impl Guard {
             group,
             node,
             store: store.map(Arc::downgrade),
+            boot,
+            is_stored_exact: AtomicBool::new(is_exact),
             recorded_upto: if is_restart {
                 Slot(stored.0.saturating_add(RECORDED_SLOTS))
             } else {
@@ -158,6 +173,18 @@ impl Guard {
 
     pub(crate) fn set_witness(&self) {
         lock(&self.state).is_witness = true;
+    }
+
+    /// Whether nothing limits the slots that earlier incarnations may have applied.
+    pub(crate) fn needs_read_index(&self) -> bool {
+        let state = lock(&self.state);
+        state.progress.unrecorded == Slot::MAX && !state.is_witness
+    }
+
+    /// No slot above a read index of this incarnation was chosen before it started.
+    pub(crate) fn note_read_index(&self, slot: Slot) {
+        let unrecorded = &mut lock(&self.state).progress.unrecorded;
+        *unrecorded = slot.min(*unrecorded);
     }
 
     pub(crate) fn poison(&self) -> watch::Receiver<Option<Poison>> {
@@ -233,9 +260,12 @@ impl Guard {
     pub(crate) fn apply(
         self: &Arc<Self>,
         commands: &[ApplyCommand],
+        is_declared_slow: bool,
         apply: impl FnOnce() -> Result<(), (Cause, MachineError)>,
     ) -> Result<(), MachineError> {
-        let is_recorded = |first: &ApplyCommand| first.slot <= self.recorded_upto;
+        let is_recorded = |first: &ApplyCommand| {
+            is_declared_slow || first.slot <= self.recorded_upto || self.is_stored_exact.load(Relaxed)
+        };
         if commands.first().is_some_and(is_recorded) || self.records_commands.load(Relaxed) {
             self.record(Cause::Crash);
         }
@@ -321,8 +351,26 @@ impl Guard {
         state.progress.advance(upto);
     }
 
+    /// Takes the decisions of a snapshot that the machine's state comes from. Every later snapshot has them too, so
+    /// they need no record.
+    pub(crate) fn adopt(&self, skips: &BTreeSet<Skip>) {
+        let mut state = lock(&self.state);
+        if !skips.is_subset(&state.skips.decided) && !planted::is("returning_replica_misses_skip") {
+            self.gate.close();
+            skips.iter().for_each(|skip| state.skips.decide(*skip));
+        }
+    }
+
+    /// Makes this replica ask for the decisions that a removed one has acknowledged. Its peers see the same disk and
+    /// connection, so they would not repeat them.
+    pub(crate) fn expect_decisions(&self) {
+        if !planted::is("returning_replica_misses_skip") {
+            self.gate.close();
+        }
+    }
+
     /// Answers a request to skip a command. Blocks while it stores a promise.
-    pub(crate) fn vote(&self, Request { skip, is_binding, is_forced }: Request) -> Vote {
+    pub(super) fn vote(&self, Request { skip, is_binding, is_forced }: Request) -> Vote {
         if self.store.is_none() {
             return Vote::Unable("it has no snapshot store that keeps metadata".into());
         }
@@ -334,9 +382,15 @@ impl Guard {
         if let Some(objection) = state.objection(skip) {
             return objection;
         }
-        let has_agreed = state.skips.decided.contains(&skip) || state.skips.promised.contains(&skip);
-        if skip.slot <= state.progress.applied && !is_forced && !has_agreed {
-            return Vote::AppliedEarlier;
+        // A promise may stem from a forced request, so it is no evidence.
+        if !is_forced && !state.skips.decided.contains(&skip) {
+            if skip.slot <= state.progress.applied {
+                return Vote::AppliedEarlier;
+            }
+            if skip.slot <= state.progress.unrecorded {
+                let why = "it crashed without a record of its last commands, so this one may have been acknowledged";
+                return Vote::Unable(why.into());
+            }
         }
         if !is_binding {
             return Vote::Confirmed;
@@ -348,13 +402,13 @@ impl Guard {
             .map_or_else(|why| Vote::Unable(why.to_string()), |()| Vote::Confirmed)
     }
 
-    /// Stores the decisions that this replica lacks, and returns them. Blocks. Fails with the first decision
-    /// that it cannot follow, and the reason.
-    pub(crate) fn learn(&self, decided: &BTreeSet<Skip>) -> Result<Vec<Skip>, (Skip, Vote)> {
+    /// Stores the decisions that this replica lacks. Blocks. Fails with the first decision that it cannot
+    /// follow, and the reason.
+    pub(super) fn learn(&self, decided: &BTreeSet<Skip>) -> Result<(), (Skip, Vote)> {
         let is_open = lock(&self.is_open);
         let mut state = lock(&self.state);
         let new: Vec<Skip> = decided.difference(&state.skips.decided).copied().collect();
-        let Some(first) = new.first().copied() else { return Ok(new) };
+        let Some(first) = new.first().copied() else { return Ok(()) };
         if let Some(objection) = state.objection(first) {
             return Err((first, objection));
         }
@@ -366,14 +420,15 @@ impl Guard {
         let stored = self.write(*is_open, Metadata::Skips, &skips.encode());
         stored.map_err(|why| (first, Vote::Unable(why.to_string())))?;
         let mut state = lock(&self.state);
-        state.skips = skips;
-        for skip in &new {
+        for skip @ Skip { slot, command } in &new {
+            tracing::warn!(group = %self.group, node = %self.node, "the group has agreed to skip command {command} in slot {slot}");
+            state.skips.decide(*skip);
             state.progress.forgive(skip.slot);
             state.pause_at.take_if(|place| place.first == skip.slot);
         }
         drop((state, is_open));
         self.save_progress();
-        Ok(new)
+        Ok(())
     }
 
     pub(crate) fn decided(&self) -> BTreeSet<Skip> {
@@ -388,13 +443,26 @@ impl Guard {
 
     /// Blocks. Without this record the node only fails to notice a crash, so an error is not fatal.
     pub(crate) fn save_progress(&self) {
+        let is_paused = self.pause_reason().is_some();
+        self.write_progress(|reached| is_paused || reached < self.recorded_upto);
+    }
+
+    /// The record is exact if it names the current attempt, or if the machine is idle and `records_next_run`.
+    fn write_progress(&self, records_next_run: impl FnOnce(Slot) -> bool) {
         let is_open = lock(&self.is_open);
         let mut state = lock(&self.state);
+        let is_exact =
+            state.progress.attempt.is_some() || (state.running.is_none() && records_next_run(state.reached));
+        self.is_stored_exact.fetch_or(is_exact, Relaxed);
+        state.progress.exact_in_boot = is_exact.then_some(self.boot);
         state.stored_applied = state.progress.applied;
         let progress = state.progress.encode();
         drop(state);
-        if let Err(error) = self.write(*is_open, Metadata::Progress, &progress) {
-            tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the progress");
+        match self.write(*is_open, Metadata::Progress, &progress) {
+            Ok(()) => self.is_stored_exact.store(is_exact, Relaxed),
+            Err(error) => {
+                tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the progress");
+            }
         }
     }
 
@@ -416,9 +484,7 @@ impl Guard {
 
     /// Stores the progress, and prevents all further writes. Blocks.
     pub(crate) fn close(&self) {
-        if self.is_progress_outdated() {
-            self.save_progress();
-        }
+        self.write_progress(|_| true);
         *lock(&self.is_open) = false;
     }
 

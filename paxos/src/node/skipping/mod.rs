@@ -4,8 +4,8 @@
 //! later entry would come too late. It runs in a task of the node, so a group that has halted still takes
 //! part.
 
-mod agreement;
+mod coordinator;
 mod voting;
 
-pub use self::agreement::SkipError;
+pub use self::coordinator::SkipError;
 pub(super) use self::voting::serve;

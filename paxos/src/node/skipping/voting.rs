@@ -1,7 +1,7 @@
 //! The node's task that answers requests to skip a command, spreads decisions, and stores each group's
 //! progress.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration, vec::Vec};
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::mpsc,
@@ -9,11 +9,12 @@ use tokio::{
 };
 
 use crate::{
-    host,
+    host::{
+        poison::{Participant, Reaction},
+        unwind::lock,
+    },
     node::{environment::Environment, event::Event, exchange::Received, shared::Shared},
-    poison::Skip,
-    types::NodeId,
-    wire::skip::{SkipMessage, Vote},
+    wire::skip::{SkipFrame, SkipMessage},
 };
 
 /// How often a request or a decision is repeated to a peer that has not answered.
@@ -50,61 +51,23 @@ pub(in crate::node) async fn serve(environment: Arc<Environment>, mut inbox: mps
 
 /// Sends the group's decisions to the peers that have not acknowledged them.
 fn spread(group: &Shared) {
-    let members: Vec<NodeId> = group.membership.borrow().members.iter().map(|member| member.node).collect();
-    for peer in group.guard.gate.take_uninformed(members.into_iter().filter(|member| *member != group.node)) {
-        group.exchange.send(
-            group.id,
-            peer,
-            SkipMessage::Decided { skips: group.guard.decided(), is_reply: false },
-        );
-    }
+    participant(group).reminders().into_iter().for_each(|(to, message)| group.send_skip(to, message));
 }
 
-async fn handle(environment: &Environment, Received { group, from, storage, message }: Received) {
+fn participant(group: &Shared) -> Participant {
+    let membership = group.membership.borrow().clone();
+    Participant { node: group.node, guard: group.guard.clone(), membership, identity: *lock(&group.identity) }
+}
+
+async fn handle(environment: &Environment, (sender, SkipFrame { group, identity, message }): Received) {
     let Some(group) = environment.routes.get(group) else { return };
-    match message {
-        SkipMessage::Request(request) => {
-            let guard = group.guard.clone();
-            if let Some(vote) = environment.blocking(move || guard.vote(request)).await {
-                group.exchange.send(group.id, from, SkipMessage::Vote(request, vote));
-            }
-        }
-        SkipMessage::Vote(request, vote) => {
-            let _ = group.exchange.votes.send((group.id, request, from, storage, vote));
-        }
-        SkipMessage::Decided { skips, is_reply } => {
-            learn(environment, &group, skips.clone()).await;
-            let own = group.guard.decided();
-            if skips.is_superset(&own) {
-                group.guard.gate.open_for(from, storage);
-            }
-            if !is_reply {
-                group.exchange.send(group.id, from, SkipMessage::Decided { skips: own, is_reply: true });
-            }
-        }
-    }
-}
-
-/// Stores and follows decisions. A replica that has applied one of the commands is quarantined.
-async fn learn(environment: &Environment, group: &Arc<Shared>, decided: BTreeSet<Skip>) {
-    if decided.is_subset(&group.guard.decided()) {
+    if let SkipMessage::Vote(request, vote) = message {
+        let _ = group.exchange.votes.send((group.id, sender, request, vote));
         return;
     }
-    // Close the gate first: the machine may continue, and take a snapshot, as soon as the guard knows.
-    group.guard.gate.close();
-    let guard = group.guard.clone();
-    let (id, node) = (group.id, group.node);
-    match environment.blocking(move || guard.learn(&decided)).await {
-        Some(Ok(new)) => {
-            for Skip { slot, command } in new {
-                tracing::warn!(group = %id, %node, "the group has agreed to skip command {command} in slot {slot}");
-            }
-            group.notify(Event::Host(host::Event::Resume));
-            spread(group);
-        }
-        Some(Err((skip, Vote::Applied))) => group.notify(Event::Host(host::Event::AppliedSkipped(skip))),
-        // The sender repeats the decision.
-        Some(Err((_, vote))) => tracing::debug!(group = %id, %node, ?vote, "cannot follow a decision yet"),
-        None => {}
-    }
+    let participant = participant(&group);
+    let reaction = environment.blocking(move || participant.receive(sender, identity, message)).await;
+    let Reaction { messages, event } = reaction.unwrap_or_default();
+    event.into_iter().for_each(|event| group.notify(Event::Host(event)));
+    messages.into_iter().for_each(|(to, message)| group.send_skip(to, message));
 }

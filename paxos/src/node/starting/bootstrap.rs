@@ -35,7 +35,8 @@ impl Node {
     /// Call it on one node only. To restore a backup, first stop all members of the old group and move their
     /// data directories and databases away. The group gets a new identity
     /// (`paxos/book/internals/protocol.md#identity`), so members of an earlier bootstrap remain a separate
-    /// group, and are reported as [strangers](Self::strangers).
+    /// group, and are reported as [strangers](Self::strangers). Snapshots of the group that are left in the store
+    /// are deleted.
     ///
     /// Slot numbers continue from the machine's last slot, but ballots start over. A machine that stores
     /// ballots as fencing tokens must not compare those of the old group with those of the new one.

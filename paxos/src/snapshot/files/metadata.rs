@@ -32,7 +32,6 @@ impl MetadataStore for FileSnapshots {
     }
 
     fn write_metadata(&self, group: GroupId, kind: Metadata, bytes: &[u8]) -> Result<(), SnapshotError> {
-        self.check_poison()?;
         let files = self.files(group);
         self.make(&files)?;
         let path = files.directory.join(name_of(kind));
@@ -41,6 +40,7 @@ impl MetadataStore for FileSnapshots {
             let file = directory::private().write(true).create(true).truncate(false).open(&path);
             return file.and_then(|mut file| file.write_all(bytes)).map_err(failed("writing", &path));
         }
+        self.check_poison()?;
         let temporary = path.with_extension("new");
         let write = || {
             let mut file = self.disk.create(&temporary)?;

@@ -179,6 +179,10 @@ events! {
     WitnessSkipped = "a witness skipped ahead to a peer's header",
     WitnessBridged = "a group with a witness survived the failure of its nodes with data in turn",
     WitnessOutrun = "a group waited because its witness had trimmed what the only running node with data lacked",
+    PermanentFaultSurvived = "a healthy majority served while the faults of the other nodes lasted",
+    SkippedWithoutForce = "every member had evidence that a poison command was never acknowledged",
+    SkipRefused = "an acknowledged command failed on replay, and was not skipped",
+    RejoinedBesideStaleVoters = "a removed replica rejoined and met only voters that had missed its removal",
 }
 
 /// How often each event occurred.

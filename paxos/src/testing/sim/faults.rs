@@ -60,7 +60,7 @@ faults! {
     SnapshotDamage = "A snapshot chunk is corrupted when it is read for a peer.",
     SlowInstall = "Installing a snapshot is slow.",
     Absence = "A follower is cut off for a long time.",
-    Alteration = "At the end of the run, a disk is rolled back, an entry or a state is altered, or a command is poison.",
+    Alteration = "In a calm period, a disk is rolled back, an entry or a state is altered, or a command is poison.",
 }
 
 /// A set of fault classes.

@@ -301,10 +301,6 @@ impl History {
         self.skip = Some(skip);
     }
 
-    pub(super) const fn has_skip(&self) -> bool {
-        self.skip.is_some()
-    }
-
     /// What a machine must be given for a slot that a replica has emitted.
     pub(super) fn to_apply(&self, slot: Slot) -> impl Iterator<Item = ApplyCommand> {
         let ballot = self.slot(slot).and_then(|reference| reference.ballot).unwrap_or_default();

@@ -324,3 +324,100 @@ async fn a_learner_that_has_applied_the_command_prevents_a_skip_unless_it_is_for
     cluster.group(1).skip(&command, true).await.unwrap();
     assert_eq!(cluster.words(1).await, "a b");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_was_acknowledged_just_before_a_crash_is_not_skipped_unasked() {
+    let mut cluster = Cluster::start(|| words(true)).await;
+    cluster.group(1).propose(word("panic")).await.unwrap();
+    cluster.restart_all(|| words(false)).await;
+    let poison = cluster.supervise(&[1, 2, 3], || words(false)).await;
+    let error = objections(cluster.group(1).skip(&poison.suspects[0], false).await.unwrap_err());
+    assert!(error.contains("node 1 cannot confirm: it crashed without a record"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_before_the_command_was_proposed_does_not_prevent_its_skip() {
+    let mut cluster = Cluster::start(|| words(false)).await;
+    cluster.group(1).propose(word("first")).await.unwrap();
+    cluster.restart_all(|| words(false)).await;
+    sleep(Duration::from_secs(5)).await;
+    drop(cluster.group(1).propose(word("panic")));
+    let poison = cluster.supervise(&[1, 2, 3], || words(false)).await;
+    cluster.group(1).skip(&poison.suspects[0], false).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_was_removed_learns_of_the_skip_again() {
+    for is_fenced in [false, true] {
+        let (mut cluster, command) = Cluster::poisoned().await;
+        let (group, node) = (cluster.group(1), NodeId(3));
+        group.skip(&command, false).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(group.fence_for(node), None, "it is a voter");
+        let version = group.membership().borrow().version;
+        group.change_membership(version, vec![Change::Remove { node }], false).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        cluster.nodes[&3].remove_group(GROUP).await.unwrap();
+        match group.fence_for(node).unwrap() {
+            fence if is_fenced => cluster.nodes[&3].rejoin_group(GROUP, fence, words(true)).await.unwrap(),
+            _ => cluster.nodes[&3].join_group(GROUP, words(true)).await.unwrap(),
+        };
+        let add = Change::AddLearner { node, address: "node-3".into() };
+        group.change_membership(version + 1, vec![add], false).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.words(3).await, "first a b");
+        assert_eq!(cluster.group(3).status().await.replica.snapshot > command.slot, is_fenced);
+        cluster.restart(3, words(true)).await;
+        assert_eq!(cluster.words(3).await, "first a b");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_carries_the_decision() {
+    use paxos::snapshot::SnapshotStore as _;
+
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(1).skip(&command, false).await.unwrap();
+    cluster.words(3).await;
+    let upto = cluster.group(3).save_snapshot().await.unwrap();
+    let (store, only_snapshot) = (&mut cluster.stores.get_mut(&3).unwrap().1, MemorySnapshots::new());
+    only_snapshot.store_chunk(GROUP, upto, 0, store.read_chunk(GROUP, upto, 0, 1 << 20).unwrap()).unwrap();
+    *store = only_snapshot;
+    cluster.restart_all(|| words(true)).await;
+    assert_eq!(cluster.words(3).await, "first a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_decision_of_another_bootstrap_is_ignored() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    cluster.group(1).skip(&command, false).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    cluster.nodes.clear();
+    for node in 1..=2 {
+        cluster.stores.insert(node, (Disk::another(node), MemorySnapshots::new()));
+        cluster.restart(node, words(true)).await;
+    }
+    for _ in 0..command.slot.0 {
+        cluster.group(1).propose(word("new")).await.unwrap();
+    }
+    // A new group gets its identity within an election timeout.
+    sleep(Duration::from_secs(5)).await;
+    cluster.restart(3, words(true)).await;
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!([1, 2].map(|node| cluster.group(node).halted()), [None, None]);
+    assert!(!cluster.nodes[&3].strangers().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_has_left_since_the_command_prevents_a_skip_unless_it_is_forced() {
+    let (cluster, command) = Cluster::poisoned().await;
+    let (group, remove) = (cluster.group(1), vec![Change::Remove { node: NodeId(3) }]);
+    for _ in 0..100 {
+        let version = group.membership().borrow().version;
+        let _ = group.change_membership(version, remove.clone(), true).await;
+        sleep(Duration::from_millis(100)).await;
+    }
+    let error = objections(group.skip(&command, false).await.unwrap_err());
+    assert!(error.contains("node 1 has seen the membership change"), "{error}");
+    group.skip(&command, true).await.unwrap();
+}

@@ -75,7 +75,9 @@ async fn answer(group: &Group, request: &str) -> String {
             format!("{:?}", TypedGroup::<Words>::new(group.clone()).query(Read::Linearizable, &()).await)
         }
         ("poison", poison) => format!("{:?}", poison.map(|it| (it.state, it.suspects.len(), it.description))),
-        ("skip", Some(poison)) => format!("{:?}", group.skip(&poison.suspects[0], false).await),
+        ("skip" | "force", Some(poison)) => {
+            format!("{:?}", group.skip(&poison.suspects[0], request == "force").await)
+        }
         (words, _) => {
             let encode = |word: &str| encode_command(&word.to_owned()).unwrap();
             let commands = words.split(' ').map(|word| sessions::Command::Bare(encode(word)).encode());
@@ -163,7 +165,13 @@ impl Cluster {
     fn recover_from(mut self, poison: &str) -> String {
         let _ = self.ask(1, &format!("a {poison} b"));
         self.all_answer("poison", "Some((Paused, 1, ");
-        assert_eq!(self.ask(2, "skip").unwrap(), "Ok(())");
+        let mut outcome = self.ask(2, "skip").unwrap();
+        // The first abort leaves no record, because the command is not declared slow.
+        if poison == "abort" {
+            assert!(outcome.contains("may have been acknowledged"), "{outcome}");
+            outcome = self.ask(2, "force").unwrap();
+        }
+        assert_eq!(outcome, "Ok(())");
         self.all_answer("words", r#"Ok("first a b")"#);
         self.nodes.iter_mut().for_each(|node| node.kill().unwrap());
         self.all_answer("words", r#"Ok("first a b")"#);

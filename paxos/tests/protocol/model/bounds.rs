@@ -82,7 +82,7 @@ pub(crate) const BASE: Bounds = Bounds {
 /// The size of the explorations, from `PAXOS_MODEL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// The default: only the first states within the small bounds, which an unoptimized build explores in a
+    /// The default: only the first states within the small bounds, which the test build explores in a
     /// second.
     Quick,
     /// Exhaustive within the small bounds; CI runs this with optimizations.

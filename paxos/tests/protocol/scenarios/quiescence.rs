@@ -251,3 +251,15 @@ fn a_restarted_replica_wakes_the_group_and_learns_who_leads() {
     assert_eq!(rig.status(3).leader.map(|ballot| ballot.node), Some(NodeId(1)));
     assert!(all_quiesced(&rig, 3));
 }
+
+#[test]
+fn a_learners_request_wakes_the_voters_after_the_leader_has_halted_on_a_live_node() {
+    let mut rig = watched(4);
+    rig.change(1, &[Change::Demote { node: NodeId(4) }], false);
+    rig.pass(2_000);
+    assert!(all_quiesced(&rig, 4), "{}", rig.transcript());
+    rig.isolate(1);
+    rig.propose(4, b"a");
+    rig.pass(5_000);
+    assert_eq!(rig.applied(4), ["a"]);
+}

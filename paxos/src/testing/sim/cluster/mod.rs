@@ -29,8 +29,10 @@ use super::{
 };
 use crate::{
     core::Token,
+    fence::Fence,
     host::{self, Read},
     types::{Member, Membership, NodeId, Slot, Time},
+    wire::skip::SkipMessage,
 };
 
 /// A timeout that no run reaches.
@@ -123,6 +125,23 @@ impl<'w> Cluster<'w> {
     /// Stops a group on a node, and begins to delete its data.
     pub(super) fn remove_group(&mut self, node: usize, group: usize) -> Check {
         self.nodes[node].remove_group(&mut self.world, &mut self.groups, group)
+    }
+
+    /// Empties the database of a removed group, and begins to write its fence.
+    pub(super) fn fence_group(&mut self, node: usize, group: usize, fence: Fence) {
+        self.nodes[node].fence_group(&mut self.world, &mut self.groups, group, fence);
+    }
+
+    /// Sends a message from the coordinator of a skip.
+    pub(super) fn send_skip(
+        &mut self,
+        (node, group): (usize, usize),
+        to: NodeId,
+        message: SkipMessage,
+    ) -> Check {
+        let Node { process: Some(process), hardware } = &mut self.nodes[node] else { return Ok(()) };
+        process.send_skip(&mut self.world, (hardware.identity(), group), (to, message))?;
+        self.transmit_all(node)
     }
 
     /// Starts a removed group on a node again, without a membership.

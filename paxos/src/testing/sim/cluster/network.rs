@@ -116,6 +116,11 @@ impl Network {
         self.links.iter().any(|link| link.cuts > 0)
     }
 
+    /// Whether all links to a node are cut.
+    pub(crate) fn is_deaf(&self, node: usize) -> bool {
+        (0..self.nodes).all(|from| self.is_cut(from, node))
+    }
+
     pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.links[from * self.nodes + to].cuts > 0
     }

@@ -109,8 +109,11 @@ pub(super) fn lose_disk(cluster: &mut Cluster<'_>, victim: usize) -> Result<bool
     cluster.crash(victim)?;
     let (world, hardware) = (&mut cluster.world, &mut cluster.nodes[victim].hardware);
     hardware.replace_disk();
-    // A database that outlives its log can only be replaced by a snapshot.
-    if !world.plan.config.snapshots || world.random.chance(400) {
+    // A database that outlives its log can only be replaced by a snapshot. One whose restore was interrupted does
+    // not say whose it is, so the node asks the operator to move it away.
+    let mut machines = hardware.databases.iter_mut().map(|database| database.current.open());
+    let is_anonymous = machines.any(|mut it| it.persistent().is_some_and(|it| it.provenance().is_none()));
+    if is_anonymous || !world.plan.config.snapshots || world.random.chance(400) {
         hardware.create_databases(world.workload);
     }
     let joins = world.random.chance(400);

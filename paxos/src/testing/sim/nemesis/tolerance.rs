@@ -37,10 +37,15 @@ pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usiz
         && oracle.proposed_memberships().all(|next| next.is_quorum(is_intact))
 }
 
-/// Whether every damaged record of the group can still be repaired if this node loses its disk.
+/// Whether every damaged record and lost state of the group can still be repaired if this node loses its disk.
 pub(super) fn damage_stays_repairable(cluster: &Cluster<'_>, victim: usize, group: usize) -> bool {
-    let mut damaged = cluster.nodes.iter().flat_map(|node| &node.durable(group).damaged);
-    damaged.all(|slot| can_spare_record(cluster, victim, group, *slot))
+    let damaged = cluster.nodes.iter().flat_map(|node| &node.durable(group).damaged);
+    let stateless = cluster
+        .nodes
+        .iter()
+        .filter(|node| node.hardware.files[group].covered() < node.durable(group).trimmed);
+    let lost = stateless.map(|node| node.durable(group).trimmed.0).max().unwrap_or_default();
+    damaged.copied().chain((1..=lost).map(Slot)).all(|slot| can_spare_record(cluster, victim, group, slot))
 }
 
 /// Whether the other nodes know the storage id of this node's disk, and form a quorum without it.

@@ -4,6 +4,7 @@ mod alteration;
 mod calm;
 mod cut_link;
 mod divergence;
+mod liveness;
 mod placement;
 mod poison;
 mod recovery;
@@ -71,6 +72,7 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
         witness::fail_in_turn(sim)?;
     } else {
         placement::challenge(sim)?;
+        poison::fail_on_replay(sim)?;
     }
     for _ in 0..sim.cluster.world.plan.storms {
         storm(sim)?;
@@ -80,12 +82,9 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     if has_witness {
         return calm::converge(sim);
     }
+    permanent_faults(sim)?;
     finale(sim)?;
     calm::converge(sim)?;
-    // After a skip, nodes that restart would have to exchange the decision again.
-    if sim.cluster.groups.iter().any(|group| group.history.has_skip()) {
-        return Ok(());
-    }
     restored_image::restore(sim)
 }
 
@@ -101,6 +100,27 @@ fn storm(sim: &mut Simulation<'_>) -> Check {
     sim.run_for(duration)
 }
 
+fn permanent_faults(sim: &mut Simulation<'_>) -> Check {
+    match sim.cluster.world.random.below(6) {
+        0 => storm(sim).and_then(|()| liveness::after_storm(sim))?,
+        1 if sim.cluster.world.has(Fault::Absence) => liveness::during_catch_up(sim)?,
+        2 => liveness::during_change(sim)?,
+        _ => return Ok(()),
+    }
+    calm::calm(sim)
+}
+
+/// A command is skipped, and the decision must outlast what happens to the replicas next.
+fn skip(sim: &mut Simulation<'_>) -> Check {
+    let group = sim.cluster.any_group();
+    poison::poison(sim, group)?;
+    if sim.cluster.world.has(Fault::Reconfiguration) && sim.cluster.world.random.chance(500) {
+        removal::remove_and_rejoin(sim, group)?;
+    }
+    storm(sim)?;
+    calm::calm(sim)
+}
+
 /// Injects at most one of the faults that need a healthy cluster.
 fn finale(sim: &mut Simulation<'_>) -> Check {
     let world = &mut sim.cluster.world;
@@ -113,13 +133,14 @@ fn finale(sim: &mut Simulation<'_>) -> Check {
         };
     }
     if !world.has(Fault::Alteration) {
-        let removes = world.has(Fault::Reconfiguration) && world.random.chance(150);
-        return if removes { removal::remove_and_rejoin(sim) } else { Ok(()) };
+        let removes = world.has(Fault::Reconfiguration) && world.random.chance(300);
+        let group = sim.cluster.any_group();
+        return if removes { removal::remove_and_rejoin(sim, group) } else { Ok(()) };
     }
     match world.random.below(10) {
         0 => divergence::diverge(sim),
         // Only a snapshot store keeps the record of a failure across a restart.
-        1..=3 if world.plan.config.snapshots => poison::poison(sim),
+        1..=3 if world.plan.config.snapshots => skip(sim),
         _ => alteration::tamper(sim),
     }
 }

@@ -1,32 +1,28 @@
 //! A command fails on the replicas that apply it. They restart until they pause before it, and then skip it.
-//!
-//! The operator calls each replica's guard directly. The messages that do so in production belong to the
-//! node, not to the host, and are not simulated.
 
-use std::{collections::BTreeSet, format, vec::Vec};
+use std::{collections::BTreeSet, format};
 
 use super::{
-    calm::admissible_command,
+    calm::{admissible_command, calm},
     recovery::{becomes_healthy, dispensable_node, others_continue, wipe},
 };
 use crate::{
-    host::Event,
+    host::{Event, poison::Agreement},
     poison::Skip,
     testing::sim::{
         cluster::{Cluster, Instance, Node},
         coverage::MachineEvent,
-        faults::MS,
-        history::Request,
+        faults::{Fault, MS},
+        history::{Outcome, Request},
         oracle::{Check, Violation, ensure},
         simulation::{Simulation, TIMEOUT_STEPS},
     },
     types::Slot,
-    wire::skip::{self, Vote},
+    wire::skip::SkipMessage,
 };
 
-pub(super) fn poison(sim: &mut Simulation<'_>) -> Check {
+pub(super) fn poison(sim: &mut Simulation<'_>, group: usize) -> Check {
     let cluster = &mut sim.cluster;
-    let group = cluster.any_group();
     let Some(leader) = cluster.leader(group) else { return Ok(()) };
     // One follower may differ: either it applies the command without failing, or it proposes the command and
     // hears nothing until the decision.
@@ -55,20 +51,32 @@ pub(super) fn poison(sim: &mut Simulation<'_>) -> Check {
     let Some(skip) = command.map(|command| Skip { slot, command: command.id }) else {
         // The command was rejected or cancelled, or has got another slot.
         let cluster = &mut sim.cluster;
-        cluster.nodes.iter().for_each(|node| node.hardware.defects[group].set_poison(Slot::ZERO));
+        set_poison(cluster, group, Slot::ZERO);
         cluster.world.altered.clear();
         cluster.network.heal_all();
         return becomes_healthy(sim);
     };
-    restart_until_paused(sim, group)?;
-    let immune = immune.filter(|node| sim.cluster.nodes[*node].applied(group) >= Some(slot));
-    agree(&sim.cluster, group, skip, immune)?;
-    sim.cluster.groups[group].history.skip(skip);
-    sim.cluster.world.coverage.record_machine(MachineEvent::CommandSkipped);
-    spread(&mut sim.cluster, group, skip)?;
+    let paused = restart_until_paused(sim, group, slot)?;
+    ensure!(paused, "poison", "no replica of group {} pauses before a command that always fails", group + 1);
+    let has_applied =
+        |cluster: &Cluster<'_>| immune.filter(|node| cluster.nodes[*node].applied(group) >= Some(slot));
+    if agree(sim, (leader, group), skip, false)? {
+        ensure!(has_applied(&sim.cluster).is_none(), "poison", "{skip:?} was applied, but needs no force");
+        sim.cluster.world.coverage.record_machine(MachineEvent::SkippedWithoutForce);
+    } else {
+        ensure!(agree(sim, (leader, group), skip, true)?, "poison", "{skip:?} is refused even with force");
+    }
+    let (immune, cluster) = (has_applied(&sim.cluster), &mut sim.cluster);
+    cluster.groups[group].history.skip(skip);
+    cluster.world.coverage.record_machine(MachineEvent::CommandSkipped);
+    let decision = SkipMessage::Decided { skips: BTreeSet::from([skip]), is_reply: true };
+    cluster.send_skip((leader, group), cluster.nodes[leader].id(), decision)?;
+    sim.run_for_elections(1)?;
     sim.cluster.network.heal_all();
+    sim.run_for_elections(2)?;
+    // From now on, a replica that lacks the decision applies the command.
+    set_poison(&sim.cluster, group, Slot::ZERO);
     if let Some(victim) = immune {
-        sim.run_for(100 * MS)?;
         let is_quarantined = sim.cluster.nodes[victim].quarantine(group).is_some();
         ensure!(
             is_quarantined,
@@ -78,73 +86,109 @@ pub(super) fn poison(sim: &mut Simulation<'_>) -> Check {
         );
         others_continue(sim, victim, group)?;
         wipe(&mut sim.cluster, victim)?;
-        // Its peers forget its acknowledgement when they notice the broken connection.
-        sim.cluster.network.isolate(victim);
-        sim.run_for(10 * MS)?;
-        spread(&mut sim.cluster, group, skip)?;
-        sim.cluster.network.heal_all();
     }
     sim.cluster.world.altered.clear();
     becomes_healthy(sim)
 }
 
-/// Restarts each node on which the group has halted, until all run and one has paused.
-fn restart_until_paused(sim: &mut Simulation<'_>, group: usize) -> Check {
+/// A command is acknowledged, all nodes crash, and it fails when they replay it. Nodes record every run for a while
+/// after a restart, so this must precede the storms.
+pub(super) fn fail_on_replay(sim: &mut Simulation<'_>) -> Check {
+    let world = &mut sim.cluster.world;
+    if !(world.has(Fault::Alteration) && world.plan.config.snapshots && world.random.chance(100)) {
+        return Ok(());
+    }
+    calm(sim)?;
+    let (group, cluster) = (sim.cluster.any_group(), &mut sim.cluster);
+    let Some(leader) = cluster.leader(group) else { return Ok(()) };
+    let (slot, command) = (cluster.groups[group].oracle.chosen().next(), admissible_command(cluster)?);
+    let token = cluster.request(leader, group, Request::Write(command));
+    sim.run_for(100 * MS)?;
+    let cluster = &mut sim.cluster;
+    let is_acknowledged = token.is_some_and(|token| cluster.outcome(token) == Some(Outcome::Answered));
+    let command = cluster.groups[group].history.commands(slot).first().filter(|_| is_acknowledged);
+    let Some(skip) = command.map(|command| Skip { slot, command: command.id }) else { return Ok(()) };
+    restart_all(cluster, group, slot)?;
+    restart_until_paused(sim, group, slot)?;
+    ensure!(
+        !agree(sim, (leader, group), skip, false)?,
+        "poison",
+        "{skip:?} was acknowledged, but needs no force"
+    );
+    sim.cluster.world.coverage.record_machine(MachineEvent::SkipRefused);
+    // A replica that has just failed pauses first, and tries again only after another restart.
+    for _ in 0..2 {
+        restart_all(&mut sim.cluster, group, Slot::ZERO)?;
+        sim.run_for_elections(6)?;
+    }
+    becomes_healthy(sim)
+}
+
+fn set_poison(cluster: &Cluster<'_>, group: usize, slot: Slot) {
+    cluster.nodes.iter().for_each(|node| node.hardware.defects[group].set_poison(slot));
+}
+
+fn restart_all(cluster: &mut Cluster<'_>, group: usize, poison: Slot) -> Check {
+    cluster.world.trace(|| format!("-- all nodes restart with poison in slot {poison}"));
+    set_poison(cluster, group, poison);
+    (0..cluster.nodes.len()).try_for_each(|node| cluster.crash(node).and_then(|()| cluster.start(node)))
+}
+
+/// Restarts each node on which the group has halted, until every member that can be reached has paused or is past
+/// `slot`. Returns whether one has paused.
+fn restart_until_paused(sim: &mut Simulation<'_>, group: usize, slot: Slot) -> Result<bool, Violation> {
+    let is_paused = |node: &Node| node.instance(group).is_some_and(|it| it.guard.pause_reason().is_some());
     for _ in 0..TIMEOUT_STEPS {
         let cluster = &mut sim.cluster;
-        let halted: Vec<usize> =
-            (0..cluster.nodes.len()).filter(|node| cluster.nodes[*node].instance(group).is_none()).collect();
-        let is_paused = |instance: &Instance| instance.guard.pause_reason().is_some();
-        let paused = cluster.nodes.iter().position(|node| node.instance(group).is_some_and(is_paused));
-        let is_applying = |node: &Node| node.instance(group).is_some_and(Instance::has_job);
-        if let Some(paused) = paused.filter(|_| halted.is_empty() && !cluster.nodes.iter().any(is_applying)) {
-            // A paused replica refuses new commands.
-            cluster.propose(paused, group);
-            return Ok(());
+        let is_settled = |index: usize| {
+            let node = &cluster.nodes[index];
+            is_paused(node) || node.applied(group) >= Some(slot) || cluster.network.is_deaf(index)
+        };
+        if cluster.members(group).into_iter().all(is_settled) {
+            break;
         }
-        for node in halted {
-            cluster.crash(node)?;
-            cluster.start(node)?;
+        for node in 0..cluster.nodes.len() {
+            if cluster.nodes[node].instance(group).is_none() {
+                cluster.crash(node)?;
+                cluster.start(node)?;
+            }
         }
         sim.run_for(100 * MS)?;
     }
-    Err(Violation::new(
-        "poison",
-        format!("no replica of group {} pauses before a command that always fails", group + 1),
-    ))
+    // A paused replica refuses new commands.
+    let paused = sim.cluster.nodes.iter().position(is_paused);
+    Ok(paused.and_then(|node| sim.cluster.propose(node, group)).is_some())
 }
 
-/// Every voter promises to skip the command, except that one that has applied it must refuse.
-fn agree(cluster: &Cluster<'_>, group: usize, skip: Skip, immune: Option<usize>) -> Check {
-    for (index, node) in cluster.nodes.iter().enumerate() {
-        let is_voter = cluster.membership(group).voters().any(|voter| voter == node.id());
-        let Some(instance) = node.instance(group).filter(|_| is_voter) else { continue };
-        let vote = instance.guard.vote(skip::Request { skip, is_binding: true, is_forced: immune.is_some() });
-        let expected = if immune == Some(index) { Vote::Applied } else { Vote::Confirmed };
-        ensure!(vote == expected, "poison", "{} votes {vote:?} on {skip:?}, not {expected:?}", node.id());
-    }
-    Ok(())
-}
-
-/// Passes the decision to every replica, and their acknowledgements to each other.
-fn spread(cluster: &mut Cluster<'_>, group: usize, skip: Skip) -> Check {
-    for node in 0..cluster.nodes.len() {
-        let Some(Instance { guard, .. }) = cluster.nodes[node].instance(group) else { continue };
-        guard.gate.close();
-        let event = match guard.learn(&BTreeSet::from([skip])) {
-            Ok(_) => Event::Resume,
-            Err((skip, Vote::Applied)) => Event::AppliedSkipped(skip),
-            Err((_, vote)) => {
-                return Err(Violation::new(
-                    "poison",
-                    format!("{} cannot follow {skip:?}: {vote:?}", node + 1),
-                ));
+/// Runs the agreement at `node`, as `Group::skip` does. Returns whether the command may be skipped.
+fn agree(
+    sim: &mut Simulation<'_>,
+    (node, group): (usize, usize),
+    skip: Skip,
+    is_forced: bool,
+) -> Result<bool, Violation> {
+    let coordinator = &sim.cluster.nodes[node];
+    let Some(chosen) = coordinator.instance(group).map(Instance::membership) else { return Ok(false) };
+    let mut agreement = Agreement::new(
+        coordinator.id(),
+        (chosen.at, &chosen.membership.clone().without_identity()),
+        skip,
+        is_forced,
+    );
+    loop {
+        for _ in 0..5 {
+            for to in agreement.pending() {
+                sim.cluster.send_skip((node, group), to, SkipMessage::Request(agreement.request()))?;
             }
-        };
-        if matches!(event, Event::Resume) {
-            cluster.nodes.iter().for_each(|peer| guard.gate.open_for(peer.id(), peer.hardware.storage));
+            sim.run_for(50 * MS)?;
+            let votes =
+                sim.cluster.nodes[node].process.iter_mut().flat_map(|process| process.votes.drain(..));
+            votes.for_each(|(sender, request, vote)| agreement.on_vote(sender, request, vote));
         }
-        cluster.notify(node, group, event);
+        let outcome = agreement.end_step();
+        sim.cluster.world.trace(|| format!("-- agreement: {outcome:?}"));
+        if outcome != Ok(false) {
+            return Ok(outcome.is_ok());
+        }
     }
-    Ok(())
 }

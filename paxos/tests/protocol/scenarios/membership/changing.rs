@@ -271,3 +271,27 @@ fn only_one_of_two_changes_to_the_same_version_succeeds() {
     let members: Vec<u64> = rig.membership().members.iter().map(|member| member.node.0).collect();
     assert_eq!((rig.membership().version, members), (2, vec![1, 2, 3, 5]));
 }
+
+#[test]
+fn removed_voters_choose_their_removal_again_if_the_only_node_that_knew_falls_silent() {
+    use paxos::core::{Input, Message};
+
+    let mut rig = led_by(1, 5);
+    rig.join(6);
+    let removals = (1..=5).map(|node| Change::Remove { node: NodeId(node) });
+    rig.change(1, &[add(6), promote(6)].into_iter().chain(removals).collect::<Vec<_>>(), true);
+    rig.settle_where(|packet| {
+        packet.from != 1 || matches!(packet.message, Message::Drain { .. } | Message::Accept { .. })
+    });
+    let (at, membership) = (rig.chosen(), rig.membership().clone());
+    rig.isolate(1);
+    rig.take(|_| true);
+    for to in 2..=5 {
+        let message = Message::NotAdmitted { at, membership: membership.clone() };
+        rig.step(to, Input::Message { from: NodeId(1), storage: paxos::StorageId(1), message });
+        assert!(rig.status(to).standing == Standing::Removed && rig.status(to).chosen < at);
+        rig.step(to, Input::PeerSilent(NodeId(1)));
+    }
+    rig.pass(10_000);
+    assert_eq!(rig.status(6).chosen.min(at), at, "{}", rig.transcript());
+}

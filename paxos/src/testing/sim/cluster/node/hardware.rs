@@ -20,6 +20,7 @@ use crate::{
         files::Directory,
         oracle::{Acceptor, Check, Violation},
         store::Store,
+        timers::NEVER,
     },
     types::{GroupId, Identity, Incarnation, NodeId, Slot, StorageId, Time},
 };
@@ -133,6 +134,11 @@ impl Hardware {
 
     pub(crate) const fn is_witness(&self) -> bool {
         self.storage.is_witness()
+    }
+
+    /// Whether reads and the snapshot store hang too.
+    pub(super) const fn is_disk_hung(&self) -> bool {
+        self.disk_hangs_until == NEVER
     }
 
     pub(crate) const fn has_databases(&self) -> bool {

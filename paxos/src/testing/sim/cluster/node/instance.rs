@@ -13,17 +13,20 @@ use super::{
 };
 use crate::{
     core::{PersistId, Status, Token},
-    host::{Budget, End, Event, Host, Request, poison::Guard},
+    host::{
+        Budget, End, Event, Host, Request,
+        poison::{Guard, Participant},
+    },
     snapshot::SnapshotStore,
     testing::sim::{
         coverage::{Event as Sometimes, MachineEvent},
         explain::replace_with_restored_copy,
-        faults::Fault,
+        faults::{Fault, MS},
         machine::PayloadKind,
         oracle::{Check, Violation, ensure},
         timers::NEVER,
     },
-    types::{Incarnation, Slot, Time},
+    types::{ChosenMembership, Incarnation, NodeId, Slot, Time},
 };
 
 /// The inbox size at which messages to a paused node are dropped.
@@ -102,9 +105,13 @@ impl Instance {
         self.outputs.monitor.has_seen_mismatch
     }
 
-    /// Whether a job or its result is on its way.
-    pub(crate) const fn has_job(&self) -> bool {
-        self.outputs.jobs.due() != NEVER || self.is_due
+    pub(crate) fn membership(&self) -> &ChosenMembership {
+        self.host.replica().chosen_membership()
+    }
+
+    pub(super) fn participant(&self, node: NodeId) -> Participant {
+        let (membership, identity) = (self.membership().membership.clone(), self.host.group_identity());
+        Participant { node, guard: self.guard.clone(), membership, identity }
     }
 
     pub(super) const fn has_hung_job(&self) -> bool {
@@ -149,6 +156,9 @@ impl Instance {
                 Some(Timer::Tick) if self.tick_at <= cx.world.now => {
                     self.tick_at = NEVER;
                     self.push(Item::Event(Event::Tick));
+                }
+                Some(load @ Timer::Load { .. }) if cx.hardware.is_disk_hung() => {
+                    self.outputs.timers.push(cx.world.now + 100 * MS, load);
                 }
                 Some(Timer::Load { from, upto, max_bytes }) => {
                     let loaded = cx.hardware.load(cx.group.id(), (from, upto), max_bytes)?;

@@ -110,6 +110,10 @@ impl Jobs {
     /// Runs the next job, or returns the results of one that has run.
     pub(super) fn step(&mut self, cx: &mut Context<'_, '_>) -> Result<Vec<Done>, Violation> {
         let job = match self.steps.pop() {
+            Some(Step::Run(job)) if job.kind.uses_store() && cx.hardware.is_disk_hung() => {
+                self.steps.push(cx.world.now + 100 * MS, Step::Run(job));
+                return Ok(Vec::new());
+            }
             Some(Step::Run(job)) => job,
             Some(Step::Report(_, results)) => return Ok(results),
             None => return Ok(Vec::new()),

@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     core::{Phase, Status},
+    fence::Fence,
     host,
     testing::sim::{
         coverage::Event,
@@ -150,6 +151,22 @@ impl Node {
         process.remove_group(&mut Outside { world, groups, hardware: &mut self.hardware }, group)
     }
 
+    pub(super) fn fence_group(
+        &mut self,
+        world: &mut World<'_>,
+        groups: &mut [Group],
+        group: usize,
+        fence: Fence,
+    ) {
+        if let Some((database, empty)) = self.hardware.databases.get_mut(group).zip(world.workload.database())
+        {
+            (database.current, database.backup) = (empty, None);
+        }
+        if let Some(process) = &mut self.process {
+            process.fence_group(&mut Outside { world, groups, hardware: &mut self.hardware }, group, fence);
+        }
+    }
+
     pub(super) fn join_group(&mut self, world: &mut World<'_>, groups: &mut [Group], group: usize) -> Check {
         self.hardware.startup[group] = Startup::Join;
         // A database that outlives its log can only be replaced by a snapshot.
@@ -171,18 +188,30 @@ impl Node {
         bytes: Bytes,
         sent_under: Option<Ballot>,
     ) -> Check {
-        let id = self.id();
+        let (id, now) = (self.id(), self.hardware.clock.read(world.now));
         let Some(process) = &mut self.process else { return Ok(()) };
         let malformed = |error| Violation::new("wire", format!("{id} cannot decode a peer's frame: {error}"));
         for mut frame in Frames::verify(bytes).map_err(malformed)?.iter() {
             let enclosed;
-            if frame.is_relayed() {
-                enclosed = process.unwrap_relayed(frame, self.hardware.clock.read(world.now))?;
+            if frame.is_relayed() && process.admits(frame, now) {
+                enclosed = process.unwrap_relayed(frame, now)?;
                 let Some(inner) = enclosed.iter().flat_map(Frames::iter).next() else { continue };
                 frame = inner;
             }
             let prefix @ Prefix { cluster, from, storage, group } = frame.prefix();
             ensure!(cluster == CLUSTER && from != id, "wire", "{id} receives a frame with {prefix:?}");
+            if !process.admits(frame, now) {
+                continue;
+            }
+            if frame.is_skip() {
+                process.receive_skip(
+                    world,
+                    self.hardware.identity(),
+                    (from, storage),
+                    frame.skip().map_err(malformed)?,
+                )?;
+                continue;
+            }
             if frame.is_beat() {
                 process.heard(world, &self.hardware, (from, storage), frame.beat().map_err(malformed)?)?;
                 continue;
@@ -201,12 +230,7 @@ impl Node {
             };
             let is_late = sent_under.is_some_and(|ballot| group.oracle.highest_ballot() > ballot);
             world.coverage.record_if(is_late, Event::ReplayAcrossElection);
-            let instance = process.instances[group.index].as_ref();
-            if frame.is_audit()
-                || instance.is_some_and(|instance| instance.guard.gate.may_receive(from, storage))
-            {
-                process.push(world, group.index, Item::Event(event));
-            }
+            process.push(world, group.index, Item::Event(event));
         }
         Ok(())
     }

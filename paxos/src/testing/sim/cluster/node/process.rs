@@ -9,13 +9,14 @@ use super::{
 };
 use crate::{
     core::PersistId,
+    fence::Fence,
     host::{Budget, End, Event},
     peers::{Beat, Change},
     relay::{self, Arrival},
     snapshot::SnapshotStore,
     testing::sim::{
         cluster::{
-            group::Group,
+            group::{Group, group_id},
             world::{Notice, World},
         },
         coverage::Event as Sometimes,
@@ -23,8 +24,11 @@ use crate::{
         oracle::{Check, Violation},
         timers::NEVER,
     },
-    types::{Incarnation, NodeId, StorageId, Time, WriteOp},
-    wire::{Frame, Frames, Outgoing},
+    types::{Identity, Incarnation, NodeId, Slot, StorageId, Time, WriteOp},
+    wire::{
+        Frame, Frames, Outgoing,
+        skip::{self, SkipFrame, SkipMessage, Vote},
+    },
 };
 
 /// What an event has left for the cluster to do.
@@ -54,6 +58,10 @@ pub(crate) struct Process {
     pub(super) instances: Vec<Option<Instance>>,
     /// The number of groups that this process has removed.
     removals: u64,
+    /// Whether a removed replica knew of a skipped command.
+    had_decisions: bool,
+    /// The votes on a skip that the operator has yet to take.
+    pub(crate) votes: Vec<((NodeId, StorageId), skip::Request, Vote)>,
     event_loop: EventLoop,
     /// The connected peers, each with its incarnation.
     connected: BTreeMap<NodeId, Incarnation>,
@@ -71,8 +79,15 @@ impl Process {
         );
         event_loop.timers.push(world.within(MS), Timer::Watch);
         let instances = groups.iter().map(|_| None).collect();
-        let mut process =
-            Self { incarnation, instances, removals: 0, event_loop, connected: BTreeMap::new() };
+        let mut process = Self {
+            incarnation,
+            instances,
+            removals: 0,
+            had_decisions: false,
+            votes: Vec::new(),
+            event_loop,
+            connected: BTreeMap::new(),
+        };
         for group in 0..outside.groups.len() {
             if outside.hardware.startup[group] != Startup::Omit {
                 process.add_group(outside, group)?;
@@ -84,6 +99,9 @@ impl Process {
     pub(super) fn add_group(&mut self, outside: &mut Outside<'_, '_>, group: usize) -> Check {
         let incarnation = Incarnation(self.incarnation.0 << 16 | self.removals);
         let mut instance = Instance::start(&mut outside.of(group, &mut self.event_loop), incarnation)?;
+        if self.had_decisions {
+            instance.guard.expect_decisions();
+        }
         let connected = self.connected.keys().map(|peer| Event::Connected(*peer));
         let reached = self.event_loop.contacts.reached().map(|(peer, storage)| Event::Reached(peer, storage));
         let relayed = self.event_loop.relays.routes().keys().map(|peer| Event::Connected(*peer));
@@ -101,6 +119,7 @@ impl Process {
         let cx = &mut outside.of(group, &mut self.event_loop);
         if let Some(instance) = self.instances[group].take() {
             self.removals += 1;
+            self.had_decisions |= instance.guard.gate.has_decisions();
             instance.stop(cx, &End::Stopped("the group was removed".into()))?;
         }
         let id = cx.group.id();
@@ -110,6 +129,71 @@ impl Process {
         cx.update_book(|book| book.forget(id));
         self.sync(outside);
         Ok(())
+    }
+
+    /// Queues the writes that start the log of a removed group at `fence`.
+    pub(super) fn fence_group(&mut self, outside: &mut Outside<'_, '_>, group: usize, fence: Fence) {
+        let id = group_id(group);
+        outside.hardware.disk.submit(id, PersistId(0), fence.writes(id), true, NEVER);
+        outside.groups[group].oracle.lost_snapshots(outside.hardware.acceptor(), Slot::ZERO);
+        self.sync(outside);
+    }
+
+    /// Sends a message about a skip to a peer, or to this node itself.
+    pub(crate) fn send_skip(
+        &mut self,
+        world: &mut World<'_>,
+        (own, group): (Identity, usize),
+        (to, message): (NodeId, SkipMessage),
+    ) -> Check {
+        let Some(instance) = &self.instances[group] else { return Ok(()) };
+        world.trace(|| format!("n{}{} -> {to} {message:?}", own.node, world.tag(group)));
+        let frame = SkipFrame {
+            group: group_id(group),
+            identity: instance.membership().membership.identity(),
+            message,
+        };
+        if to == own.node {
+            return self.receive_skip(world, own, (to, own.storage), frame);
+        }
+        self.event_loop.send(&[to], None, Outgoing::encode_skip(own, frame))
+    }
+
+    pub(super) fn receive_skip(
+        &mut self,
+        world: &mut World<'_>,
+        own: Identity,
+        sender: (NodeId, StorageId),
+        SkipFrame { group, identity, message }: SkipFrame,
+    ) -> Check {
+        let group = group.0 as usize - 1;
+        let Some(instance) = self.instances[group].as_ref().filter(|_| !self.is_paused()) else {
+            return Ok(());
+        };
+        if let SkipMessage::Vote(request, vote) = message {
+            self.votes.push((sender, request, vote));
+            return Ok(());
+        }
+        let reaction = instance.participant(own.node).receive(sender, identity, message);
+        reaction.event.into_iter().for_each(|event| self.push(world, group, Item::Event(event)));
+        reaction.messages.into_iter().try_for_each(|message| self.send_skip(world, (own, group), message))
+    }
+
+    fn spread_decisions(&mut self, world: &mut World<'_>, own: Identity) -> Check {
+        for group in 0..self.instances.len() {
+            let skipping = self.instances[group].as_ref().filter(|it| it.guard.gate.has_decisions());
+            for message in skipping.map(|it| it.participant(own.node).reminders()).unwrap_or_default() {
+                self.send_skip(world, (own, group), message)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The node's identity check.
+    pub(super) fn admits(&self, frame: Frame<'_>, now: Time) -> bool {
+        let sender = (frame.prefix().from, frame.prefix().storage);
+        !frame.needs_known_sender()
+            || self.event_loop.contacts.is_peer(sender, now, || is_listed(&self.instances, sender))
     }
 
     /// Ends the process in the middle of whatever it is doing.
@@ -262,6 +346,7 @@ impl Process {
                 self.event_loop.send(&[to], None, Outgoing::encode_beat(hardware.identity(), &beat))?;
             }
             self.notify_groups(world, changes);
+            self.spread_decisions(world, hardware.identity())?;
             if world.plan.relays {
                 self.update_relays(world, hardware)?;
             }
@@ -340,10 +425,7 @@ impl Process {
             return Ok(());
         }
         let ((from, storage), now) = (sender, hardware.clock.read(world.now));
-        let is_listed = || {
-            self.instances.iter().flatten().any(|instance| instance.status().membership.lists(from, storage))
-        };
-        let heard = self.event_loop.contacts.heard(sender, beat, now, is_listed);
+        let heard = self.event_loop.contacts.heard(sender, beat, now, || is_listed(&self.instances, sender));
         for group in (0..self.instances.len()).filter(|_| heard.is_newly_reached) {
             self.push(world, group, Item::Event(Event::Reached(from, storage)));
         }
@@ -367,4 +449,8 @@ impl Process {
             }
         }
     }
+}
+
+fn is_listed(instances: &[Option<Instance>], (node, storage): (NodeId, StorageId)) -> bool {
+    instances.iter().flatten().any(|instance| instance.status().membership.lists(node, storage))
 }

@@ -53,7 +53,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     if !cx.hardware.is_witness() {
         cx.group.results.reopened(&cx.group.history, reached);
     }
-    let guard = Guard::open(store.as_ref(), (group, id), reached, stored);
+    let guard = Guard::open(store.as_ref(), (group, id), reached, stored, 0);
     let guard =
         Arc::new(guard.map_err(|error| Violation::new("host", format!("{id} cannot start: {error}")))?);
     let (machine, probe) = Probed::new(cx.world, id, machine, cx.hardware.defects[cx.group.index].clone());
