@@ -39,6 +39,12 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     eventually("writing", || {
         Some(kvstore(&cluster, &["put", "a", "1"])).filter(|it| it.0 == Some(0)).ok_or(())
     });
+    // Until its first read, a node that was killed cannot rule out that it applied later commands.
+    for node in 1..=3 {
+        eventually("reading", || {
+            client(&cluster, node).say("EXISTS a").starts_with(":1").then_some(()).ok_or(())
+        });
+    }
     let commands = ["SET b 2", &format!("EVAL {POISON} 0"), "SET c 3"].map(command);
     let mut sender = client(&cluster, 1);
     sender.send(&commands);
@@ -80,4 +86,56 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     let saved = run(&["backup", "save", backup.to_str().unwrap(), "--data-dir", directory.to_str().unwrap()]);
     let said = String::from_utf8_lossy(&[saved.stdout, saved.stderr].concat()).into_owned();
     assert!(saved.status.success() && said.contains("3 keys") && !said.contains("omitted"), "{said}");
+}
+
+#[test]
+fn the_archive_follows_a_forced_skip_that_overrules_its_uploader() {
+    if !has_tool("prlimit") {
+        return;
+    }
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", archive.path().display());
+    let mut cluster = Cluster::new(3, &["--archive", &url]);
+    cluster.start_node(1);
+    cluster.wrapper = vec!["prlimit", "--core=0", "--data=471859200"];
+    (2..=3).for_each(|node| cluster.start_node(node));
+    (1..=3).for_each(|node| cluster.wait_until_it_reads(node));
+    assert!(Client::of_node(cluster.resp[0]).say("CONFIG SET requirepass secret").contains("OK"));
+    let succeeds = |cluster: &Cluster, args: &[&str]| {
+        eventually(args[0], || match kvstore(cluster, args) {
+            (Some(0), _) => Ok(()),
+            failure => Err(failure),
+        });
+    };
+    let wait_until_archived = |text: &str| {
+        eventually("the upload", || {
+            let output = run(&["archive", "log", &url]);
+            String::from_utf8_lossy(&output.stdout).contains(text).then_some(()).ok_or(output)
+        });
+    };
+    succeeds(&cluster, &["leader", "transfer", "1"]);
+    eventually("the first base", || {
+        run(&["archive", "verify", &url]).status.success().then_some(()).ok_or(())
+    });
+    let mut sender = client(&cluster, 1);
+    sender.send(&[command("EVAL redis.call('SET','order',1)return#string.rep('x',480*2^20) 0")]);
+    let slot = eventually("two nodes pause", || {
+        cluster.restart_exited();
+        let (_, listed) = kvstore(&cluster, &["skip"]);
+        let row = listed.lines().filter(|line| line.contains(" paused ")).nth(1);
+        row.map(|row| row.split_whitespace().nth(3).unwrap().to_owned()).ok_or(listed)
+    });
+    wait_until_archived("EVAL");
+    assert!(kvstore(&cluster, &["skip", &slot]).1.contains("add --force"));
+    succeeds(&cluster, &["skip", &slot, "--force"]);
+    cluster.kill(1);
+    succeeds(&cluster, &["put", "later", "1"]);
+    wait_until_archived("later");
+
+    let mut restored = Cluster::new(1, &["--restore", &url]);
+    restored.start_node(1);
+    assert_eq!(
+        ["EXISTS order", "EXISTS later"].map(|line| client(&restored, 1).say(line).contains('1')),
+        [false, true]
+    );
 }

@@ -72,6 +72,11 @@ pub(super) async fn skip(replica: &Group, slot: Slot, id: Option<&str>, force: b
     Some(match replica.skip(command, force).await {
         Ok(()) => Outcome { changed: Some(true), ..Outcome::success(replica) },
         Err(error @ SkipError::Unknown) => Outcome::failure(replica, Reason::Unknown, error.to_string()),
+        Err(error @ SkipError::Unconfirmed { .. }) if !force => {
+            let why =
+                format!("{error}. To skip it although that can lose an acknowledged write, add --force");
+            Outcome::failure(replica, Reason::Refused, why)
+        }
         Err(error) => Outcome::failure(replica, Reason::Refused, error.to_string()),
     })
 }

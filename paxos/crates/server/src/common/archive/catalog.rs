@@ -6,6 +6,7 @@ use serde::Serialize;
 use super::{
     error::{Error, Result},
     object::Object,
+    segment::Skips,
 };
 use crate::common::cli::terminal::utc_millis;
 
@@ -18,6 +19,7 @@ pub struct Catalog {
     recorded_gaps: Vec<Object>,
     /// The group was still at its last restorable slot at this time.
     pub(super) idle_until: u64,
+    pub(super) skips: Skips,
 }
 
 /// Slots and times that can all be restored. The bounds are inclusive.
@@ -63,6 +65,7 @@ pub struct Plan {
     /// The replay ends after this slot, or before the first entry that is later than `until`.
     pub(super) last: Slot,
     pub(super) until: u64,
+    pub(super) skips: Skips,
 }
 
 impl Plan {
@@ -74,13 +77,13 @@ impl Plan {
 }
 
 impl Catalog {
-    pub(super) const fn new(
+    pub(super) fn new(
         group: GroupId,
         bases: Vec<Object>,
         segments: Vec<Object>,
         recorded_gaps: Vec<Object>,
     ) -> Self {
-        Self { group, bases, segments, recorded_gaps, idle_until: 0 }
+        Self { group, bases, segments, recorded_gaps, idle_until: 0, skips: Skips::default() }
     }
 
     pub(super) fn segments_after(&self, slot: Slot) -> &[Object] {
@@ -155,7 +158,13 @@ impl Catalog {
             return Err(self.refuse(target, &self.explain_end(range)));
         }
         let segments = self.segments_after(base.last).iter().filter(|segment| segment.first <= last);
-        Ok(Plan { base: *base, segments: segments.copied().collect(), last, until })
+        Ok(Plan {
+            base: *base,
+            segments: segments.copied().collect(),
+            last,
+            until,
+            skips: self.skips.clone(),
+        })
     }
 
     fn explain_end(&self, range: Range) -> String {

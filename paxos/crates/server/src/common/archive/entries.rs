@@ -10,7 +10,7 @@ use super::{
     history::History,
     object::Object,
     runtime::Pending,
-    segment::{Entry, Segment},
+    segment::{Entry, Segment, Skips},
 };
 
 /// The number of segments that are downloaded ahead, which hides the store's latency.
@@ -24,6 +24,7 @@ pub struct Entries {
     /// Of the first segments in `remaining`.
     downloads: VecDeque<Pending<Result<Segment>>>,
     current: Option<(Object, Segment)>,
+    skips: Skips,
     done: Slot,
     last: Slot,
     until: u64,
@@ -38,6 +39,7 @@ impl Entries {
             remaining: plan.segments.clone().into(),
             downloads: VecDeque::new(),
             current: None,
+            skips: plan.skips.clone(),
             done: plan.base.last,
             last: plan.last,
             until: plan.until,
@@ -61,7 +63,8 @@ impl Entries {
         let current = current.map_or_else(|| self.download(slot), Ok)?;
         let (object, segment) = self.current.insert(current);
         let malformed = || Error::Damaged(self.history.url(object), format!("slot {slot} is malformed"));
-        segment.find(|entry| entry.slot == slot).ok_or_else(malformed)
+        let entry = segment.find(|entry| entry.slot == slot).ok_or_else(malformed)?;
+        Ok(self.skips.correct(&segment.header.skips, entry))
     }
 
     /// The first readable segment that contains `slot`. Those before it end no later, so they are not needed.

@@ -10,7 +10,7 @@ use super::{
     entries::Entries,
     error::{Error, Result},
     object::{Kind, Object},
-    segment::{self, Digest, Segment, read_header, write_header},
+    segment::{self, Digest, Segment, Skips, read_header, write_header},
     store::{Reader, Store},
 };
 use crate::common::{Program, cli::terminal::utc};
@@ -33,6 +33,8 @@ pub struct Manifest {
 pub(super) struct BaseHeader {
     pub(super) manifest: Manifest,
     pub(super) digest: Option<Digest>,
+    /// `None` from release 0.2.2.
+    pub(super) skips: Option<Skips>,
 }
 
 #[derive(Clone, Debug)]
@@ -148,12 +150,43 @@ impl History {
     pub fn catalogs(&self) -> Result<Vec<Catalog>> {
         let catalogs = self.manifest.groups.iter().map(|group| self.catalog(*group));
         let mut catalogs = catalogs.collect::<Result<Vec<_>>>()?;
+        for catalog in &mut catalogs {
+            catalog.skips = self.latest_skips(catalog)?;
+            catalog.bases = self.without_overruled(&catalog.bases, &catalog.skips)?;
+        }
         let mut segments: Vec<_> = catalogs.iter().flat_map(|catalog| &catalog.segments).collect();
         segments.sort_unstable_by_key(|segment| segment.time);
         let times =
             catalogs.iter().map(|catalog| self.idle_until(catalog, &segments)).collect::<Result<Vec<_>>>()?;
         catalogs.iter_mut().zip(times).for_each(|(catalog, time)| catalog.idle_until = time);
         Ok(catalogs)
+    }
+
+    /// An overruled uploader gets no further entries, so the last segment is from one that knew all decisions.
+    fn latest_skips(&self, catalog: &Catalog) -> Result<Skips> {
+        for segment in catalog.segments.iter().rev() {
+            match self.read(segment, |mut from| read_header::<segment::Header>(&mut from)) {
+                Err(error) if error.is_loss() => {}
+                // A listing needs no key.
+                Err(Error::Key(..)) => break,
+                header => return Ok(header?.skips),
+            }
+        }
+        Ok(Skips::default())
+    }
+
+    /// Omits the bases whose state is known to include one of the skipped commands.
+    pub(super) fn without_overruled(&self, bases: &[Object], skips: &Skips) -> Result<Vec<Object>> {
+        let mut kept = Vec::new();
+        for base in bases {
+            let is_overruled = skips.overrule(&Skips::default(), base.last)
+                && match self.read(base, |mut from| read_header::<BaseHeader>(&mut from)) {
+                    Err(error) if error.is_loss() || matches!(error, Error::Key(..)) => false,
+                    header => header?.skips.is_some_and(|theirs| skips.overrule(&theirs, base.last)),
+                };
+            kept.extend((!is_overruled).then_some(*base));
+        }
+        Ok(kept)
     }
 
     /// Bisects `segments`, which are ordered by time, for the last one that saw the group at its last restorable

@@ -10,7 +10,7 @@
 //! those of the previous command, with the next sequence number.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
 };
 
@@ -47,8 +47,32 @@ pub struct Entry {
     pub digest: Option<Digest>,
 }
 
+/// The commands that a group has agreed to skip, as far as an uploader knew. A forced skip may overrule an uploader
+/// that has applied the command. Its entries remain valid, but its later states and digests do not.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Skips(pub(super) BTreeSet<(Slot, ProposalId)>);
+
+impl Skips {
+    /// Whether the state at `slot` of an uploader that knew only `theirs` includes a skipped command.
+    pub(super) fn overrule(&self, theirs: &Self, slot: Slot) -> bool {
+        self.0.difference(&theirs.0).any(|(skipped, _)| *skipped <= slot)
+    }
+
+    /// Corrects an entry from an uploader that knew only `theirs`.
+    pub(super) fn correct(&self, theirs: &Self, mut entry: Entry) -> Entry {
+        if self.overrule(theirs, entry.slot) {
+            entry.skipped.extend(entry.commands.extract_if(.., |it| self.0.contains(&(it.slot, it.id))));
+            entry.digest = None;
+        }
+        entry
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Header {
+    #[serde(default)]
+    pub(super) skips: Skips,
     /// Where the next uploader continues.
     pub(super) position: Position,
     pub(super) digests: BTreeMap<Slot, Digest>,

@@ -16,7 +16,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{digests::FrozenDigest, progress::Progress, source::Source, timeline::Point};
-use crate::common::archive::{Catalog, Error, History, Object, history::BaseHeader, object::Kind};
+use crate::common::archive::{
+    Catalog, Error, History, Object, history::BaseHeader, object::Kind, segment::Skips,
+};
 
 /// A new base is due when the log after the newest one is this many times its size, which limits the duration of a
 /// restore.
@@ -54,6 +56,8 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
     let before = progress.wait_for(|it| it.uploaded.is_some() && it.log_error.is_none()).await?.clone();
     source.call(history, |history| history.create()).await?;
     let bases = source.list(history, Kind::Base, Slot::ZERO).await?;
+    let skips = Skips(source.group.skipped());
+    let bases = source.call(history, move |history| history.without_overruled(&bases, &skips)).await?;
     let newest = bases.last().copied();
     let segments =
         source.list(history, Kind::Segment, newest.map_or(Slot::MAX, |base| base.last.next())).await?;
@@ -90,6 +94,7 @@ async fn upload(source: &Source, history: &History) -> Result<()> {
     });
     let (slot, snapshot, digest) = frozen.await??;
     let (base, cancel) = (source.object(Kind::Base, slot, source.point(slot)), CancellationToken::new());
+    let skips = Some(Skips(source.group.skipped()));
     let _guard = cancel.clone().drop_guard();
     let write = move |history: History| {
         let (_permit, header) = (
@@ -97,6 +102,7 @@ async fn upload(source: &Source, history: &History) -> Result<()> {
             BaseHeader {
                 manifest: history.manifest.clone(),
                 digest: digest.and_then(|it| it.compute(&cancel)),
+                skips,
             },
         );
         history.write(&base, &header, |to| {

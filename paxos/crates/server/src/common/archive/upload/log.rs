@@ -17,7 +17,7 @@ use super::{source::Source, timeline::Point};
 use crate::common::archive::{
     History, Object,
     object::Kind,
-    segment::{Builder, Header},
+    segment::{Builder, Header, Skips},
 };
 
 /// The size of a full segment before compression, shared by the groups.
@@ -215,6 +215,7 @@ impl Cursor {
             header.digests.insert(slot, digest);
         }
         header.chosen = shared.chosen().await;
+        header.skips = Skips(source.group.skipped());
         header.position = self.subscription.position();
         Ok((source.object(Kind::Segment, first, self.done), header, content))
     }
