@@ -1,6 +1,8 @@
 """What the test does to a release. Each scenario after `install` starts and ends with a healthy cluster."""
 
 import functools
+import re
+import shutil
 import signal
 import ssl
 import time
@@ -11,7 +13,7 @@ from clients import Redis
 from control_plane import CORE
 from kubelet import ZONE_LABEL
 from probe import Probe
-from release import WAIT
+from release import CHART, WAIT, set_flags
 from volumes import claim_directory
 from waiting import wait_for
 
@@ -186,18 +188,61 @@ def lose_all_volumes_and_restore(release):
     replicas = len(release.pods())
     lose_all_volumes(release)
 
+    name, directory = create_backup_claim(release, "ReadOnlyMany")
+    (directory / "monday.backup").write_bytes(backup.stdout)
+    release.uninstall()
+    restore(release, replicas, name, "monday.backup")
+
+
+def create_backup_claim(release, mode):
     name = f"{release.name}-backups"
-    spec = {"accessModes": ["ReadOnlyMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    spec = {"accessModes": [mode], "resources": {"requests": {"storage": "1Gi"}}}
     claim = release.api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": spec})
     directory = claim_directory(release.api, claim)
     wait_for("the backup volume", directory.exists)
-    (directory / "monday.backup").write_bytes(backup.stdout)
+    return name, directory
 
-    release.uninstall()
+
+def restore(release, replicas, claim, file):
     release.delete_volumes()
-    restore = {"restore.file": "/restore/monday.backup", "restore.volume.persistentVolumeClaim.claimName": name}
-    release.install({"replicas": replicas, **restore})
+    values = {"restore.file": f"/restore/{file}", "restore.volume.persistentVolumeClaim.claimName": claim}
+    release.install({"replicas": replicas, **values})
     release.history.check()
+
+
+def roll_back_all_volumes_and_rescue(release):
+    claims = {id: f"data-{pod['metadata']['name']}" for id, pod in release.pods().items()}
+    volumes = {id: claim_directory(release.api, release.api.get("persistentvolumeclaims", claims[id])) for id in claims}
+    for id, pod in sorted(release.pods().items()):
+        with release.history.load():
+            time.sleep(2)
+        # The last snapshot must have all writes, and know of the other nodes' progress.
+        time.sleep(1)
+        release.kubelet.container(pod).signal(signal.SIGSTOP)
+        shutil.copytree(volumes[id] / "node", volumes[id] / "snapshot")
+        release.kubelet.container(pod).signal(signal.SIGCONT)
+    release.uninstall()
+    for volume in volumes.values():
+        shutil.rmtree(volume / "node")
+        (volume / "snapshot").rename(volume / "node")
+    release.helm("install", CHART, *set_flags(release.values))
+    wait_for("the pods", lambda: len(release.addresses()) == len(claims))
+
+    def furthest_ahead():
+        endpoints = ",".join(f"{address}:6379" for address in release.addresses())
+        status = " ".join(release.exec("status", f"--endpoints={endpoints}").stdout.decode().split())
+        return re.search(r"no majority can return.* node (\d) is furthest ahead", status)
+
+    ahead = int(wait_for("the advice", furthest_ahead)[1])
+    release.uninstall()
+    name, _ = create_backup_claim(release, "ReadWriteMany")
+    pod = (CHART.parent / "rescue.yaml").read_text().replace("registry.example/", "")
+    pod = pod.replace("data-db-kvstore-2", claims[ahead]).replace("claimName: backups", f"claimName: {name}")
+    (release.api.directory / "rescue.yaml").write_text(pod)
+    release.kubectl("apply", "--filename=rescue.yaml")
+    release.kubectl("wait", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=2m", "pod/rescue")
+    release.kubectl("delete", "pod/rescue")
+    restore(release, len(claims), name, "rescue.backup")
 
 
 def lose_all_volumes_and_bootstrap_again(release):

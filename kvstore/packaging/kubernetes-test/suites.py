@@ -33,6 +33,10 @@ SUITES = {
         s.lose_all_volumes_and_restore,
         s.delete_the_first_pod_and_its_volume,  # must not restore again
     ]),
+    "rescue": Suite("kvstore", {"shutdownDelaySeconds": 0, "readinessProbe.periodSeconds": 1}, [
+        s.install,
+        s.roll_back_all_volumes_and_rescue,
+    ]),
     "single": Suite("kvstore", {"replicas": 1, "auth.enabled": False}, [
         s.install,
         s.repair_by_rollback,

@@ -16,6 +16,10 @@ pub(super) fn skip_advice(program: Program) -> String {
     format!("see '{program} skip'")
 }
 
+/// The end of the alarm of a quarantined group.
+pub(super) const EXPORT_ADVICE: &str = "backup save FILE --data-dir DIR";
+const MAJORITY_LOST: &str = "no majority can return";
+
 /// The health of a cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -50,6 +54,9 @@ impl Verdict {
             .values()
             .filter_map(|replicas| assess_group(program, reports, replicas))
             .max_by_key(|(health, _)| *health);
+        if let Some(text) = groups.values().find_map(|replicas| lost_majority(program, reports, replicas)) {
+            return Self { health: Health::Down, text };
+        }
         let alarms = || reports.iter().flat_map(|it| it.alarms.iter().map(|alarm| (it.node_id, alarm)));
         let poison = alarms().find(|(_, alarm)| alarm.ends_with(&skip_advice(program)));
         let lost = alarms()
@@ -69,6 +76,39 @@ impl Verdict {
         };
         Self { health, text }
     }
+
+    /// A node's note, without the advice to rebuild a quarantined node if that cannot help.
+    pub(crate) fn shorten<'a>(&self, note: &'a str) -> &'a str {
+        let parts =
+            note.split_once("; do not delete its files").filter(|_| self.text.starts_with(MAJORITY_LOST));
+        parts.map_or(note, |(cause, _)| cause)
+    }
+}
+
+/// What to do if too many of a group's voters need a majority to get their votes back.
+fn lost_majority(program: Program, reports: &[&Report], replicas: &[(u64, &GroupReport)]) -> Option<String> {
+    let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
+    let halted = format!("group {} has halted", newest.group);
+    let has_lost_vote = |node: u64, group: &GroupReport| {
+        let mut alarms = reports.iter().filter(|it| it.node_id == node).flat_map(|it| &it.alarms);
+        (group.standing == "not admitted" && group.membership_version == newest.membership_version)
+            || alarms.any(|alarm| alarm.starts_with(&halted) && alarm.ends_with(EXPORT_ADVICE))
+    };
+    let voters = newest.members.iter().filter(|member| member.votes()).map(|member| member.id);
+    let (lost, others): (Vec<u64>, Vec<u64>) = voters
+        .partition(|voter| replicas.iter().any(|(node, group)| node == voter && has_lost_vote(*node, group)));
+    if lost.len() < others.len().max(1) || replicas.iter().any(|(_, it)| it.leader.is_some() && !it.halted) {
+        return None;
+    }
+    let (ahead, _) =
+        replicas.iter().max_by_key(|(node, it)| (it.chosen, it.last_slot, !lost.contains(node)))?;
+    Some(format!(
+        "{MAJORITY_LOST} in group {}, because of the quarantine or the new disk of {}: stop all nodes, and keep their \
+         data. Of those that answer, node {ahead} is furthest ahead; there, run '{program} {EXPORT_ADVICE}' (if \
+         sharded, with the directories of all nodes). Then start all nodes on empty directories with --restore FILE",
+        newest.group,
+        list(&lost, "and")
+    ))
 }
 
 /// The health of one group, given each answering node's ID and report.
@@ -186,6 +226,26 @@ mod tests {
     fn check(reports: &[Report], health: Health, start: &str) {
         let verdict = Verdict::of(Program::service("test"), &reports.iter().collect::<Vec<_>>());
         assert!(verdict.health == health && verdict.text.starts_with(start), "{verdict:?}");
+    }
+
+    #[test]
+    fn quarantined_and_emptied_voters_cannot_form_a_majority() {
+        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, None)).collect();
+        let alarm = format!(
+            "group 0 has halted: {}. {EXPORT_ADVICE}",
+            paxos::Quarantine::Diverged { slot: paxos::Slot(1) }
+        );
+        all[0].alarms.push(alarm.clone());
+        let verdict = |all: &[Report]| Verdict::of(Program::service("test"), &all.iter().collect::<Vec<_>>());
+        assert!(verdict(&all).shorten(&alarm).contains("start it empty"));
+        all[2].groups[0].standing = "not admitted".into();
+        check(
+            &all,
+            Health::Down,
+            "no majority can return in group 0, because of the quarantine or the new disk of nodes 1 and 3",
+        );
+        assert!(verdict(&all).text.contains("node 2 is furthest ahead"));
+        assert!(!verdict(&all).shorten(&alarm).contains("start it empty"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use paxos::{
 };
 
 use super::{
-    health::skip_advice,
+    health::{EXPORT_ADVICE, skip_advice},
     local::LocalNode,
     placement,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
@@ -52,7 +52,7 @@ fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl
     let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
     let alarms = [
         status.halted.as_ref().map(|why| match status.replica.quarantine {
-            Some(_) => format!("has halted: {why}. To export its data: {program} backup save FILE --data-dir DIR"),
+            Some(_) => format!("has halted: {why}. To export its data: {program} {EXPORT_ADVICE}"),
             None => format!("has halted: {why}"),
         }),
         replica.poison().borrow().clone().map(|poison| match poison.state {
@@ -184,7 +184,7 @@ fn describe(program: Program, obstacle: &Obstacle) -> String {
             format!("it has not joined yet: run '{program} member add' for this node")
         }
         Obstacle::Standing(Standing::NotAdmitted) => {
-            "its disk was replaced: it is catching up, and will then vote again".into()
+            "its disk was replaced: it has no vote until it has caught up and a majority admits it".into()
         }
         Obstacle::Standing(Standing::Removed) => {
             "it was removed from the cluster and can be shut down".into()

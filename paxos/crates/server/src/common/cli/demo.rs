@@ -336,8 +336,8 @@ impl<P: DemoProgram> Demo<P> {
     async fn show_status(&self) {
         let endpoints: Vec<_> =
             (1..=self.options.nodes).map(|node| self.program.endpoint(&self.options, node)).collect();
-        let answers = self.client(endpoints).ask_all().await;
-        print(status::tables(&answers, false));
+        let client = self.client(endpoints);
+        print(status::tables(client.protocol.program(), &client.ask_all().await, false));
     }
 
     async fn print_banner(&self) {

@@ -9,6 +9,7 @@ use super::{
     terminal::{Table, print, reader_is_gone, stop_blocking, wrap},
 };
 use crate::common::{
+    Program,
     admin::{
         CallFailure, FailureKind, GroupReport, Protocol, Verdict,
         client::{Answer, Client, reports},
@@ -55,7 +56,7 @@ fn failure(answers: &[Answer]) -> Option<String> {
 }
 
 /// A table of nodes, a table of their replicas, and a line for each problem and handover.
-pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
+pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String {
     let mut nodes = Table::new(&["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME"]);
     let titles = [
         "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
@@ -105,7 +106,9 @@ pub(super) fn tables(answers: &[Answer], wide: bool) -> String {
         notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
     notes.extend(handovers(answers, wide));
-    let notes: String = notes.iter().flat_map(|note| wrap(note, WIDTH)).map(|line| line + "\n").collect();
+    let verdict = Verdict::of(program, &reports(answers).collect::<Vec<_>>());
+    let notes: String =
+        notes.iter().flat_map(|note| wrap(verdict.shorten(note), WIDTH)).map(|line| line + "\n").collect();
     format!("{nodes}\n{replicas}{notes}")
 }
 
@@ -175,7 +178,11 @@ pub(super) async fn run(
             OutputFormat::Table => {
                 let verdict =
                     failure.clone().unwrap_or_else(|| Verdict::of(client.protocol.program(), &reports).text);
-                format!("{}\n\n{}", wrap(&verdict, WIDTH).join("\n"), tables(&answers, wide))
+                format!(
+                    "{}\n\n{}",
+                    wrap(&verdict, WIDTH).join("\n"),
+                    tables(client.protocol.program(), &answers, wide)
+                )
             }
             OutputFormat::Json => format!("{}\n", answers.iter().map(to_json).collect::<serde_json::Value>()),
         };
