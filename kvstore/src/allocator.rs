@@ -47,10 +47,10 @@ pub(crate) fn return_memory() {
     }
 }
 
-/// Sleeps for `timeout`, or until this process uses three quarters of its cgroup's limit.
+/// Sleeps for `timeout`, or until this process is within a quarter of its cgroup's limit, plus 40 MiB.
 fn wait_for_memory_pressure(timeout: Duration) {
     match memory_limit() {
-        Some(limit) => wait_until_above(limit / 4 * 3, timeout, anonymous_bytes),
+        Some(limit) => wait_until_above((limit / 4 * 3).saturating_sub(40 << 20), timeout, anonymous_bytes),
         None => thread::sleep(timeout),
     }
 }

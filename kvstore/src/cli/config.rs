@@ -86,7 +86,9 @@ impl config::Rules for Rules {
             ));
         }
         let resp = resolved.value("resp");
-        if resolved.is_set("tls-client-auth") && resp.is_none_or(|resp| !resp.is_empty() && resp != "off") {
+        if resolved.is_set("tls-client-auth")
+            && resp.is_none_or(|resp| !resp.is_empty() && !resp.eq_ignore_ascii_case("off"))
+        {
             let warning =
                 "the plaintext port accepts clients without a certificate; close it with --resp off";
             warnings.push(warning.into());

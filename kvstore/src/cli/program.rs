@@ -134,6 +134,13 @@ mod tests {
     }
 
     #[test]
+    fn keywords_may_have_any_case() {
+        let line = "kvstore serve --id 1 --route Redirect --max-memory AUTO --max-memory-policy AllKeys-LRU";
+        command().try_get_matches_from(line.split(' ')).unwrap();
+        assert_eq!("LevelDB".parse(), Ok(paxos_backends::Backend::LevelDb));
+    }
+
+    #[test]
     fn a_usage_error_is_one_line() {
         let message = |line: &str| {
             let parsed = command().try_get_matches_from(line.split(' '));

@@ -195,7 +195,7 @@ impl ServeOptions {
 }
 
 fn max_memory(text: &str) -> Result<u64, String> {
-    if text == "auto" { Ok(AUTO_MAX_MEMORY) } else { size::parse(text) }
+    if text.eq_ignore_ascii_case("auto") { Ok(AUTO_MAX_MEMORY) } else { size::parse(text) }
 }
 
 /// Lowers the default for client buffers to fit the cgroup. Derives the memory limit from that of the cgroup,
@@ -228,13 +228,16 @@ pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result 
         return options.process.run(KVSTORE, 1, Box::pin(Witness::start(witness::config(config)?)));
     }
     fit_to_cgroup(&mut config);
-    if config.value_cache > 0 {
+    if config.value_cache > 0 || cgroup::memory_limit().is_some_and(|limit| limit <= SMALL_CGROUP_BYTES) {
         disable_huge_pages();
     }
     options.process.run(KVSTORE, options.threads.into(), async { Ok(Node::start(config).await?) })
 }
 
-/// A witness, the value cache and its engine constantly replace their buffers. With transparent huge pages, the
+/// A cgroup up to this size cannot spare the memory for huge pages.
+const SMALL_CGROUP_BYTES: u64 = 2 << 30;
+
+/// A witness, the value cache and large writes constantly replace their buffers. With transparent huge pages, the
 /// gaps between them stay resident, which adds up to 100 MB.
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]

@@ -35,8 +35,27 @@ pub(super) async fn open(
     let (stores, machines) = config.platform.blocking(open).await.map_err(StartError::StartupAborted)??;
     let node = consensus::spawn(setup, manifest, stores, transport, |settings| {
         settings.replica.balance_leaders = config.balance_leaders && manifest.groups > 1;
+        if let Ok(Some(limit)) = config.platform.memory_limit() {
+            fit_queues(settings, limit);
+        }
     });
     Ok((node.await?, machines))
+}
+
+/// A replica that falls behind large writes fills all these queues at once.
+fn fit_queues(settings: &mut paxos::node::Config, cgroup_bytes: u64) {
+    let (share, replica) =
+        (usize::try_from(cgroup_bytes / 64).unwrap_or(usize::MAX).max(4 << 20), &mut settings.replica);
+    for bytes in [
+        &mut settings.max_inbox_bytes,
+        &mut settings.max_unapplied_bytes,
+        &mut settings.max_write_bytes,
+        &mut replica.max_window_bytes,
+        &mut replica.max_peer_inflight_bytes,
+        &mut replica.max_cache_bytes,
+    ] {
+        *bytes = share.min(*bytes);
+    }
 }
 
 /// Opens the state machines, after applying a change of `--value-cache` and loading the backup if the

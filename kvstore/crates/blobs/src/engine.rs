@@ -77,7 +77,7 @@ impl FromStr for Engine {
         Self::ALL
             .iter()
             .copied()
-            .find(|engine| engine.name() == name)
+            .find(|engine| engine.name().eq_ignore_ascii_case(name))
             .ok_or_else(|| UnknownEngine(name.into()))
     }
 }

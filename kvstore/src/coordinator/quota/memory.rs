@@ -35,6 +35,10 @@ const CGROUP_INTERVAL: Duration = Duration::from_millis(500);
 /// limit.
 const MEASUREMENTS_PER_CGROUP: u64 = 64;
 
+/// By how much large writes in flight, and the values that a snapshot retains, can grow the process before eviction
+/// takes effect.
+const BURST_BYTES: u64 = 64 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Memory {
     pub(crate) tracker: UsageTracker,
@@ -210,7 +214,9 @@ impl Memory {
         {
             return None;
         }
-        limit_under_pressure(configured, self.tracker.used_memory(), resident()?, cgroup)
+        let burst = if self.is_limit_derived.load(Relaxed) { BURST_BYTES } else { 0 };
+        let target = (cgroup / 10 * 9).saturating_sub(burst).clamp(cgroup / 8 * 5, cgroup / 8 * 7);
+        limit_under_pressure(configured, self.tracker.used_memory(), resident()?, target)
     }
 
     /// Unless the cluster is sharded, every voter stores all keys, so the lowest limit applies to all of them.
@@ -343,11 +349,11 @@ pub(super) fn is_evictor(cluster: &Cluster) -> bool {
     !cluster.sharding.is_on() && cluster.replicas.first().is_some_and(Replica::is_leader)
 }
 
-/// Aims to keep an eighth of the cgroup free. Something other than keys may be using the memory, so the
+/// Aims to keep the process at `target` bytes. Something other than keys may be using the memory, so the
 /// result is at least a quarter of the configured limit.
-fn limit_under_pressure(configured: u64, used: u64, resident: u64, cgroup: u64) -> Option<u64> {
-    let limit = (used + cgroup / 8 * 7).saturating_sub(resident).max(configured / 4);
-    (resident > cgroup / 4 * 3 && limit < configured).then_some(limit)
+fn limit_under_pressure(configured: u64, used: u64, resident: u64, target: u64) -> Option<u64> {
+    let limit = (used + target).saturating_sub(resident).max(configured / 4);
+    (resident > target / 7 * 6 && limit < configured).then_some(limit)
 }
 
 #[cfg(test)]
@@ -363,7 +369,7 @@ mod tests {
             (400, 750, Some(350)),
             (120, 790, Some(100)),
         ] {
-            assert_eq!(limit_under_pressure(400, used, resident, 800), expected, "{used} {resident}");
+            assert_eq!(limit_under_pressure(400, used, resident, 700), expected, "{used} {resident}");
         }
     }
 

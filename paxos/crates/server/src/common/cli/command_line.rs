@@ -55,6 +55,12 @@ pub fn adapt(command: Command, program: Program, adjust: &impl Fn(Arg) -> Arg) -
 fn adapt_flag(mut flag: Arg, program: Program) -> Arg {
     let named = |text: &str| text.contains("{program}").then(|| text.replace("{program}", program.name));
     let named_help = |help: &StyledStr| named(&help.to_string());
+    // Keywords may have any case.
+    if flag.get_action().takes_values() {
+        flag = flag.ignore_case(true);
+    } else if matches!(flag.get_action(), clap::ArgAction::SetTrue) {
+        flag = flag.value_parser(|text: &str| text.to_ascii_lowercase().parse::<bool>());
+    }
     if let Some(name) = flag.get_env().and_then(|name| name.to_str()?.strip_prefix("PROGRAM_")) {
         let name = program.variable(name);
         flag = flag.env(name);

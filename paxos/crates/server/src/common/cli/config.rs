@@ -175,7 +175,7 @@ fn default_argument(program: Program, setting: &Arg, value: &OsStr) -> Result<Op
         argument.extend([OsStr::new("="), value]);
         return Ok(Some(argument));
     }
-    match value.to_str() {
+    match value.to_ascii_lowercase().to_str() {
         Some("true") => Ok(Some(argument)),
         Some("false") => Ok(None),
         _ => Err(Failure::usage(format!("{} must be true or false", default_variable(program, setting)))),

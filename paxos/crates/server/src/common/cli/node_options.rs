@@ -191,7 +191,7 @@ impl NodeOptions {
 }
 
 fn node_id(text: &str) -> Result<u64, String> {
-    if text == "auto" {
+    if text.eq_ignore_ascii_case("auto") {
         let name =
             std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
         return id_of_host(name.map_err(|_| "the host name is unknown; set HOSTNAME")?.trim());
@@ -213,7 +213,7 @@ fn id_of_host(name: &str) -> Result<u64, String> {
 
 /// The address of a listener, unless it is turned off.
 pub fn listener(address: &str) -> Option<String> {
-    (!matches!(address, "" | "off")).then(|| address.to_owned())
+    (!matches!(&*address.to_ascii_lowercase(), "" | "off")).then(|| address.to_owned())
 }
 
 /// Parses `1=host:port,2=host:port`.
