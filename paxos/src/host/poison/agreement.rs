@@ -100,3 +100,24 @@ fn objection(vote: Option<Vote>) -> Option<String> {
         None => "did not answer: start it, with release 0.2.2 or later".into(),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ProposalId;
+
+    #[test]
+    fn a_member_that_may_have_left_since_the_command_requires_force() {
+        let (node, skip) = (NodeId(1), Skip { slot: Slot(5), command: ProposalId::default() });
+        let is_refused = |since, removed, is_forced| {
+            let membership = Membership { removed, ..Membership::new([Member::voter(node, "")]) };
+            let mut agreement = Agreement::new(node, (Slot(since), &membership), skip, is_forced);
+            agreement.on_vote((node, StorageId(1)), agreement.request(), Vote::Confirmed);
+            agreement.end_step().is_err()
+        };
+        assert!(is_refused(6, vec![NodeId(2)], false));
+        assert!(!is_refused(6, vec![NodeId(2)], true));
+        assert!(!is_refused(4, vec![NodeId(2)], false));
+        assert!(!is_refused(6, vec![], false));
+    }
+}

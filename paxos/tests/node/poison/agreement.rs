@@ -407,17 +407,3 @@ async fn the_decision_of_another_bootstrap_is_ignored() {
     assert_eq!([1, 2].map(|node| cluster.group(node).halted()), [None, None]);
     assert!(!cluster.nodes[&3].strangers().is_empty());
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_member_that_has_left_since_the_command_prevents_a_skip_unless_it_is_forced() {
-    let (cluster, command) = Cluster::poisoned().await;
-    let (group, remove) = (cluster.group(1), vec![Change::Remove { node: NodeId(3) }]);
-    for _ in 0..100 {
-        let version = group.membership().borrow().version;
-        let _ = group.change_membership(version, remove.clone(), true).await;
-        sleep(Duration::from_millis(100)).await;
-    }
-    let error = objections(group.skip(&command, false).await.unwrap_err());
-    assert!(error.contains("node 1 has seen the membership change"), "{error}");
-    group.skip(&command, true).await.unwrap();
-}
