@@ -94,7 +94,7 @@ fn a_node_with_an_altered_log_is_quarantined_until_its_disk_is_wiped() {
     cluster.start_node(3);
     let status = until(&cluster, 3, "n3 is quarantined", |status| {
         let why = group_of(status, 0)["out_of_sync"].as_str().unwrap_or_default();
-        why.contains("quarantined") && why.contains("move the node's data directory away")
+        why.contains("quarantined") && why.contains("move its data directory away")
     });
     assert_eq!(status["ready"], false);
     assert!(status["alarms"].to_string().contains("quarantined"), "{status}");
