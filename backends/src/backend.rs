@@ -1,8 +1,15 @@
-//! The names and properties of the backends.
+//! Names a backend, and finds it by its name.
 
-use std::{fmt, str::FromStr};
+use std::{fmt, path::Path, str::FromStr};
 
-/// The storage backends of this crate, whether or not they are compiled in.
+use paxos::{
+    directory,
+    plugins::{Plugins, StoragePlugin},
+};
+
+use crate::built_in;
+
+/// A storage backend: one of this crate, whether or not it is compiled in, or a plug-in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Backend {
@@ -14,45 +21,80 @@ pub enum Backend {
     LevelDb,
     /// SQLite.
     Sqlite,
+    /// Any other backend.
+    Plugin(&'static StoragePlugin),
 }
 
 impl Backend {
-    /// All backends, including those that are not compiled in.
+    /// The backends that have a variant of their own, including those that are not compiled in.
     pub const ALL: [Self; 4] = [Self::Memory, Self::Wal, Self::LevelDb, Self::Sqlite];
 
-    /// The backend's name, which is also the name of its cargo feature.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn plugin(self) -> &'static StoragePlugin {
         match self {
-            Self::Memory => "memory",
-            Self::Wal => "wal",
-            Self::LevelDb => "leveldb",
-            Self::Sqlite => "sqlite",
+            Self::Memory => &built_in::MEMORY,
+            Self::Wal => &built_in::WAL,
+            Self::LevelDb => &built_in::LEVELDB,
+            Self::Sqlite => &built_in::SQLITE,
+            Self::Plugin(plugin) => plugin,
         }
     }
 
-    /// Whether the backend is compiled into this program.
+    /// The backend's name. For one of this crate, that is also the name of its cargo feature.
+    pub const fn name(self) -> &'static str {
+        self.plugin().name
+    }
+
+    /// Whether the backend is compiled into this program, as every plug-in is.
     pub const fn is_built_in(self) -> bool {
         match self {
             Self::Memory => cfg!(feature = "memory"),
             Self::Wal => cfg!(feature = "wal"),
             Self::LevelDb => cfg!(feature = "leveldb"),
             Self::Sqlite => cfg!(feature = "sqlite"),
+            Self::Plugin(_) => true,
         }
+    }
+
+    /// Whether a store outlives its process.
+    pub const fn is_durable(self) -> bool {
+        self.plugin().is_durable
     }
 
     /// The maximum number of files that a store keeps open. For [`Wal`](Self::Wal), the limit holds while the
     /// log is smaller than 12 GiB.
     pub const fn max_open_files(self) -> u64 {
+        self.plugin().max_open_files
+    }
+
+    /// The free disk space, in bytes, that a store in `directory` needs to make progress. With less, writes
+    /// stall as they would on a slow disk until space is freed. Large batches need additional space.
+    pub fn working_bytes(self, directory: &Path) -> u64 {
         match self {
-            Self::Memory => 0,
-            Self::Wal => 200,
-            Self::LevelDb | Self::Sqlite => 10,
+            Self::Plugin(plugin) => (plugin.working_bytes)(&directory::of_plugin(directory, plugin.name)),
+            _ => (self.plugin().working_bytes)(directory),
         }
     }
 
-    /// The backends that are compiled into this program.
+    /// The backends of this crate that are compiled in, the fastest first.
     pub fn built_in() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(|backend| backend.is_built_in())
+        let backend = |plugin: &'static StoragePlugin| {
+            Self::ALL.into_iter().find(|backend| backend.plugin() == plugin).unwrap_or(Self::Plugin(plugin))
+        };
+        built_in::PLUGINS.of().map(backend).filter(|backend| backend.is_built_in())
+    }
+
+    /// The [built-in](Self::built_in) backends, followed by those of `plugins`.
+    pub fn available(plugins: Plugins) -> impl Iterator<Item = Self> {
+        Self::built_in().chain(plugins.of().map(Self::Plugin))
+    }
+
+    /// The backend called `name`, in any letter case. It may be one of this crate that is not compiled in.
+    pub fn named(name: &str, plugins: Plugins) -> Result<Self, UnknownBackend> {
+        let mut all = Self::available(plugins).chain(Self::ALL);
+        all.find(|backend| backend.name().eq_ignore_ascii_case(name)).ok_or_else(|| UnknownBackend {
+            name: name.to_owned(),
+            available: Self::available(plugins).map(Self::name).collect(),
+        })
     }
 }
 
@@ -66,19 +108,20 @@ impl FromStr for Backend {
     type Err = UnknownBackend;
 
     fn from_str(name: &str) -> Result<Self, UnknownBackend> {
-        let found = Self::ALL.into_iter().find(|backend| backend.name().eq_ignore_ascii_case(name));
-        found.ok_or_else(|| UnknownBackend(name.to_owned()))
+        Self::named(name, Plugins::default())
     }
 }
 
 /// The error returned when parsing an unknown backend name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownBackend(String);
+pub struct UnknownBackend {
+    name: String,
+    available: Vec<&'static str>,
+}
 
 impl fmt::Display for UnknownBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let built_in: Vec<_> = Backend::built_in().map(Backend::name).collect();
-        write!(f, "unknown storage backend \"{}\"; expected one of: {}", self.0, built_in.join(", "))
+        write!(f, "unknown storage backend \"{}\"; expected one of: {}", self.name, self.available.join(", "))
     }
 }
 

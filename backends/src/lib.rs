@@ -7,7 +7,7 @@
 //! | `LevelDb` | `leveldb` | `kill -9`, power failure | files in a well-known format |
 //! | `Sqlite` | `sqlite` | `kill -9`, power failure | data that any SQLite tool can inspect |
 //!
-//! [`open`] selects one of the compiled-in backends at run time. Every backend keeps many groups in one
+//! [`open`] selects one of these, or a [plug-in](paxos::plugins), at run time. Every backend here keeps many groups in one
 //! store, uses a single sync for a whole write batch, verifies each record's checksum, and reports damaged,
 //! missing and stale records. A directory belongs to one node of one cluster, is open in one process at a
 //! time, and is readable only by the user who owns it.
@@ -32,6 +32,7 @@
 //! ```
 
 mod backend;
+mod built_in;
 #[cfg(any(feature = "leveldb", feature = "sqlite", feature = "wal"))]
 mod durable;
 #[cfg(any(feature = "leveldb", feature = "sqlite", feature = "wal"))]

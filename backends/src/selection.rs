@@ -1,48 +1,106 @@
-//! Backend selection at run time.
+//! Opens a backend that was selected at run time.
 
-use std::path::Path;
+use std::{
+    fs::{self, TryLockError},
+    ops::Range,
+    path::Path,
+};
 
+use async_trait::async_trait;
 use paxos::{
-    Storage,
-    storage::{Owner, StorageError},
+    Accepted, GroupId, Slot, Storage, WriteBatch,
+    directory::{self, Lock},
+    plugins::StoragePlugin,
+    storage::{Owner, Recovered, StorageError},
 };
 
 use crate::Backend;
 
-/// Opens the store of `owner` in `directory`, creating the directory if necessary. [`Backend::Memory`]
-/// ignores the directory.
+/// Opens the store of `owner` in `directory`, creating the directory if necessary. A backend that is not
+/// [durable](Backend::is_durable) ignores the directory.
 pub fn open(backend: Backend, directory: &Path, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
-    let _ = (directory, owner);
     match backend {
-        #[cfg(feature = "memory")]
-        Backend::Memory => Ok(Box::new(crate::Memory::volatile(owner))),
-        #[cfg(feature = "wal")]
-        Backend::Wal => Ok(Box::new(crate::Wal::open(directory, owner)?)),
-        #[cfg(feature = "leveldb")]
-        Backend::LevelDb => Ok(Box::new(crate::LevelDb::open(directory, owner)?)),
-        #[cfg(feature = "sqlite")]
-        Backend::Sqlite => Ok(Box::new(crate::Sqlite::open(directory, owner)?)),
-        #[allow(unreachable_patterns, reason = "depends on the features")]
-        missing => Err(StorageError::Misuse(format!(
-            "this program was built without the storage backend {missing}; build it with the cargo feature \"{missing}\""
-        ))),
+        _ if !backend.is_durable() => (backend.plugin().open)(directory, owner),
+        Backend::Plugin(plugin) => open_plugin(plugin, directory, owner),
+        _ => {
+            refuse_other_plugin(backend.name(), directory)?;
+            (backend.plugin().open)(directory, owner)
+        }
     }
 }
 
-impl Backend {
-    /// The free disk space, in bytes, that a store in `directory` needs to make progress. With less, writes
-    /// stall as they would on a slow disk until space is freed. Large batches need additional space.
-    pub fn working_bytes(self, directory: &Path) -> u64 {
-        let _ = directory;
-        match self {
-            #[cfg(feature = "wal")]
-            Self::Wal => crate::wal::WORKING_BYTES,
-            #[cfg(feature = "leveldb")]
-            Self::LevelDb => crate::leveldb::working_bytes(directory),
-            #[cfg(feature = "sqlite")]
-            Self::Sqlite => crate::sqlite::working_bytes(directory),
-            #[allow(unreachable_patterns, reason = "depends on the features")]
-            _ => 0,
-        }
+/// Locks `parent` as the backends of this crate do, and gives the plug-in a subdirectory.
+fn open_plugin(
+    plugin: &StoragePlugin,
+    parent: &Path,
+    owner: Owner,
+) -> Result<Box<dyn Storage>, StorageError> {
+    let failed = |error| StorageError::io(format!("preparing {}", parent.display()), error);
+    directory::create(parent).map_err(failed)?;
+    let lock = directory::lock(parent).map_err(|error| match error {
+        TryLockError::WouldBlock => StorageError::Locked { directory: parent.display().to_string() },
+        TryLockError::Error(error) => failed(error),
+    })?;
+    refuse_other_plugin(plugin.name, parent)?;
+    if let Ok(identity) = fs::read_to_string(parent.join("identity")) {
+        let found = identity.lines().find_map(|line| line.strip_prefix("backend "));
+        return Err(wrong_backend(parent, found.unwrap_or("(unknown)"), plugin.name));
+    }
+    let own = directory::of_plugin(parent, plugin.name);
+    directory::create(&own).map_err(failed)?;
+    Ok(Box::new(Locked { storage: (plugin.open)(&own, owner)?, lock: Some(lock) }))
+}
+
+fn refuse_other_plugin(name: &str, parent: &Path) -> Result<(), StorageError> {
+    match directory::plugin_in(parent) {
+        Ok(Some(found)) if found != name => Err(wrong_backend(parent, &found, name)),
+        Ok(_) => Ok(()),
+        Err(error) => Err(StorageError::io(format!("listing {}", parent.display()), error)),
+    }
+}
+
+pub(crate) fn wrong_backend(directory: &Path, found: &str, expected: &str) -> StorageError {
+    StorageError::WrongFormat {
+        directory: directory.display().to_string(),
+        found: format!("of backend {found}"),
+        expected: format!(
+            "that of backend {expected}; to change the backend, see paxos/book/plugins/choosing.md#change-the-backend"
+        ),
+    }
+}
+
+/// A store, and the lock on its directory until it is closed.
+struct Locked {
+    storage: Box<dyn Storage>,
+    lock: Option<Lock>,
+}
+
+#[async_trait]
+impl Storage for Locked {
+    async fn recover(&mut self) -> Result<Recovered, StorageError> {
+        self.storage.recover().await
+    }
+
+    async fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
+        self.storage.write(batch).await
+    }
+
+    async fn read(
+        &mut self,
+        group: GroupId,
+        slots: Range<Slot>,
+        max_bytes: usize,
+    ) -> Result<Vec<(Slot, Accepted)>, StorageError> {
+        self.storage.read(group, slots, max_bytes).await
+    }
+
+    async fn reclaim(&mut self) -> Result<bool, StorageError> {
+        self.storage.reclaim().await
+    }
+
+    async fn close(&mut self) -> Result<(), StorageError> {
+        self.storage.close().await?;
+        self.lock = None;
+        Ok(())
     }
 }

@@ -4,8 +4,12 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, ErrorKind},
-    path::Path,
+    path::{Path, PathBuf},
+    string::String,
 };
+
+/// Precedes a plug-in's name in that of its directory.
+const PLUGIN_PREFIX: &str = "plugin-";
 
 /// An exclusive lock on a file, released on drop.
 ///
@@ -26,6 +30,33 @@ impl Drop for Lock {
         // If this fails, closing the file releases the lock.
         let _ = self.0.unlock();
     }
+}
+
+/// Locks the file `lock` in a directory without waiting.
+pub fn lock(path: &Path) -> Result<Lock, TryLockError> {
+    let file = private().write(true).create(true).truncate(false).open(path.join("lock"));
+    Lock::acquire(file.map_err(TryLockError::Error)?)
+}
+
+/// Where the plug-in `name` keeps its files, if a built-in store would keep them in `parent`.
+pub fn of_plugin(parent: &Path, name: &str) -> PathBuf {
+    parent.join([PLUGIN_PREFIX, name].concat())
+}
+
+/// The name of the plug-in that has [its directory](of_plugin) in `parent`, if there is one.
+pub fn plugin_in(parent: &Path) -> io::Result<Option<String>> {
+    if !parent.is_dir() {
+        return Ok(None);
+    }
+    for entry in fs::read_dir(parent)? {
+        let entry = entry?;
+        if let Some(name) = entry.file_name().to_string_lossy().strip_prefix(PLUGIN_PREFIX)
+            && entry.path().is_dir()
+        {
+            return Ok(Some(name.into()));
+        }
+    }
+    Ok(None)
 }
 
 /// Syncs a directory, which makes file creations, renames and removals in it durable.

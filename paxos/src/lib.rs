@@ -90,6 +90,8 @@ mod persistent;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub mod placement;
 #[cfg(feature = "std")]
+pub mod plugins;
+#[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 mod poison;
 #[cfg(feature = "std")]

@@ -25,7 +25,7 @@ use paxos::{
 };
 
 use super::space::{HEADROOM, RESERVE};
-use crate::files::write_all_at;
+use crate::{files::write_all_at, selection::wrong_backend};
 
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity";
@@ -113,18 +113,10 @@ fn wrong_format(path: &Path, found: String) -> StorageError {
 }
 
 fn lock(path: &Path) -> Result<directory::Lock, StorageError> {
-    let file = path.join(LOCK);
-    let lock = directory::private()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&file)
-        .map_err(|error| failed("creating", &file, error))?;
-    match directory::Lock::acquire(lock) {
-        Ok(lock) => Ok(lock),
-        Err(TryLockError::WouldBlock) => Err(StorageError::Locked { directory: path.display().to_string() }),
-        Err(TryLockError::Error(error)) => Err(failed("locking", &file, error)),
-    }
+    directory::lock(path).map_err(|error| match error {
+        TryLockError::WouldBlock => StorageError::Locked { directory: path.display().to_string() },
+        TryLockError::Error(error) => failed("locking", &path.join(LOCK), error),
+    })
 }
 
 /// Creates a store. The identity file is written last, because the store does not exist without it.
@@ -225,11 +217,7 @@ fn read_identity(path: &Path, backend: &'static str) -> Result<Option<Identity>,
         return Err(wrong_format(path, field("format")?.to_owned()));
     }
     if field("backend")? != backend {
-        return Err(StorageError::WrongFormat {
-            directory: path.display().to_string(),
-            found: format!("of backend {}", field("backend")?),
-            expected: format!("that of backend {backend}"),
-        });
+        return Err(wrong_backend(path, field("backend")?, backend));
     }
     Ok(Some(Identity {
         cluster: ClusterId(number("cluster", 16)?),
