@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use paxos::plugins::Plugins;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -32,7 +33,12 @@ pub const VALUE_BYTES: usize = 256;
 /// Runs the server if [`Servers`] started this process. Call it first in `main`, and exit with the code that
 /// it returns, if any.
 pub fn serve_if_asked() -> Option<ExitCode> {
-    env::var_os(AS_SERVER).is_some().then(kvstore::cli::main)
+    serve_if_asked_with(Plugins::default())
+}
+
+/// Like [`serve_if_asked`], with plug-ins. [`Servers::start`] then accepts the names of their backends.
+pub fn serve_if_asked_with(plugins: Plugins) -> Option<ExitCode> {
+    env::var_os(AS_SERVER).is_some().then(|| kvstore::cli::main_with(plugins))
 }
 
 /// The command that clients send.

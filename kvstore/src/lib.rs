@@ -1,7 +1,8 @@
 //! A replicated key-value store that ordinary Redis clients use unchanged.
 //!
 //! Most users run the `kvstore` program, and need only the manual, which is in `paxos/book/` in the
-//! repository. To embed a node in another program, start with [`node`].
+//! repository. To embed a node in another program, start with [`node`]. To build `kvstore` with your own
+//! backend or transport, call [`cli::main_with`].
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -15,11 +16,6 @@
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]
-
-#[cfg(not(any(feature = "wal", feature = "leveldb", feature = "sqlite", feature = "memory")))]
-compile_error!(
-    "kvstore needs a storage backend: enable at least one of the features `wal`, `leveldb`, `sqlite` and `memory`"
-);
 
 pub mod admin;
 pub mod backup;

@@ -1,5 +1,10 @@
 //! A replicated key-value store that ordinary Redis clients use unchanged.
 
+#[cfg(not(any(feature = "wal", feature = "leveldb", feature = "sqlite", feature = "memory")))]
+compile_error!(
+    "kvstore needs a storage backend: enable at least one of the features `wal`, `leveldb`, `sqlite` and `memory`"
+);
+
 #[cfg(feature = "mimalloc")]
 mod allocator;
 #[cfg(feature = "mimalloc")]

@@ -4,6 +4,7 @@ use std::{io, path::Path, time::Duration};
 
 use futures_util::future::BoxFuture;
 use kvstore_blobs::Engine;
+use paxos::plugins::Plugins;
 use paxos_server::common::platform;
 pub(crate) use paxos_server::common::platform::{Prober, Stage, Startup, System};
 use tokio::task::JoinError;
@@ -16,6 +17,11 @@ use crate::{
 
 /// The machine of one node, which a simulation replaces.
 pub(crate) trait Platform: platform::Platform {
+    /// The plug-ins that the program has registered.
+    fn plugins(&self) -> Plugins {
+        Plugins::default()
+    }
+
     /// The bytes above which the process is killed or throttled; `None` if there is no limit.
     fn memory_limit(&self) -> io::Result<Option<u64>>;
 
@@ -44,6 +50,10 @@ impl dyn Platform {
 }
 
 impl Platform for System {
+    fn plugins(&self) -> Plugins {
+        self.0
+    }
+
     fn memory_limit(&self) -> io::Result<Option<u64>> {
         cgroup::read_memory_limit()
     }

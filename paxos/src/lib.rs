@@ -66,7 +66,7 @@ pub mod core;
 pub mod directory;
 mod error;
 #[cfg(feature = "std")]
-#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
 mod fence;
 #[cfg(feature = "runtime")]
 mod host;

@@ -7,6 +7,7 @@ mod disk_full;
 mod faulty;
 mod growth;
 mod opening;
+mod plugins;
 mod power;
 #[cfg(feature = "sql")]
 mod services;

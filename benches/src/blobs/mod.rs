@@ -5,7 +5,7 @@
 //! measures reads from it. `PAXOS_BENCH_BLOBS` sets the number of blobs; the default is 65,536, or 256 MiB.
 //! Memory, write amplification and reads from the disk are measured only on Linux.
 //!
-//! To add your own engine, call `Comparison::of_built_in().with("mine", open).run()` from a benchmark with
+//! To add your own engine, call `Comparison::of_built_in().with_plugins(PLUGINS).run()` from a benchmark with
 //! `harness = false`.
 
 mod workload;
@@ -19,7 +19,8 @@ use std::{
 };
 
 use criterion::{BenchmarkId, Criterion};
-use kvstore_blobs::{BlobId, BlobStore, Engine};
+use kvstore_blobs::{BlobId, BlobPlugin, BlobStore, Engine};
+use paxos::plugins::Plugins;
 
 use self::workload::{BLOB_BYTES, Costs};
 use crate::{
@@ -51,6 +52,15 @@ impl Comparison {
     pub fn of_built_in() -> Self {
         let add = |all: Self, engine: &'static Engine| all.with(engine.name(), |path| engine.open(path));
         Engine::ALL.iter().fold(Self::default(), add)
+    }
+
+    /// Adds the engines among `plugins`.
+    #[must_use]
+    pub fn with_plugins(self, plugins: Plugins) -> Self {
+        let add = |all: Self, plugin: &'static BlobPlugin| {
+            all.with(plugin.name, |path| Engine::Plugin(plugin).open(path))
+        };
+        plugins.of().fold(self, add)
     }
 
     /// Adds an engine. `open` opens or creates its store in a directory.

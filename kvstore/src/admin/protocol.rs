@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use paxos::plugins::Plugins;
 use paxos_server::common::{
     Program,
     admin::{
@@ -15,7 +16,7 @@ use paxos_server::common::{
 use crate::{
     net::{CallError, Client, Login, from_json, redact, with_host, without_default_login},
     platform::{Platform, System},
-    program::KVSTORE,
+    program::with_plugins,
     resp::Value,
 };
 
@@ -23,14 +24,14 @@ use crate::{
 pub(crate) struct Resp(pub(crate) Arc<dyn Platform>);
 
 /// The protocol on the real network.
-pub(crate) fn system() -> Arc<dyn Protocol> {
-    Arc::new(Resp(Arc::new(System)))
+pub(crate) fn system(plugins: Plugins) -> Arc<dyn Protocol> {
+    Arc::new(Resp(Arc::new(System(plugins))))
 }
 
 #[async_trait]
 impl Protocol for Resp {
     fn program(&self) -> Program {
-        KVSTORE
+        with_plugins(self.0.plugins())
     }
 
     async fn send(&self, endpoint: &str, request: &Request, timeout: Duration) -> Result<Bytes, CallFailure> {

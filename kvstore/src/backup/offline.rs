@@ -7,7 +7,8 @@ use std::{
 
 use kvstore_engine::{Machine, ReplyBudget, Store, events::Feed, session_limits};
 use paxos::{
-    FileSnapshots, GroupId, Slot, Storage,
+    GroupId, Slot, SnapshotStore, Storage,
+    plugins::Plugins,
     replay::{Replayed, replay},
     sessions::Sessions,
     storage::{Owner, Recovered},
@@ -19,6 +20,7 @@ use paxos_server::common::node::{
     Manifest,
     offline::{self, caveats, failed, missing_nodes_caveat, temporary_copy},
 };
+use paxos_server::common::platform::open_copied_snapshots;
 use tempfile::TempDir;
 
 use super::{
@@ -49,18 +51,19 @@ pub struct Source {
 }
 
 /// Writes a backup of everything that a stopped node has stored, using a temporary copy in `copy_in`. `to`
-/// receives the header and returns the destination.
+/// receives the header and returns the destination. Fails if a plug-in has written the snapshots or the values.
 pub async fn save_directory<W: Write>(
     source: &Source,
     copy_in: &Path,
     to: impl FnOnce(&Header) -> W,
 ) -> Result<Header, DirectoryError> {
-    save_directories(std::slice::from_ref(source), copy_in, to).await
+    save_directories(std::slice::from_ref(source), Plugins::default(), copy_in, to).await
 }
 
 /// Like [`save_directory`], but takes each group from the most recent of several nodes.
 pub(crate) async fn save_directories<W: Write>(
     sources: &[Source],
+    plugins: Plugins,
     copy_in: &Path,
     to: impl FnOnce(&Header) -> W,
 ) -> Result<Header, DirectoryError> {
@@ -70,7 +73,7 @@ pub(crate) async fn save_directories<W: Write>(
     }
     let mut copies = Vec::new();
     for source in sources {
-        copies.push(NodeCopy::open(source, copy_in).await?);
+        copies.push(NodeCopy::open(source, plugins, copy_in).await?);
     }
     let header = Header::new(&first.cluster, first.owner.node.0);
     match &mut copies[..] {
@@ -180,23 +183,23 @@ struct NodeCopy<'a> {
     source: &'a Source,
     is_sharded: bool,
     storage: Box<dyn Storage>,
-    snapshots: FileSnapshots,
+    snapshots: Box<dyn SnapshotStore>,
     recovered: Recovered,
     values: Option<ValueStore>,
     _directory: TempDir,
 }
 
 impl<'a> NodeCopy<'a> {
-    async fn open(source: &'a Source, copy_in: &Path) -> Result<Self, DirectoryError> {
+    async fn open(source: &'a Source, plugins: Plugins, copy_in: &Path) -> Result<Self, DirectoryError> {
         let copy = temporary_copy(KVSTORE, &source.directory, copy_in, &[DAMAGED, ABANDONED])?;
         let manifest = Manifest::read(KVSTORE, copy.path()).map_err(|error| unusable(error.to_string()))?;
         let mut storage = paxos_backends::open(source.backend, copy.path(), source.owner)?;
-        let snapshots = FileSnapshots::open(copy.path().join("snapshots"))?;
+        let snapshots = open_copied_snapshots(plugins, &copy.path().join("snapshots"))?;
         let recovered = storage.recover().await?;
         let values = ValueDirectory::new(copy.path());
-        let values =
-            values.engine().map(|engine| ValueStore::open(engine, &values.store(engine), VALUE_CACHE_BYTES));
-        let values = values.transpose().map_err(failed("opening the value store of", &source.directory))?;
+        let open = |engine| ValueStore::open(engine, &values.store(engine), VALUE_CACHE_BYTES);
+        let values = values.engine(plugins).and_then(|engine| engine.map(open).transpose());
+        let values = values.map_err(failed("opening the value store of", &source.directory))?;
         let is_sharded = manifest.is_some_and(|manifest| manifest.is_sharded());
         Ok(Self { source, is_sharded, storage, snapshots, recovered, values, _directory: copy })
     }

@@ -5,7 +5,7 @@ use std::{ffi::OsString, io, os::unix::ffi::OsStrExt as _, path::Path};
 use clap::{Args, Subcommand};
 use kvstore_blobs::Engine;
 use kvstore_engine::op;
-use paxos::{ApplyCommand, sessions::Command};
+use paxos::{ApplyCommand, plugins::Plugins, sessions::Command};
 use paxos_server::common::{
     cli::{
         archive::{SourceOptions, list},
@@ -56,11 +56,11 @@ pub(super) struct Filter {
     key: Option<OsString>,
 }
 
-pub(super) fn run(command: &ArchiveCommand) -> Result {
+pub(super) fn run(command: &ArchiveCommand, plugins: Plugins) -> Result {
     match *command {
         ArchiveCommand::List(ref source) => list(source),
         ArchiveCommand::Verify { value_cache, ref options } => {
-            block_on(verify::run(KVSTORE, options, move |scratch| machines(scratch, value_cache)))
+            block_on(verify::run(KVSTORE, options, move |scratch| machines(scratch, value_cache, plugins)))
         }
         ArchiveCommand::Log { ref filter, ref options } => {
             log::run(KVSTORE, options, |it| filter.describe(it))
@@ -68,8 +68,8 @@ pub(super) fn run(command: &ArchiveCommand) -> Result {
     }
 }
 
-fn machines(scratch: &Path, value_cache: u64) -> io::Result<ReplayMachines> {
-    let engine = Engine::ALL.iter().copied().find(|engine| engine.is_built_in()).unwrap_or(Engine::Fjall);
+fn machines(scratch: &Path, value_cache: u64, plugins: Plugins) -> io::Result<ReplayMachines> {
+    let engine = Engine::available(plugins).next().unwrap_or(Engine::Fjall);
     let store = (value_cache > 0).then(|| ValueStore::open(engine, scratch, value_cache)).transpose()?;
     Ok(ReplayMachines::new(store.map(|store| store.cache)))
 }

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use paxos::plugins::Plugins;
 pub(super) use paxos_server::common::cli::backup::BackupCommand;
 use paxos_server::common::cli::{archive::AccessOptions, backup::NewBackup};
 use serde_json::json;
@@ -28,10 +29,11 @@ use crate::{
     resp::Value,
 };
 
-pub(super) async fn run(command: &BackupCommand) -> Result {
+pub(super) async fn run(command: &BackupCommand, plugins: Plugins) -> Result {
     let (header, output, text) = match command {
         BackupCommand::Save { file, data_dir, client, access } => {
-            let (header, name) = unless_interrupted(Box::pin(save(file, access, data_dir, client))).await?;
+            let (header, name) =
+                unless_interrupted(Box::pin(save(file, access, data_dir, client, plugins))).await?;
             header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
             if is_standard_output(file) {
                 eprint_line!("saved {}", summary(&header));
@@ -71,14 +73,15 @@ async fn save(
     access: &AccessOptions,
     data_dir: &[PathBuf],
     client: &ClientOptions,
+    plugins: Plugins,
 ) -> Result<(Header, String)> {
     let (output, writer) = NewBackup::create(file, access)?;
     let header = if data_dir.is_empty() {
         receive(client, writer).await?
     } else {
-        let sources = data_dir.iter().map(|it| backup_source(it)).collect::<Result<Vec<_>, _>>()?;
+        let sources = data_dir.iter().map(|it| backup_source(it, plugins)).collect::<Result<Vec<_>, _>>()?;
         let writer = |header: &Header| progress_bar(header.bytes()).wrap_write(writer);
-        let saved = save_directories(&sources, &scratch_directory(file), writer).await;
+        let saved = save_directories(&sources, plugins, &scratch_directory(file), writer).await;
         let names: Vec<_> = data_dir.iter().map(|it| it.display().to_string()).collect();
         saved.with_context(|| format!("cannot back up {}", names.join(", ")))?
     };

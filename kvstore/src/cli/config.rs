@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Command, FromArgMatches as _, Subcommand};
+use paxos::plugins::Plugins;
 use paxos_server::common::{
     Program,
     cli::{
@@ -18,7 +19,7 @@ use super::{
     serve::ServeOptions,
     terminal::eprint_line,
 };
-use crate::{node, program::KVSTORE};
+use crate::{node, program::with_plugins};
 
 /// The subcommands of `config`.
 #[derive(Clone, Debug, Subcommand)]
@@ -35,20 +36,20 @@ pub(super) enum ConfigCommand {
     },
 }
 
-pub(super) fn run(action: &ConfigCommand, command: &Command) -> Result {
+pub(super) fn run(action: &ConfigCommand, plugins: Plugins, command: &Command) -> Result {
     match action {
-        ConfigCommand::Common(action) => config::run(&Rules, action, command),
+        ConfigCommand::Common(action) => config::run(&Rules(plugins), action, command),
         ConfigCommand::Convert { file, output_dir } => {
             redis_conf::run(file, output_dir, serve(&built(command)))
         }
     }
 }
 
-pub(super) struct Rules;
+pub(super) struct Rules(pub(super) Plugins);
 
 impl config::Rules for Rules {
     fn program(&self) -> Program {
-        KVSTORE
+        with_plugins(self.0)
     }
 
     fn check(&self, matches: &ArgMatches, has_id: bool) -> Result<()> {
@@ -56,7 +57,7 @@ impl config::Rules for Rules {
         LoginOptions::from_arg_matches(matches).map_err(Failure::usage)?.install()?;
         let options = ServeOptions::from_arg_matches(matches).map_err(Failure::usage)?;
         options.process.log_filter()?;
-        let mut config = options.node_config()?;
+        let mut config = options.node_config(self.0)?;
         for warning in config.warnings() {
             eprint_line!("note: {warning}");
         }
@@ -116,11 +117,13 @@ mod tests {
 
     use super::{super::program::command, *};
 
+    const RULES: Rules = Rules(Plugins::new(&[]));
+
     fn read_text(bytes: &[u8]) -> Result<Vec<String>, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, bytes).unwrap();
-        let command = command();
-        let read = read(&Rules, file.path(), serve(&command)).map_err(|failure| failure.to_string())?;
+        let command = command(RULES.0);
+        let read = read(&RULES, file.path(), serve(&command)).map_err(|failure| failure.to_string())?;
         Ok(read.into_values().flatten().map(|argument| argument.into_string().unwrap()).collect())
     }
 
@@ -163,9 +166,9 @@ mod tests {
     #[test]
     fn the_template_is_valid_and_enables_protected_mode() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let command = command();
-        std::fs::write(&file, template(&Rules, serve(&command))).unwrap();
-        let found = effective(&Rules, Some(file.path()), &command).unwrap();
+        let command = command(RULES.0);
+        std::fs::write(&file, template(&RULES, serve(&command))).unwrap();
+        let found = effective(&RULES, Some(file.path()), &command).unwrap();
         let of = |name: &str| {
             found.iter().find(|(found, ..)| found == name).map(|(_, value, source)| (&value[..], &source[..]))
         };

@@ -1,17 +1,19 @@
 //! `kvstore demo`: a local cluster to experiment with.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use clap::{Args, FromArgMatches as _};
 use kvstore_engine::Shards;
-use paxos_server::common::cli::demo::{self, DemoProgram};
+use paxos_server::common::{
+    admin::Protocol,
+    cli::demo::{self, DemoProgram},
+};
 
 use super::{
     bench::{generator, options::BenchOptions, target::Target},
     failure::Result,
     terminal::print_line,
 };
-use crate::admin::protocol;
 
 /// The flags of `demo`.
 #[derive(Clone, Debug, Args)]
@@ -25,8 +27,8 @@ pub(super) struct DemoOptions {
     groups: u16,
 }
 
-pub(super) async fn run(options: DemoOptions) -> Result {
-    demo::run(options.cluster, Store { groups: options.groups }, protocol::system()).await
+pub(super) async fn run(options: DemoOptions, protocol: Arc<dyn Protocol>) -> Result {
+    demo::run(options.cluster, Store { groups: options.groups }, protocol).await
 }
 
 struct Store {

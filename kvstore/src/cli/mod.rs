@@ -22,6 +22,6 @@ use paxos_server::common::{
 };
 pub use paxos_server::{Exit, Failure};
 
-pub use self::program::main;
+pub use self::program::{main, main_with};
 #[doc(hidden)]
 pub use crate::compat::cli::*;

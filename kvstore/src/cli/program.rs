@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use kvstore_blobs::{BlobPlugin, Engine};
+use paxos::plugins::Plugins;
 #[cfg(feature = "tls")]
 use paxos_server::common::cli::certs;
 use paxos_server::common::cli::{
@@ -19,7 +21,7 @@ use super::{
     runtime::{block_on, unless_interrupted},
     serve, values,
 };
-use crate::{admin::protocol, net, program::KVSTORE};
+use crate::{admin::protocol, net, program::with_plugins};
 
 const ENDPOINTS_HELP: &str = "The Redis addresses of one or more nodes: host:port, redis://user:password@host:port, \
     or rediss://host:port for TLS (with --tls-ca)";
@@ -82,10 +84,17 @@ enum Action {
     About(AboutCommand),
 }
 
-pub(super) fn command() -> Command {
-    command_line::adapt(CommandLine::command(), KVSTORE, &|flag: Arg| match flag.get_long() {
+pub(super) fn command(plugins: Plugins) -> Command {
+    command_line::adapt(CommandLine::command(), with_plugins(plugins), &|flag: Arg| match flag.get_long() {
         Some("endpoints") => {
             flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
+        }
+        Some("value-storage") => {
+            let own: String = plugins.of::<BlobPlugin>().flat_map(|plugin| [plugin.name, ", "]).collect();
+            flag.value_parser(move |name: &str| Engine::named(name, plugins)).help(format!(
+                "The storage engine for --value-cache: {own}fjall or redb [default: that of the data directory, or \
+                 else fjall]"
+            ))
         }
         _ => flag,
     })
@@ -93,34 +102,45 @@ pub(super) fn command() -> Command {
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
-    command_line::main(KVSTORE, || {
-        let command = command();
-        let resolved = resolve(&config::Rules, &command, std::env::args_os().collect())?;
+    main_with(Plugins::default())
+}
+
+/// Like [`main`], with plug-ins. `--storage` and `--value-storage` accept their names. The first snapshot store and
+/// the first transport replace the built-in ones; see `paxos/book/plugins/overview.md`.
+pub fn main_with(plugins: Plugins) -> ExitCode {
+    command_line::main(with_plugins(plugins), || {
+        let command = command(plugins);
+        let resolved = resolve(&config::Rules(plugins), &command, std::env::args_os().collect())?;
         command_line::parse(command, resolved.arguments, |matches| {
-            run(CommandLine::from_arg_matches(&matches).map_err(Failure::usage)?, &resolved.warnings)
+            run(CommandLine::from_arg_matches(&matches).map_err(Failure::usage)?, plugins, &resolved.warnings)
         })
     })
 }
 
-fn run(CommandLine { certificates, login, action }: CommandLine, warnings: &[String]) -> Result {
+fn run(
+    CommandLine { certificates, login, action }: CommandLine,
+    plugins: Plugins,
+    warnings: &[String],
+) -> Result {
+    let (program, protocol) = (with_plugins(plugins), protocol::system(plugins));
     install_certificates(&certificates)?;
     login.install()?;
     match action {
-        Action::Serve(options) => serve::run(&options, warnings),
-        Action::Demo(options) => block_on(demo::run(options)),
+        Action::Serve(options) => serve::run(&options, plugins, warnings),
+        Action::Demo(options) => block_on(demo::run(options, protocol)),
         Action::Key(command) => block_on(keys::run(&command)),
-        Action::Admin(action) => action.run(protocol::system(), net::certificates()),
-        Action::Placement(action) => block_on(action.run(protocol::system())),
-        Action::Archive(action) => archive::run(&action),
-        Action::Backup(action) => block_on(backup::run(&action)),
+        Action::Admin(action) => action.run(protocol, net::certificates()),
+        Action::Placement(action) => block_on(action.run(protocol)),
+        Action::Archive(action) => archive::run(&action, plugins),
+        Action::Backup(action) => block_on(backup::run(&action, plugins)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
-        Action::Import(options) => block_on(import::run(&options)),
+        Action::Import(options) => block_on(import::run(&options, plugins)),
         Action::Values(action) => values::run(&action),
         Action::Bench(command) => block_on(bench::run(*command)),
-        Action::Config(action) => config::run(&action, &command()),
+        Action::Config(action) => config::run(&action, plugins, &command(plugins)),
         #[cfg(feature = "tls")]
-        Action::Certs(options) => certs::run(&options, KVSTORE, "--tls-resp HOST:PORT", TLS_CLIENTS),
-        Action::About(action) => action.run(command()),
+        Action::Certs(options) => certs::run(&options, program, "--tls-resp HOST:PORT", TLS_CLIENTS),
+        Action::About(action) => action.run(program, command(plugins)),
     }
 }
 
@@ -130,20 +150,20 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        command().debug_assert();
+        command(Plugins::default()).debug_assert();
     }
 
     #[test]
     fn keywords_may_have_any_case() {
         let line = "kvstore serve --id 1 --route Redirect --max-memory AUTO --max-memory-policy AllKeys-LRU";
-        command().try_get_matches_from(line.split(' ')).unwrap();
+        command(Plugins::default()).try_get_matches_from(line.split(' ')).unwrap();
         assert_eq!("LevelDB".parse(), Ok(paxos_backends::Backend::LevelDb));
     }
 
     #[test]
     fn a_usage_error_is_one_line() {
         let message = |line: &str| {
-            let parsed = command().try_get_matches_from(line.split(' '));
+            let parsed = command(Plugins::default()).try_get_matches_from(line.split(' '));
             command_line::in_one_line(&parsed.expect_err("a mistake"))
         };
         assert_eq!(

@@ -5,6 +5,8 @@ use std::time::Duration;
 use kvstore_engine::Flags;
 use paxos_server::common::admin::failover::{self, Effect};
 
+use paxos::plugins::Plugins;
+
 use super::{failure::Result, options::ClientOptions};
 use crate::{
     admin::protocol,
@@ -26,7 +28,8 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
             value => Ok(value),
         }
     };
-    failover::call(&*protocol::system(), &options.endpoints, options.timeout, effect, send).await
+    failover::call(&*protocol::system(Plugins::default()), &options.endpoints, options.timeout, effect, send)
+        .await
 }
 
 fn may_write(args: &[&[u8]]) -> bool {
@@ -65,6 +68,8 @@ async fn attempt(
 
 #[cfg(test)]
 mod tests {
+    use paxos::plugins::Plugins;
+
     use super::{super::options::OutputFormat, *};
 
     async fn failure(endpoint: String) -> String {

@@ -8,6 +8,7 @@ use clap::{
     value_parser,
 };
 use kvstore_engine::eviction::EvictionPolicy;
+use paxos::plugins::Plugins;
 use paxos_server::common::cli::{
     command_line,
     credentials::read_password,
@@ -20,7 +21,7 @@ use paxos_server::common::witness::Witness;
 use super::{credentials::TlsOptions, failure::Result};
 use crate::{
     node::{Config, Node, ValueStorage, witness},
-    program::KVSTORE,
+    program::{KVSTORE, with_plugins},
     settings::{
         Options, Route, Shutdown, cgroup, max_memory_within,
         size::{self, Size},
@@ -130,8 +131,7 @@ struct ValueOptions {
     /// Keys stay in memory. Nodes may differ in this setting, and a restart can change it
     #[arg(long, env = "KVSTORE_VALUE_CACHE", value_parser = size::parse, default_value = "0", value_name = "SIZE")]
     value_cache: u64,
-    /// The storage engine for --value-cache: fjall or redb [default: that of the data directory, or else
-    /// fjall]
+    // Its help and its parser depend on the plug-ins: see `program::command`.
     #[arg(long, env = "KVSTORE_VALUE_STORAGE", value_name = "ENGINE")]
     value_storage: Option<ValueStorage>,
 }
@@ -159,7 +159,7 @@ struct ClientHandlingOptions {
 
 impl ServeOptions {
     /// The node's configuration, not validated yet. Reads the password file.
-    pub(super) fn node_config(&self) -> Result<Config> {
+    pub(super) fn node_config(&self, plugins: Plugins) -> Result<Config> {
         let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
         if let Some(file) = &server.access.password_file {
             server.access.password = read_password(file)?;
@@ -189,7 +189,7 @@ impl ServeOptions {
             derives_max_memory: self.server.room.max_memory == AUTO_MAX_MEMORY && storage.value_cache == 0,
             quorum_loss_timeout: replication.quorum_loss_timeout,
             balance_leaders: replication.balance_leaders,
-            ..Config::with_node(self.node.config(KVSTORE)?)
+            ..Config::with_node(self.node.config(with_plugins(plugins))?).with_plugins(plugins)
         })
     }
 }
@@ -220,9 +220,9 @@ fn fit_to_cgroup(config: &mut Config) {
     }
 }
 
-pub(super) fn run(options: &ServeOptions, config_warnings: &[String]) -> Result {
+pub(super) fn run(options: &ServeOptions, plugins: Plugins, config_warnings: &[String]) -> Result {
     options.process.start_logging(config_warnings)?;
-    let mut config = options.node_config()?;
+    let mut config = options.node_config(plugins)?;
     if options.node.witness {
         disable_huge_pages();
         return options.process.run(KVSTORE, 1, Box::pin(Witness::start(witness::config(config)?)));
@@ -281,7 +281,8 @@ mod tests {
                 flag
             })
             .get_matches_from(["serve", "--id=1"]);
-        let config = ServeOptions::from_arg_matches(&matches).unwrap().node_config().unwrap();
+        let config =
+            ServeOptions::from_arg_matches(&matches).unwrap().node_config(Plugins::default()).unwrap();
         // An embedded node shares its container with the rest of the program.
         let embedded = Config { derives_max_memory: true, ..Config::new(1, "kvstore-data") };
         assert_eq!(format!("{config:#?}"), format!("{embedded:#?}"));

@@ -96,7 +96,7 @@ pub mod running {
                 .iter()
                 .enumerate()
                 .map(|(index, group)| {
-                    Arc::new(Replica::new(index, group.clone(), Duration::ZERO, Arc::new(System)))
+                    Arc::new(Replica::new(index, group.clone(), Duration::ZERO, Arc::new(System::default())))
                 })
                 .collect();
             match backups.0.begin(&replicas, Header::new(cluster, node)).await {

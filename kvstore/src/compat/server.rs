@@ -183,7 +183,9 @@ pub async fn announce(shared: Arc<Shared>) {
 
 #[deprecated = "use `node::Node`"]
 pub async fn watch_room(shared: Arc<Shared>, data_dir: PathBuf) {
-    shared.server.enforce_quota(&data_dir).await;
+    // This interface has only the name of the backend. An unknown one must not disable the disk limit.
+    let backend = shared.server.cluster.settings.storage.parse().unwrap_or(paxos_backends::Backend::Wal);
+    shared.server.enforce_quota(backend, &data_dir).await;
 }
 
 #[deprecated = "use `Report::problems`"]
@@ -217,7 +219,7 @@ impl RoomLimits {
     #[deprecated = "`node::Node` does this itself"]
     #[doc(hidden)]
     pub fn fit_to_disk(config: &mut paxos::core::Config, data_dir: &Path, groups: u16) {
-        if let Some(disk) = System.disk_space(data_dir) {
+        if let Some(disk) = System::default().disk_space(data_dir) {
             fit_to_disk(config, disk.total, groups);
         }
     }

@@ -2,12 +2,20 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
+use kvstore_blobs::BlobPlugin;
 use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
+use paxos::plugins::Plugins;
 use paxos_backends::Backend;
 use paxos_server::{
     ArchiveConfig,
-    common::node::{Automatic, ConfigError, NodeConfig, check_advertised, check_count, check_listener},
+    common::{
+        Program,
+        node::{
+            Automatic, ConfigError, NodeConfig, check_advertised, check_count, check_distinct,
+            check_listener, require_tcp,
+        },
+    },
 };
 
 use super::{
@@ -17,7 +25,7 @@ use super::{
 use crate::{
     net::{self, PeerTls, TlsConfig, is_wildcard},
     platform::{Platform, System},
-    program::KVSTORE,
+    program,
     settings::{Options, Route, Shutdown},
     values::ValueDirectory,
 };
@@ -31,7 +39,8 @@ pub struct Config {
     pub id: u64,
     /// The data directory. It is created on the first start.
     pub data_dir: PathBuf,
-    /// The storage engine. The default is the fastest durable one that is built in.
+    /// The storage backend, which may be a [plug-in](Backend::Plugin). The default is the fastest durable one that
+    /// is built in.
     pub storage: Backend,
     /// The most bytes of values to keep in memory; the others are on disk. Zero keeps all values in memory.
     pub value_cache: u64,
@@ -124,6 +133,17 @@ impl Config {
         Self::with_node(NodeConfig::new(id, data_dir))
     }
 
+    /// Registers plug-ins, as [`main_with`](crate::cli::main_with) does. This does not change
+    /// [`storage`](Self::storage) or [`value_storage`](Self::value_storage).
+    #[must_use]
+    pub fn with_plugins(self, plugins: Plugins) -> Self {
+        Self { platform: Arc::new(System(plugins)), ..self }
+    }
+
+    pub(super) fn program(&self) -> Program {
+        program::with_plugins(self.platform.plugins())
+    }
+
     /// The defaults of all other settings.
     pub(crate) fn with_node(node: NodeConfig) -> Self {
         Self {
@@ -170,7 +190,7 @@ impl Config {
             snapshot_keep: node.snapshot_keep,
             scrub_bytes_per_second: node.scrub_bytes_per_second,
             scrub_interval: node.scrub_interval,
-            platform: Arc::new(System),
+            platform: Arc::new(System::default()),
         }
     }
 
@@ -203,24 +223,31 @@ impl Config {
     /// Validates the settings without opening a port or the data directory.
     /// [`Node::start`](super::Node::start) does this first.
     pub fn check(&self) -> Result<(), Error> {
-        self.node().check(KVSTORE)?;
+        self.node().check(self.program())?;
         self.check_addresses()?;
         self.check_ranges()?;
         self.value_engine()?;
+        if self.tls.peers != PeerTls::Off {
+            require_tcp(self.program(), "--tls-peers")?;
+        }
         self.tls.security().map_err(Cause::Tls)?;
         Ok(self.check_listeners()?)
     }
 
     /// The engine that the node is to use; `None` without `--value-cache`.
     pub(super) fn value_engine(&self) -> Result<Option<ValueStorage>, Error> {
-        if self.storage == Backend::Memory {
+        if !self.storage.is_durable() {
             return match self.value_cache {
                 0 => Ok(None),
                 _ => Err(ConfigError::Requires("--value-cache", "a --storage other than memory").into()),
             };
         }
-        let existing = ValueDirectory::new(&self.data_dir).engine();
-        let built_in = ValueStorage::ALL.iter().copied().find(|engine| engine.is_built_in());
+        let plugins = self.platform.plugins();
+        let own = plugins.of::<BlobPlugin>().map(|plugin| plugin.name);
+        check_distinct("--value-storage", ValueStorage::ALL.iter().map(|engine| engine.name()).chain(own))?;
+        let existing = ValueDirectory::new(&self.data_dir).engine(plugins);
+        let existing = existing.map_err(|error| Cause::Values(self.data_dir.clone(), error.into()))?;
+        let built_in = ValueStorage::available(plugins).next();
         let wanted = self.value_storage.or(existing).or(built_in).unwrap_or(ValueStorage::Fjall);
         let wanted = (self.value_cache > 0).then_some(wanted);
         match [(wanted, "--value-cache"), (existing, "the data directory")] {
@@ -235,7 +262,7 @@ impl Config {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let certificate = net::certificates().filter(|certificates| certificates.can_serve());
         let serves_tls = self.tls.resp.is_some() || self.tls.http.is_some() || self.tls.peers != PeerTls::Off;
-        let is_in_memory = self.storage == Backend::Memory;
+        let is_in_memory = !self.storage.is_durable();
         let ignored = [
             (
                 certificate.is_some() && !serves_tls,

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kvstore_engine::Shards;
+use paxos::plugins::Plugins;
 use paxos_server::common::node::{MAX_GROUPS, Manifest, Setup, check_data_directory, storage_engine};
 
 use super::{
@@ -10,7 +11,11 @@ use super::{
     error::{Cause, Error},
     restore,
 };
-use crate::{backup::Source, platform::Prober, program::KVSTORE};
+use crate::{
+    backup::Source,
+    platform::Prober,
+    program::{KVSTORE, with_plugins},
+};
 
 // The number of groups in a manifest or from a peer is checked only against `MAX_GROUPS`.
 const _: () = assert!(MAX_GROUPS == Shards::MAX_GROUPS);
@@ -19,7 +24,7 @@ pub(super) fn setup(config: &Config) -> Result<Setup, Error> {
     let prober =
         Prober { platform: config.platform.clone(), security: config.tls.security().map_err(Cause::Tls)? };
     Ok(Setup {
-        program: KVSTORE,
+        program: config.program(),
         config: config.node(),
         groups: config.groups,
         is_witness: false,
@@ -35,11 +40,11 @@ pub(crate) fn check(config: &Config) -> Result<(), Error> {
 }
 
 /// Describes the data directory of a stopped node, for an offline backup.
-pub(crate) fn backup_source(directory: &Path) -> Result<Source, Error> {
+pub(crate) fn backup_source(directory: &Path, plugins: Plugins) -> Result<Source, Error> {
     let manifest = Manifest::read_existing(KVSTORE, directory)?;
     Ok(Source {
         directory: directory.to_owned(),
-        backend: storage_engine(KVSTORE, Some(&manifest.storage))?,
+        backend: storage_engine(with_plugins(plugins), Some(&manifest.storage))?,
         owner: manifest.owner(),
         cluster: manifest.cluster_label(),
         groups: manifest.groups,

@@ -205,12 +205,17 @@ impl Servers {
             resp.drain_token().cancelled_owned(),
         ));
         http::attach(&site, &server);
-        let (running, data_dir) = (server.clone(), config.data_dir.clone());
+        let (running, storage, data_dir) = (server.clone(), config.storage, config.data_dir.clone());
         background.spawn(async move {
             let certificates = net::reload_certificates(running.cluster.directory.tls());
             let suspects =
                 running.cluster.replicas.for_each(|replica| poison::log_suspects(replica.group().clone()));
-            tokio::join!(running.announce(), running.enforce_quota(&data_dir), certificates, suspects);
+            tokio::join!(
+                running.announce(),
+                running.enforce_quota(storage, &data_dir),
+                certificates,
+                suspects
+            );
         });
         Ok(Self { server, restart, stranded, background, resp, http })
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use paxos::{SnapshotStore, Transport};
-use paxos_backends::Backend;
 use paxos_server::common::node::{Manifest, Setup, StartError, consensus};
 
 use super::{
@@ -68,7 +67,7 @@ fn prepare_machines(
 ) -> Result<Machines, Error> {
     let engine = config.value_engine()?;
     let failed = |error| Cause::Values(config.data_dir.clone(), error);
-    if config.storage != Backend::Memory {
+    if config.storage.is_durable() {
         startup.begin("preparing the value store", 0);
         values::convert(config, engine, manifest, snapshots).map_err(failed)?;
     }

@@ -37,7 +37,13 @@ impl Server {
     /// The state machine of each group must be a `Sessions<Machine>`.
     pub(crate) fn new(settings: Settings, options: Options, groups: Vec<Group>) -> Self {
         let tuning = Tuning::new(&settings, &options);
-        Self::with_tuning(settings, options, tuning, groups.into_iter().map(Some).collect(), Arc::new(System))
+        Self::with_tuning(
+            settings,
+            options,
+            tuning,
+            groups.into_iter().map(Some).collect(),
+            Arc::new(System::default()),
+        )
     }
 
     /// Like [`new`](Self::new), with initial values for the settings that `options` does not cover. A group
@@ -85,9 +91,16 @@ impl Server {
         tokio::join!(self.cluster.maintain_directory(), admin::log_identity_warnings(&self.cluster));
     }
 
-    /// Enforces the memory limit, and the disk limit for `data_dir`. Never returns.
-    pub(crate) async fn enforce_quota(&self, data_dir: &Path) {
-        monitor_quota(&self.services.quota, &self.cluster, data_dir, self.options.room.min_free_disk).await;
+    /// Enforces the memory limit, and the disk limit for `backend` in `data_dir`. Never returns.
+    pub(crate) async fn enforce_quota(&self, backend: paxos_backends::Backend, data_dir: &Path) {
+        monitor_quota(
+            &self.services.quota,
+            &self.cluster,
+            backend,
+            data_dir,
+            self.options.room.min_free_disk,
+        )
+        .await;
     }
 
     /// The tasks that connections depend on. Never returns.

@@ -6,8 +6,9 @@ use std::{
 };
 
 use kvstore_blobs::Engine;
-use paxos::directory;
+use paxos::{directory, plugins::Plugins};
 
+const STORE_PREFIX: &str = "values-";
 /// A damaged store. It is kept until the repair is complete, because no other node may have the data.
 pub(crate) const DAMAGED: &str = "values.damaged";
 /// The store of a repair that was abandoned. Only the operator deletes it.
@@ -37,16 +38,41 @@ impl ValueDirectory {
     }
 
     pub(crate) fn store(&self, engine: Engine) -> PathBuf {
-        self.0.join(format!("values-{engine}"))
+        self.named(engine.name())
+    }
+
+    fn named(&self, engine: &str) -> PathBuf {
+        self.0.join([STORE_PREFIX, engine].concat())
     }
 
     pub(crate) fn scratch(&self) -> PathBuf {
         self.0.join(SCRATCH)
     }
 
-    /// The engine of the existing store. There is at most one.
-    pub(crate) fn engine(&self) -> Option<Engine> {
-        Engine::ALL.iter().copied().find(|engine| self.store(*engine).is_dir())
+    /// The engine of the existing store. Fails if that is a plug-in which the program lacks.
+    pub(crate) fn engine(&self, plugins: Plugins) -> io::Result<Option<Engine>> {
+        let lacking = |name| format!("it needs the engine {name}; use the program that has this plug-in");
+        let engine =
+            |name: String| Engine::named(&name, plugins).map_err(|_| io::Error::other(lacking(name)));
+        self.engine_name()?.map(engine).transpose()
+    }
+
+    /// There is at most one store.
+    fn engine_name(&self) -> io::Result<Option<String>> {
+        if let Some(engine) = Engine::ALL.iter().find(|engine| self.store(**engine).is_dir()) {
+            return Ok(Some(engine.name().into()));
+        }
+        // An unreadable data directory is reported by whatever opens the log.
+        for entry in fs::read_dir(&self.0).into_iter().flatten() {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(STORE_PREFIX)
+                && let Some(name) = directory::plugin_in(&entry.path())?
+                && entry.path() == self.named(&name)
+            {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
     }
 
     /// The store that an unfinished repair has set aside.
@@ -79,17 +105,18 @@ impl ValueDirectory {
     /// one. Can be repeated after a crash.
     pub(crate) fn put_back(&self) -> Result<Option<PathBuf>, PutBackError> {
         let damaged = self.damaged().ok_or(PutBackError::NothingSetAside)?;
-        let engine = if damaged.join("blobs.redb").exists() { Engine::Redb } else { Engine::Fjall };
+        let built_in = if damaged.join("blobs.redb").exists() { Engine::Redb } else { Engine::Fjall };
+        let engine = directory::plugin_in(&damaged)?.unwrap_or_else(|| built_in.name().into());
         let abandoned = self.0.join(ABANDONED);
-        if let Some(current) = self.engine() {
+        if let Some(current) = self.engine_name()? {
             if abandoned.exists() {
                 return Err(PutBackError::Occupied);
             }
-            fs::rename(self.store(current), &abandoned)?;
+            fs::rename(self.named(&current), &abandoned)?;
         }
         ignore_missing(fs::remove_file(self.0.join(REPAIR)))?;
         directory::sync(&self.0)?;
-        fs::rename(damaged, self.store(engine))?;
+        fs::rename(damaged, self.named(&engine))?;
         directory::sync(&self.0)?;
         Ok(abandoned.exists().then_some(abandoned))
     }
@@ -113,6 +140,10 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use kvstore_blobs::{BlobPlugin, MemoryBlobs};
+
     use super::*;
 
     #[test]
@@ -123,12 +154,34 @@ mod tests {
             fs::create_dir(directory.store(Engine::Redb)).unwrap();
             fs::write(directory.store(Engine::Redb).join("file"), contents).unwrap();
             directory.request_repair().unwrap();
-            assert_eq!((directory.engine(), directory.needs_repair()), (Some(Engine::Redb), true));
+            assert_eq!(
+                (directory.engine(Plugins::default()).unwrap(), directory.needs_repair()),
+                (Some(Engine::Redb), true)
+            );
             directory.set_aside(Engine::Redb).unwrap();
-            assert_eq!((directory.engine(), directory.needs_repair()), (None, false));
+            assert_eq!(
+                (directory.engine(Plugins::default()).unwrap(), directory.needs_repair()),
+                (None, false)
+            );
         }
         assert_eq!(fs::read_to_string(directory.damaged().unwrap().join("file")).unwrap(), "complete");
         assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn the_store_of_a_plugin_is_recognized_with_and_without_the_plugin() {
+        static MINE: BlobPlugin = BlobPlugin::new("mine", |_| Ok(Arc::new(MemoryBlobs::new())));
+        static PLUGINS: Plugins = Plugins::new(&[&MINE]);
+        let (data_dir, engine) = (tempfile::tempdir().unwrap(), Engine::Plugin(&MINE));
+        let directory = ValueDirectory::new(data_dir.path());
+        engine.open(&directory.store(engine)).unwrap();
+        let error = directory.engine(Plugins::default()).unwrap_err().to_string();
+        assert!(error.contains("needs the engine mine"), "{error}");
+
+        directory.set_aside(engine).unwrap();
+        assert_eq!(directory.engine(PLUGINS).unwrap(), None);
+        directory.put_back().unwrap();
+        assert_eq!(directory.engine(PLUGINS).unwrap(), Some(engine));
     }
 
     #[test]
@@ -146,7 +199,10 @@ mod tests {
         assert!(matches!(directory.put_back(), Err(PutBackError::NothingSetAside)));
         replace_store();
         assert!(directory.put_back().unwrap().unwrap().is_dir());
-        assert_eq!((directory.engine(), directory.needs_repair()), (Some(Engine::Redb), false));
+        assert_eq!(
+            (directory.engine(Plugins::default()).unwrap(), directory.needs_repair()),
+            (Some(Engine::Redb), false)
+        );
         assert_eq!(fs::read_to_string(&file).unwrap(), "old");
         replace_store();
         assert!(matches!(directory.put_back(), Err(PutBackError::Occupied)));

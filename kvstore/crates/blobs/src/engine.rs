@@ -2,9 +2,11 @@
 
 use std::{error::Error, fmt, io, panic, path::Path, str::FromStr, sync::Arc};
 
-use crate::BlobStore;
+use paxos::{directory, plugins::Plugins};
 
-/// A storage engine of this crate. Each needs the Cargo feature of its name.
+use crate::{BlobPlugin, BlobStore};
+
+/// A storage engine: one of this crate, which needs the Cargo feature of its name, or a plug-in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Engine {
@@ -12,10 +14,12 @@ pub enum Engine {
     Fjall,
     /// A copy-on-write B-tree.
     Redb,
+    /// Any other engine.
+    Plugin(&'static BlobPlugin),
 }
 
 impl Engine {
-    /// All engines in order of preference, whether or not they are compiled in.
+    /// The engines of this crate in order of preference, whether or not they are compiled in.
     pub const ALL: &[Self] = &[Self::Fjall, Self::Redb];
 
     /// The most files that a store of any engine keeps open.
@@ -26,6 +30,7 @@ impl Engine {
         match self {
             Self::Fjall => "fjall",
             Self::Redb => "redb",
+            Self::Plugin(plugin) => plugin.name,
         }
     }
 
@@ -34,14 +39,31 @@ impl Engine {
         match self {
             Self::Fjall => cfg!(feature = "fjall"),
             Self::Redb => cfg!(feature = "redb"),
+            Self::Plugin(_) => true,
         }
+    }
+
+    /// The engines that are compiled in, followed by those of `plugins`.
+    pub fn available(plugins: Plugins) -> impl Iterator<Item = Self> {
+        Self::known(plugins).filter(|engine| engine.is_built_in())
+    }
+
+    /// The engine called `name`, in any letter case. It may be one of this crate that is not compiled in.
+    pub fn named(name: &str, plugins: Plugins) -> Result<Self, UnknownEngine> {
+        Self::known(plugins).find(|engine| engine.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
+            UnknownEngine { name: name.into(), known: Self::known(plugins).map(Self::name).collect() }
+        })
+    }
+
+    fn known(plugins: Plugins) -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().chain(plugins.of().map(Self::Plugin))
     }
 
     /// Opens the store in `directory`, or creates it. Fails with [`io::ErrorKind::InvalidData`] if the store
     /// is corrupt, and with [`io::ErrorKind::Unsupported`] if the engine is not compiled in or the store has
     /// another version's format.
     pub fn open(self, directory: &Path) -> io::Result<Arc<dyn BlobStore>> {
-        // Both engines can panic on a corrupt file.
+        // An engine may panic on a corrupt file.
         panic::catch_unwind(|| self.open_unguarded(directory))
             .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::InvalidData, format!("{self} panicked"))))
     }
@@ -52,6 +74,11 @@ impl Engine {
             Self::Fjall => Ok(Arc::new(crate::FjallBlobs::open(directory)?)),
             #[cfg(feature = "redb")]
             Self::Redb => Ok(Arc::new(crate::RedbBlobs::open(directory)?)),
+            // The subdirectory identifies the engine even after `directory` has been renamed.
+            Self::Plugin(plugin) => {
+                let own = directory::of_plugin(directory, plugin.name);
+                directory::create(&own).and_then(|()| (plugin.open)(&own))
+            }
             #[allow(unreachable_patterns, reason = "unreachable only with all features")]
             _ => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
@@ -74,21 +101,20 @@ impl FromStr for Engine {
     type Err = UnknownEngine;
 
     fn from_str(name: &str) -> Result<Self, UnknownEngine> {
-        Self::ALL
-            .iter()
-            .copied()
-            .find(|engine| engine.name().eq_ignore_ascii_case(name))
-            .ok_or_else(|| UnknownEngine(name.into()))
+        Self::named(name, Plugins::default())
     }
 }
 
 /// A name that is not an [`Engine`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownEngine(String);
+pub struct UnknownEngine {
+    name: String,
+    known: Vec<&'static str>,
+}
 
 impl fmt::Display for UnknownEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "unknown engine {:?}; expected fjall or redb", self.0)
+        write!(f, "unknown engine {:?}; expected {}", self.name, self.known.join(" or "))
     }
 }
 

@@ -17,8 +17,8 @@
 //! | `FjallBlobs` | `fjall` | an LSM tree with key-value separation; the default of `kvstore` |
 //! | `RedbBlobs` | `redb` | a copy-on-write B-tree in one file |
 //!
-//! To add an engine, implement [`BlobStore`], check it with [`conformance`], and compare it with the others
-//! using `paxos_benches::blobs`.
+//! To add an engine, implement [`BlobStore`], check it with [`conformance`], register it as a [`BlobPlugin`],
+//! and compare it with the others using `paxos_benches::blobs`.
 
 pub mod conformance;
 mod engine;
@@ -27,6 +27,7 @@ mod files;
 #[cfg(feature = "fjall")]
 mod fjall;
 mod memory;
+mod plugin;
 #[cfg(feature = "redb")]
 mod redb;
 mod store;
@@ -38,5 +39,6 @@ pub use self::redb::RedbBlobs;
 pub use self::{
     engine::{Engine, UnknownEngine},
     memory::{MemoryBlobs, Operation},
+    plugin::{BlobPlugin, OpenBlobs},
     store::{BlobId, BlobStore, ids},
 };

@@ -4,6 +4,7 @@ use std::{env, path::PathBuf};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
+use paxos::plugins::Plugins;
 use tokio::sync::mpsc;
 
 use super::{
@@ -67,7 +68,7 @@ pub(in crate::cli) struct ImportOptions {
 /// How many batches the reader may be ahead of the target.
 const MAX_QUEUED_BATCHES: usize = 4;
 
-pub(in crate::cli) async fn run(options: &ImportOptions) -> Result {
+pub(in crate::cli) async fn run(options: &ImportOptions, plugins: Plugins) -> Result {
     let url = options.from.contains("://").then(|| Url::parse(&options.from)).transpose();
     let url = url.map_err(|error| Failure::error(format!("cannot import from this URL: {error}")))?;
     let (spool_dir, client) = (options.spool_dir.clone().unwrap_or_else(env::temp_dir), &options.client);
@@ -101,7 +102,7 @@ pub(in crate::cli) async fn run(options: &ImportOptions) -> Result {
         (None, Some(capacity)) => {
             // A signal must not end the process before the store is deleted.
             let mut signals = Signals::new()?;
-            let scratch = Scratch::create(&spool_dir, capacity)?;
+            let scratch = Scratch::create(&spool_dir, capacity, plugins)?;
             let input = Input::File { path: options.from.clone().into(), cache: Some(scratch.cache()) };
             tokio::select! {
                 outcome = read_once(input, options) => outcome,

@@ -4,6 +4,7 @@ use std::{fs, path::Path};
 
 use kvstore_blobs::Engine;
 use kvstore_engine::ValueCache;
+use paxos::plugins::Plugins;
 use tempfile::TempDir;
 
 use crate::{
@@ -24,8 +25,8 @@ pub(super) struct Scratch {
 
 impl Scratch {
     /// Creates a store in a new directory under `parent`, with a cache of `capacity` bytes.
-    pub(super) fn create(parent: &Path, capacity: u64) -> Result<Self> {
-        let engine = Engine::ALL.iter().copied().find(|engine| engine.is_built_in());
+    pub(super) fn create(parent: &Path, capacity: u64, plugins: Plugins) -> Result<Self> {
+        let engine = Engine::available(plugins).next();
         let engine =
             engine.ok_or_else(|| Failure::usage("--value-cache needs a build with --features fjall"))?;
         let failed = |error| {

@@ -390,7 +390,7 @@ mod tests {
         let members = Membership::new([Member::voter(settings.node, "127.0.0.1:1")]);
         let machine = Sessions::with_limits(Machine::default(), session_limits());
         let group = node.add_group(GroupId(0), members, machine).await.unwrap();
-        let cluster = Cluster::new(settings, ClusterMode::No, vec![Some(group)], Arc::new(System));
+        let cluster = Cluster::new(settings, ClusterMode::No, vec![Some(group)], Arc::new(System::default()));
         let memory = Memory { cgroup_limit: 800.into(), ..Memory::default() };
         memory.tuning.max_memory.set(400);
         let limit = || memory.pressure_limit_with(&cluster, || Some(790));

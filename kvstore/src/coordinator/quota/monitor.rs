@@ -35,12 +35,13 @@ const MAX_BACKOFF: Duration = Duration::from_mins(10);
 pub(crate) async fn monitor_quota(
     quota: &Quota,
     cluster: &Arc<Cluster>,
+    backend: Backend,
     data_dir: &Path,
     min_free_disk: Option<u64>,
 ) {
     tokio::join!(
         quota.memory.follow_cgroup(cluster),
-        measure(quota, cluster, data_dir, min_free_disk),
+        measure(quota, cluster, backend, data_dir, min_free_disk),
         evictor::run(&quota.memory, cluster),
         groups::run(&quota.memory, cluster),
         accesses::share(&quota.memory, cluster),
@@ -48,14 +49,19 @@ pub(crate) async fn monitor_quota(
     );
 }
 
-async fn measure(quota: &Quota, cluster: &Arc<Cluster>, data_dir: &Path, min_free_disk: Option<u64>) {
-    let backend = cluster.settings.storage.parse().ok().filter(|backend| *backend != Backend::Memory);
+async fn measure(
+    quota: &Quota,
+    cluster: &Arc<Cluster>,
+    backend: Backend,
+    data_dir: &Path,
+    min_free_disk: Option<u64>,
+) {
     let (usage, mut data, mut relief) = (&quota.usage, DataSize::default(), Relief::default());
     let mut was_rejecting = false;
     loop {
         quota.memory.refresh(cluster);
         data.update(cluster).await;
-        if let Some(backend) = backend
+        if backend.is_durable()
             && let Some(disk) = cluster.platform.disk_space(data_dir)
         {
             let reserve =

@@ -40,7 +40,10 @@ pub(in crate::node) fn convert(
 ) -> Result<(), ValueError> {
     let directory = ValueDirectory::new(&config.data_dir);
     directory.remove_scratch()?;
-    let Some(engine) = directory.engine().filter(|engine| Some(*engine) != wanted) else { return Ok(()) };
+    let Some(engine) = directory.engine(config.platform.plugins())?.filter(|engine| Some(*engine) != wanted)
+    else {
+        return Ok(());
+    };
     if directory.needs_repair() || directory.damaged().is_some() {
         return Err(ValueError::Incomplete);
     }

@@ -98,7 +98,10 @@ impl Disk {
     /// The directory of the value store that is in use, if there is one.
     pub(in crate::simulation) fn value_store(&self) -> Option<PathBuf> {
         let directory = ValueDirectory::new(self.path());
-        directory.engine().map(|engine| directory.store(engine))
+        directory
+            .engine(paxos::plugins::Plugins::default())
+            .expect("the engine is built in")
+            .map(|engine| directory.store(engine))
     }
 
     pub(in crate::simulation) fn blobs(&self) -> Option<MemoryBlobs> {

@@ -8,7 +8,7 @@ use crate::common::{
     Program,
     failure::{Failure, Result},
     net::{Certificates, PeerTls, Secret, is_loopback},
-    node::{ConfigError, NodeConfig, check_advertised, check_listener},
+    node::{ConfigError, NodeConfig, check_advertised, check_listener, require_tcp},
 };
 
 pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7001";
@@ -129,6 +129,7 @@ impl Config {
             }
             PeerTls::Off => Ok(Security::default()),
             mode => {
+                require_tcp(program, "TLS between nodes (which --tls-peers off disables)")?;
                 let certificates = self.own_certificate(program, "TLS between nodes")?;
                 certificates.security(self.tls_peer_name.clone(), mode == PeerTls::Require).map_err(|error| {
                     Failure::usage(format!(

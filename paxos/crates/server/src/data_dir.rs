@@ -16,6 +16,7 @@ use std::{
 use paxos::{
     GroupId,
     directory::{self, Lock},
+    plugins::SnapshotPlugin,
 };
 
 use crate::common::{
@@ -66,7 +67,9 @@ impl DataDir {
 
     /// The size of a shard's files, or of its largest snapshot, since a state in memory has no files. Blocks.
     pub(crate) fn shard_bytes(&self, group: GroupId) -> u64 {
-        let snapshots = sizes_in(&self.snapshots().join(format!("group-{group}")));
+        let (parent, plugin) = (self.snapshots(), self.program.plugins.of::<SnapshotPlugin>().next());
+        let store = plugin.map_or(parent.clone(), |plugin| directory::of_plugin(&parent, plugin.name));
+        let snapshots = sizes_in(&store.join(format!("group-{group}")));
         snapshots.into_iter().fold(sizes_in(&self.shard(group).root).iter().sum(), u64::max)
     }
 
@@ -85,11 +88,9 @@ impl DataDir {
 
     /// Creates the directory, and keeps other processes out of it.
     pub(crate) fn lock(&self) -> Result<Lock> {
-        let open =
-            || directory::private().write(true).create(true).truncate(false).open(self.root.join("lock"));
         let failed = |error| StartError::DirectoryIo("write to", self.root.clone(), error);
-        let file = directory::create(&self.root).and_then(|()| open()).map_err(failed)?;
-        Lock::acquire(file).map_err(|error| match error {
+        directory::create(&self.root).map_err(failed)?;
+        directory::lock(&self.root).map_err(|error| match error {
             fs::TryLockError::Error(error) => failed(error).into(),
             fs::TryLockError::WouldBlock => Failure::error(format!(
                 "the data directory {} is in use by another process; stop it, or choose another --data-dir",

@@ -14,6 +14,7 @@ use clap::{Args, Subcommand};
 use paxos::{
     Ballot, Group, StateMachine,
     metrics::Exposition,
+    plugins::Plugins,
     service::{Machine, Replica},
     typed::{Service, TypedStateMachine},
 };
@@ -126,6 +127,13 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     /// Sets the release that `--version`, `status` and the metrics show: usually `env!("CARGO_PKG_VERSION")`.
     pub const fn version(mut self, version: &'static str) -> Self {
         self.definition.version = version;
+        self
+    }
+
+    /// Registers plug-ins, in place of any earlier ones. `--storage` accepts the names of the backends. The first
+    /// snapshot store and the first transport replace the built-in ones; see `paxos/book/plugins/overview.md`.
+    pub const fn plugins(mut self, plugins: Plugins) -> Self {
+        self.definition.program.plugins = plugins;
         self
     }
 

@@ -45,6 +45,7 @@ pub use self::{
     model::{Model, ModelGroup},
 };
 use crate::{
+    plugins::StoragePlugin,
     storage::{Owner, Recovered, RecoveredGroup, Storage, StorageError, WriteBatch},
     types::{ClusterId, GroupId, NodeId, Slot, WriteOp},
 };
@@ -78,6 +79,16 @@ impl<S: Storage, F: FnMut(Owner) -> Result<S, StorageError>> Place for F {
     fn open(&mut self, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
         Ok(Box::new(self(owner)?))
     }
+}
+
+/// A temporary directory for a plug-in's store, as in `storage_conformance!(mine, || temporary(&MINE))`.
+///
+/// # Panics
+///
+/// If the directory cannot be created.
+pub fn temporary(plugin: &StoragePlugin) -> impl Place + use<> {
+    let (open, directory) = (plugin.open, tempfile::tempdir().expect("a temporary directory can be created"));
+    move |owner| open(directory.path(), owner)
 }
 
 /// Why a check failed.

@@ -17,6 +17,7 @@
 //! expected event.
 
 mod harness;
+mod plugin;
 mod recorder;
 mod scenarios;
 
@@ -27,7 +28,10 @@ use std::{
 };
 
 use self::harness::Harness;
-pub use self::harness::{CLUSTER, MAX_QUEUE_BYTES};
+pub use self::{
+    harness::{CLUSTER, MAX_QUEUE_BYTES},
+    plugin::plugin_conformance,
+};
 use crate::{transport::Transport, types::NodeId};
 
 /// How long the suite waits for an expected event before it fails.

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use paxos::{
-    Chosen, FileSnapshots, GroupId, Slot, StateMachine, Storage,
+    Chosen, GroupId, Slot, StateMachine, Storage,
     replay::{Replayed, replay},
     storage::Recovered,
 };
@@ -15,7 +15,10 @@ use tempfile::TempDir;
 
 use super::format::{self, BackupHeader};
 use crate::{
-    common::node::{Manifest, offline, storage_engine},
+    common::{
+        node::{Manifest, offline, storage_engine},
+        platform::open_copied_snapshots,
+    },
     data_dir::DataDir,
     definition::Definition,
 };
@@ -112,7 +115,7 @@ impl NodeCopy {
         paxos::directory::create(&data.root)?;
         let mut machine = service.state.open_machine()(&data)?.into_machine();
         let stored = self.recovered.groups.remove(&group).unwrap_or_default();
-        let snapshots = FileSnapshots::open(self.data.snapshots())?;
+        let snapshots = open_copied_snapshots(service.program.plugins, &self.data.snapshots())?;
         let replayed = replay(&mut self.log, &snapshots, group, &stored, &mut machine).await?;
         ensure!(replayed.upto > Slot::ZERO, "the node has not received any data; use another node");
         Ok((replayed, machine))

@@ -141,6 +141,6 @@ fn run<R: Clone + Send + Sync + 'static>(
             );
             certs::run(&options, program, "--tls-listen HOST:PORT --tls-http HOST:PORT", &clients)
         }
-        Action::About(action) => action.run(command),
+        Action::About(action) => action.run(program, command),
     }
 }

@@ -3,7 +3,6 @@
 use std::{io::Read, sync::Arc};
 
 use paxos::ClusterId;
-use paxos_backends::Backend;
 
 use crate::{
     backup,
@@ -13,6 +12,7 @@ use crate::{
         net::PeerTls,
         node::{
             BackupIdentity, ConfigError, Launch, Manifest, Mismatch, Setup, StartError, check_data_directory,
+            require_tcp,
         },
         platform::{Prober, Startup, System},
     },
@@ -38,7 +38,10 @@ impl Layout {
     fn setup(self, config: &Config) -> Result<Setup> {
         let mut node = config.node.clone();
         node.restore = node.restore.or(config.import.clone());
-        let prober = Prober { platform: Arc::new(System), security: config.security(self.program)? };
+        let prober = Prober {
+            platform: Arc::new(System(self.program.plugins)),
+            security: config.security(self.program)?,
+        };
         let (restore_flag, identify_backup) = match config.import {
             Some(_) => ("--import", None),
             None => ("--restore", Some(identify_backup as _)),
@@ -59,6 +62,9 @@ impl Layout {
     pub(crate) fn check_settings(self, config: &Config) -> Result<()> {
         config.check(self.program)?;
         // The nodes of a sharded service are clients of each other's shards.
+        if self.shards > 0 {
+            require_tcp(self.program, "a sharded service")?;
+        }
         match config.peer_tls() {
             PeerTls::Prefer if self.shards > 0 => Err(Failure::usage(
                 "a sharded service does not support --tls-peers prefer; restart all nodes at once with require",
@@ -99,7 +105,7 @@ impl Layout {
     fn is_adopted(self, Config { node, .. }: &Config) -> Result<bool> {
         let program = self.program;
         let data = DataDir::new(program, &node.data_dir);
-        if node.storage == Backend::Memory || Manifest::read(program, &data.root)?.is_some() {
+        if !node.storage.is_durable() || Manifest::read(program, &data.root)?.is_some() {
             return Ok(false);
         }
         let advice = match data.data().next() {

@@ -10,6 +10,7 @@ use std::{
 use axum::Router;
 use futures_util::future::OptionFuture;
 use paxos::metrics::Exposition;
+use paxos_backends::Backend;
 use tokio::{
     sync::SetOnce,
     task::JoinSet,
@@ -43,8 +44,8 @@ use crate::{
 /// Long enough for a call that has just begun to end its retries.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 const MAX_CLIENTS: u64 = 10_000;
-/// The file descriptors for the stores, peers, remote handles and operators.
-const RESERVED_FILES: u64 = 1024;
+/// The file descriptors for snapshots, the state, peers, remote handles and operators.
+const RESERVED_FILES: u64 = 824;
 const FILES_PER_SHARD: u64 = 32;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -88,7 +89,8 @@ impl Port {
         startup: &Arc<Startup>,
     ) -> Result<Self> {
         let acceptor = config.certificates.as_ref().map(http::acceptor);
-        let BoundService { listeners, plain, tls } = BoundService::bind(&System, plain, tls, acceptor)?;
+        let BoundService { listeners, plain, tls } =
+            BoundService::bind(&System::default(), plain, tls, acceptor)?;
         let (site, tasks) = (Site::starting(Arc::clone(startup)), Tasks::default());
         tasks.spawn(http::serve(Arc::clone(&site), listeners, limits, tasks.drain_token().cancelled_owned()));
         Ok(Self { site, tasks, plain, tls })
@@ -118,7 +120,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         let service_port = Port::open(
             &config,
             listeners,
-            Limits { connections: max_clients(layout.shards), drain: DRAIN_TIMEOUT },
+            Limits { connections: max_clients(layout.shards, config.node.storage), drain: DRAIN_TIMEOUT },
             &startup,
         )?;
         let listeners = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
@@ -294,8 +296,10 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 }
 
 /// Clients must not use up the file descriptors that the log needs.
-fn max_clients(shards: u16) -> usize {
-    let reserved = RESERVED_FILES + u64::from(shards) * (FILES_PER_SHARD + CONNECTIONS_PER_SHARD as u64);
+fn max_clients(shards: u16, storage: Backend) -> usize {
+    let reserved = RESERVED_FILES
+        + storage.max_open_files()
+        + u64::from(shards) * (FILES_PER_SHARD + CONNECTIONS_PER_SHARD as u64);
     process::raise_open_files([MAX_CLIENTS + reserved]);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     limit.saturating_sub(reserved).max(limit / 4).clamp(1, MAX_CLIENTS) as usize

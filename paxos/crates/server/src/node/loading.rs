@@ -3,8 +3,7 @@
 use std::{fs, sync::Arc};
 
 use anyhow::{Context as _, ensure};
-use paxos::{ClusterId, directory::Lock, service::Origin};
-use paxos_backends::Backend;
+use paxos::{ClusterId, Transport, directory::Lock, service::Origin};
 use paxos_transports::{
     Tcp,
     client::{self, ServerConfig},
@@ -51,10 +50,8 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn new(program: Program, config: &Config) -> Result<Self> {
-        let temporary = (config.node.storage == Backend::Memory)
-            .then(TempDir::new)
-            .transpose()
-            .map_err(Failure::error)?;
+        let temporary =
+            (!config.node.storage.is_durable()).then(TempDir::new).transpose().map_err(Failure::error)?;
         let data = DataDir::new(program, temporary.as_ref().map_or(&config.node.data_dir, TempDir::path));
         Ok(Self { _lock: data.lock()?, data, _temporary: temporary })
     }
@@ -70,14 +67,13 @@ pub(super) struct Loader<'a> {
 
 impl Loader<'_> {
     pub(super) async fn load<R: 'static>(mut self, state: State<R>, endpoint: &str) -> Result<Loaded<R>> {
-        let tcp = Tcp::bind_with(self.launch.tcp_config(endpoint), self.launch.setup.prober.security.clone())
-            .map_err(StartError::Transport)?;
-        let clients = accept_clients(&tcp, self.config, self.launch)?;
+        let (transport, clients) = self.bind_peers(endpoint)?;
         let (consensus, replica, replicas) = match state {
-            State::Single { open, import } => self.load_single(tcp, open, import).await?,
+            State::Single { open, import } => self.load_single(transport, open, import).await?,
             State::Sharded { count, open, connect } => {
-                let clients = clients.clone().expect("`check_settings` requires --tls-peer-name");
-                let (consensus, sharded) = self.load_sharded(tcp, count, open, clients).await?;
+                let clients =
+                    clients.clone().expect("`check_settings` requires TCP, and --tls-peer-name with TLS");
+                let (consensus, sharded) = self.load_sharded(transport, count, open, clients).await?;
                 (consensus, connect(self.dialer().shards(count)?), Replicas::Sharded(sharded))
             }
         };
@@ -85,9 +81,22 @@ impl Loader<'_> {
         Ok(Loaded { consensus, replica, replicas, clients })
     }
 
+    /// Only TCP also accepts handles in other processes.
+    fn bind_peers(&self, endpoint: &str) -> Result<(Box<dyn Transport>, Option<client::Server>)> {
+        let Launch { setup, manifest, .. } = &*self.launch;
+        let (config, security) = (self.launch.tcp_config(endpoint), setup.prober.security.clone());
+        if setup.program.transport().is_some() {
+            let transport = setup.prober.platform.bind_peers(manifest.owner(), config, security);
+            return Ok((transport.map_err(StartError::Transport)?, None));
+        }
+        let tcp = Tcp::bind_with(config, security).map_err(StartError::Transport)?;
+        let clients = accept_clients(&tcp, self.config, self.launch)?;
+        Ok((Box::new(tcp), clients))
+    }
+
     async fn load_single<R: 'static>(
         &mut self,
-        tcp: Tcp,
+        transport: Box<dyn Transport>,
         open: Open<R>,
         import: Option<Import<R>>,
     ) -> Result<(Arc<paxos::Node>, R, Replicas)> {
@@ -99,7 +108,7 @@ impl Loader<'_> {
             let opened = restored.map_or_else(|| open(data), Ok);
             opened.map_err(|error| Failure::error(format!("cannot open the state: {error}")))
         };
-        let (consensus, opened) = self.start_consensus(tcp, restore, finish).await?;
+        let (consensus, opened) = self.start_consensus(transport, restore, finish).await?;
         let started = opened.start(&consensus, GROUP, origin(&self.launch.manifest)).await;
         let (replica, running) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
         Ok((consensus, replica, Replicas::Single(running)))
@@ -108,7 +117,7 @@ impl Loader<'_> {
     /// The shards of a backup are only checked here. Placement then has each of them loaded by one node.
     async fn load_sharded(
         &mut self,
-        tcp: Tcp,
+        transport: Box<dyn Transport>,
         count: u16,
         open: Open<()>,
         clients: client::Server,
@@ -116,7 +125,7 @@ impl Loader<'_> {
         let check = move |setup: &Setup, _: &DataDir, startup: &Startup| {
             Ok(sharding::check_source(setup, count, startup)?)
         };
-        let (consensus, ()) = self.start_consensus(tcp, check, |_, _| Ok(())).await?;
+        let (consensus, ()) = self.start_consensus(transport, check, |_, _| Ok(())).await?;
         let (setup, manifest) = (self.launch.setup.clone(), self.launch.manifest.clone());
         let parts = Parts { setup, manifest, data: self.claim.data.clone(), open, clients };
         Ok((Arc::clone(&consensus), Sharded::start(&consensus, parts).await?))
@@ -126,7 +135,7 @@ impl Loader<'_> {
     /// `finish` after that. Both may block.
     async fn start_consensus<B, T: Send + 'static>(
         &mut self,
-        tcp: Tcp,
+        transport: Box<dyn Transport>,
         restore: impl FnOnce(&Setup, &DataDir, &Startup) -> Result<B> + Send + 'static,
         finish: impl FnOnce(Option<B>, &DataDir) -> Result<T> + Send + 'static,
     ) -> Result<(Arc<paxos::Node>, T)> {
@@ -155,7 +164,7 @@ impl Loader<'_> {
         let (stores, opened) = spawn_blocking(open).await.map_err(StartError::StartupAborted)??;
         self.startup.begin("reading the log", 0);
         let Launch { setup, manifest, .. } = &*self.launch;
-        Ok((Arc::new(consensus::spawn(setup, manifest, stores, Box::new(tcp), |_| {}).await?), opened))
+        Ok((Arc::new(consensus::spawn(setup, manifest, stores, transport, |_| {}).await?), opened))
     }
 
     /// This node redirects its own handles, like those of any other process.

@@ -1,32 +1,25 @@
 //! Starts, kills and partitions the nodes of a test cluster.
 
-use std::{
-    any::Any,
-    collections::BTreeMap,
-    fmt, fs, io,
-    path::{Path, PathBuf},
-    pin::Pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{any::Any, collections::BTreeMap, fmt, io, path::Path, pin::Pin, sync::Arc, time::Duration};
 
 use paxos::{
-    ClusterId, GroupId, Member, Membership, MemorySnapshots, Node, NodeId,
+    GroupId, Member, Membership, Node, NodeId, SnapshotError, StorageError, TransportError,
     node::Config,
+    plugins::Plugins,
     service::{Handle, Machine, Origin, Replica},
-    storage::Owner,
     typed::{Service, TypedStateMachine},
 };
-use paxos_backends::{Memory, MemoryDisk};
 use paxos_transports::Network;
-use tempfile::TempDir;
 use tokio::{
     sync::watch,
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
-use super::failover::{Failover, Target, Targets};
+use super::{
+    failover::{Failover, Target, Targets},
+    hardware::Hardware,
+};
 
 const NODES: [u64; 3] = [1, 2, 3];
 
@@ -42,11 +35,9 @@ type Task<S> = dyn Fn(Replica<S>) -> Pin<Box<dyn Future<Output = ()> + Send>> + 
 pub struct Cluster<S> {
     open: Arc<Open<S>>,
     tasks: Vec<Box<Task<S>>>,
-    network: Network,
     processes: BTreeMap<u64, Process>,
     targets: watch::Sender<BTreeMap<u64, Target>>,
-    disks: BTreeMap<u64, (MemoryDisk, MemorySnapshots)>,
-    directory: TempDir,
+    hardware: Hardware,
 }
 
 /// What a kill ends.
@@ -91,14 +82,21 @@ impl<S: Service> Cluster<S> {
     ///
     /// Returns once there is a leader, and the service's version is active.
     pub async fn start_with(open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static) -> Self {
+        Self::start_on(Plugins::default(), open).await
+    }
+
+    /// Like [`start_with`](Self::start_with), on the first durable backend, the first snapshot store and the first
+    /// transport among `plugins`. Kinds that are missing stay in memory. The clock must not be paused.
+    pub async fn start_on(
+        plugins: Plugins,
+        open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static,
+    ) -> Self {
         let mut cluster = Self {
             open: Arc::new(open),
             tasks: Vec::new(),
-            network: Network::new(),
             processes: BTreeMap::new(),
             targets: watch::Sender::default(),
-            disks: NODES.map(|node| (node, (MemoryDisk::default(), MemorySnapshots::new()))).into(),
-            directory: TempDir::new().expect("a temporary directory can be created"),
+            hardware: Hardware::new(plugins, NODES),
         };
         for node in NODES {
             cluster.restart(node).await;
@@ -146,15 +144,15 @@ impl<S: Service> Cluster<S> {
         self.tasks.push(task);
     }
 
-    /// Stops a node abruptly, if it is running. Its log loses the writes that were not synced.
+    /// Stops a node abruptly, if it is running. A log in memory loses the writes that were not synced.
     pub async fn kill(&mut self, node: u64) {
-        let (disk, _) = self.disk(node);
+        self.hardware.address(node);
         let Some(Process { mut tasks, node: process, .. }) = self.processes.remove(&node) else { return };
         self.targets.send_modify(|targets| drop(targets.remove(&node)));
         tasks.abort_all();
         let groups = process.groups();
         drop(process);
-        disk.crash(0);
+        self.hardware.crash(node);
         for group in groups {
             group.wait_halted().await;
         }
@@ -182,12 +180,17 @@ impl<S: Service> Cluster<S> {
         open: impl Fn(&Path) -> io::Result<Machine<V>>,
     ) -> Replica<V> {
         self.kill(node).await;
-        let machine = open_released(&self.directory(node), open).await;
-        let (id, (disk, snapshots)) = (NodeId(node), self.disk(node));
-        let log = Memory::open(&disk, Owner { cluster: ClusterId::from_name("test"), node: id });
-        let builder = Node::builder(log.expect("the disk belongs to this node"), self.network.transport(id));
+        let (hardware, directory) = (&self.hardware, self.hardware.directory(node, "state"));
+        let machine = released(|| open(&directory), |it| it.kind() == io::ErrorKind::ResourceBusy).await;
+        let log = released(|| hardware.open_log(node), |it| matches!(it, StorageError::Locked { .. })).await;
+        let snapshots =
+            released(|| hardware.open_snapshots(node), |it| matches!(it, SnapshotError::Locked { .. })).await;
+        let transport =
+            released(|| hardware.bind(node), |it| matches!(it, TransportError::Listen { .. })).await;
+        let builder = Node::builder(log, transport);
         let process = builder.config(config()).snapshots(snapshots).spawn().await.expect("the node starts");
-        let members = Membership::new(NODES.map(|node| Member::voter(NodeId(node), format!("node-{node}"))));
+        let members =
+            Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));
         let replica = Replica::start(&process, GroupId(1), Origin::Members(members), machine).await;
         let replica = replica.unwrap_or_else(|error| panic!("node {node} does not start: {error}"));
         self.targets.send_modify(|targets| drop(targets.insert(node, Target::new(replica.clone()))));
@@ -198,44 +201,39 @@ impl<S: Service> Cluster<S> {
 
     /// Cuts all links between a node and the other two, until [`heal`](Self::heal).
     pub fn partition(&self, node: u64) {
-        self.disk(node);
+        self.hardware.address(node);
+        if let Some(plugin) = self.hardware.transport_plugin() {
+            panic!(
+                "a partition needs the network in memory, but this cluster uses the transport {}",
+                plugin.name
+            );
+        }
         for other in NODES.into_iter().filter(|other| *other != node) {
-            self.network.cut(NodeId(node), NodeId(other));
+            self.network().cut(NodeId(node), NodeId(other));
         }
     }
 
     /// Restores all links.
     pub fn heal(&self) {
-        self.network.heal();
+        self.network().heal();
     }
 
-    /// The network, for other faults such as loss and delay.
+    /// The network in memory, for other faults such as loss and delay. It does not affect a transport plug-in.
     pub const fn network(&self) -> &Network {
-        &self.network
-    }
-
-    fn disk(&self, node: u64) -> (MemoryDisk, MemorySnapshots) {
-        self.disks.get(&node).unwrap_or_else(|| panic!("there is no node {node}; use 1, 2 or 3")).clone()
-    }
-
-    fn directory(&self, node: u64) -> PathBuf {
-        let directory = self.directory.path().join(node.to_string());
-        fs::create_dir_all(&directory).expect("a node's directory can be created");
-        directory
+        self.hardware.network()
     }
 }
 
-/// Retries `open` while the threads of a killed node still hold its files.
-async fn open_released<S>(directory: &Path, open: impl Fn(&Path) -> io::Result<Machine<S>>) -> Machine<S> {
+/// Retries `open` while the threads of a killed node still hold its files or its port.
+async fn released<T, E: fmt::Display>(open: impl Fn() -> Result<T, E>, is_busy: impl Fn(&E) -> bool) -> T {
     let began = Instant::now();
     loop {
-        match open(directory) {
-            Ok(machine) => return machine,
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && began.elapsed() < TIMEOUT => {
-                sleep(Duration::from_millis(10)).await;
-            }
-            Err(error) => panic!("cannot open the service in {}: {error}", directory.display()),
+        match open() {
+            Ok(opened) => return opened,
+            Err(error) if is_busy(&error) && began.elapsed() < TIMEOUT => {}
+            Err(error) => panic!("cannot start a node: {error}"),
         }
+        sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -27,9 +27,11 @@
 //!
 //! The nodes run the production code with the default timeouts, on disks and a network in memory. They take
 //! snapshots every few commands, so that a restart or a partition exercises those too. For a service in memory,
-//! use `#[tokio::test(start_paused = true)]`: elections then take no real time.
+//! use `#[tokio::test(start_paused = true)]`: elections then take no real time. [`Cluster::start_on`] runs the
+//! nodes on plug-ins instead.
 
 mod cluster;
 mod failover;
+mod hardware;
 
 pub use self::cluster::Cluster;

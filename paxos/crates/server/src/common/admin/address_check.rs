@@ -124,7 +124,7 @@ mod tests {
         let members =
             [(1, "127.0.0.1:2"), (2, "[::1]:3")].map(|(node, address)| (NodeId(node), address.to_owned()));
         let members = BTreeMap::from(members);
-        let prober = &Prober { platform: Arc::new(System), security: Security::default() };
+        let prober = &Prober { platform: Arc::new(System::default()), security: Security::default() };
         let new = |address| NewAddress { cluster: ClusterId(1), node: NodeId(3), address, prober };
         for (address, owner) in [
             ("127.0.0.1:2", 1),

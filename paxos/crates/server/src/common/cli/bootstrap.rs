@@ -43,7 +43,7 @@ pub(super) async fn run(
     options.discover.iter().try_for_each(|seed| check_advertised("--discover", Some(seed)))?;
     let security = certificates.map(|it| it.security(options.tls_peer_name.clone(), true)).transpose();
     let prober = &Prober {
-        platform: Arc::new(System),
+        platform: Arc::new(System(program.plugins)),
         security: security.map_err(Failure::usage)?.unwrap_or_default(),
     };
     let (name, mut awaited) = (&options.cluster_id, String::from("an answer"));

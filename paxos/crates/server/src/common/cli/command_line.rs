@@ -3,6 +3,7 @@
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use clap::{Arg, ArgMatches, Command, builder::StyledStr, error::ErrorKind};
+use paxos::plugins::StoragePlugin;
 
 use super::terminal::{self, eprint_line};
 use crate::common::{
@@ -44,8 +45,8 @@ pub fn parse(command: Command, arguments: Vec<OsString>, run: impl FnOnce(ArgMat
     }
 }
 
-/// Puts the program's name in place of `PROGRAM_` in variables, and of `{program}` in help texts and defaults.
-/// Then applies `adjust`. Both apply to every flag of every subcommand.
+/// Puts the program's name in place of `PROGRAM_` in variables, and of `{program}` in help texts and defaults,
+/// and those of its storage plug-ins in place of `{storage}`. Then applies `adjust`. All this applies to every flag of every subcommand.
 pub fn adapt(command: Command, program: Program, adjust: &impl Fn(Arg) -> Arg) -> Command {
     command
         .mut_args(|flag| adjust(adapt_flag(flag, program)))
@@ -53,7 +54,12 @@ pub fn adapt(command: Command, program: Program, adjust: &impl Fn(Arg) -> Arg) -
 }
 
 fn adapt_flag(mut flag: Arg, program: Program) -> Arg {
-    let named = |text: &str| text.contains("{program}").then(|| text.replace("{program}", program.name));
+    let storage: String =
+        program.plugins.of::<StoragePlugin>().flat_map(|plugin| [plugin.name, ", "]).collect();
+    let named = |text: &str| {
+        Some(text.replace("{program}", program.name).replace("{storage}", &storage))
+            .filter(|named| named != text)
+    };
     let named_help = |help: &StyledStr| named(&help.to_string());
     // Keywords may have any case.
     if flag.get_action().takes_values() {

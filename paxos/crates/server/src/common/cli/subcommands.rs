@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use clap::{Command, Subcommand};
+use paxos::plugins::SnapshotPlugin;
 use paxos_backends::Backend;
 
 use super::{
@@ -13,6 +14,7 @@ use super::{
     terminal::{self, print_line},
 };
 use crate::common::{
+    Program,
     admin::Protocol,
     failure::{Exit, Failure, Result},
     net::Certificates,
@@ -76,7 +78,7 @@ pub enum AboutCommand {
 }
 
 impl AboutCommand {
-    pub fn run(&self, mut command: Command) -> Result {
+    pub fn run(&self, program: Program, mut command: Command) -> Result {
         let name = command.get_name().to_owned();
         match self {
             Self::Completions { shell } => {
@@ -90,12 +92,13 @@ impl AboutCommand {
                 print_line!("wrote the man pages to {}", directory.display());
             }
             Self::Version => {
-                let built_in: Vec<_> = Backend::built_in().map(Backend::name).collect();
-                print_line!(
-                    "{name} {} (storage: {})",
-                    command.get_version().unwrap_or_default(),
-                    built_in.join(", ")
+                let storage: Vec<_> = Backend::available(program.plugins).map(Backend::name).collect();
+                let mut parts = vec![format!("storage: {}", storage.join(", "))];
+                parts.extend(
+                    program.plugins.of().next().map(|it: &SnapshotPlugin| format!("snapshots: {}", it.name)),
                 );
+                parts.extend(program.transport().map(|it| format!("transport: {}", it.name)));
+                print_line!("{name} {} ({})", command.get_version().unwrap_or_default(), parts.join("; "));
             }
         }
         Ok(Exit::Ok)

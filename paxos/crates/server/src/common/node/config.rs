@@ -1,7 +1,13 @@
 //! The settings that every node has, and their validation.
 
-use std::{collections::BTreeMap, net::ToSocketAddrs as _, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::ToSocketAddrs as _,
+    path::PathBuf,
+    time::Duration,
+};
 
+use paxos::plugins::{Plugins, StoragePlugin};
 use paxos_backends::Backend;
 
 use super::{
@@ -24,7 +30,8 @@ pub struct NodeConfig {
     pub id: u64,
     /// The data directory. It is created on the first start.
     pub data_dir: PathBuf,
-    /// The storage engine. The default is the fastest durable one that is built in.
+    /// The storage backend, which may be a [plug-in](Backend::Plugin). The default is the fastest durable one that
+    /// is built in.
     pub storage: Backend,
     /// The ids and peer addresses of the initial members, to bootstrap a new cluster.
     pub cluster: Option<BTreeMap<u64, String>>,
@@ -72,7 +79,7 @@ impl NodeConfig {
         Self {
             id,
             data_dir: data_dir.into(),
-            storage: default_engine(),
+            storage: default_engine(Plugins::default()),
             cluster: None,
             join: Vec::new(),
             archive: ArchiveConfig::default(),
@@ -204,15 +211,35 @@ impl NodeConfig {
     }
 }
 
-fn default_engine() -> Backend {
-    let durable = [Backend::Wal, Backend::LevelDb, Backend::Sqlite];
-    durable.into_iter().find(|engine| engine.is_built_in()).unwrap_or(Backend::Memory)
+fn default_engine(plugins: Plugins) -> Backend {
+    let durable = Backend::available(plugins).find(|engine| engine.is_durable());
+    durable.or(Backend::available(plugins).next()).unwrap_or(Backend::Memory)
 }
 
-/// The built-in storage engine called `name`, or the default one.
+/// The program's storage engine called `name`, or the default one.
 pub fn storage_engine(program: Program, name: Option<&str>) -> Result<Backend, ConfigError> {
-    let engine = name.map_or(Ok(default_engine()), str::parse).map_err(ConfigError::UnknownEngine)?;
+    let plugins = program.plugins;
+    let own = plugins.of::<StoragePlugin>().map(|plugin| plugin.name);
+    check_distinct("--storage", Backend::ALL.map(Backend::name).into_iter().chain(own))?;
+    let engine = name.map_or(Ok(default_engine(plugins)), |name| Backend::named(name, plugins));
+    let engine = engine.map_err(ConfigError::UnknownEngine)?;
     if engine.is_built_in() { Ok(engine) } else { Err(ConfigError::MissingEngine(engine.name(), program)) }
+}
+
+/// A data directory records only the name of an engine, so two with one name would open each other's files.
+pub fn check_distinct(
+    flag: &'static str,
+    mut names: impl Iterator<Item = &'static str>,
+) -> Result<(), ConfigError> {
+    let mut seen = BTreeSet::new();
+    names
+        .find(|name| !seen.insert(*name))
+        .map_or(Ok(()), |name| Err(ConfigError::DuplicatePlugin(flag, name)))
+}
+
+/// Fails if the program does not run on TCP, which `feature` needs.
+pub fn require_tcp(program: Program, feature: &'static str) -> Result<(), ConfigError> {
+    program.transport().map_or(Ok(()), |plugin| Err(ConfigError::NeedsTcp(feature, plugin.name)))
 }
 
 pub fn check_count(flag: &'static str, value: u64, max: u64) -> Result<(), ConfigError> {
@@ -232,4 +259,22 @@ pub fn check_advertised(flag: &'static str, address: Option<&String>) -> Result<
 pub fn check_listener(flag: &'static str, address: Option<&String>) -> Result<(), ConfigError> {
     let Some(address) = address else { return Ok(()) };
     address.to_socket_addrs().map(drop).map_err(|error| ConfigError::Unresolved(flag, address.clone(), error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plugin_cannot_take_the_name_of_another_backend() {
+        static MINE: StoragePlugin = StoragePlugin::new("mine", |_, _| unreachable!());
+        static IMPOSTOR: StoragePlugin = StoragePlugin::new("sqlite", |_, _| unreachable!());
+        static PLUGINS: [Plugins; 3] =
+            [Plugins::new(&[&MINE]), Plugins::new(&[&MINE, &MINE]), Plugins::new(&[&MINE, &IMPOSTOR])];
+        let [alone, twice, impostor] = PLUGINS
+            .map(|plugins| storage_engine(Program { plugins, ..Program::service("test") }, Some("mine")));
+        assert_eq!(alone.unwrap(), Backend::Plugin(&MINE));
+        assert!(matches!(twice, Err(ConfigError::DuplicatePlugin(_, "mine"))));
+        assert!(matches!(impostor, Err(ConfigError::DuplicatePlugin(_, "sqlite"))));
+    }
 }

@@ -8,7 +8,6 @@ use paxos::{
     core::{Config, Lease},
     storage::Owner,
 };
-use paxos_backends::Backend;
 
 use super::{config::NodeConfig, discovery, error::StartError, manifest::Manifest, setup::Setup};
 use crate::common::platform::Startup;
@@ -49,8 +48,8 @@ pub fn open(
         _ => StartError::Storage(error),
     })?;
     let keep = usize::from(config.snapshot_keep);
-    if config.storage == Backend::Memory {
-        tracing::warn!("storage is memory: everything on this node is lost when it stops");
+    if !config.storage.is_durable() {
+        tracing::warn!("storage is {}: everything on this node is lost when it stops", config.storage);
         return Ok(Stores { log, snapshots: Box::new(MemorySnapshots::new().keep(keep)) });
     }
     let snapshots = platform.open_snapshots(&config.data_dir.join("snapshots"), keep, Arc::clone(startup));
@@ -126,9 +125,10 @@ pub fn fit_to_disk(config: &mut Config, disk_bytes: u64, groups: u16) {
 
 /// Lengthens the retained tail on every node, because any of them may have to continue the archive.
 fn retain_for_archive(replica: &mut Config, config: &NodeConfig, disk_bytes: Option<u64>, groups: u16) {
-    let default = match config.storage {
-        Backend::Memory => 0,
-        _ => ARCHIVE_LOG_BYTES.min(disk_bytes.unwrap_or(u64::MAX) / ARCHIVE_DIVISOR),
+    let default = if config.storage.is_durable() {
+        ARCHIVE_LOG_BYTES.min(disk_bytes.unwrap_or(u64::MAX) / ARCHIVE_DIVISOR)
+    } else {
+        0
     };
     let bytes = config.archive.log_bytes.unwrap_or(default) / u64::from(groups.max(1));
     replica.keep_bytes = replica.keep_bytes.max(bytes);

@@ -2,8 +2,6 @@
 
 use std::fmt::Display;
 
-use paxos_backends::Backend;
-
 use super::{
     bootstrap::{self, Origin},
     config::NodeConfig,
@@ -16,10 +14,13 @@ use crate::common::archive::is_url;
 /// The stored manifest, if the directory has one. Fails if it contradicts the settings.
 pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
     let config = &setup.config;
-    if config.storage == Backend::Memory {
+    if !config.storage.is_durable() {
         return Ok(None);
     }
     let Some(stored) = Manifest::read(setup.program, &config.data_dir)? else { return Ok(None) };
+    if stored.storage != config.storage.name() {
+        return Err(StartError::OtherBackend(config.data_dir.clone(), stored.storage, config.storage.name()));
+    }
     let mismatch = |mismatch| StartError::Mismatch(config.data_dir.clone(), mismatch);
     check_settings(setup, &stored).map_err(mismatch)?;
     // Existing data is never overwritten. `--restore` may stay set after the restore, even without the file.
@@ -54,9 +55,6 @@ fn check_settings(setup: &Setup, stored: &Manifest) -> Result<(), Mismatch> {
     let differs = |flag, stored: &dyn Display, given: &dyn Display| {
         Err(Mismatch::Setting { flag, stored: stored.to_string(), given: given.to_string() })
     };
-    if stored.storage != config.storage.name() {
-        return differs("--storage", &stored.storage, &config.storage.name());
-    }
     if stored.witness != setup.is_witness {
         return Err(if stored.witness { Mismatch::Witness } else { Mismatch::NotWitness });
     }

@@ -15,6 +15,9 @@ use crate::common::{
 };
 
 pub const MAX_GROUPS: u16 = 1024;
+/// The advice for a data directory that another backend has written.
+pub const CHANGE_BACKEND: &str =
+    "to change it, rebuild the node as in paxos/book/plugins/choosing.md#change-the-backend";
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
@@ -64,6 +67,10 @@ pub enum ConfigError {
  prefix = .1.feature_prefix
     )]
     MissingEngine(&'static str, Program),
+    #[error("this program has two engines named {1} for {0}; rename the plug-in")]
+    DuplicatePlugin(&'static str, &'static str),
+    #[error("{0} is supported only by the TCP transport, but this program uses the transport {1}")]
+    NeedsTcp(&'static str, &'static str),
     #[error(
         "the data directory {0} is new: pass --cluster 1=host:port,... to bootstrap a cluster, or --join \
          host:port to join a running one"
@@ -109,6 +116,10 @@ pub enum StartError {
     Damaged(PathBuf, GroupCountError, &'static str),
     #[error("the data directory {0} {1}, or choose another --data-dir")]
     Mismatch(PathBuf, Mismatch),
+    #[error(
+        "the data directory {0} was created with --storage {1}, not {2}; start with --storage {1}, or {CHANGE_BACKEND}"
+    )]
+    OtherBackend(PathBuf, String, &'static str),
     #[error("{0}; choose a --data-dir that this user may write to")]
     StorageIo(StorageError),
     #[error(transparent)]

@@ -132,7 +132,7 @@ impl Launch {
     /// Stores the manifest, if it has changed.
     pub fn save(&mut self) -> Result<(), StartError> {
         if self.stored.as_ref() != Some(&self.manifest) {
-            self.manifest.write(self.setup.program, &self.setup.config.data_dir)?;
+            self.setup.save(&self.manifest)?;
             self.stored = Some(self.manifest.clone());
         }
         Ok(())

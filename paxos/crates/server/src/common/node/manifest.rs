@@ -111,11 +111,8 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Replaces the manifest atomically and durably. Does nothing for the memory engine.
-    pub fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
-        if self.storage == paxos_backends::Backend::Memory.name() {
-            return Ok(());
-        }
+    /// Replaces the manifest atomically and durably.
+    pub(super) fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
         let write = || -> io::Result<()> {
             paxos::directory::create(directory)?;
             // A fixed name, so that crashes cannot accumulate temporary files.

@@ -32,9 +32,12 @@ mod tasks;
 pub use self::{
     activity::Activity,
     automatic::Automatic,
-    config::{NodeConfig, check_advertised, check_count, check_listener, storage_engine},
+    config::{
+        NodeConfig, check_advertised, check_count, check_distinct, check_listener, require_tcp,
+        storage_engine,
+    },
     directory::check_data_directory,
-    error::{ConfigError, MAX_GROUPS, Mismatch, StartError},
+    error::{CHANGE_BACKEND, ConfigError, MAX_GROUPS, Mismatch, StartError},
     launch::{Launch, MAX_PEER_CONNECTIONS},
     listeners::BoundService,
     manifest::Manifest,

@@ -19,7 +19,6 @@ use paxos::{
     transport::{Deliver, Inbox, InboxClosed, Incoming, Peer},
     wire::Outgoing,
 };
-use paxos_backends::Backend;
 use paxos_transports::TcpConfig;
 use tokio::{
     sync::watch,
@@ -151,7 +150,7 @@ pub(super) async fn new_manifest(setup: &Setup, startup: &Startup) -> Result<Man
     let rendezvous = Rendezvous { program: *program, prober, name, seeds };
     let base = Manifest { join: seeds.clone(), ..bootstrap::initial_member(setup, &BTreeMap::new()) };
     let token =
-        if config.storage == Backend::Memory { Ok(fastrand::u64(..)) } else { disk_token(&config.data_dir) };
+        if config.storage.is_durable() { disk_token(&config.data_dir) } else { Ok(fastrand::u64(..)) };
     let token = token.map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?;
     let own = Introduction {
         namespace: program.namespace.into(),
@@ -201,7 +200,7 @@ pub(super) async fn new_manifest(setup: &Setup, startup: &Startup) -> Result<Man
     };
     transport.close().await;
     let manifest = manifest?;
-    manifest.write(*program, &config.data_dir)?;
+    setup.save(&manifest)?;
     let _ = fs::remove_file(config.data_dir.join(TOKEN_FILE));
     Ok(manifest)
 }

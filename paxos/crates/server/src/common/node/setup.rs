@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use super::{
     config::NodeConfig,
     error::{ConfigError, GroupCountError, StartError},
+    manifest::Manifest,
 };
 use crate::common::{
     Program,
@@ -41,6 +42,15 @@ pub struct BackupIdentity {
 }
 
 impl Setup {
+    /// Stores the manifest, unless the node keeps nothing on disk.
+    pub(super) fn save(&self, manifest: &Manifest) -> Result<(), StartError> {
+        if self.config.storage.is_durable() {
+            manifest.write(self.program, &self.config.data_dir)
+        } else {
+            Ok(())
+        }
+    }
+
     /// The id of what is restored. Reads a file, but makes no request for a URL.
     pub(super) fn backup_id(&self, name: &Path) -> Result<String, StartError> {
         if is_url(name) { Ok(restore::identity(&self.config, name)) } else { Ok(self.read_backup(name)?.id) }

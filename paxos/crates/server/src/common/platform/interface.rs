@@ -30,7 +30,14 @@ use crate::common::net::{Acceptor, Listener};
 pub struct Answer {
     pub introduction: Introduction,
     /// `None` if the process does not report one.
-    pub run: Option<RunId>,
+    pub run: Option<Run>,
+}
+
+/// Distinguishes processes that were started from copies of one disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Run {
+    Tcp(RunId),
+    Plugin(u64),
 }
 
 /// The machine of one node.

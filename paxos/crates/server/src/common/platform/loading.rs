@@ -6,36 +6,51 @@ use std::{
 };
 
 use paxos::{
-    FileSnapshots, GroupId, Slot, SnapshotError, SnapshotHeader, SnapshotSource, SnapshotStore,
+    GroupId, Slot, SnapshotError, SnapshotHeader, SnapshotSource, SnapshotStore,
     snapshot::{CheckpointStore, Chunk, Found, MetadataStore, Received},
 };
 
 use super::startup::Startup;
 
-/// A snapshot store, or a reader of one, that reports to [`Startup`].
-pub(super) struct Tracked<T>(pub(super) T, pub(super) Arc<Startup>);
+/// The size of a snapshot, or 0 if the store does not know it.
+type Size<S> = fn(&S, GroupId, Slot) -> Result<u64, SnapshotError>;
 
-impl<R: Read> Read for Tracked<R> {
+/// A snapshot store that reports to [`Startup`].
+pub(super) struct Tracked<S> {
+    store: S,
+    startup: Arc<Startup>,
+    size: Size<S>,
+}
+
+impl<S> Tracked<S> {
+    pub(super) const fn new(store: S, startup: Arc<Startup>, size: Size<S>) -> Self {
+        Self { store, startup, size }
+    }
+}
+
+struct Reader(Box<dyn Read + Send>, Arc<Startup>);
+
+impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).inspect(|bytes| self.1.advance(*bytes as u64))
     }
 }
 
-impl SnapshotStore for Tracked<FileSnapshots> {
+impl<S: SnapshotStore> SnapshotStore for Tracked<S> {
     fn newest(&self, group: GroupId) -> Result<Found, SnapshotError> {
-        self.1.begin(format!("verifying the snapshot of group {group}"), 0);
-        self.0.newest(group)
+        self.startup.begin(format!("verifying the snapshot of group {group}"), 0);
+        self.store.newest(group)
     }
 
     fn open(&self, group: GroupId, upto: Slot) -> Result<Box<dyn Read + Send>, SnapshotError> {
-        let reader = self.0.open(group, upto)?;
-        let bytes = self.0.file_bytes(group, upto).unwrap_or_default();
-        self.1.begin(format!("loading the snapshot of group {group}"), bytes);
-        Ok(Box::new(Tracked(reader, Arc::clone(&self.1))))
+        let reader = self.store.open(group, upto)?;
+        let bytes = (self.size)(&self.store, group, upto).unwrap_or_default();
+        self.startup.begin(format!("loading the snapshot of group {group}"), bytes);
+        Ok(Box::new(Reader(reader, Arc::clone(&self.startup))))
     }
 
     fn save(&self, header: &SnapshotHeader, source: Box<dyn SnapshotSource>) -> Result<(), SnapshotError> {
-        self.0.save(header, source)
+        self.store.save(header, source)
     }
 
     fn read_chunk(
@@ -45,7 +60,7 @@ impl SnapshotStore for Tracked<FileSnapshots> {
         offset: u64,
         max_bytes: usize,
     ) -> Result<Chunk, SnapshotError> {
-        self.0.read_chunk(group, upto, offset, max_bytes)
+        self.store.read_chunk(group, upto, offset, max_bytes)
     }
 
     fn store_chunk(
@@ -55,18 +70,18 @@ impl SnapshotStore for Tracked<FileSnapshots> {
         offset: u64,
         chunk: Chunk,
     ) -> Result<Received, SnapshotError> {
-        self.0.store_chunk(group, upto, offset, chunk)
+        self.store.store_chunk(group, upto, offset, chunk)
     }
 
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError> {
-        self.0.remove_group(group)
+        self.store.remove_group(group)
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
-        self.0.checkpoints()
+        self.store.checkpoints()
     }
 
     fn metadata(&self) -> Option<&dyn MetadataStore> {
-        self.0.metadata()
+        self.store.metadata()
     }
 }

@@ -6,12 +6,15 @@
 mod interface;
 mod loading;
 mod prober;
+mod snapshots;
 mod startup;
 mod system;
+mod transport;
 
 pub use self::{
-    interface::{Answer, Platform},
+    interface::{Answer, Platform, Run},
     prober::Prober,
+    snapshots::open_copied_snapshots,
     startup::{Stage, Startup},
     system::System,
 };

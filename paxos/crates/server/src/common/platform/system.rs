@@ -10,8 +10,9 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use paxos::{
-    FileSnapshots, SnapshotError, SnapshotStore, Storage, StorageError, Transport,
+    SnapshotError, SnapshotStore, Storage, StorageError, Transport,
     directory::{self, DiskSpace},
+    plugins::{Plugins, TransportPlugin},
     storage::Owner,
     transport::TransportError,
 };
@@ -23,14 +24,22 @@ use tokio::{
 };
 
 use super::{
-    interface::{Answer, Platform},
-    loading::Tracked,
+    interface::{Answer, Platform, Run},
+    snapshots,
     startup::Startup,
+    transport,
 };
 use crate::common::net::{Acceptor, Listener, Listeners};
 
-#[derive(Debug)]
-pub struct System;
+/// The operating system, with a program's plug-ins.
+#[derive(Debug, Default)]
+pub struct System(pub Plugins);
+
+impl System {
+    fn transport(&self) -> Option<&'static TransportPlugin> {
+        self.0.of().next()
+    }
+}
 
 impl Platform for System {
     fn wall_clock(&self) -> SystemTime {
@@ -60,7 +69,7 @@ impl Platform for System {
         keep: usize,
         startup: Arc<Startup>,
     ) -> Result<Box<dyn SnapshotStore>, SnapshotError> {
-        Ok(Box::new(Tracked(FileSnapshots::open(directory)?.keep(keep), startup)))
+        snapshots::open(self.0, directory, keep, startup)
     }
 
     fn listen(&self, address: &str, tls: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)> {
@@ -75,14 +84,20 @@ impl Platform for System {
 
     fn bind_peers(
         &self,
-        _: Owner,
+        owner: Owner,
         config: TcpConfig,
         security: Security,
     ) -> Result<Box<dyn Transport>, TransportError> {
-        Ok(Box::new(Tcp::bind_with(config, security)?))
+        match self.transport() {
+            Some(plugin) => transport::bind(plugin, owner, config),
+            None => Ok(Box::new(Tcp::bind_with(config, security)?)),
+        }
     }
 
     fn is_listening<'a>(&'a self, address: &'a str, timeout: Duration) -> BoxFuture<'a, bool> {
+        if let Some(plugin) = self.transport() {
+            return Box::pin(transport::is_listening(plugin, address, timeout));
+        }
         Box::pin(async move {
             matches!(tokio::time::timeout(timeout, TcpStream::connect(address)).await, Ok(Ok(_)))
         })
@@ -94,9 +109,12 @@ impl Platform for System {
         address: &'a str,
         timeout: Duration,
     ) -> BoxFuture<'a, io::Result<Answer>> {
+        if let Some(plugin) = self.transport() {
+            return Box::pin(transport::who_is_at(plugin, address, timeout));
+        }
         Box::pin(async move {
             let answer = security.who_is_at(address, timeout).await?;
-            Ok(Answer { introduction: answer.introduction, run: answer.run })
+            Ok(Answer { introduction: answer.introduction, run: answer.run.map(Run::Tcp) })
         })
     }
 }
