@@ -28,7 +28,7 @@ impl TypedStateMachine for Account {
     type Answer = u64;
 
     fn apply(&mut self, pay_in: u64) -> u64 {
-        self.balance += pay_in;
+        self.balance = self.balance.saturating_add(pay_in);
         self.balance
     }
 

@@ -26,7 +26,7 @@ impl TypedStateMachine for Sum {
     type Answer = u64;
 
     fn apply(&mut self, add: u64) -> u64 {
-        self.0 += add;
+        self.0 = self.0.saturating_add(add);
         self.0
     }
 

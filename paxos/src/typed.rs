@@ -20,7 +20,7 @@
 //!     type Answer = i64;
 //!
 //!     fn apply(&mut self, add: i64) -> i64 {
-//!         self.value += add;
+//!         self.value = self.value.saturating_add(add);
 //!         self.value
 //!     }
 //!

@@ -6,7 +6,7 @@
 //! # struct Counter(i64);
 //! # impl paxos::typed::TypedStateMachine for Counter {
 //! #     type Command = i64; type Reply = i64; type Query = (); type Answer = i64;
-//! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
+//! #     fn apply(&mut self, add: i64) -> i64 { self.0 = self.0.saturating_add(add); self.0 }
 //! #     fn query(&self, (): ()) -> i64 { self.0 }
 //! # }
 //! fn main() -> std::process::ExitCode {
