@@ -99,6 +99,9 @@ impl Log {
         self.drop_unused()?;
         let finished = self.segments.len().saturating_sub(1);
         self.segments.iter_mut().take(finished).for_each(|segment| segment.file.finish());
+        if !self.segments.is_empty() {
+            self.spares.prepare(self.wanted_bytes());
+        }
         self.select_moves();
         Ok(())
     }

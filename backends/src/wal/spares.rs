@@ -1,7 +1,8 @@
 //! Spare files for future segments, either zero-filled in the background or recycled from released segments.
 //!
 //! Overwriting blocks that were written before changes no filesystem metadata, so a sync is a single disk
-//! flush. This is why files are zero-filled in advance and reused.
+//! flush. This is why files are zero-filled in advance and reused. A commit does not wait for the zeros: it
+//! takes the file as it is, with the rest of its blocks allocated but unwritten.
 //!
 //! Spares are only an optimization. When space is scarce, files are smaller and unneeded ones are deleted.
 
@@ -42,13 +43,12 @@ pub(super) struct Spare {
     pub(super) bytes: u64,
 }
 
-/// Signals for the thread that prepares files.
-#[derive(Debug, Default)]
-struct Signals {
-    /// A commit is waiting for the file, so do not pause.
-    is_urgent: AtomicBool,
-    /// The store is closed.
-    stop: AtomicBool,
+/// A file that a thread is filling with zeros.
+#[derive(Debug)]
+struct Preparing {
+    thread: JoinHandle<Result<Spare, StorageError>>,
+    /// Asks the thread to finish as soon as the file is usable.
+    is_urgent: Arc<AtomicBool>,
 }
 
 /// The pool of spare files: at most [`MAX_READY`], plus one that is being prepared.
@@ -56,15 +56,14 @@ struct Signals {
 pub(super) struct Spares {
     directory: PathBuf,
     ready: Vec<Spare>,
-    preparing: Option<JoinHandle<Result<Spare, StorageError>>>,
-    signals: Arc<Signals>,
+    preparing: Option<Preparing>,
     /// The next file's number.
     next: u64,
 }
 
 impl Spares {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Self { directory, ready: Vec::new(), preparing: None, signals: Arc::default(), next: 1 }
+        Self { directory, ready: Vec::new(), preparing: None, next: 1 }
     }
 
     /// Adopts a spare file left by an earlier incarnation.
@@ -130,13 +129,12 @@ impl Spares {
     }
 
     fn join_preparing(&mut self) {
-        let Some(preparing) = self.preparing.take() else {
+        let Some(Preparing { thread, is_urgent, .. }) = self.preparing.take() else {
             return;
         };
-        self.signals.is_urgent.store(true, Ordering::Relaxed);
-        let prepared = preparing.join();
-        self.signals.is_urgent.store(false, Ordering::Relaxed);
-        match prepared {
+        is_urgent.store(true, Ordering::Relaxed);
+        thread.thread().unpark();
+        match thread.join() {
             Ok(Ok(spare)) => self.ready.push(spare),
             // Retried when the file is needed.
             Ok(Err(error)) => tracing::debug!(%error, "no segment could be preallocated"),
@@ -147,18 +145,17 @@ impl Spares {
     /// Creates a file of `most` bytes synchronously. If the disk is too full, halves the size repeatedly,
     /// down to `least`.
     fn make(&mut self, most: u64, least: u64) -> Result<(), StorageError> {
-        self.signals.is_urgent.store(true, Ordering::Relaxed);
+        let is_urgent = AtomicBool::new(true);
         let mut bytes = most;
         let made = loop {
             let path = self.next_path();
             // Check first: a file that cannot be completed would temporarily take space that others need.
-            let made = require(&self.directory, bytes).and_then(|()| prepare(path, bytes, &self.signals));
+            let made = require(&self.directory, bytes).and_then(|()| prepare(path, bytes, &is_urgent));
             if bytes == least || !matches!(made, Err(StorageError::Full { .. })) {
                 break made;
             }
             bytes = whole_blocks(bytes / 2).max(least);
         };
-        self.signals.is_urgent.store(false, Ordering::Relaxed);
         self.ready.push(made?);
         Ok(())
     }
@@ -183,11 +180,10 @@ impl Spares {
             return;
         }
         let path = self.next_path();
-        let signals = Arc::clone(&self.signals);
-        let spawned =
-            thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &signals));
-        match spawned {
-            Ok(preparing) => self.preparing = Some(preparing),
+        let is_urgent = Arc::<AtomicBool>::default();
+        let signal = Arc::clone(&is_urgent);
+        match thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &signal)) {
+            Ok(thread) => self.preparing = Some(Preparing { thread, is_urgent }),
             Err(error) => {
                 tracing::warn!(%error, "cannot start the preallocation thread; creating segments on demand");
             }
@@ -219,16 +215,13 @@ impl Spares {
 impl Drop for Spares {
     /// Joins the background thread, so that it cannot touch the files after another store has opened them.
     fn drop(&mut self) {
-        self.signals.stop.store(true, Ordering::Relaxed);
-        if let Some(preparing) = self.preparing.take() {
-            drop(preparing.join());
-        }
+        self.join_preparing();
     }
 }
 
-/// Writes a zero-filled file and syncs it. An incomplete file is deleted, so that it does not waste space.
-fn prepare(path: PathBuf, bytes: u64, signals: &Signals) -> Result<Spare, StorageError> {
-    match fill(&path, bytes, signals) {
+/// Creates a file that reads as zeros and owns its disk space, and syncs it. An incomplete file is deleted.
+fn prepare(path: PathBuf, bytes: u64, is_urgent: &AtomicBool) -> Result<Spare, StorageError> {
+    match fill(&path, bytes, is_urgent) {
         Ok(()) => Ok(Spare { path, bytes }),
         Err(error) => {
             drop(fs::remove_file(&path));
@@ -237,15 +230,14 @@ fn prepare(path: PathBuf, bytes: u64, signals: &Signals) -> Result<Spare, Storag
     }
 }
 
-fn fill(path: &Path, bytes: u64, signals: &Signals) -> io::Result<()> {
-    let mut file = BlockFile::create(path)?;
+fn fill(path: &Path, bytes: u64, is_urgent: &AtomicBool) -> io::Result<()> {
+    // Without `fallocate`, only writing the whole file reserves its space.
+    let is_allocated = directory::occupy(path, bytes).is_ok();
+    let mut file = if is_allocated { BlockFile::open(path)? } else { BlockFile::create(path)? };
     let mut zeros = Blocks::default();
     zeros.zeroed(STEP_BYTES);
     let mut filled = 0;
-    while filled < bytes {
-        if signals.stop.load(Ordering::Relaxed) {
-            return Err(io::Error::new(io::ErrorKind::Interrupted, "the store is closed"));
-        }
+    while filled < bytes && !(is_allocated && is_urgent.load(Ordering::Relaxed)) {
         zeros.truncate(usize::try_from(bytes - filled).unwrap_or(STEP_BYTES));
         let began = Instant::now();
         file.write_all_at(zeros.as_slice(), filled)?;
@@ -254,8 +246,8 @@ fn fill(path: &Path, bytes: u64, signals: &Signals) -> io::Result<()> {
             file.sync_all()?;
         }
         filled += zeros.as_slice().len() as u64;
-        if !signals.is_urgent.load(Ordering::Relaxed) {
-            thread::sleep(began.elapsed());
+        if !is_urgent.load(Ordering::Relaxed) {
+            thread::park_timeout(began.elapsed());
         }
     }
     file.sync_all()
@@ -270,10 +262,29 @@ mod tests {
         let mut spares = Spares::new(PathBuf::new());
         let spare = |name: &str| Spare { path: name.into(), bytes: 1 << 20 };
         spares.ready.push(spare("old"));
-        spares.preparing = Some(thread::spawn(move || Ok(spare("new"))));
+        let thread = thread::spawn(move || Ok(spare("new")));
+        spares.preparing = Some(Preparing { thread, is_urgent: Arc::default() });
         let mut disk = Disk::failing_at(0);
         assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("old"));
         assert!(spares.preparing.is_some());
         assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("new"));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_for_a_waiting_commit_is_allocated_but_not_written() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        let written = || {
+            let counters = fs::read_to_string("/proc/thread-self/io").expect("I/O accounting");
+            counters.lines().find(|line| line.starts_with("wchar")).expect("a byte count").to_owned()
+        };
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut spares = Spares::new(directory.path().to_owned());
+        let before = written();
+        let spare = spares.take(&mut Disk::failing_at(u64::MAX), 4_096, 1 << 20).expect("a file");
+        assert_eq!(written(), before);
+        assert!(fs::metadata(&spare.path).expect("the file").blocks() * 512 >= 1 << 20);
+        assert!(fs::read(&spare.path).expect("the file") == vec![0; 1 << 20]);
     }
 }
