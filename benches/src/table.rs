@@ -1,9 +1,6 @@
-//! A table for the terminal, with one column per backend and one row per measurement.
+//! A table for the terminal, whose rows are grouped in sections.
 
 use std::{fmt, time::Duration};
-
-const LABEL_WIDTH: usize = 28;
-const LEAST_WIDTH: usize = 11;
 
 /// The results of a comparison. Columns and rows without any result are omitted.
 #[derive(Debug)]
@@ -26,10 +23,6 @@ impl Table {
         Self { title, columns: columns.collect(), rows: Vec::new() }
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
     pub(crate) fn put(&mut self, section: &'static str, label: &str, column: usize, cell: String) {
         let is_wanted = |row: &Row| row.section == section && row.label == label;
         let place = self.rows.iter().position(is_wanted).unwrap_or_else(|| {
@@ -50,11 +43,15 @@ impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |column: &usize| self.rows.iter().any(|row| !row.cells[*column].is_empty());
         let shown: Vec<usize> = (0..self.columns.len()).filter(shown).collect();
-        let width = |column: usize| self.columns[column].chars().count().max(LEAST_WIDTH);
+        let width = |column: usize| {
+            1 + widest(self.rows.iter().map(|row| &row.cells[column]).chain([&self.columns[column]]))
+        };
+        let label_width =
+            (2 + widest(self.rows.iter().map(|row| &row.label))).max(self.title.chars().count());
         if shown.is_empty() {
             return Ok(());
         }
-        write!(f, "\n{:LABEL_WIDTH$}", self.title)?;
+        write!(f, "\n{:label_width$}", self.title)?;
         for column in &shown {
             write!(f, " {:>1$}", self.columns[*column], width(*column))?;
         }
@@ -65,7 +62,7 @@ impl fmt::Display for Table {
                 section = row.section;
                 writeln!(f, "{section}")?;
             }
-            write!(f, "  {:<1$}", row.label, LABEL_WIDTH - 2)?;
+            write!(f, "  {:<1$}", row.label, label_width - 2)?;
             for column in &shown {
                 let cell = Some(&*row.cells[*column]).filter(|cell| !cell.is_empty());
                 write!(f, " {:>1$}", cell.unwrap_or("-"), width(*column))?;
@@ -74,6 +71,10 @@ impl fmt::Display for Table {
         }
         Ok(())
     }
+}
+
+fn widest<'a>(texts: impl Iterator<Item = &'a String>) -> usize {
+    texts.map(|text| text.chars().count()).max().unwrap_or(0)
 }
 
 /// Formats an integer with thousands separators: `12,345`.
@@ -98,8 +99,8 @@ pub(crate) fn duration(value: Duration) -> String {
         _ => (seconds, "s"),
     };
     let decimals = match value {
-        ..10.0 => 2,
-        ..100.0 => 1,
+        ..9.995 => 2,
+        ..99.95 => 1,
         _ => 0,
     };
     format!("{value:.decimals$} {unit}")
@@ -124,12 +125,12 @@ mod tests {
         table.put("latency", "alone", 0, "2".into());
         table.put("speed", "together", 2, "3".into());
         let expected = "
-letters                                a           c
+letters     a  c
 speed
-  alone                                1           -
-  together                             -           3
+  alone     1  -
+  together  -  3
 latency
-  alone                                2           -
+  alone     2  -
 ";
         assert_eq!(table.to_string(), expected);
     }

@@ -29,50 +29,59 @@ fn main() {
     let default = if args.iter().any(|arg| arg == "--bench") { "300,3000" } else { "1" };
     let sizes = env::var("PAXOS_BENCH_MB").unwrap_or_else(|_| default.into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut setups: Vec<_> =
-        sizes.split(',').map(|size| runtime.block_on(Setup::new(size.parse().unwrap()))).collect();
+    let sizes: Vec<i64> = sizes.split(',').map(|size| size.parse().unwrap()).collect();
+    // A database is created only if one of its benchmarks is selected.
+    let mut setups = BTreeMap::new();
 
     let mut criterion = Criterion::default().configure_from_args();
-    // Seconds per iteration, by size and measurement: one mean per round.
-    let mut means: BTreeMap<_, Vec<f64>> = BTreeMap::new();
+    // Seconds per iteration, by size, round and measurement.
+    let mut means = BTreeMap::new();
     for round in 1..=ROUNDS {
-        for setup in &mut setups {
-            let mut group =
-                criterion.benchmark_group(format!("database: {} MB, round {round}", setup.megabytes));
+        for &megabytes in &sizes {
+            let mut group = criterion.benchmark_group(format!("database: {megabytes} MB, round {round}"));
             group.sampling_mode(SamplingMode::Flat).sample_size(10);
             group.warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(3));
             for name in [UNREPLICATED, REPLICATED, RESTART] {
                 let (mut total, mut count) = (Duration::ZERO, 0);
                 group.throughput(Throughput::Elements(if name == RESTART { 1 } else { CLIENTS }));
                 group.bench_function(name, |bencher| {
+                    let setup =
+                        setups.entry(megabytes).or_insert_with(|| runtime.block_on(Setup::new(megabytes)));
                     bencher.iter_custom(|iterations| {
                         let took = match name {
                             RESTART => (0..iterations).map(|_| runtime.block_on(setup.restart())).sum(),
-                            _ => runtime.block_on(setup.deposits(name == REPLICATED, iterations)),
+                            REPLICATED => runtime.block_on(setup.deposits(iterations)),
+                            _ => setup.unreplicated_deposits(iterations),
                         };
                         (total, count) = (total + took, count + iterations);
                         took
                     });
                 });
-                means.entry((setup.megabytes, name)).or_default().push(total.as_secs_f64() / count as f64);
+                if count > 0 {
+                    means.insert((megabytes, round, name), total.as_secs_f64() / count as f64);
+                }
             }
             group.finish();
         }
     }
     criterion.final_summary();
 
-    for setup in &mut setups {
-        let [restarts, replicated, unreplicated] =
-            [RESTART, REPLICATED, UNREPLICATED].map(|name| &means[&(setup.megabytes, name)]);
-        println!("\n{} MB", setup.megabytes);
-        for (restart, (replicated, unreplicated)) in restarts.iter().zip(replicated.iter().zip(unreplicated))
-        {
+    for (&megabytes, setup) in &mut setups {
+        println!("\n{megabytes} MB");
+        for round in 1..=ROUNDS {
+            let [restart, replicated, unreplicated] =
+                [RESTART, REPLICATED, UNREPLICATED].map(|name| means.get(&(megabytes, round, name)));
+            let rate = |mean: &f64| format!("{:.0}", CLIENTS as f64 / mean);
+            let [restart, ratio, replicated, unreplicated] = [
+                restart.map(|mean| format!("{:.0} ms", mean * 1e3)),
+                unreplicated.zip(replicated).map(|(alone, replicated)| format!("{:.2}", alone / replicated)),
+                replicated.map(rate),
+                unreplicated.map(rate),
+            ]
+            .map(|figure| figure.unwrap_or_else(|| "-".into()));
             println!(
-                "  restart {:.0} ms; transactions per second: {:.0} replicated, {:.0} unreplicated, ratio {:.2}",
-                restart * 1e3,
-                CLIENTS as f64 / replicated,
-                CLIENTS as f64 / unreplicated,
-                unreplicated / replicated
+                "  restart {restart}; transactions per second: {replicated} replicated, {unreplicated} \
+                 unreplicated, ratio {ratio}"
             );
         }
         for _ in 0..ROUNDS {

@@ -9,7 +9,7 @@ use paxos_backends::{
     Wal,
     sql::{
         self, Options, Outcome, SqlMachine, SqlService, Transaction,
-        sqlx::{self, SqliteConnection, SqliteExecutor},
+        sqlx::{self, SqliteConnection},
     },
 };
 use paxos_transports::{Tcp, TcpConfig, client::ServerConfig};
@@ -19,18 +19,9 @@ pub(crate) const GROUP: GroupId = GroupId(1);
 
 pub(crate) struct Accounts;
 
-/// The small transaction: updates one account and appends one row.
-pub(crate) async fn deposit<E>(db: &mut E, account: i64) -> sqlx::Result<()>
-where
-    for<'e> &'e mut E: SqliteExecutor<'e>,
-{
-    sqlx::query("UPDATE accounts SET balance = balance + 1 WHERE id = ?")
-        .bind(account)
-        .execute(&mut *db)
-        .await?;
-    sqlx::query("INSERT INTO deposits (account) VALUES (?)").bind(account).execute(db).await?;
-    Ok(())
-}
+/// The small transaction, whose parameter is an account: updates it and appends one row.
+pub(crate) const DEPOSIT: [&str; 2] =
+    ["UPDATE accounts SET balance = balance + 1 WHERE id = ?", "INSERT INTO deposits (account) VALUES (?)"];
 
 impl SqlService for Accounts {
     type Command = i64;
@@ -42,7 +33,10 @@ impl SqlService for Accounts {
     type Answer = i64;
 
     async fn apply(transaction: &mut Transaction, account: i64) -> Outcome<Self> {
-        Ok(deposit(transaction, account).await?)
+        for statement in DEPOSIT {
+            sqlx::query(statement).bind(account).execute(&mut *transaction).await?;
+        }
+        Ok(())
     }
 
     async fn query(db: &mut SqliteConnection, (first, last): (i64, i64)) -> sqlx::Result<i64> {

@@ -6,20 +6,17 @@ use std::{
     net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use paxos::{ClusterId, Read};
-use paxos_backends::sql::{
-    Outcome,
-    sqlx::{self, ConnectOptions, Connection, SqliteConnection, sqlite::SqliteConnectOptions},
-};
+use paxos_backends::sql::Outcome;
 use paxos_benches::Directories;
 use paxos_transports::client::{ClientConfig, TypedClient};
-use tokio::{sync::Mutex, task::JoinSet};
+use rusqlite::Connection;
+use tokio::task::JoinSet;
 
-use crate::node::{Accounts, CLUSTER, GROUP, deposit};
+use crate::node::{Accounts, CLUSTER, DEPOSIT, GROUP};
 
 pub(crate) const CLIENTS: u64 = 64;
 /// Nineteen rows fill a page of 4 KiB.
@@ -56,9 +53,9 @@ impl Drop for Process {
 }
 
 pub(crate) struct Setup {
-    pub(crate) megabytes: i64,
+    megabytes: i64,
     client: TypedClient<i64, Outcome<Accounts>, (i64, i64), i64>,
-    unreplicated: Arc<Mutex<SqliteConnection>>,
+    unreplicated: Connection,
     nodes: Vec<Process>,
     addresses: [String; 3],
     root: PathBuf,
@@ -69,19 +66,19 @@ impl Setup {
     pub(crate) async fn new(megabytes: i64) -> Self {
         let mut directories = Directories::default();
         let root = directories.create().to_owned();
-        let options = SqliteConnectOptions::new().filename(root.join("db")).create_if_missing(true);
-        let mut db = options.disable_statement_logging().connect().await.unwrap();
-        let fill = sqlx::query(
+        let db = Connection::open(root.join("db")).unwrap();
+        let accounts = megabytes * ACCOUNTS_PER_MB;
+        let fill = format!(
             "CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INTEGER, notes BLOB);
              CREATE TABLE deposits (id INTEGER PRIMARY KEY, account INTEGER);
-             WITH RECURSIVE n(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < ?)
-             INSERT INTO accounts SELECT id, 1000, randomblob(196) FROM n",
+             WITH RECURSIVE n(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < {accounts})
+             INSERT INTO accounts SELECT id, 1000, randomblob(196) FROM n"
         );
-        fill.bind(megabytes * ACCOUNTS_PER_MB).execute(&mut db).await.unwrap();
+        db.execute_batch(&fill).unwrap();
         fs::create_dir(root.join("1")).unwrap();
         fs::copy(root.join("db"), root.join("1/db")).unwrap();
         let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA cache_size = -16384";
-        sqlx::raw_sql(settings).execute(&mut db).await.unwrap();
+        db.execute_batch(settings).unwrap();
 
         let began = Instant::now();
         let addresses = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
@@ -97,34 +94,19 @@ impl Setup {
         println!("{megabytes} MB: imported in {imported:.1?}, on three nodes after {:.1?}", began.elapsed());
         let config = ClientConfig::new(ClusterId::from_name(CLUSTER), GROUP, addresses.clone());
         let client = TypedClient::connect(config).await.unwrap();
-        Self {
-            megabytes,
-            client,
-            unreplicated: Arc::new(Mutex::new(db)),
-            nodes,
-            addresses,
-            root,
-            _directories: directories,
-        }
+        Self { megabytes, client, unreplicated: db, nodes, addresses, root, _directories: directories }
     }
 
     /// Runs `CLIENTS` concurrent clients that each make `count` deposits to random accounts. Returns the
     /// elapsed time.
-    pub(crate) async fn deposits(&self, replicated: bool, count: u64) -> Duration {
+    pub(crate) async fn deposits(&self, count: u64) -> Duration {
         let (began, mut clients, accounts) =
             (Instant::now(), JoinSet::new(), self.megabytes * ACCOUNTS_PER_MB);
         for _ in 0..CLIENTS {
-            let (client, db) = (self.client.clone(), Arc::clone(&self.unreplicated));
+            let client = self.client.clone();
             clients.spawn(async move {
                 for account in (0..count).map(|_| fastrand::i64(1..=accounts)) {
-                    if replicated {
-                        client.call(&account).await.unwrap().unwrap();
-                    } else {
-                        let mut db = db.lock().await;
-                        let mut transaction = db.begin().await.unwrap();
-                        deposit::<SqliteConnection>(&mut transaction, account).await.unwrap();
-                        transaction.commit().await.unwrap();
-                    }
+                    client.call(&account).await.unwrap().unwrap();
                 }
             });
         }
@@ -132,9 +114,24 @@ impl Setup {
         began.elapsed()
     }
 
+    /// Makes as many deposits as [`deposits`](Self::deposits) in the unreplicated database, each in its own
+    /// transaction. SQLite has one writer, so calling it directly from one thread is its best case.
+    pub(crate) fn unreplicated_deposits(&self, count: u64) -> Duration {
+        let (began, db) = (Instant::now(), &self.unreplicated);
+        for _ in 0..CLIENTS * count {
+            let account = fastrand::i64(1..=self.megabytes * ACCOUNTS_PER_MB);
+            db.prepare_cached("BEGIN").unwrap().execute([]).unwrap();
+            for statement in DEPOSIT {
+                db.prepare_cached(statement).unwrap().execute([account]).unwrap();
+            }
+            db.prepare_cached("COMMIT").unwrap().execute([]).unwrap();
+        }
+        began.elapsed()
+    }
+
     /// Kills node 3 after some writes and restarts it. Returns the time until its first linearizable read.
     pub(crate) async fn restart(&mut self) -> Duration {
-        self.deposits(true, 4).await;
+        self.deposits(4).await;
         self.nodes.pop();
         let began = Instant::now();
         self.nodes.push(Process::start("join", 3, &self.addresses[2], &self.root));

@@ -74,7 +74,7 @@ impl Writer {
     }
 
     /// Drops the store without closing it, as a crash would.
-    pub(super) fn into_runtime(self) -> Runtime {
+    pub(crate) fn into_runtime(self) -> Runtime {
         self.runtime
     }
 
