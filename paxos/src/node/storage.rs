@@ -14,6 +14,7 @@ use std::{
     collections::VecDeque,
     convert::Infallible,
     format,
+    pin::pin,
     string::{String, ToString},
     sync::{Arc, Mutex, Weak},
     thread,
@@ -23,7 +24,8 @@ use std::{
 
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, timeout, timeout_at},
+    task,
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use self::{
@@ -55,6 +57,9 @@ const MAX_JOBS_AT_ONCE: usize = 1_024;
 
 /// The retry interval for a write while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
+
+/// How often [`Storage::reclaim`] is called without a trim, so that a store can shrink once writes have stopped.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One group's write, and the actions to take once it is durable.
 pub(super) struct Write {
@@ -124,7 +129,7 @@ impl Handle {
         let result = closed.await;
         let thread = lock(&self.thread).take();
         if let Some(thread) = thread {
-            let _ = tokio::task::spawn_blocking(|| thread.join()).await;
+            let _ = task::spawn_blocking(|| thread.join()).await;
         }
         result.unwrap_or(Ok(()))
     }
@@ -233,6 +238,7 @@ impl<S: Storage> Server<S> {
     async fn serve(&mut self) -> Result<Infallible, Exit> {
         let mut received = Vec::new();
         let mut merged = Merged::default();
+        let mut reclaim_timer = pin!(sleep(RECLAIM_INTERVAL));
         loop {
             while self.may_reclaim
                 && self.waiting.is_empty()
@@ -240,11 +246,23 @@ impl<S: Storage> Server<S> {
                 && merged.writes.is_empty()
             {
                 self.may_reclaim = self.storage.reclaim().await? && !self.jobs.is_closed();
+                if self.may_reclaim {
+                    // Without a dedicated thread, a long series of steps would starve other tasks.
+                    task::yield_now().await;
+                }
             }
             if self.waiting.is_empty() {
                 let receiving = self.jobs.recv_many(&mut received, MAX_JOBS_AT_ONCE);
                 if merged.writes.is_empty() {
-                    receiving.await;
+                    tokio::select! {
+                        biased;
+                        _ = receiving => {}
+                        () = &mut reclaim_timer => {
+                            reclaim_timer.as_mut().reset(Instant::now() + RECLAIM_INTERVAL);
+                            self.may_reclaim = true;
+                            continue;
+                        }
+                    }
                 } else if timeout(LINGER, receiving).await.is_err() {
                     self.write(&mut merged).await?;
                     continue;
