@@ -131,7 +131,7 @@ impl Ledger {
     }
 
     /// Whether any trimmed slots are still stored.
-    pub(super) fn is_unswept(&self) -> bool {
+    pub(crate) fn is_unswept(&self) -> bool {
         !self.unswept.is_empty()
     }
 

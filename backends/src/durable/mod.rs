@@ -60,6 +60,17 @@ impl Opening {
 /// deletes the key.
 pub(crate) type Visit<'a> = dyn FnMut(Key, Option<Bytes>) + Send + 'a;
 
+/// The outcome of [`Engine::shrink`].
+#[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "only the WAL keeps space for reuse"))]
+pub(crate) enum Shrinking {
+    /// Nothing more can be freed now.
+    Done,
+    /// Space was freed, and more may follow.
+    Freed,
+    /// The engine needs an empty commit, to delete trimmed slots or to move records.
+    Commit,
+}
+
 /// A key-value engine with atomic, durable commits. It is never called again after a fatal error. A lack of
 /// space in `ensure_space` and corruption found by `read` are not fatal.
 pub(crate) trait Engine: Send + 'static {
@@ -106,6 +117,11 @@ pub(crate) trait Engine: Send + 'static {
     /// Releases a bounded part of the space of deleted records to the filesystem. Returns whether to call it again.
     fn reclaim_space(&mut self) -> impl Future<Output = Result<bool, StorageError>> + Send {
         async { Ok(false) }
+    }
+
+    /// Takes one step to release the space that an idle engine no longer needs, even if space is not scarce.
+    fn shrink(&mut self, _: &Ledger) -> Result<Shrinking, StorageError> {
+        Ok(Shrinking::Done)
     }
 
     /// Makes all commits durable and closes the files.
@@ -234,17 +250,34 @@ impl<E: Engine> Store<E> {
             return Ok(false);
         }
         if self.running("written to")?.is_unswept() {
-            let nothing = WriteBatch { sync: true, ops: Vec::new() };
-            match self.ensure_space(&nothing) {
-                Err(StorageError::Full { .. }) => return self.engine.reclaim_space().await,
-                swept => return self.commit(&nothing, swept?).await.map(|()| true),
-            }
+            return Ok(self.commit_nothing().await? || self.engine.reclaim_space().await?);
         }
         let has_more = self.engine.reclaim_space().await?;
         if !has_more {
             self.running("written to")?.forget_dropped();
         }
         Ok(has_more)
+    }
+
+    /// Returns whether steps may remain.
+    async fn shrink_step(&mut self) -> Result<bool, StorageError> {
+        let State::Running(ledger) = &self.state else {
+            return Err(misuse("written to"));
+        };
+        match self.engine.shrink(ledger)? {
+            Shrinking::Done => Ok(false),
+            Shrinking::Freed => Ok(true),
+            Shrinking::Commit => self.commit_nothing().await,
+        }
+    }
+
+    /// Commits an empty batch, which deletes trimmed slots. Returns `false` if the disk is too full.
+    async fn commit_nothing(&mut self) -> Result<bool, StorageError> {
+        let nothing = WriteBatch { sync: true, ops: Vec::new() };
+        match self.ensure_space(&nothing) {
+            Err(StorageError::Full { .. }) => Ok(false),
+            swept => self.commit(&nothing, swept?).await.map(|()| true),
+        }
     }
 
     fn running(&mut self, used: &str) -> Result<&mut Ledger, StorageError> {
@@ -302,7 +335,8 @@ impl<E: Engine> Storage for Store<E> {
 
     async fn reclaim(&mut self) -> Result<bool, StorageError> {
         self.running("written to")?;
-        self.reclaim_step().await.or_else(|error| self.fail(error))
+        let step = async { Ok(self.reclaim_step().await? || self.shrink_step().await?) };
+        step.await.or_else(|error| self.fail(error))
     }
 
     async fn read(

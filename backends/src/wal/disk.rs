@@ -75,6 +75,11 @@ impl Disk {
         self.run("deleting", path, || fs::remove_file(path))
     }
 
+    /// Needs no sync, because callers cut off only what a replay would skip.
+    pub(super) fn truncate(&mut self, path: &Path, bytes: u64) -> Result<(), StorageError> {
+        self.run("truncating", path, || fs::File::options().write(true).open(path)?.set_len(bytes))
+    }
+
     pub(super) fn read_all(&mut self, file: &OpenFile) -> Result<Bytes, StorageError> {
         self.run("reading", &file.path, || fs::read(&file.path)).map(Bytes::from)
     }

@@ -5,21 +5,26 @@ use std::{
     collections::{BTreeMap, HashSet, VecDeque},
     mem,
     path::PathBuf,
+    time::Instant,
 };
 
 use bytes::Bytes;
 use paxos::{
     GroupId, Slot,
+    record::SUMMARY_BYTES,
     storage::{Finding, StorageError},
 };
 
 use super::{
+    activity::Activity,
     blocks::{BLOCK_BYTES, Blocks, whole_blocks},
     disk::{Disk, OpenFile},
     frame::{self, Frames, Position},
     spares::Spares,
 };
-use crate::durable::{Changes, Engine, Extent, GroupMap, Key, Ledger, Opening, SlotMap, Visit};
+use crate::durable::{
+    Changes, Engine, Extent, GroupMap, Key, Ledger, Opening, Shrinking, SlotMap, Visit, require,
+};
 
 /// The size of a log's first segment. Each later segment doubles in size up to the configured maximum, so
 /// that small stores do not preallocate large files.
@@ -28,10 +33,14 @@ const FIRST_SEGMENT_BYTES: u64 = 256 << 10;
 pub(crate) const WORKING_BYTES: u64 = 4 * FIRST_SEGMENT_BYTES;
 /// The maximum amount of unsynced data buffered while waiting for the next synced commit.
 const MAX_HELD_BYTES: usize = 1 << 20;
-/// Do not compact at or below this many segments.
+/// A busy log does not compact at or below this many segments.
 const FEW_SEGMENTS: usize = 4;
 /// The read-ahead size for records moved by compaction.
 const MOVE_READ_BYTES: usize = 256 << 10;
+/// The size of the frames that an idle log writes to compact itself.
+const COMPACTION_FRAME_BYTES: usize = 1 << 20;
+/// The lower bound of [`Log::slack_bytes`].
+const MIN_SLACK_BYTES: u64 = 4 << 20;
 
 /// The location of a record.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +64,30 @@ pub(super) struct Segment {
     pub(super) live_records: u64,
     /// The total size of those records.
     pub(super) live_bytes: u64,
+    /// The padding and the summaries in frames written by idle compaction. Another pass would only write them
+    /// again, so counting them as garbage could make compaction endless.
+    overhead_bytes: u64,
+}
+
+impl Segment {
+    pub(super) fn new(number: u64, file: OpenFile, bytes: u64) -> Self {
+        let capacity = whole_blocks(bytes);
+        Self { number, file, capacity, end: 0, live_records: 0, live_bytes: 0, overhead_bytes: 0 }
+    }
+
+    /// The part of `end` that compaction cannot free.
+    fn needed_bytes(&self) -> u64 {
+        self.live_bytes + self.live_records * frame::ENTRY_BYTES as u64 + self.overhead_bytes
+    }
+
+    /// Limits the space after the last frame to `unused` bytes. Returns whether there was more.
+    fn truncate(&mut self, disk: &mut Disk, unused: u64) -> Result<bool, StorageError> {
+        if self.capacity <= self.end + unused {
+            return Ok(false);
+        }
+        self.capacity = self.end + unused;
+        disk.truncate(&self.file.path, self.capacity).map(|()| true)
+    }
 }
 
 /// The changes that a replay postpones until the store has been accepted.
@@ -90,6 +123,9 @@ pub(crate) struct Log {
     largest_to_move: usize,
     /// The offset and contents of the last read-ahead from the oldest segment.
     read_to_move: (u64, Bytes),
+    /// Whether `shrink` has asked for the next frame, in order to move records.
+    is_compacting: bool,
+    activity: Activity,
     pub(super) spares: Spares,
     pub(super) cleanup: Cleanup,
     /// The last frame, kept for its allocation.
@@ -113,6 +149,8 @@ impl Log {
             to_move: Vec::new(),
             largest_to_move: 0,
             read_to_move: (0, Bytes::new()),
+            is_compacting: false,
+            activity: Activity::default(),
             buffer: Blocks::default(),
         }
     }
@@ -126,7 +164,28 @@ impl Log {
         let first = FIRST_SEGMENT_BYTES.min(self.max_segment_bytes);
         let doubled = self.segments.back().map(|last| last.capacity.saturating_mul(2));
         let wanted = doubled.unwrap_or(first).min(self.max_segment_bytes);
+        let wanted = if self.is_compacting { wanted.min(self.slack_bytes()) } else { wanted };
         self.spares.affordable(wanted, first)
+    }
+
+    fn total(&self, bytes: impl Fn(&Segment) -> u64) -> u64 {
+        self.segments.iter().map(bytes).sum()
+    }
+
+    /// The space after the last frame.
+    fn unused_bytes(&self) -> u64 {
+        self.segments.back().map_or(0, |last| last.capacity.saturating_sub(last.end))
+    }
+
+    /// What an idle log may keep of each of these: spare files, unused space in the last segment, and garbage.
+    /// It grows with the log, so that a large log does not consist of many small files.
+    fn slack_bytes(&self) -> u64 {
+        whole_blocks(self.total(Segment::needed_bytes) / 4).max(MIN_SLACK_BYTES)
+    }
+
+    /// The size up to which moved records may extend a frame of `filled` bytes.
+    fn limit_with_moved(&self, filled: usize) -> usize {
+        frame::padded(2 * filled).max(if self.is_compacting { COMPACTION_FRAME_BYTES } else { 0 })
     }
 
     /// An upper bound on the length of the next frame, given `extent`, the buffered changes and the records
@@ -138,7 +197,19 @@ impl Log {
             return frame::padded(filled as usize) as u64;
         }
         let with_one = filled + (frame::ENTRY_BYTES + self.largest_to_move) as u64;
-        frame::padded((2 * filled + BLOCK_BYTES as u64).max(with_one) as usize) as u64
+        (self.limit_with_moved(filled as usize) + BLOCK_BYTES).max(frame::padded(with_one as usize)) as u64
+    }
+
+    /// Ensures that the last segment or a spare file has space for the next frame.
+    fn provide(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError> {
+        if self.longest_frame(extent) <= self.unused_bytes() {
+            return Ok(());
+        }
+        let groups = ledger.extent_of_groups();
+        let in_new_segment =
+            Extent { changes: extent.changes + groups.changes, bytes: extent.bytes + groups.bytes };
+        let (frame, wanted) = (self.longest_frame(in_new_segment), self.wanted_bytes());
+        self.spares.provide(&mut self.disk, frame, wanted)
     }
 
     /// Records the location of a slot's latest record.
@@ -193,6 +264,10 @@ impl Log {
     fn append(&mut self, changes: &mut Changes, ledger: &Ledger) -> Result<(), StorageError> {
         let frames =
             self.frames.ok_or_else(|| StorageError::Misuse("a log is loaded before it is written".into()))?;
+        // Every operation changes a group. Frames that only reclaim space must not make the log busy.
+        if changes.keys().iter().any(|(key, _)| matches!(key, Key::Group(_))) {
+            self.activity.record(frame::frame_bytes(changes) as u64);
+        }
         self.add_moved(changes)?;
         let bytes = frame::frame_bytes(changes) as u64;
         let fits = |last: &Segment| last.capacity.saturating_sub(last.end) >= bytes;
@@ -208,6 +283,11 @@ impl Log {
         self.disk.sync(&last.file)?;
         let records_at = last.end + records_at as u64;
         last.end += frame.len() as u64;
+        if mem::take(&mut self.is_compacting) {
+            let slots = changes.keys().iter().filter(|(key, _)| matches!(key, Key::Slot(..)));
+            let records: usize = slots.filter_map(|(_, bytes)| Some((*bytes)? + frame::ENTRY_BYTES)).sum();
+            last.overhead_bytes += (frame.len() - records) as u64;
+        }
         self.sequence += 1;
         self.index_changes(changes, position.segment, records_at);
         self.recycle()
@@ -247,14 +327,7 @@ impl Log {
         if let Some(last) = self.segments.back_mut() {
             last.file.finish();
         }
-        self.segments.push_back(Segment {
-            number,
-            file: self.disk.open(path)?,
-            capacity: whole_blocks(spare.bytes),
-            end: 0,
-            live_records: 0,
-            live_bytes: 0,
-        });
+        self.segments.push_back(Segment::new(number, self.disk.open(path)?, spare.bytes));
         self.spares.prepare(self.wanted_bytes());
         self.select_moves();
         Ok(())
@@ -264,11 +337,14 @@ impl Log {
     pub(super) fn select_moves(&mut self) {
         self.to_move.clear();
         self.read_to_move = (0, Bytes::new());
-        let held: u64 = self.segments.iter().map(|segment| segment.capacity).sum();
-        let live: u64 = self.segments.iter().map(|segment| segment.live_bytes).sum();
-        if self.segments.len() <= FEW_SEGMENTS || live > held / 2 {
-            return;
+        let (held, live) = (self.total(|segment| segment.capacity), self.total(|segment| segment.live_bytes));
+        if self.segments.len() > FEW_SEGMENTS && live <= held / 2 {
+            self.select_oldest();
         }
+    }
+
+    /// Fills the empty `to_move` with the live records of the oldest segment.
+    fn select_oldest(&mut self) {
         let Some(oldest) = self.segments.front().map(|segment| segment.number) else {
             return;
         };
@@ -283,6 +359,25 @@ impl Log {
         self.to_move.extend(found.into_iter().map(|(_, group, slot, _)| (group, slot)));
     }
 
+    /// Prepares a frame that moves records out of the oldest segment.
+    fn begin_compaction(&mut self, ledger: &Ledger) -> Result<(), StorageError> {
+        // Moved records take space twice until their segment is released, so start only what can finish.
+        let moved = self.segments.front().map_or(0, Segment::needed_bytes);
+        let is_only_segment = self.segments.len() == 1;
+        let owned = self.spares.bytes() + if is_only_segment { 0 } else { self.unused_bytes() };
+        require(&self.path, (moved + 2 * COMPACTION_FRAME_BYTES as u64).saturating_sub(owned))?;
+        if is_only_segment {
+            // Forces the frame into a new segment.
+            self.segments[0].truncate(&mut self.disk, 0)?;
+        }
+        if self.to_move.is_empty() {
+            self.select_oldest();
+        }
+        self.is_compacting = true;
+        let store_record = Extent { changes: 1, bytes: SUMMARY_BYTES as u64 };
+        self.provide(store_record, ledger).inspect_err(|_| self.is_compacting = false)
+    }
+
     /// Adds some of the records that compaction must move to the frame for `changes`. They may double the
     /// frame's size, and may also fill the padding of its last block, which costs nothing. At least one
     /// record is added, so that compaction always makes progress.
@@ -290,7 +385,7 @@ impl Log {
         if self.to_move.is_empty() {
             return Ok(());
         }
-        let max_bytes = frame::padded(2 * frame::filled_bytes(changes));
+        let max_bytes = self.limit_with_moved(frame::filled_bytes(changes));
         let changed: HashSet<Key> = changes.keys().iter().map(|(key, _)| *key).collect();
         let mut has_moved = false;
         while let Some((group, slot)) = self.to_move.last().copied() {
@@ -378,15 +473,7 @@ impl Engine for Log {
     }
 
     fn ensure_space(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError> {
-        let free = self.segments.back().map_or(0, |last| last.capacity.saturating_sub(last.end));
-        if self.longest_frame(extent) <= free {
-            return Ok(());
-        }
-        let groups = ledger.extent_of_groups();
-        let in_new_segment =
-            Extent { changes: extent.changes + groups.changes, bytes: extent.bytes + groups.bytes };
-        let (frame, wanted) = (self.longest_frame(in_new_segment), self.wanted_bytes());
-        let provided = self.spares.provide(&mut self.disk, frame, wanted);
+        let provided = self.provide(extent, ledger);
         if !matches!(provided, Err(StorageError::Full { .. })) || self.to_move.is_empty() {
             return provided;
         }
@@ -416,6 +503,35 @@ impl Engine for Log {
 
     async fn read(&mut self, group: GroupId, slots: &[Slot]) -> Result<Vec<Option<Bytes>>, StorageError> {
         slots.iter().map(|slot| self.read_record(group, *slot)).collect()
+    }
+
+    /// Tries the cheapest remedy first. Those that need no free space come before those that do.
+    fn shrink(&mut self, ledger: &Ledger) -> Result<Shrinking, StorageError> {
+        let (needed, slack) = (self.total(Segment::needed_bytes), self.slack_bytes());
+        let bytes = self.total(|segment| segment.capacity) + self.spares.bytes();
+        if self.activity.is_busy(Instant::now()) || bytes <= 3 * MIN_SLACK_BYTES {
+            return Ok(Shrinking::Done);
+        }
+        let is_too_large = bytes > needed + 3 * slack;
+        if is_too_large && self.spares.bytes() > slack {
+            return self.spares.shrink(&mut self.disk, slack).map(|()| Shrinking::Freed);
+        }
+        for (age, segment) in self.segments.iter_mut().rev().enumerate() {
+            if is_too_large && segment.truncate(&mut self.disk, if age == 0 { slack } else { 0 })? {
+                return Ok(Shrinking::Freed);
+            }
+        }
+        // Trimmed records count as needed until they are deleted.
+        if ledger.is_unswept() {
+            return Ok(Shrinking::Commit);
+        }
+        if !is_too_large {
+            return Ok(Shrinking::Done);
+        }
+        match self.begin_compaction(ledger) {
+            Err(StorageError::Full { .. }) => Ok(Shrinking::Done),
+            begun => begun.map(|()| Shrinking::Commit),
+        }
     }
 
     async fn close(&mut self, ledger: &Ledger) -> Result<(), StorageError> {

@@ -6,7 +6,8 @@
 //! records, so older segments are needed only for their entries. Segments are released oldest first, and
 //! their files are reused. Entries that idle groups still hold in the oldest segment are moved to the end of
 //! the log incrementally, as part of other commits. The log is thus always a complete history from its first
-//! frame onward.
+//! frame onward. An idle log also deletes its spare files, truncates unused space, and compacts without
+//! waiting for other commits.
 //!
 //! The `durable` module, which all engines share, verifies that every expected record is present, intact and
 //! current. It also records the number of the last durable commit, which distinguishes a torn last frame from
@@ -17,6 +18,7 @@
 //! wal/spare-0000000000000001      zeros, or the contents of an old segment
 //! ```
 
+mod activity;
 mod blocks;
 mod disk;
 mod frame;
@@ -40,6 +42,9 @@ use crate::durable::{Store, storage_by_store};
 /// Survives `kill -9` and power failures. The index (about 100 bytes per entry) is kept in memory, but
 /// payloads are not. Batches that do not require a sync are buffered, up to 1 MiB, and written with the next
 /// batch that does.
+///
+/// A busy log keeps its files for reuse. Once it has been nearly idle for 20 seconds,
+/// [`reclaim`](paxos::Storage::reclaim) shrinks it to at most twice its live records plus 16 MiB.
 #[derive(Debug)]
 pub struct Wal(Store<Log>);
 
@@ -50,7 +55,7 @@ storage_by_store!(Wal);
 #[non_exhaustive]
 pub struct WalOptions {
     /// The target segment size in bytes, at least 16 KiB. A log starts with smaller segments, and a larger
-    /// commit gets a segment sized to fit it. The disk holds the segments in use and up to seven spare ones.
+    /// commit gets a segment sized to fit it. A busy log keeps up to seven spare segments.
     pub segment_bytes: u64,
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use paxos::storage::{Finding, StorageError};
 
 use super::{
-    blocks::{BLOCK_BYTES, whole_blocks},
+    blocks::BLOCK_BYTES,
     frame::{self, Change, Frame, Frames},
     log::{Cleanup, Log, Place, Segment},
     spares,
@@ -131,14 +131,7 @@ impl Log {
             .map_or(0, |gap| gap + 1);
         for (number, bytes) in numbers.drain(run..) {
             let file = self.disk.open(self.segment_path(number))?;
-            self.segments.push_back(Segment {
-                number,
-                file,
-                capacity: whole_blocks(bytes),
-                end: 0,
-                live_records: 0,
-                live_bytes: 0,
-            });
+            self.segments.push_back(Segment::new(number, file, bytes));
         }
         (self.cleanup.spares, self.cleanup.recycled) = (spare, numbers);
         Ok(())

@@ -49,6 +49,7 @@ struct Preparing {
     thread: JoinHandle<Result<Spare, StorageError>>,
     /// Asks the thread to finish as soon as the file is usable.
     is_urgent: Arc<AtomicBool>,
+    bytes: u64,
 }
 
 /// The pool of spare files: at most [`MAX_READY`], plus one that is being prepared.
@@ -124,6 +125,22 @@ impl Spares {
         Ok(self.ready.swap_remove(found.expect("ensured by `provide`")))
     }
 
+    /// The total size of the files.
+    pub(super) fn bytes(&self) -> u64 {
+        let preparing = self.preparing.iter().map(|preparing| preparing.bytes);
+        self.ready.iter().map(|spare| spare.bytes).chain(preparing).sum()
+    }
+
+    /// Deletes one file, or truncates the only one to at most `bytes`.
+    pub(super) fn shrink(&mut self, disk: &mut Disk, bytes: u64) -> Result<(), StorageError> {
+        self.join_preparing();
+        if let [only] = &mut self.ready[..] {
+            only.bytes = only.bytes.min(bytes);
+            return disk.truncate(&only.path, only.bytes);
+        }
+        self.ready.pop().map_or(Ok(()), |spare| disk.remove(&spare.path))
+    }
+
     fn find(&self, bytes: u64) -> Option<usize> {
         self.ready.iter().position(|spare| spare.bytes >= bytes)
     }
@@ -183,7 +200,7 @@ impl Spares {
         let is_urgent = Arc::<AtomicBool>::default();
         let signal = Arc::clone(&is_urgent);
         match thread::Builder::new().name("wal-prepare".into()).spawn(move || prepare(path, bytes, &signal)) {
-            Ok(thread) => self.preparing = Some(Preparing { thread, is_urgent }),
+            Ok(thread) => self.preparing = Some(Preparing { thread, is_urgent, bytes }),
             Err(error) => {
                 tracing::warn!(%error, "cannot start the preallocation thread; creating segments on demand");
             }
@@ -263,7 +280,7 @@ mod tests {
         let spare = |name: &str| Spare { path: name.into(), bytes: 1 << 20 };
         spares.ready.push(spare("old"));
         let thread = thread::spawn(move || Ok(spare("new")));
-        spares.preparing = Some(Preparing { thread, is_urgent: Arc::default() });
+        spares.preparing = Some(Preparing { thread, is_urgent: Arc::default(), bytes: 1 << 20 });
         let mut disk = Disk::failing_at(0);
         assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("old"));
         assert!(spares.preparing.is_some());

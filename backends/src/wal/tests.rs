@@ -1,6 +1,7 @@
 //! Tests of the log's files: torn frames, stale contents, damage and recycling.
 
 mod frames;
+mod shrinking;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

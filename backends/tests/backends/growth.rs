@@ -1,19 +1,21 @@
 //! Stores free what they have trimmed, including what earlier releases left behind.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
 use paxos::{
-    GroupId, Slot, WriteOp,
+    GroupId, Node, Slot, WriteOp,
+    node::Config,
     testing::storage::{Endurance, Model, directory_bytes},
 };
 use paxos_backends::{Backend, Wal, WalOptions};
+use paxos_transports::Network;
 use rusty_leveldb::{DB, LdbIterator, Options};
 use sqlx::{Connection, SqliteConnection};
 
 use crate::{
     small_disk::SmallDisk,
-    support::{DURABLE, accept, block_on, hard_state, recover, write},
+    support::{DURABLE, OWNER, accept, block_on, hard_state, open, recover, write},
 };
 
 #[test]
@@ -67,6 +69,50 @@ async fn scarce_space_is_reclaimed_in_steps_without_further_writes() {
         while storage.reclaim().await.unwrap() {}
         assert!(directory_bytes(&disk.store()) < before - (14 << 20), "{backend}");
     }
+}
+
+/// Leaves a WAL with 40 MiB of trimmed entries, behind one entry of an idle group.
+async fn pin_trimmed_segments(store: &Path) -> Model {
+    let (mut storage, _) = recover(Backend::Wal, store).await.unwrap();
+    let mut model = Model::default();
+    let entries = (1..=160).map(|slot| accept(0, slot, 1, vec![1; 256 << 10].into()));
+    let trim = WriteOp::Trim { group: GroupId(0), upto: Slot(160) };
+    for op in [accept(1, 1, 1, "idle".into())].into_iter().chain(entries).chain([trim]) {
+        model.apply(std::slice::from_ref(&op));
+        write(&mut *storage, vec![op]).await.unwrap();
+    }
+    assert!(directory_bytes(store) > 40 << 20);
+    model
+}
+
+#[tokio::test]
+async fn an_idle_wal_shrinks_on_a_full_disk() {
+    let Some(disk) = SmallDisk::mount(80) else { return };
+    let model = pin_trimmed_segments(&disk.store()).await;
+    let (mut storage, _) = recover(Backend::Wal, &disk.store()).await.unwrap();
+    disk.fill();
+    while storage.reclaim().await.unwrap() {
+        disk.fill();
+    }
+    assert!(directory_bytes(&disk.store()) < 16 << 20);
+    drop(storage);
+    let (mut storage, recovered) = recover(Backend::Wal, &disk.store()).await.unwrap();
+    assert_eq!((model.difference(&recovered), recovered.findings), (None, Vec::new()));
+    write(&mut *storage, vec![accept(1, 2, 1, "more".into())]).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_shrinks_its_wal_without_any_write() {
+    let directory = tempfile::tempdir().unwrap();
+    pin_trimmed_segments(directory.path()).await;
+    let storage = open(Backend::Wal, directory.path()).unwrap();
+    let node = Node::spawn(Config::default(), storage, Network::new().transport(OWNER.node)).await.unwrap();
+    let mut attempts = 0..3_000;
+    while directory_bytes(directory.path()) > 16 << 20 {
+        assert!(attempts.next().is_some(), "the log never shrinks");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    node.shutdown().await.unwrap();
 }
 
 /// Random appends, overwrites, trims and removals, after checking that the store holds `model`.
