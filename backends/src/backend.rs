@@ -61,7 +61,7 @@ impl Backend {
     }
 
     /// The maximum number of files that a store keeps open. For [`Wal`](Self::Wal), the limit holds while the
-    /// log is smaller than 12 GiB.
+    /// log is smaller than 11 GiB.
     pub const fn max_open_files(self) -> u64 {
         self.plugin().max_open_files
     }

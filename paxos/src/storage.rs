@@ -259,8 +259,9 @@ pub trait Storage: Send + 'static {
     ) -> Result<Vec<(Slot, Accepted)>, StorageError>;
 
     /// Frees a bounded part of the space of trimmed and removed entries, and returns whether to call it again. After
-    /// a trim or a removal, the node calls it while it has nothing else for the store. A store needs it only if
-    /// freeing takes too long for one write, and must not wait for later ones. An error is fatal.
+    /// a trim or a removal, and every ten seconds, the node calls it while it has nothing else for the store. A
+    /// store needs it only if freeing takes too long for one write, and must not wait for later ones. An error is
+    /// fatal.
     async fn reclaim(&mut self) -> Result<bool, StorageError> {
         Ok(false)
     }
