@@ -58,7 +58,7 @@ impl Comparison {
     #[must_use]
     pub fn with_plugins(self, plugins: Plugins) -> Self {
         let add = |all: Self, plugin: &'static BlobPlugin| {
-            all.with(plugin.name, |path| Engine::Plugin(plugin).open(path))
+            all.with(plugin.name, move |path| Engine::Plugin(plugin).open(path))
         };
         plugins.of().fold(self, add)
     }
