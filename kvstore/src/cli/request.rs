@@ -68,8 +68,6 @@ async fn attempt(
 
 #[cfg(test)]
 mod tests {
-    use paxos::plugins::Plugins;
-
     use super::{super::options::OutputFormat, *};
 
     async fn failure(endpoint: String) -> String {
