@@ -122,7 +122,12 @@ impl Spares {
     pub(super) fn take(&mut self, disk: &mut Disk, frame: u64, wanted: u64) -> Result<Spare, StorageError> {
         self.provide(disk, frame, wanted)?;
         let found = self.find(2 * frame).or_else(|| self.find(frame));
-        Ok(self.ready.swap_remove(found.expect("ensured by `provide`")))
+        let taken = self.ready.swap_remove(found.expect("ensured by `provide`"));
+        // A file that the log has outgrown would keep the next one from being prepared, and then restart the growth.
+        for outgrown in self.ready.extract_if(.., |spare| spare.bytes < taken.bytes.min(wanted)) {
+            disk.remove(&outgrown.path)?;
+        }
+        Ok(taken)
     }
 
     /// The total size of the files.
@@ -285,6 +290,17 @@ mod tests {
         assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("old"));
         assert!(spares.preparing.is_some());
         assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").path, Path::new("new"));
+    }
+
+    #[test]
+    fn a_file_that_was_too_small_for_a_commit_is_not_used_later() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (mut spares, mut disk) = (Spares::new(directory.path().to_owned()), Disk::failing_at(u64::MAX));
+        spares.prepare(64 << 10);
+        assert_eq!(spares.take(&mut disk, 128 << 10, 64 << 10).expect("a file").bytes, 256 << 10);
+        spares.prepare(512 << 10);
+        assert_eq!(spares.take(&mut disk, 128 << 10, 512 << 10).expect("a file").bytes, 512 << 10);
+        assert_eq!(spares.take(&mut disk, 4_096, 1 << 20).expect("a file").bytes, 1 << 20);
     }
 
     #[cfg(target_os = "linux")]
