@@ -1,6 +1,7 @@
 //! Drives a cluster that takes snapshots and trims its logs.
 
 use std::{
+    mem,
     path::PathBuf,
     thread,
     time::{Duration, Instant},
@@ -19,7 +20,7 @@ use super::{
 };
 use crate::{
     Directories,
-    harness::{Inspection, Plan, Subject, Until, Workload, inspect, payload},
+    harness::{FILLER_BYTES, FILLER_ENTRIES, Inspection, Plan, Subject, Until, Workload, inspect, payload},
     opener::Opener,
 };
 
@@ -36,6 +37,8 @@ pub(super) struct LoadedCluster {
     cluster: Cluster,
     opener: Opener,
     workload: Workload,
+    /// The filler entries that have yet to be written.
+    fillers: u64,
     /// The directory of each node's log.
     logs: Vec<PathBuf>,
     directories: Directories,
@@ -61,7 +64,16 @@ impl LoadedCluster {
             };
             (storage, Some(snapshots))
         });
-        Self { cluster, opener, workload, logs, directories }
+        let fillers = if backend.is_durable() { plan.scale(FILLER_ENTRIES) } else { 0 };
+        Self { cluster, opener, workload, fillers, logs, directories }
+    }
+
+    fn fill(&mut self) {
+        for number in 0..mem::take(&mut self.fillers) {
+            let index = (number % self.workload.groups) as usize;
+            let leader = self.cluster.leader(index);
+            leader.runtime.block_on(propose(&leader.groups[index], payload(number, FILLER_BYTES)));
+        }
     }
 
     /// Whether `holds` is true for the replicas of every group.
@@ -76,6 +88,7 @@ impl LoadedCluster {
 
 impl Subject for LoadedCluster {
     fn age(&mut self) {
+        self.fill();
         let began = Instant::now();
         while !self.all_groups(|replicas| replicas.iter().all(|status| status.replica.trimmed > Slot::ZERO)) {
             assert!(began.elapsed() < TIMEOUT, "the nodes have not trimmed their logs after {TIMEOUT:?}");

@@ -20,8 +20,8 @@
 //! KiB, and come from 1 to 64 clients in 1 or 16 groups.
 //!
 //! The nodes take snapshots and trim their logs as in production, but more often, so that it happens within a
-//! run: every 500 entries per group or 16 MiB per node, and they retain as much. A cluster is aged once every
-//! node has trimmed every group.
+//! run: every 500 entries per group or 16 MiB per node, and they retain as much. A cluster is aged once 160 MiB
+//! have passed through its logs, and every node has trimmed every group.
 //!
 //! CPU time is the sum over the three nodes and the clients, and bytes written are per byte and replica.
 //! Recovery, catch-up reads and disk space are those of one node's store after a graceful shutdown. Its log

@@ -17,5 +17,5 @@ pub(crate) use self::{
     plan::Plan,
     process::wait_until_idle,
     rounds::{Candidate, run},
-    subject::{Subject, Until, Workload, payload},
+    subject::{FILLER_BYTES, FILLER_ENTRIES, Subject, Until, Workload, payload},
 };

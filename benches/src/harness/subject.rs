@@ -9,6 +9,11 @@ use bytes::Bytes;
 
 use super::inspection::Inspection;
 
+/// Aging begins with this many entries of [`FILLER_BYTES`]. Small ones would take minutes to bring a store to the
+/// size at which it reuses its files.
+pub(crate) const FILLER_ENTRIES: u64 = 640;
+pub(crate) const FILLER_BYTES: u64 = 256 << 10;
+
 /// A store, a cluster or the disk itself, under one [`Workload`]. All methods panic on failure.
 pub(crate) trait Subject {
     /// Writes and trims until the subject is in a steady state. Does nothing if it already is.

@@ -1,6 +1,7 @@
 //! Drives one store as a node's storage thread does.
 
 use std::{
+    mem,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -13,7 +14,10 @@ use tokio::runtime::Runtime;
 
 use crate::{
     Directories,
-    harness::{Inspection, Plan, Subject, Until, Workload, inspect, payload, runtime, wait_until_idle},
+    harness::{
+        FILLER_BYTES, FILLER_ENTRIES, Inspection, Plan, Subject, Until, Workload, inspect, payload, runtime,
+        wait_until_idle,
+    },
     opener::Opener,
 };
 
@@ -53,6 +57,8 @@ pub(super) struct Log {
     opener: Opener,
     workload: Workload,
     lengths: Lengths,
+    /// The filler entries that have yet to be written.
+    fillers: u64,
     /// The last slot of every group.
     last: u64,
     /// The value of `last` at the latest trim.
@@ -75,6 +81,7 @@ impl Log {
             opener,
             workload,
             lengths: Lengths::new(workload, plan),
+            fillers: plan.scale(FILLER_ENTRIES),
             last: 0,
             last_at_trim: 0,
             may_reclaim: false,
@@ -123,6 +130,23 @@ impl Log {
         began.elapsed()
     }
 
+    /// Passes the filler entries through a group of their own, and removes it.
+    fn fill(&mut self) {
+        let group = GroupId(self.workload.groups as u32);
+        let fillers = mem::take(&mut self.fillers);
+        for slot in 1..=fillers {
+            let entry = Entry { kind: EntryKind::Commands, payload: payload(slot, FILLER_BYTES) };
+            let mut ops = vec![WriteOp::Accept { group, slot: Slot(slot), ballot: BALLOT, entry }];
+            if slot == fillers {
+                ops.push(WriteOp::RemoveGroup { group });
+            } else if slot.is_multiple_of(32) {
+                let state = HardState { promised: BALLOT, chosen: Slot(slot), ..HardState::default() };
+                ops.extend([WriteOp::HardState { group, state }, WriteOp::Trim { group, upto: Slot(slot) }]);
+            }
+            self.write(ops);
+        }
+    }
+
     fn reclaim_step(&mut self) {
         if self.may_reclaim {
             self.may_reclaim =
@@ -133,6 +157,7 @@ impl Log {
 
 impl Subject for Log {
     fn age(&mut self) {
+        self.fill();
         while self.last < self.lengths.aged {
             let ops = self.append(self.lengths.bulk);
             self.write(ops);
