@@ -234,7 +234,8 @@ pub fn next_incarnation(last: Incarnation) -> Incarnation {
 /// continue in the meantime.
 #[async_trait]
 pub trait Storage: Send + 'static {
-    /// Verifies every record and returns the store's contents. Called once, before any other method.
+    /// Verifies every record and returns the store's contents. Called once, before any other method except
+    /// [`close`](Self::close).
     ///
     /// The new incarnation is durable on return.
     async fn recover(&mut self) -> Result<Recovered, StorageError>;
@@ -247,7 +248,8 @@ pub trait Storage: Send + 'static {
     async fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError>;
 
     /// Reads the stored entries in `slots`, in order, skipping empty slots. Always returns the first entry,
-    /// and continues while the total [`Entry::size`](crate::Entry::size) is at most `max_bytes`.
+    /// and continues while the total [`Entry::size`](crate::Entry::size) is at most `max_bytes`. An empty or
+    /// reversed range has no entries.
     ///
     /// A damaged slot within that limit fails the call with [`StorageError::Corrupt`]. This does not poison
     /// the store: other reads may succeed, and writing the slot repairs it.

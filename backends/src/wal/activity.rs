@@ -1,4 +1,4 @@
-//! Tells a busy log, which reuses its free space soon, from an idle one, which should release it.
+//! Distinguishes a busy log, which reuses its free space soon, from an idle one, which should release it.
 
 use std::time::{Duration, Instant};
 

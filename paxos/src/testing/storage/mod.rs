@@ -63,6 +63,7 @@ pub trait Place {
     /// not supported; the checks that need it then pass.
     fn open_failing(&mut self, owner: Owner, call: u64) -> Option<Result<Box<dyn Storage>, StorageError>> {
         let _ = (owner, call);
+        std::println!("not checked: this `Place` does not implement `open_failing`");
         None
     }
 
@@ -71,6 +72,7 @@ pub trait Place {
     /// File-based stores can use [`flip_in_files`].
     fn damage(&mut self, group: GroupId, slot: Slot, payload: &[u8]) -> bool {
         let _ = (group, slot, payload);
+        std::println!("not checked: this `Place` does not implement `damage`");
         false
     }
 }

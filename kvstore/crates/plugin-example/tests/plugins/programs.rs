@@ -114,8 +114,8 @@ fn the_command_line_knows_the_plugins() {
     for program in [Program::Kvstore, Program::Service] {
         let cluster = Cluster::new(program);
         assert_says(&cluster.run("version").unwrap(), "redb-log; snapshots: one-spare; transport: unix)");
-        assert_says(&cluster.run("serve --help").unwrap(), "redb-log, wal");
-        assert_says(&cluster.run("demo --help").unwrap(), "redb-log, wal");
+        assert_says(&cluster.run("serve --help").unwrap(), "redb-log");
+        assert_says(&cluster.run("demo --help").unwrap(), "redb-log");
         assert_says(&cluster.refusal(1, "--storage rocksdb"), "redb-log");
         let tls = cluster.refusal(1, &format!("{} --tls-peers require", cluster.members()));
         assert_says(&tls, "this program uses the transport unix");

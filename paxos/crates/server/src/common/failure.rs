@@ -2,6 +2,10 @@
 
 use std::{fmt::Display, process::ExitCode};
 
+/// The advice for a data directory that another backend has written.
+pub(crate) const CHANGE_BACKEND: &str =
+    "to change it, rebuild the node as in paxos/book/plugins/choosing.md#change-the-backend";
+
 /// The outcome of a subcommand, or of a part of one.
 pub type Result<T = Exit, E = Failure> = std::result::Result<T, E>;
 

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use clap::{Arg, ArgMatches, Command, builder::StyledStr, error::ErrorKind};
-use paxos::plugins::StoragePlugin;
+use paxos_backends::Backend;
 
 use super::terminal::{self, eprint_line};
 use crate::common::{
@@ -46,7 +46,7 @@ pub fn parse(command: Command, arguments: Vec<OsString>, run: impl FnOnce(ArgMat
 }
 
 /// Puts the program's name in place of `PROGRAM_` in variables, and of `{program}` in help texts and defaults,
-/// and those of its storage plug-ins in place of `{storage}`. Then applies `adjust`. All this applies to every flag of every subcommand.
+/// and those of its backends in place of `{storage}`. Then applies `adjust`. All this applies to every flag of every subcommand.
 pub fn adapt(command: Command, program: Program, adjust: &impl Fn(Arg) -> Arg) -> Command {
     command
         .mut_args(|flag| adjust(adapt_flag(flag, program)))
@@ -54,8 +54,7 @@ pub fn adapt(command: Command, program: Program, adjust: &impl Fn(Arg) -> Arg) -
 }
 
 fn adapt_flag(mut flag: Arg, program: Program) -> Arg {
-    let storage: String =
-        program.plugins.of::<StoragePlugin>().flat_map(|plugin| [plugin.name, ", "]).collect();
+    let storage = Vec::from_iter(Backend::available(program.plugins).map(Backend::name)).join(", ");
     let named = |text: &str| {
         Some(text.replace("{program}", program.name).replace("{storage}", &storage))
             .filter(|named| named != text)

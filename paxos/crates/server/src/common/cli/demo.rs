@@ -60,7 +60,7 @@ pub struct DemoOptions {
     /// The number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// The storage engine: {storage}wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
+    /// The storage engine: {storage} [default: the first durable one]
     #[arg(long)]
     storage: Option<String>,
     /// Keep the data in this directory [default: a temporary directory]

@@ -108,7 +108,7 @@ struct TimingOptions {
 
 #[derive(Clone, Debug, Args)]
 struct StorageOptions {
-    /// The storage engine: {storage}wal, leveldb, sqlite or memory [default: the fastest durable one that is built in]
+    /// The storage engine: {storage} [default: the first durable one]
     #[arg(long = "storage", env = "PROGRAM_STORAGE")]
     engine: Option<String>,
     /// Bootstrap the cluster from this backup or archive: a file, s3://bucket/prefix or file:///path. Start every

@@ -11,13 +11,10 @@ use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 use crate::common::{
     Program,
     archive::{self, is_url},
-    failure::{Exit, Failure},
+    failure::{CHANGE_BACKEND, Exit, Failure},
 };
 
 pub const MAX_GROUPS: u16 = 1024;
-/// The advice for a data directory that another backend has written.
-pub const CHANGE_BACKEND: &str =
-    "to change it, rebuild the node as in paxos/book/plugins/choosing.md#change-the-backend";
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {

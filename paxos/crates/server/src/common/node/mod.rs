@@ -37,7 +37,7 @@ pub use self::{
         storage_engine,
     },
     directory::check_data_directory,
-    error::{CHANGE_BACKEND, ConfigError, MAX_GROUPS, Mismatch, StartError},
+    error::{ConfigError, MAX_GROUPS, Mismatch, StartError},
     launch::{Launch, MAX_PEER_CONNECTIONS},
     listeners::BoundService,
     manifest::Manifest,

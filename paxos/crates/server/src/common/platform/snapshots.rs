@@ -8,7 +8,7 @@ use paxos::{
 };
 
 use super::{loading::Tracked, startup::Startup};
-use crate::common::node::CHANGE_BACKEND;
+use crate::common::failure::CHANGE_BACKEND;
 
 /// Stands for [`FileSnapshots`] in messages. No plug-in can have this name.
 const BUILT_IN: &str = "FileSnapshots";
