@@ -54,7 +54,7 @@ pub fn adapt(command: Command, program: Program, adjust: &impl Fn(Arg) -> Arg) -
 }
 
 fn adapt_flag(mut flag: Arg, program: Program) -> Arg {
-    let storage = Vec::from_iter(Backend::available(program.plugins).map(Backend::name)).join(", ");
+    let storage = Backend::available(program.plugins).map(Backend::name).collect::<Vec<_>>().join(", ");
     let named = |text: &str| {
         Some(text.replace("{program}", program.name).replace("{storage}", &storage))
             .filter(|named| named != text)
