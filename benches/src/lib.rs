@@ -21,7 +21,7 @@
 //!
 //! # The comparisons
 //!
-//! With five backends, [`storage`] and [`cluster`] each take under three minutes, print one table, and write
+//! With four backends, [`storage`] and [`cluster`] each take about two minutes, print one table, and write
 //! one chart to criterion's directory. Both accept [plug-ins](paxos::plugins), and measure each of their
 //! workloads in these steps:
 //!
