@@ -197,6 +197,7 @@ impl Config {
                     self.apply(&mut state, setting, stored.get(setting.name));
                 }
             }
+            self.tuning.set_revision(stored.revision());
             state.stored = stored;
         }
         true

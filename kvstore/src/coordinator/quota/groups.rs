@@ -51,6 +51,9 @@ pub(in crate::coordinator) async fn update_limit(memory: &Memory, cluster: &Clus
 
 async fn propose(memory: &Memory, cluster: &Cluster, replica: &Replica) {
     let _updating = replica.updating_limit.lock().await;
+    if has_outdated_settings(memory, cluster).await {
+        return;
+    }
     let Some(operands) = due(memory, cluster, replica) else { return };
     let operands: Vec<_> = operands.iter().map(u64::to_string).collect();
     let proposal =
@@ -58,6 +61,13 @@ async fn propose(memory: &Memory, cluster: &Cluster, replica: &Replica) {
     if let Err(error) = replica.write(proposal).await {
         tracing::debug!(group = %replica.id(), ?error, "could not update the memory limit yet");
     }
+}
+
+/// A node that has not applied a `CONFIG SET` yet would undo the limit that another node has derived from it.
+async fn has_outdated_settings(memory: &Memory, cluster: &Cluster) -> bool {
+    let Some(first) = cluster.replicas.first() else { return false };
+    let stored = timeout(INTERVAL, first.inspect(LOCAL, |machine| machine.store().settings().revision()));
+    matches!(stored.await, Ok(Ok(revision)) if revision > memory.tuning.revision())
 }
 
 /// Makes the replicas report their memory, and updates the limits of the groups that this node leads. Never returns.
