@@ -38,12 +38,9 @@ pub mod settings;
 mod simulation;
 mod values;
 
-use paxos_server::common::cli::input;
-
 #[doc(hidden)]
 #[allow(deprecated, reason = "these are the paths of earlier releases")]
 pub use compat::{bench, client, command, commands, http, machine, shards, tls};
-
 #[deprecated = "the page is `paxos/book/kvstore/performance.md`"]
 pub use docs::performance;
 #[doc(inline)]

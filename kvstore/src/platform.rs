@@ -5,8 +5,8 @@ use std::{io, path::Path, time::Duration};
 use futures_util::future::BoxFuture;
 use kvstore_blobs::Engine;
 use paxos::plugins::Plugins;
-use paxos_server::common::platform;
-pub(crate) use paxos_server::common::platform::{Prober, Stage, Startup, System};
+use paxos_server::platform;
+pub(crate) use paxos_server::platform::{Stage, Startup, System};
 use tokio::task::JoinError;
 
 use crate::{

@@ -1,11 +1,19 @@
 //! How `paxos-server` refers to this program.
 
 use paxos::plugins::Plugins;
-use paxos_server::common::Program;
+use paxos_server::{Exit, Failure, Program};
+
+/// The outcome of a subcommand, or of a part of one.
+pub(crate) type Result<T = Exit, E = Failure> = std::result::Result<T, E>;
 
 /// For messages and file names. Whatever opens a store or a peer port needs [`with_plugins`].
 pub(crate) const KVSTORE: Program = with_plugins(Plugins::new(&[]));
 
 pub(crate) const fn with_plugins(plugins: Plugins) -> Program {
-    Program { name: "kvstore", namespace: "", admin_flag: "resp", feature_prefix: "", plugins }
+    let mut program = Program::new("kvstore");
+    (program.version, program.admin_flag, program.feature_prefix) = (env!("CARGO_PKG_VERSION"), "resp", "");
+    // The ids of existing clusters depend on it.
+    program.namespace = "";
+    program.plugins = plugins;
+    program
 }

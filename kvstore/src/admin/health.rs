@@ -1,6 +1,9 @@
 //! The health of a cluster.
 
-use paxos_server::common::admin::{self, Health, Report};
+use paxos_server::{
+    admin,
+    admin::{Health, Report},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::program::KVSTORE;

@@ -1,19 +1,17 @@
 //! What operators see and do: status reports, health, metrics, and changes of leaders and members.
 
+pub(crate) mod backup;
 mod health;
-mod local;
 pub(crate) mod poison;
 mod prometheus;
 pub(crate) mod protocol;
 pub(crate) mod status;
+mod view;
 
-pub use paxos_server::common::admin::{
+pub use paxos_server::admin::{
     BallotReport, FetchReport, GroupReport, HashReport, Health, LeaderChange, MemberReport, Outcome, Reason,
     Report, Second,
 };
 
 pub use self::health::Verdict;
-pub(crate) use self::{
-    local::{local_node, log_identity_warnings, sharding},
-    prometheus::prometheus,
-};
+pub(crate) use self::{prometheus::expose, view::ClientView};

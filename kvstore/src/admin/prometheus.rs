@@ -2,21 +2,18 @@
 
 use paxos::metrics::{Exposition, Kind};
 
+use super::status::is_stopping;
 use crate::{
     cluster::Cluster,
     output,
-    services::{
-        Services,
-        metrics::{Metrics, process},
-    },
+    services::{Services, metrics::Metrics},
     settings::cgroup,
 };
 
-pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String {
+pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Exposition) {
     let Services { metrics, clients, pubsub, tracking, .. } = services;
     let totals = cluster.recent_totals().await;
-    let mut to = Exposition::default();
-    commands(&mut to, metrics);
+    commands(to, metrics);
     for (name, help, counter) in [
         ("kvstore_forwarded_total", "Commands for groups that another node led", &metrics.forwarded),
         (
@@ -84,11 +81,10 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
         ("kvstore_tracking_clients", "Clients with CLIENT TRACKING on", tracking.counts().clients as u64),
         ("kvstore_max_clients", "The maxclients setting", services.tuning.client_limit()),
         ("kvstore_http_connections", "Open HTTP connections", metrics.http_connections.get()),
-        ("kvstore_stopping", "1 while this node shuts down", metrics.stopping.get()),
+        ("kvstore_stopping", "1 while this node shuts down", is_stopping(cluster, services).into()),
         ("kvstore_level", "The active cluster version", cluster.version.active().0.into()),
         ("kvstore_parked_requests", "Commands that are waiting for a leader", parked),
         ("kvstore_expires", "Keys with a TTL on this node", expiring),
-        ("process_uptime_seconds", "Time since the server started", services.started.elapsed().as_secs()),
     ] {
         to.family(name, Kind::Gauge, help);
         to.value(&[], value);
@@ -108,19 +104,14 @@ pub(crate) async fn prometheus(cluster: &Cluster, services: &Services) -> String
 
     to.family("kvstore_cluster", Kind::Gauge, "Always 1; the label is the name of the cluster");
     to.value(&[("cluster", &cluster.settings.cluster)], 1);
-    to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
-    to.value(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
-    placement(&mut to, cluster);
-    services.quota.expose(&mut to);
+    placement(to, cluster);
+    services.quota.expose(to);
     if let Some(store) = cluster.value_store() {
-        store.expose(&mut to);
+        store.expose(to);
     }
-    cluster.directory.tls().expose(&mut to);
+    cluster.directory.tls().expose(to);
     to.family("kvstore_cgroup_memory_limit_bytes", Kind::Gauge, "Memory limit of the container; 0 if none");
     to.value(&[], cgroup::memory_limit().unwrap_or_default());
-    services.archiver.get().inspect(|archiver| archiver.expose(&mut to));
-    process::expose(&mut to);
-    to.into_text()
 }
 
 fn placement(to: &mut Exposition, cluster: &Cluster) {

@@ -5,12 +5,9 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::plugins::Plugins;
-use paxos_server::common::{
+use paxos_server::{
     Program,
-    admin::{
-        Action, CallFailure, FullReport, Goal, Protocol, Request, failover::CONNECT_TIMEOUT,
-        placement::PlacementChange,
-    },
+    admin::{Action, CONNECT_TIMEOUT, CallFailure, FullReport, Goal, PlacementChange, Protocol, Request},
 };
 
 use crate::{
@@ -38,7 +35,7 @@ impl Protocol for Resp {
         let mut client =
             self.0.connect(endpoint, timeout.min(CONNECT_TIMEOUT)).await.map_err(CallError::from)?;
         client.set_timeout(timeout);
-        let words = command(request);
+        let words = command(request).ok_or_else(|| CallError::Reply("kvstore has no such request".into()))?;
         match client
             .call(&words.iter().map(String::as_bytes).collect::<Vec<_>>())
             .await
@@ -81,7 +78,7 @@ async fn fetch_as(address: &str, login: Option<&Login>, timeout: Duration) -> Re
     from_json(Client::connect_as(address, login, timeout).await?.call(&[b"KV.STATUS"]).await?)
 }
 
-fn command(request: &Request) -> Vec<String> {
+fn command(request: &Request) -> Option<Vec<String>> {
     macro_rules! words {
         ($($word:expr),*) => { vec![$($word.to_string()),*] };
     }
@@ -99,16 +96,18 @@ fn command(request: &Request) -> Vec<String> {
             Goal::Replaced(by, address) => words!["KV.MEMBER", "REPLACE", node, by, address],
             Goal::Moved(address) => words!["KV.MEMBER", "UPDATE", node, address],
             Goal::Priority(priority) => words!["KV.MEMBER", "PRIORITY", node, priority],
+            _ => return None,
         },
-        // These forms have no options.
-        Action::Placement(change) => return placement_command(change),
-        Action::Poison => return words!["KV.SKIP"],
+        // These two have no options.
+        Action::Placement(change) => return Some(placement_command(change)),
+        Action::Poison => return Some(words!["KV.SKIP"]),
         Action::Skip { slot, command: None } => words!["KV.SKIP", slot],
         Action::Skip { slot, command: Some(id) } => words!["KV.SKIP", slot, "COMMAND", id],
+        _ => return None,
     };
     words.extend(request.force.then(|| "FORCE".into()));
     words.extend(request.group.iter().flat_map(|group| words!["GROUP", group]));
-    words
+    Some(words)
 }
 
 fn placement_command(change: &PlacementChange) -> Vec<String> {

@@ -19,9 +19,9 @@ pub use self::{
 };
 pub(crate) use self::{
     merge::{merge, merged_header},
-    offline::{lock as lock_directory, save_directories},
-    replay::{ReplayMachines, replay_states},
-    states::{describe, read_states_through, restore_machine, save_initial_snapshots, write},
+    offline::save_directories,
+    replay::{replay_machines, replay_states},
+    states::{describe, read_states_through, restore_machine, save_snapshots, write},
 };
 #[doc(hidden)]
 pub use crate::compat::backup::*;

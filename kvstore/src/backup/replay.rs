@@ -10,7 +10,7 @@ use kvstore_engine::{
     ClusterVersion, Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits,
 };
 use paxos::{GroupId, Slot, StateMachine, sessions::Sessions};
-use paxos_server::common::restore::{Machines, Progress, Restore};
+use paxos_server::backup::Archive;
 
 use super::{
     format::{Header, Reader},
@@ -18,44 +18,28 @@ use super::{
 };
 use crate::platform::Startup;
 
-#[derive(Debug)]
-pub(crate) struct ReplayMachines {
-    /// Backed by a temporary store. Without it, all values stay in memory.
+/// Opens the machines on which an archive is replayed. `cache` is backed by a temporary store; without it, all values
+/// stay in memory.
+pub(crate) fn replay_machines(
     cache: Option<ValueCache>,
-    /// Nothing reads it. It is shared, so that its bound holds for all groups together.
-    feed: Feed,
-}
-
-impl ReplayMachines {
-    pub(crate) fn new(cache: Option<ValueCache>) -> Self {
-        Self { cache, feed: Feed::default() }
-    }
-}
-
-impl Machines for ReplayMachines {
-    type Opened = Sessions<Machine>;
-
-    fn open(&mut self, group: GroupId) -> io::Result<Self::Opened> {
+) -> impl Fn(GroupId) -> io::Result<Sessions<Machine>> {
+    // Nothing reads it. It is shared, so that its bound holds for all groups together.
+    let feed = Feed::default();
+    move |GroupId(group)| {
         // The groups of the new cluster use the lower numbers in the same store.
-        let share = group.0.saturating_add(Shards::MAX_GROUPS.into());
-        let machine = match &self.cache {
-            Some(cache) => {
-                cache.erase(share).and_then(|()| Machine::open(cache, share, self.feed.clone()))?
-            }
-            None => Machine::with_feed(self.feed.clone()),
+        let share = group.saturating_add(Shards::MAX_GROUPS.into());
+        let machine = match &cache {
+            Some(cache) => cache.erase(share).and_then(|()| Machine::open(cache, share, feed.clone()))?,
+            None => Machine::with_feed(feed.clone()),
         };
         Ok(Sessions::with_limits(machine.with_reply_budget(ReplyBudget::OFFLINE), session_limits()))
-    }
-
-    fn machine(opened: &mut Self::Opened) -> &mut dyn StateMachine {
-        opened
     }
 }
 
 /// Replays an archive, and returns the states that a backup taken at that point would restore to `shards`. If `only`
 /// names a group, the keys of the others may be missing. Blocks.
 pub(crate) fn replay_states(
-    restore: &Restore,
+    restore: &Archive,
     cache: Option<&ValueCache>,
     shards: Shards,
     only: Option<usize>,
@@ -69,11 +53,8 @@ pub(crate) fn replay_states(
     // The first group has the settings and the libraries.
     let is_selected = |GroupId(group)| only.is_none_or(|only| group == 0 || group as usize == only);
     let mut groups = vec![(Slot::ZERO, Store::for_restore(shards, 0, 0)); restore.groups()];
-    for (machine, replayed) in
-        restore.run_selected(&mut ReplayMachines::new(cache.cloned()), startup, is_selected)?
-    {
-        let group =
-            groups.get_mut(replayed.group.0 as usize).context("the archive's groups are not consecutive")?;
+    for (GroupId(group), machine) in restore.replay(replay_machines(cache.cloned()), is_selected, startup)? {
+        let group = groups.get_mut(group as usize).context("the archive's groups are not consecutive")?;
         *group = (machine.applied(), machine.machine().store().clone());
     }
     if groups.len() != shards.groups()
@@ -100,7 +81,7 @@ fn through_backup(
     let mut header = Header::default();
     describe(&mut header, &groups);
     let (from, to) = io::pipe()?;
-    let from = Progress::begin(startup, "copying the keys to the new groups", header.bytes()).reading(from);
+    let from = startup.track("copying the keys to the new groups", header.bytes(), from);
     thread::scope(|scope| {
         let writer =
             thread::Builder::new().spawn_scoped(scope, || write(BufWriter::new(to), &header, groups))?;

@@ -112,6 +112,15 @@ pub fn save_initial_snapshots(
     mut states: Vec<Store>,
 ) -> Result<(), SnapshotError> {
     changes::restart(&mut states, UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    save_snapshots(store, voter, states)
+}
+
+/// Like [`save_initial_snapshots`], for states whose change streams have been restarted.
+pub(crate) fn save_snapshots(
+    store: &dyn SnapshotStore,
+    voter: &Member,
+    states: Vec<Store>,
+) -> Result<(), SnapshotError> {
     for (group, state) in (0..).map(GroupId).zip(states) {
         store.remove_group(group)?;
         let header = SnapshotHeader {

@@ -1,21 +1,17 @@
 //! The flags for certificates, TLS and logging in.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use paxos_server::common::cli::credentials::{CertificateOptions, read_password};
+use paxos_server::Failure;
 
-use super::failure::{Failure, Result};
-use crate::net::{self, Login, PeerTls, Secret, TlsConfig};
+use crate::{
+    net::{self, Login, PeerTls, Secret, TlsConfig},
+    program::Result,
+};
 
 /// The variable that holds the password itself. There is no flag for it, which would be visible in `ps`.
 pub(super) const PASSWORD_VARIABLE: &str = "KVSTORE_PASSWORD";
-
-/// Loads the certificates, if any are given, and installs them process-wide.
-pub(crate) fn install_certificates(options: &CertificateOptions) -> Result<()> {
-    options.load()?.into_iter().for_each(net::install_certificates);
-    Ok(())
-}
 
 /// The login of a client. A node uses it to log in to other nodes.
 #[derive(Clone, Debug, Default, Args)]
@@ -80,4 +76,8 @@ impl TlsOptions {
         let Self { resp, http, client_auth, peers, peer_name } = self.clone();
         TlsConfig { resp, http, client_auth, peers, peer_name }
     }
+}
+
+pub(super) fn read_password(file: &Path) -> Result<Secret> {
+    Secret::from_file(file).map_err(|error| Failure::usage(format!("--password-file {error}")))
 }

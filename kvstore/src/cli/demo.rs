@@ -1,56 +1,42 @@
 //! `kvstore demo`: a local cluster to experiment with.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
+use async_trait::async_trait;
 use clap::{Args, FromArgMatches as _};
 use kvstore_engine::Shards;
-use paxos_server::common::{
-    admin::Protocol,
-    cli::demo::{self, DemoProgram},
-};
+use paxos_server::cli::{Demo, DemoOptions};
 
-use super::{
-    bench::{generator, options::BenchOptions, target::Target},
-    failure::Result,
-    terminal::print_line,
-};
+use super::bench::{generator, options::BenchOptions, target::Target};
+use crate::cli::lines::print_line;
 
-/// The flags of `demo`.
 #[derive(Clone, Debug, Args)]
-#[group(skip)]
-pub(super) struct DemoOptions {
-    #[command(flatten)]
-    cluster: demo::DemoOptions,
+pub(super) struct Store {
     /// The number of groups that the keys are sharded over
     #[arg(long, default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(Shards::MAX_GROUPS)))]
     groups: u16,
 }
 
-pub(super) async fn run(options: DemoOptions, protocol: Arc<dyn Protocol>) -> Result {
-    demo::run(options.cluster, Store { groups: options.groups }, protocol).await
-}
-
-struct Store {
-    groups: u16,
-}
-
-impl DemoProgram for Store {
-    const KEYS: &str = "b benchmark, ";
-
-    fn flags(&self, options: &demo::DemoOptions, node: u16) -> Vec<String> {
+#[async_trait(?Send)]
+impl Demo for Store {
+    fn flags(&self, options: &DemoOptions, node: u16) -> Vec<String> {
         vec!["--resp".into(), options.clients(node), "--groups".into(), self.groups.to_string()]
     }
 
-    fn endpoint(&self, options: &demo::DemoOptions, node: u16) -> String {
+    fn endpoint(&self, options: &DemoOptions, node: u16) -> String {
         options.clients(node)
     }
 
-    fn print_examples(&self, options: &demo::DemoOptions) {
+    fn print_examples(&self, options: &DemoOptions) {
         let port = |node: u16| options.base_port + node.min(options.nodes) - 1;
         print_line!("\ntry     redis-cli -p {} set greeting hello", port(1));
         print_line!("        redis-cli -p {} get greeting", port(2));
         print_line!("        redis-benchmark -p {} -t set,get -n 100000 -c 50 -P 16 -q", port(3));
+    }
+
+    fn keys(&self) -> &'static str {
+        "b benchmark, "
     }
 
     async fn on_key(&self, key: &str, endpoints: &[String]) -> bool {

@@ -3,21 +3,20 @@
 use std::{
     fs::File,
     io::{self, BufReader, Read, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use clap::{Args, ValueEnum};
+use paxos_server::{Exit, Failure, cli::ClientOptions, terminal::NewFile};
 
-use super::{
-    backup::{self, unreadable},
-    failure::{Exit, Failure, Result},
-    new_file::{NewFile, cannot_write},
-    options::ClientOptions,
-    terminal::eprint_line,
-};
-use crate::backup::{
-    FileError, Reader,
-    export::{JsonLine, LibraryLine, RespWriter, load_library},
+use crate::{
+    admin::backup,
+    backup::{
+        FileError, Reader,
+        export::{JsonLine, LibraryLine, RespWriter, load_library},
+    },
+    cli::lines::{cannot_write, eprint_line},
+    program::Result,
 };
 
 /// The flags of `export`.
@@ -55,7 +54,7 @@ pub(super) async fn run(options: &ExportOptions) -> Result {
         // The cluster streams a backup, which a thread converts at the other end of a pipe.
         let ((from, pipe), format) = (io::pipe().map_err(Failure::error)?, *format);
         let writer = std::thread::spawn(move || write(from, to, format));
-        let received = backup::receive(client, pipe).await.map(drop);
+        let received = backup::download(&client.endpoints, client.timeout, pipe).await.map(drop);
         (writer.join().map_err(|_| Failure::error("the writer thread panicked"))?, received)
     };
     let keys = match (written, received) {
@@ -71,6 +70,10 @@ pub(super) async fn run(options: &ExportOptions) -> Result {
     output.finish()?;
     eprint_line!("exported {}", backup::keys(keys));
     Ok(Exit::Ok)
+}
+
+fn unreadable(file: &Path, error: &FileError) -> Failure {
+    Failure::error(format!("the backup {} cannot be used: {error}", file.display()))
 }
 
 /// Distinguishes a bad backup from a failure to write the output.

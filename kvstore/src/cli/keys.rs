@@ -7,15 +7,15 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use clap::Subcommand;
-use serde_json::json;
-
-use super::{
-    failure::{Exit, Failure, Result},
-    options::{ClientOptions, OutputFormat},
-    request::call,
+use paxos_server::{
+    Exit, Failure,
+    cli::{ClientOptions, OutputFormat},
     terminal::{print_bytes, print_json},
 };
-use crate::resp::Value;
+use serde_json::json;
+
+use super::request::call;
+use crate::{program::Result, resp::Value};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {

@@ -1,69 +1,52 @@
-//! Parses the command line and runs a subcommand.
+//! What `kvstore` adds to the standard command line of a server.
 
-use std::process::ExitCode;
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::Arc,
+};
 
-use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches, Subcommand};
 use kvstore_blobs::{BlobPlugin, Engine};
-use paxos::plugins::Plugins;
-#[cfg(feature = "tls")]
-use paxos_server::common::cli::certs;
-use paxos_server::common::cli::{
-    AboutCommand, AdminCommand, command_line, config::resolve, credentials::CertificateOptions,
-    placement::PlacementCommand,
+use paxos::{ApplyCommand, plugins::Plugins};
+use paxos_server::{
+    Certificates, Failure, NodeConfig, Program, Server,
+    admin::Protocol,
+    backup::BackupFormat,
+    cli::{self, CommandLine, Demo, Settings},
+    terminal::{block_on, unless_interrupted},
 };
 
 use super::{
-    archive, backup, bench, config,
-    credentials::{LoginOptions, install_certificates},
-    demo, export,
-    failure::{Failure, Result},
-    import, keys,
-    runtime::{block_on, unless_interrupted},
-    serve, values,
+    archive::{Filter, VerifyOptions},
+    bench,
+    credentials::{LoginOptions, PASSWORD_VARIABLE},
+    demo, export, import, keys, redis_conf,
+    serve::{self, ServeOptions, THREADS_DETAILS, THREADS_HELP},
+    values,
 };
-use crate::{admin::protocol, net, program::with_plugins};
+use crate::{
+    admin::{backup::Backups, protocol},
+    net,
+    node::Serving,
+    program::{Result, with_plugins},
+};
 
 const ENDPOINTS_HELP: &str = "The Redis addresses of one or more nodes: host:port, redis://user:password@host:port, \
     or rediss://host:port for TLS (with --tls-ca)";
 
-#[cfg(feature = "tls")]
 const TLS_CLIENTS: &str = "  redis-cli --tls --cacert DIR/ca.crt -h HOST -p PORT
   kvstore get KEY --endpoints rediss://HOST:PORT --tls-ca DIR/ca.crt
 With --tls-client-auth, clients also need client.crt and client.key.";
 
-/// A replicated key-value store that ordinary Redis clients use unchanged.
-#[derive(Debug, Parser)]
-#[command(name = "kvstore", version, arg_required_else_help = true)]
-#[command(mut_args(|flag| flag.hide_short_help(true)))]
-#[command(mut_arg("password_file", |flag| flag.hide_short_help(false)))]
-struct CommandLine {
-    #[command(flatten)]
-    certificates: CertificateOptions,
-    #[command(flatten)]
-    login: LoginOptions,
-    #[command(subcommand)]
-    action: Action,
-}
+/// The order of the subcommands in the help.
+const SUBCOMMANDS: &str = "serve demo get put del incr cas bootstrap status member snapshot skip leader placement archive backup export \
+    import values bench config certs completions man version";
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Run one node of a cluster
-    Serve(Box<serve::ServeOptions>),
-    /// Run a local cluster to experiment with
-    Demo(demo::DemoOptions),
     #[command(flatten)]
     Key(keys::KeyCommand),
-    #[command(flatten)]
-    Admin(AdminCommand),
-    /// Shard the cluster, and show or change where its groups are
-    #[command(subcommand)]
-    Placement(Box<PlacementCommand>),
-    /// Inspect the continuous backup that 'serve --archive' writes
-    #[command(subcommand)]
-    Archive(Box<archive::ArchiveCommand>),
-    /// Save, verify or inspect a backup, which 'serve --restore' turns into a new cluster
-    #[command(subcommand)]
-    Backup(Box<backup::BackupCommand>),
     /// Export all keys as RESP commands or JSON lines
     Export(Box<export::ExportOptions>),
     /// Import the keys of a running Redis, Valkey or Redis Cluster, or of a file
@@ -74,30 +57,18 @@ enum Action {
     /// Benchmark a running cluster or a Redis server
     #[command(args_conflicts_with_subcommands = true)]
     Bench(Box<bench::BenchCommand>),
-    /// Write, check, show and convert configuration files
-    #[command(subcommand)]
-    Config(config::ConfigCommand),
-    /// Create a CA and certificates for testing TLS
-    #[cfg(feature = "tls")]
-    Certs(certs::CertsOptions),
-    #[command(flatten)]
-    About(AboutCommand),
 }
 
-pub(super) fn command(plugins: Plugins) -> Command {
-    command_line::adapt(CommandLine::command(), with_plugins(plugins), &|flag: Arg| match flag.get_long() {
-        Some("endpoints") => {
-            flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
-        }
-        Some("value-storage") => {
-            let own: String = plugins.of::<BlobPlugin>().flat_map(|plugin| [plugin.name, ", "]).collect();
-            flag.value_parser(move |name: &str| Engine::named(name, plugins)).help(format!(
-                "The storage engine for --value-cache: {own}fjall or redb [default: that of the data directory, or \
-                 else fjall]"
-            ))
-        }
-        _ => flag,
-    })
+#[derive(Debug, Subcommand)]
+enum ConfigAction {
+    /// Convert a redis.conf or an ACL file, and list what does not carry over; never overwrites a file
+    Convert {
+        /// The file of Redis or Valkey. Its 'include' and 'aclfile' directives are followed
+        file: PathBuf,
+        /// Where to write kvstore.toml and, if they are needed, the password file and setup.redis
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        output_dir: PathBuf,
+    },
 }
 
 /// Runs the program with the process's arguments.
@@ -108,40 +79,171 @@ pub fn main() -> ExitCode {
 /// Like [`main`], with plug-ins. `--storage` and `--value-storage` accept their names. The first snapshot store and
 /// the first transport replace the built-in ones; see `paxos/book/plugins/overview.md`.
 pub fn main_with(plugins: Plugins) -> ExitCode {
-    command_line::main(with_plugins(plugins), || {
-        let command = command(plugins);
-        let resolved = resolve(&config::Rules(plugins), &command, std::env::args_os().collect())?;
-        command_line::parse(command, resolved.arguments, |matches| {
-            run(CommandLine::from_arg_matches(&matches).map_err(Failure::usage)?, plugins, &resolved.warnings)
-        })
-    })
+    cli::main(KvStore(plugins), std::env::args_os())
 }
 
-fn run(
-    CommandLine { certificates, login, action }: CommandLine,
-    plugins: Plugins,
-    warnings: &[String],
-) -> Result {
-    let (program, protocol) = (with_plugins(plugins), protocol::system(plugins));
-    install_certificates(&certificates)?;
-    login.install()?;
+pub(super) struct KvStore(pub(super) Plugins);
+
+impl CommandLine for KvStore {
+    type Replica = Arc<Serving>;
+
+    fn program(&self) -> Program {
+        with_plugins(self.0)
+    }
+
+    fn add_flags(&self, command: Command) -> Command {
+        match command.get_name() {
+            "kvstore" => LoginOptions::augment_args(command),
+            "serve" => ServeOptions::augment_args(command),
+            "demo" => demo::Store::augment_args(command),
+            "verify" => VerifyOptions::augment_args(command),
+            "log" => Filter::augment_args(command),
+            _ => command,
+        }
+    }
+
+    fn finish(&self, command: Command) -> Command {
+        let command = Action::augment_subcommands(command)
+            .about("A replicated key-value store that ordinary Redis clients use unchanged")
+            .long_about(None)
+            .mut_args(|flag| flag.hide_short_help(true))
+            .mut_arg("password_file", |flag| flag.hide_short_help(false))
+            .mut_subcommand("serve", serve::finish)
+            .mut_subcommand("config", |config| {
+                ConfigAction::augment_subcommands(config)
+                    .about("Write, check, show and convert configuration files")
+            });
+        command.mut_subcommands(|subcommand| {
+            let position = SUBCOMMANDS.split_whitespace().position(|name| name == subcommand.get_name());
+            subcommand.display_order(position.unwrap_or_default())
+        })
+    }
+
+    fn adjust(&self, flag: Arg) -> Arg {
+        let plugins = self.0;
+        match flag.get_long() {
+            Some("endpoints") => {
+                flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")
+            }
+            Some("value-storage") => {
+                let own: String = plugins.of::<BlobPlugin>().flat_map(|plugin| [plugin.name, ", "]).collect();
+                flag.value_parser(move |name: &str| Engine::named(name, plugins)).help(format!(
+                "The storage engine for --value-cache: {own}fjall or redb [default: that of the data directory, or \
+                 else fjall]"
+            ))
+            }
+            Some("threads") if flag.get_help_heading() == Some("Process") => flag
+                .default_value("1")
+                .help(THREADS_HELP)
+                .long_help(format!("{THREADS_HELP}\n\n{THREADS_DETAILS}")),
+            _ => flag,
+        }
+    }
+
+    fn veto_default(&self, name: &str, settings: &Settings) -> Option<&'static str> {
+        (name == "resp" && settings.is_set("tls-client-auth"))
+            .then_some("that port would bypass --tls-client-auth")
+    }
+
+    /// Warns about settings that appear to secure the node but do not.
+    fn warnings(&self, settings: &Settings) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if std::env::var_os(PASSWORD_VARIABLE).is_some() && !settings.is_set("password-file") {
+            warnings.push(format!(
+                "{PASSWORD_VARIABLE} is used to log in to other nodes and does not make this node ask for a \
+                 password; use --password-file for that"
+            ));
+        }
+        let resp = settings.value("resp");
+        if settings.is_set("tls-client-auth")
+            && resp.is_none_or(|resp| !resp.is_empty() && !resp.eq_ignore_ascii_case("off"))
+        {
+            let warning =
+                "the plaintext port accepts clients without a certificate; close it with --resp off";
+            warnings.push(warning.into());
+        }
+        warnings
+    }
+
+    fn recognize(&self, file: &Path, contents: &[u8]) -> Option<String> {
+        let format = redis_conf::Format::of(contents)?;
+        Some(format!(
+            "this is {format}, not TOML; convert it with: kvstore config convert {}",
+            file.display()
+        ))
+    }
+
+    /// A new cluster rejects remote clients until it has a password.
+    fn recommended(&self) -> &[&str] {
+        &["protected-mode"]
+    }
+
+    fn log_in(
+        &mut self,
+        certificates: Option<Certificates>,
+        flags: &ArgMatches,
+    ) -> Result<Arc<dyn Protocol>> {
+        certificates.into_iter().for_each(net::install_certificates);
+        parse::<LoginOptions>(flags)?.install()?;
+        Ok(protocol::system(self.0))
+    }
+
+    fn run(&mut self, matches: &ArgMatches) -> Option<Result> {
+        match matches.subcommand()? {
+            (name, _) if Action::has_subcommand(name) => {
+                Some(parse(matches).and_then(|action| run(action, self.0)))
+            }
+            ("config", config) if ConfigAction::has_subcommand(config.subcommand_name()?) => {
+                let mut command = cli::command(self);
+                command.build();
+                let serve = command.find_subcommand("serve")?;
+                Some(parse(config).and_then(|ConfigAction::Convert { file, output_dir }| {
+                    redis_conf::run(&file, &output_dir, serve)
+                }))
+            }
+            _ => None,
+        }
+    }
+
+    fn server(
+        self,
+        node: NodeConfig,
+        flags: &ArgMatches,
+    ) -> Result<(Server<Arc<Serving>>, paxos_server::Config)> {
+        Ok(serve::server(parse::<ServeOptions>(flags)?.node_config(node, self.0)?, flags.get_flag("witness")))
+    }
+
+    fn demo(&self, flags: &ArgMatches) -> Result<Box<dyn Demo>> {
+        Ok(Box::new(parse::<demo::Store>(flags)?))
+    }
+
+    fn backups(&self, flags: &ArgMatches) -> Arc<dyn BackupFormat> {
+        let value_cache = flags.try_get_one("value_cache").ok().flatten().copied().unwrap_or_default();
+        Arc::new(Backups { plugins: self.0, value_cache })
+    }
+
+    fn search(&self, flags: &ArgMatches) -> Result<impl Fn(&ApplyCommand) -> Vec<String>> {
+        let filter: Filter = parse(flags)?;
+        Ok(move |command: &ApplyCommand| filter.describe(command))
+    }
+
+    fn tls_advice(&self) -> (&'static str, String) {
+        ("--tls-resp HOST:PORT", TLS_CLIENTS.into())
+    }
+}
+
+fn run(action: Action, plugins: Plugins) -> Result {
     match action {
-        Action::Serve(options) => serve::run(&options, plugins, warnings),
-        Action::Demo(options) => block_on(demo::run(options, protocol)),
         Action::Key(command) => block_on(keys::run(&command)),
-        Action::Admin(action) => action.run(protocol, net::certificates()),
-        Action::Placement(action) => block_on(action.run(protocol)),
-        Action::Archive(action) => archive::run(&action, plugins),
-        Action::Backup(action) => block_on(backup::run(&action, plugins)),
         Action::Export(options) => block_on(unless_interrupted(export::run(&options))),
         Action::Import(options) => block_on(import::run(&options, plugins)),
         Action::Values(action) => values::run(&action),
         Action::Bench(command) => block_on(bench::run(*command)),
-        Action::Config(action) => config::run(&action, plugins, &command(plugins)),
-        #[cfg(feature = "tls")]
-        Action::Certs(options) => certs::run(&options, program, "--tls-resp HOST:PORT", TLS_CLIENTS),
-        Action::About(action) => action.run(program, command(plugins)),
     }
+}
+
+fn parse<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
+    T::from_arg_matches(matches).map_err(Failure::usage)
 }
 
 #[cfg(test)]
@@ -150,41 +252,25 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        command(Plugins::default()).debug_assert();
+        cli::command(&KvStore(Plugins::default())).debug_assert();
     }
 
     #[test]
     fn keywords_may_have_any_case() {
         let line = "kvstore serve --id 1 --route Redirect --max-memory AUTO --max-memory-policy AllKeys-LRU";
-        command(Plugins::default()).try_get_matches_from(line.split(' ')).unwrap();
+        cli::command(&KvStore(Plugins::default())).try_get_matches_from(line.split(' ')).unwrap();
         assert_eq!("LevelDB".parse(), Ok(paxos_backends::Backend::LevelDb));
     }
 
     #[test]
-    fn a_usage_error_is_one_line() {
-        let message = |line: &str| {
-            let parsed = command(Plugins::default()).try_get_matches_from(line.split(' '));
-            command_line::in_one_line(&parsed.expect_err("a mistake"))
-        };
-        assert_eq!(
-            message("kvstore serve --idd 1"),
-            "unexpected argument '--idd' found; tip: a similar argument exists: '--id'"
-        );
-        assert_eq!(
-            message("kvstore statsu"),
-            "unrecognized subcommand 'statsu'; tip: a similar subcommand exists: 'status'"
-        );
-        assert_eq!(
-            message("kvstore serve --nothing-like-this"),
-            "unexpected argument '--nothing-like-this' found"
-        );
-        assert_eq!(
-            message("kvstore serve --id x"),
-            "invalid value 'x' for '--id <ID>': invalid digit found in string"
-        );
-        assert_eq!(
-            message("kvstore serve --id"),
-            "a value is required for '--id <ID>' but none was supplied"
-        );
+    fn the_flags_have_the_same_defaults_as_an_embedded_node() {
+        let matches =
+            cli::command(&KvStore(Plugins::default())).get_matches_from(["kvstore", "serve", "--id=1"]);
+        let options: ServeOptions = parse(matches.subcommand().unwrap().1).unwrap();
+        let config = options.node_config(NodeConfig::new(1, "kvstore-data"), Plugins::default()).unwrap();
+        // An embedded node shares its container with the rest of the program.
+        let embedded =
+            crate::node::Config { derives_max_memory: true, ..crate::node::Config::new(1, "kvstore-data") };
+        assert_eq!(format!("{config:#?}"), format!("{embedded:#?}"));
     }
 }

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use kvstore_engine::Flags;
-use paxos_server::common::admin::failover::{self, Effect};
-
 use paxos::plugins::Plugins;
+use paxos_server::{
+    admin::{Effect, with_failover},
+    cli::ClientOptions,
+};
 
-use super::{failure::Result, options::ClientOptions};
 use crate::{
     admin::protocol,
     net::{CallError, Client, ClientError, ErrorCode, with_host},
+    program::Result,
     resp::Value,
     server::TABLE,
 };
@@ -28,7 +30,7 @@ pub(super) async fn call(options: &ClientOptions, args: &[&[u8]]) -> Result<Valu
             value => Ok(value),
         }
     };
-    failover::call(&*protocol::system(Plugins::default()), &options.endpoints, options.timeout, effect, send)
+    with_failover(&*protocol::system(Plugins::default()), &options.endpoints, options.timeout, effect, send)
         .await
 }
 
@@ -68,14 +70,14 @@ async fn attempt(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::options::OutputFormat, *};
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
 
     async fn failure(endpoint: String) -> String {
-        let options = ClientOptions {
-            endpoints: vec![endpoint],
-            output: OutputFormat::Table,
-            timeout: Duration::from_millis(300),
-        };
+        let command = ClientOptions::augment_args(Command::new("get"));
+        let matches = command.get_matches_from(["get", "--endpoints", &endpoint, "--timeout", "300ms"]);
+        let options = ClientOptions::from_arg_matches(&matches).unwrap();
         call(&options, &[b"KV.SNAPSHOT", b"SAVE"]).await.unwrap_err().text
     }
 

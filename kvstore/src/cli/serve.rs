@@ -1,27 +1,22 @@
-//! `kvstore serve`: runs one node until it is stopped.
+//! The flags that `kvstore` adds to `serve`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use clap::{
-    Args,
+    Args, Command,
     builder::{PossibleValuesParser, TypedValueParser as _},
-    value_parser,
 };
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos::plugins::Plugins;
-use paxos_server::common::cli::{
-    command_line,
-    credentials::read_password,
-    input::duration,
-    node_options::{NodeOptions, listener},
-    serve::{ProcessOptions, Stop, Supervised},
+use paxos_server::{
+    NodeConfig, Server,
+    cli::{duration, listener, show_only},
 };
-use paxos_server::common::witness::Witness;
 
-use super::{credentials::TlsOptions, failure::Result};
+use super::credentials::{TlsOptions, read_password};
 use crate::{
-    node::{Config, Node, ValueStorage, witness},
-    program::{KVSTORE, with_plugins},
+    node::{self, Config, Serving, ValueStorage},
+    program::Result,
     settings::{
         Options, Route, Shutdown, cgroup, max_memory_within,
         size::{self, Size},
@@ -42,14 +37,25 @@ const AUTO_MAX_MEMORY: u64 = u64::MAX;
 /// Even in a small container, client buffers hold a few values of the maximum size.
 const MIN_DERIVED_BUFFER_BYTES: u64 = 64 << 20;
 
-/// The flags of `serve`.
+pub(super) const THREADS_HELP: &str = "The number of threads that run clients and groups";
+
+pub(super) const THREADS_DETAILS: &str = "Each group runs on one thread at a time, so more threads help only with \
+    several groups and spare cores. With more than one, clients blocked in BLPOP and similar commands are not served \
+    in arrival order";
+
+/// Completes the subcommand, once it has all its flags.
+pub(super) fn finish(serve: Command) -> Command {
+    serve
+        .after_help("'kvstore serve --help' lists all flags.")
+        .after_long_help("")
+        .mut_args(|flag| show_only(BASIC_FLAGS, flag))
+        .mut_arg("max_memory", |flag| {
+            flag.value_parser(max_memory).default_value("auto").help(MAX_MEMORY_HELP)
+        })
+}
+
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "'kvstore serve --help' lists all flags.", after_long_help = "")]
-#[command(mut_args(|flag| command_line::show_only(BASIC_FLAGS, flag)))]
-#[command(mut_arg("max_memory", |flag| flag.value_parser(max_memory).default_value("auto").help(MAX_MEMORY_HELP)))]
 pub(super) struct ServeOptions {
-    #[command(flatten)]
-    pub(super) node: NodeOptions,
     /// The listener for Redis clients; off: only --tls-resp
     #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     resp: String,
@@ -74,16 +80,6 @@ pub(super) struct ServeOptions {
     #[arg(value_parser = PossibleValuesParser::new(EvictionPolicy::NAMES).try_map(|name| name.parse::<EvictionPolicy>()))]
     #[arg(help_heading = "Memory and disk")]
     max_memory_policy: EvictionPolicy,
-    #[command(flatten)]
-    pub(super) process: ProcessOptions,
-    /// The number of threads that run clients and groups
-    ///
-    /// Each group runs on one thread at a time, so more threads help only with several groups and spare
-    /// cores. With more than one, clients blocked in BLPOP and similar commands are not served in arrival
-    /// order
-    #[arg(long, env = "KVSTORE_THREADS", default_value_t = 1, help_heading = "Process")]
-    #[arg(value_parser = value_parser!(u16).range(1..=256))]
-    threads: u16,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -131,7 +127,7 @@ struct ValueOptions {
     /// Keys stay in memory. Nodes may differ in this setting, and a restart can change it
     #[arg(long, env = "KVSTORE_VALUE_CACHE", value_parser = size::parse, default_value = "0", value_name = "SIZE")]
     value_cache: u64,
-    // Its help and its parser depend on the plug-ins: see `program::command`.
+    // Its help and its parser depend on the plug-ins: see `program`.
     #[arg(long, env = "KVSTORE_VALUE_STORAGE", value_name = "ENGINE")]
     value_storage: Option<ValueStorage>,
 }
@@ -159,7 +155,7 @@ struct ClientHandlingOptions {
 
 impl ServeOptions {
     /// The node's configuration, not validated yet. Reads the password file.
-    pub(super) fn node_config(&self, plugins: Plugins) -> Result<Config> {
+    pub(super) fn node_config(&self, node: NodeConfig, plugins: Plugins) -> Result<Config> {
         let Self { advertise, replication, storage, clients, mut server, .. } = self.clone();
         if let Some(file) = &server.access.password_file {
             server.access.password = read_password(file)?;
@@ -189,7 +185,7 @@ impl ServeOptions {
             derives_max_memory: self.server.room.max_memory == AUTO_MAX_MEMORY && storage.value_cache == 0,
             quorum_loss_timeout: replication.quorum_loss_timeout,
             balance_leaders: replication.balance_leaders,
-            ..Config::with_node(self.node.config(with_plugins(plugins))?).with_plugins(plugins)
+            ..Config::with_node(node).with_plugins(plugins)
         })
     }
 }
@@ -220,18 +216,19 @@ fn fit_to_cgroup(config: &mut Config) {
     }
 }
 
-pub(super) fn run(options: &ServeOptions, plugins: Plugins, config_warnings: &[String]) -> Result {
-    options.process.start_logging(config_warnings)?;
-    let mut config = options.node_config(plugins)?;
-    if options.node.witness {
-        disable_huge_pages();
-        return options.process.run(KVSTORE, 1, Box::pin(Witness::start(witness::config(config)?)));
-    }
-    fit_to_cgroup(&mut config);
-    if config.value_cache > 0 || cgroup::memory_limit().is_some_and(|limit| limit <= SMALL_CGROUP_BYTES) {
+/// The node, adapted to the process that it has to itself.
+pub(super) fn server(mut config: Config, is_witness: bool) -> (Server<Arc<Serving>>, paxos_server::Config) {
+    if is_witness
+        || config.value_cache > 0
+        || cgroup::memory_limit().is_some_and(|limit| limit <= SMALL_CGROUP_BYTES)
+    {
         disable_huge_pages();
     }
-    options.process.run(KVSTORE, options.threads.into(), async { Ok(Node::start(config).await?) })
+    if !is_witness {
+        fit_to_cgroup(&mut config);
+    }
+    let settings = if is_witness { node::witness_config(&config) } else { config.for_server() };
+    (node::server(config), settings)
 }
 
 /// A cgroup up to this size cannot spare the memory for huge pages.
@@ -243,48 +240,5 @@ fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "cannot disable transparent huge pages");
-    }
-}
-
-impl Supervised for Node {
-    async fn is_ready(&self) -> bool {
-        Self::is_ready(self).await
-    }
-
-    fn is_alive(&self) -> bool {
-        Self::is_alive(self)
-    }
-
-    async fn stop_requested(&self) -> Stop {
-        match Self::stop_requested(self).await {
-            Ok(()) => Stop::Requested("a client sent SHUTDOWN"),
-            Err(error) if error.needs_restart() => Stop::Repair(error.into()),
-            Err(error) => Stop::Failed(error.into()),
-        }
-    }
-
-    async fn shutdown(self) {
-        Self::shutdown(self).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::FromArgMatches as _;
-
-    use super::*;
-
-    #[test]
-    fn the_flags_have_the_same_defaults_as_an_embedded_node() {
-        let matches =
-            command_line::adapt(ServeOptions::augment_args(clap::Command::new("serve")), KVSTORE, &|flag| {
-                flag
-            })
-            .get_matches_from(["serve", "--id=1"]);
-        let config =
-            ServeOptions::from_arg_matches(&matches).unwrap().node_config(Plugins::default()).unwrap();
-        // An embedded node shares its container with the rest of the program.
-        let embedded = Config { derives_max_memory: true, ..Config::new(1, "kvstore-data") };
-        assert_eq!(format!("{config:#?}"), format!("{embedded:#?}"));
     }
 }

@@ -1,18 +1,12 @@
 //! `kvstore values`: works on the value store of a stopped node.
 
-use std::path::PathBuf;
+use std::{fs::TryLockError, path::PathBuf};
 
 use anyhow::Context as _;
 use clap::Subcommand;
+use paxos_server::{Exit, Failure};
 
-use super::{
-    failure::{Exit, Failure, Result},
-    terminal::print_line,
-};
-use crate::{
-    backup::{DirectoryError, lock_directory},
-    values::ValueDirectory,
-};
+use crate::{cli::lines::print_line, program::Result, values::ValueDirectory};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum ValuesCommand {
@@ -26,8 +20,8 @@ pub(super) enum ValuesCommand {
 
 pub(super) fn run(ValuesCommand::PutBack { data_dir }: &ValuesCommand) -> Result {
     let failed = || format!("cannot put back the value store of {}", data_dir.display());
-    let _lock = match lock_directory(data_dir) {
-        Err(DirectoryError::InUse) => return Err(Failure::error(failed() + ": stop the node first")),
+    let _lock = match data_dir.join("lock").exists().then(|| paxos::directory::lock(data_dir)).transpose() {
+        Err(TryLockError::WouldBlock) => return Err(Failure::error(failed() + ": stop the node first")),
         lock => lock.with_context(failed)?,
     };
     let abandoned = ValueDirectory::new(data_dir).put_back().with_context(failed)?;

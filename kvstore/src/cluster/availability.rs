@@ -5,10 +5,7 @@
 //! and names no master. It still accepts connections, for operators and liveness probes.
 
 use std::{
-    sync::{
-        OnceLock,
-        atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU8, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -44,10 +41,6 @@ impl Availability {
 #[derive(Debug, Default)]
 pub(crate) struct AvailabilityMonitor {
     current: AtomicU8,
-    /// This node is an initial member of a restored cluster, and waits until it is one of a majority that votes.
-    pub(crate) awaits_promotion: AtomicBool,
-    /// The initial members of that cluster.
-    pub(crate) restorers: OnceLock<Vec<u64>>,
 }
 
 impl AvailabilityMonitor {

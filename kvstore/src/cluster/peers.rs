@@ -7,7 +7,6 @@ use std::{
 };
 
 use paxos::{Node, NodeId};
-use paxos_server::common::node::Activity;
 use tokio::time::sleep;
 
 use super::{announcement::Announcement, load::Load, replicas::Replicas, view::View};
@@ -17,7 +16,6 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Peers {
     own: NodeId,
-    pub(crate) activity: Activity,
     /// Weak, because the node's owner can only shut it down when it holds the last reference.
     node: OnceLock<Weak<Node>>,
     /// The announcements of this node and of the peers with data that are alive.
@@ -26,7 +24,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(own: NodeId) -> Self {
-        Self { own, activity: Activity::default(), node: OnceLock::new(), announced: RwLock::default() }
+        Self { own, node: OnceLock::new(), announced: RwLock::default() }
     }
 
     pub(crate) fn attach(&self, node: Weak<Node>) {

@@ -1,24 +1,20 @@
 //! Whether the cluster is sharded, and where its groups are according to this node's copy of the placement map.
 
 use std::sync::{
-    Arc, Mutex, OnceLock, PoisonError,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use paxos::{
     GroupId, NodeId,
-    placement::{GroupEntry, Map, Placement},
+    placement::{GroupEntry, Map},
 };
 use tokio::sync::watch;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sharding {
     is_on: AtomicBool,
-    /// This node is an initial member of a sharded restore, and is not ready until every group has been copied.
-    pub(crate) awaits_copies: AtomicBool,
     map: OnceLock<watch::Receiver<Arc<Map>>>,
-    /// Present while the node runs, if the cluster has several groups.
-    placement: Mutex<Option<Placement>>,
 }
 
 impl Sharding {
@@ -30,15 +26,8 @@ impl Sharding {
         self.is_on.store(is_on, Relaxed);
     }
 
-    pub(crate) fn placement(&self) -> Option<Placement> {
-        self.placement.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn set_placement(&self, placement: Option<Placement>) {
-        if let Some(placement) = &placement {
-            let _ = self.map.set(placement.watch());
-        }
-        *self.placement.lock().unwrap_or_else(PoisonError::into_inner) = placement;
+    pub(crate) fn follow(&self, map: watch::Receiver<Arc<Map>>) {
+        let _ = self.map.set(map);
     }
 
     /// `None` unless placement is enabled.

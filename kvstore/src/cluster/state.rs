@@ -1,7 +1,7 @@
 //! The components of the cluster layer, and the queries that involve several of them.
 
 use std::{
-    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -10,7 +10,9 @@ use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
 use paxos::{
     GroupId, NodeId,
     node::{Group, GroupStatus},
+    storage::Owner,
 };
+use paxos_server::admin::LocalNode;
 use tokio::time::timeout;
 
 use super::{
@@ -34,6 +36,7 @@ use crate::{
     net::ListenerKind,
     planted::{self, Bug},
     platform::Platform,
+    program::KVSTORE,
     settings::{ClusterMode, Route, Settings},
     values::ValueStore,
 };
@@ -58,6 +61,8 @@ pub(crate) struct Cluster {
     pub(crate) clock: ClusterClock,
     pub(crate) expiry: Expiry,
     value_store: OnceLock<Arc<ValueStore>>,
+    /// Unset if the program has assembled the node itself.
+    pub(crate) node: OnceLock<LocalNode>,
 }
 
 impl Cluster {
@@ -92,6 +97,7 @@ impl Cluster {
             clock: ClusterClock::new(Arc::clone(&platform)),
             expiry: Expiry::default(),
             value_store: OnceLock::new(),
+            node: OnceLock::new(),
             settings,
             platform,
         }
@@ -153,7 +159,16 @@ impl Cluster {
 
     /// Whether a restored group may still have fewer voters than a majority of the intended ones.
     pub(crate) fn is_restoring(&self) -> bool {
-        self.availability.awaits_promotion.load(Relaxed) || self.sharding.awaits_copies.load(Relaxed)
+        self.node.get().is_some_and(LocalNode::is_restoring)
+    }
+
+    /// Executes administrative requests, and reports the status.
+    pub(crate) fn local(&self) -> LocalNode {
+        self.node.get().cloned().unwrap_or_else(|| {
+            let Settings { cluster_id: cluster, node, request_timeout, .. } = self.settings;
+            let (consensus, security) = (self.peers.weak_node(), self.directory.tls().security.clone());
+            LocalNode::standalone(KVSTORE, Owner { cluster, node }, consensus, security, request_timeout)
+        })
     }
 
     /// A group of which this node should have a replica, but has none.

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use clap::Args;
-pub use paxos_server::common::cli::options::OutputFormat as Output;
+pub use paxos_server::cli::OutputFormat as Output;
 
 /// The flags of every subcommand that connects to a cluster.
 #[derive(Clone, Debug, Args)]
@@ -20,6 +20,6 @@ pub struct ClientOptions {
     #[arg(short, long, env = "KVSTORE_OUTPUT", value_enum, default_value_t)]
     pub output: Output,
     /// How long to wait for a connection or a reply (500ms, 5s, 1m)
-    #[arg(long, env = "KVSTORE_TIMEOUT", value_parser = crate::input::duration, default_value = "5s")]
+    #[arg(long, env = "KVSTORE_TIMEOUT", value_parser = paxos_server::cli::duration, default_value = "5s")]
     pub timeout: Duration,
 }

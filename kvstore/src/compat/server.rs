@@ -7,18 +7,27 @@ use std::{
     time::Duration,
 };
 
+pub use kvstore_engine::session_limits;
 use kvstore_engine::{CommandError, events::Feed};
-use paxos::{Ballot, GroupId, Node, NodeId, metrics::Exposition, node::Group};
-use paxos_server::common::{node::consensus::fit_to_disk, platform::Platform as _};
+use paxos::{
+    Ballot, GroupId, Node, NodeId,
+    metrics::{Exposition, Kind},
+    node::Group,
+};
+use paxos_server::{
+    node::{fit_to_disk, serve_operators},
+    platform::{Platform as _, expose_process},
+};
 use tokio::sync::watch;
 
 use crate::{
-    admin::{self, status},
+    admin,
+    admin::status,
     coordinator::Quota,
     machine::{Copies, Level, NodeAddresses, operations::Operation},
     net::{ListenerKind, ListenerSet, Listeners, NodeTls},
-    platform::{Startup, System},
-    server::{Ports, Server, serve_clients},
+    platform::System,
+    server::{Ports, Server, http::Operators, serve_clients},
     services::clients::Clients,
     shards::Shards,
 };
@@ -31,7 +40,6 @@ pub use crate::{
         QuotaLimits as RoomLimits, Route, Settings, Shutdown, Tuned, UpgradeOptions,
     },
 };
-pub use kvstore_engine::session_limits;
 
 #[derive(Debug)]
 pub struct Tuning {
@@ -138,11 +146,13 @@ impl Shared {
     }
 
     pub fn stopped_groups(&self) -> Vec<(GroupId, String)> {
-        status::halted_groups(&self.server.cluster, &self.metrics)
+        let replicas =
+            self.server.cluster.residents().into_iter().filter(|_| self.metrics.stopping.get() == 0);
+        replicas.filter_map(|replica| Some((replica.id(), replica.halted()?))).collect()
     }
 
     pub async fn report(&self) -> Report {
-        status::report(&self.server.cluster, &self.server.services, ListenerKind::Plain).await
+        status::report(&self.server.cluster, &self.server.services, ListenerKind::Plain).await.report
     }
 
     pub async fn sizes(&self) -> Vec<Option<Sizes>> {
@@ -153,7 +163,14 @@ impl Shared {
     }
 
     pub async fn prometheus(&self) -> String {
-        admin::prometheus(&self.server.cluster, &self.server.services).await
+        let mut to = Exposition::default();
+        admin::expose(&self.server.cluster, &self.server.services, &mut to).await;
+        to.family("process_uptime_seconds", Kind::Gauge, "Time since the server started");
+        to.value(&[], self.uptime().as_secs());
+        to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
+        to.value(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
+        expose_process(&mut to);
+        to.into_text()
     }
 }
 
@@ -175,9 +192,10 @@ pub async fn serve(doors: impl Into<Listeners>, shared: Arc<Shared>, stop: watch
 
 #[deprecated = "use `node::Node`"]
 pub async fn announce(shared: Arc<Shared>) {
+    let (local, view) = (shared.server.cluster.local(), Operators(Arc::clone(&shared.server)));
     tokio::select! {
         () = shared.server.cluster.maintain_directory() => {}
-        () = admin::log_identity_warnings(&shared.server.cluster) => {}
+        () = local.log_warnings(&view) => {}
     }
 }
 
@@ -200,15 +218,8 @@ pub(super) async fn serve_http(
     stop: watch::Receiver<bool>,
 ) {
     shared.server.cluster.peers.attach(node);
-    let site = crate::server::http::Site::starting(Arc::new(Startup::default()));
-    crate::server::http::attach(&site, &shared.server);
-    crate::server::http::serve(
-        site,
-        ListenerSet::of(doors),
-        crate::server::http::Limits::OPERATORS,
-        stopped(stop),
-    )
-    .await;
+    let operators = Arc::new(Operators(Arc::clone(&shared.server)));
+    serve_operators(shared.server.cluster.local(), operators, ListenerSet::of(doors), stopped(stop)).await;
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {

@@ -1,8 +1,7 @@
 use std::{io, net::SocketAddr, path::PathBuf};
 
 use clap::Args;
-use paxos_server::common::cli::credentials;
-pub use paxos_server::common::net::ListenerKind as Door;
+pub use paxos_server::net::ListenerKind as Door;
 use paxos_transports::tcp::Security;
 
 pub use crate::{
@@ -14,17 +13,22 @@ pub use crate::{
 };
 
 pub type Doors = crate::net::Listeners;
-pub type Guest = paxos_server::common::net::Incoming;
+pub type Guest = paxos_server::net::Incoming;
 
 #[deprecated = "use `kvstore::net`"]
 pub fn install(options: &CertificateOptions) -> Result<(), String> {
-    let CertificateOptions { certificate, key, authorities } = options.clone();
-    crate::cli::credentials::install_certificates(&credentials::CertificateOptions {
-        certificate,
-        key,
-        authorities,
-    })
-    .map_err(|error| error.to_string())
+    let pair = match options.clone() {
+        CertificateOptions { certificate: None, key: None, authorities: None } => return Ok(()),
+        CertificateOptions { certificate: Some(_), key: None, .. } => {
+            return Err("--tls-cert needs --tls-key, its private key".into());
+        }
+        CertificateOptions { certificate: None, key: Some(_), .. } => {
+            return Err("--tls-key needs --tls-cert, its certificate".into());
+        }
+        CertificateOptions { certificate, key, .. } => certificate.zip(key),
+    };
+    let loaded = Certificates::from_files(pair, options.authorities.clone());
+    loaded.map(crate::net::install_certificates).map_err(|error| error.to_string())
 }
 
 /// The certificate files of a client or a node.
@@ -58,6 +62,8 @@ impl NodeTls {
     }
 }
 
-pub async fn watch(node: std::sync::Arc<impl AsRef<NodeTls>>) {
-    crate::net::reload_certificates((*node).as_ref()).await;
+pub async fn watch(_node: std::sync::Arc<impl AsRef<NodeTls>>) {
+    if let Some(certificates) = own() {
+        certificates.keep_current().await;
+    }
 }

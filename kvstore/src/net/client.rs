@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
-use paxos_server::common::{
+use paxos_server::{
     admin::{CallFailure, FailureKind},
     net::{Duplex, host},
 };

@@ -10,7 +10,7 @@ mod login;
 pub(crate) mod node_tls;
 pub(crate) mod tls;
 
-pub(crate) use paxos_server::common::net::{
+pub(crate) use paxos_server::net::{
     Accepted, Acceptor, Duplex, ListenerKind, ListenerSet, Listeners, decode_text, host, is_address,
     is_loopback, is_wildcard,
 };
@@ -20,7 +20,7 @@ pub(crate) use self::{
     address::{TLS_SCHEME, redact, with_host, without_default_login},
     client::{CallError, connect, explain, from_json},
     login::split_login,
-    node_tls::{NodeTls, reload_certificates},
+    node_tls::NodeTls,
     tls::{certificates, has_ca},
 };
 pub use self::{

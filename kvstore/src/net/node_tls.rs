@@ -1,9 +1,9 @@
-//! The TLS state of a running node: certificate reloading, alarms and metrics.
+//! The TLS state of a running node: alarms and metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use paxos::metrics::{Exposition, Kind};
-use paxos_server::common::net::Reloader;
+use paxos_server::Certificates;
 use paxos_transports::tcp::Security;
 
 use super::{address::TLS_SCHEME, tls::certificates};
@@ -19,7 +19,6 @@ pub struct NodeTls {
     pub clients: Option<String>,
     /// Whether that listener requires client certificates.
     pub(crate) client_auth: bool,
-    reloader: Reloader,
     failed_handshakes: AtomicU64,
 }
 
@@ -45,7 +44,7 @@ impl NodeTls {
 
     /// Problems that need an operator's attention.
     pub fn alarms(&self) -> Vec<String> {
-        self.reloader.alarms(certificates())
+        certificates().map(Certificates::alarms).unwrap_or_default()
     }
 
     /// Appends the TLS metrics.
@@ -55,7 +54,7 @@ impl NodeTls {
             "kvstore_tls_ca_expiry_seconds",
             "kvstore_tls_certificate_refused",
         ];
-        self.reloader.expose(to, certificates(), names);
+        Certificates::expose(certificates(), to, names);
         to.family(
             "kvstore_tls_peers_in_the_clear",
             Kind::Gauge,
@@ -69,8 +68,4 @@ impl NodeTls {
         );
         to.value(&[], self.failed_handshakes.load(Relaxed));
     }
-}
-
-pub(crate) async fn reload_certificates(node: &NodeTls) {
-    node.reloader.run(certificates()).await;
 }

@@ -3,29 +3,20 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use kvstore_blobs::BlobPlugin;
-use kvstore_engine::Shards;
 use kvstore_engine::eviction::EvictionPolicy;
 use paxos::plugins::Plugins;
 use paxos_backends::Backend;
 use paxos_server::{
-    ArchiveConfig,
-    common::{
-        Program,
-        node::{
-            Automatic, ConfigError, NodeConfig, check_advertised, check_count, check_distinct,
-            check_listener, require_tcp,
-        },
-    },
+    ArchiveConfig, Automatic, Failure, NodeConfig, Program,
+    net::{check_advertised, check_listener},
 };
 
-use super::{
-    ValueStorage,
-    error::{Cause, Error},
-};
+use super::{ValueStorage, error::Cause};
 use crate::{
     net::{self, PeerTls, TlsConfig, is_wildcard},
     platform::{Platform, System},
     program,
+    program::Result,
     settings::{Options, Route, Shutdown},
     values::ValueDirectory,
 };
@@ -220,31 +211,43 @@ impl Config {
         node
     }
 
-    /// Validates the settings without opening a port or the data directory.
-    /// [`Node::start`](super::Node::start) does this first.
-    pub fn check(&self) -> Result<(), Error> {
-        self.node().check(self.program())?;
+    /// The settings for [`paxos_server::Server`].
+    pub(crate) fn for_server(&self) -> paxos_server::Config {
+        let mut config = paxos_server::Config::new(self.id, &self.data_dir);
+        (config.node, config.http, config.tls_http) = (self.node(), self.http.clone(), self.tls.http.clone());
+        (config.advertise_http, config.certificates) =
+            (self.advertise_http.clone(), net::certificates().cloned());
+        (config.tls_peers, config.tls_peer_name) = (Some(self.tls.peers), self.tls.peer_name.clone());
+        config.platform = Some(self.platform.clone());
+        config
+    }
+
+    /// Validates the settings that `paxos-server` does not know.
+    pub(super) fn check_own(&self) -> Result<()> {
         self.check_addresses()?;
         self.check_ranges()?;
         self.value_engine()?;
-        if self.tls.peers != PeerTls::Off {
-            require_tcp(self.program(), "--tls-peers")?;
-        }
         self.tls.security().map_err(Cause::Tls)?;
-        Ok(self.check_listeners()?)
+        self.check_listeners()
     }
 
     /// The engine that the node is to use; `None` without `--value-cache`.
-    pub(super) fn value_engine(&self) -> Result<Option<ValueStorage>, Error> {
+    pub(super) fn value_engine(&self) -> Result<Option<ValueStorage>> {
         if !self.storage.is_durable() {
             return match self.value_cache {
                 0 => Ok(None),
-                _ => Err(ConfigError::Requires("--value-cache", "a --storage other than memory").into()),
+                _ => Err(Cause::Requires("--value-cache", "a --storage other than memory").into()),
             };
         }
         let plugins = self.platform.plugins();
         let own = plugins.of::<BlobPlugin>().map(|plugin| plugin.name);
-        check_distinct("--value-storage", ValueStorage::ALL.iter().map(|engine| engine.name()).chain(own))?;
+        let names: Vec<_> = ValueStorage::ALL.iter().map(|engine| engine.name()).chain(own).collect();
+        // A data directory records only the name of an engine.
+        if let Some(name) = names.iter().find(|name| names.iter().filter(|other| other == name).count() > 1) {
+            return Err(Failure::usage(format!(
+                "this program has two engines named {name} for --value-storage; rename the plug-in"
+            )));
+        }
         let existing = ValueDirectory::new(&self.data_dir).engine(plugins);
         let existing = existing.map_err(|error| Cause::Values(self.data_dir.clone(), error.into()))?;
         let built_in = ValueStorage::available(plugins).next();
@@ -259,7 +262,7 @@ impl Config {
     }
 
     /// Valid settings that have no effect, or not the expected one.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub(super) fn warnings(&self) -> Vec<String> {
         let certificate = net::certificates().filter(|certificates| certificates.can_serve());
         let serves_tls = self.tls.resp.is_some() || self.tls.http.is_some() || self.tls.peers != PeerTls::Off;
         let is_in_memory = !self.storage.is_durable();
@@ -292,14 +295,13 @@ impl Config {
         addresses.find(|address| !is_wildcard(address)).map_or("HOST", |address| net::host(address))
     }
 
-    fn check_addresses(&self) -> Result<(), ConfigError> {
+    fn check_addresses(&self) -> Result<()> {
         check_advertised("--advertise-resp", self.advertise_resp.as_ref())?;
         check_advertised("--advertise-tls-resp", self.advertise_tls_resp.as_ref())?;
-        check_advertised("--advertise-sentinel", self.advertise_sentinel.as_ref())?;
-        check_advertised("--advertise-http", self.advertise_http.as_ref())
+        check_advertised("--advertise-sentinel", self.advertise_sentinel.as_ref())
     }
 
-    fn check_listeners(&self) -> Result<(), ConfigError> {
+    fn check_listeners(&self) -> Result<()> {
         let (flag, needs) = if self.resp.is_none() && self.tls.resp.is_none() {
             ("--resp off", "--tls-resp host:port, or no client could connect")
         } else if self.http.is_none() && self.tls.http.is_none() {
@@ -311,30 +313,28 @@ impl Config {
         } else if self.advertise_tls_resp.is_some() && (self.resp.is_none() || self.tls.resp.is_none()) {
             ("--advertise-tls-resp", "both --tls-resp and --resp; with only one, use --advertise-resp")
         } else {
-            let listeners = [
-                ("--resp", &self.resp),
-                ("--tls-resp", &self.tls.resp),
-                ("--sentinel", &self.sentinel),
-                ("--http", &self.http),
-                ("--tls-http", &self.tls.http),
-            ];
+            let listeners =
+                [("--resp", &self.resp), ("--tls-resp", &self.tls.resp), ("--sentinel", &self.sentinel)];
             return listeners
                 .into_iter()
                 .try_for_each(|(flag, address)| check_listener(flag, address.as_ref()));
         };
-        Err(ConfigError::Requires(flag, needs))
+        Err(Cause::Requires(flag, needs).into())
     }
 
-    fn check_ranges(&self) -> Result<(), ConfigError> {
-        check_count("--groups", self.groups.unwrap_or(1).into(), Shards::MAX_GROUPS.into())?;
+    fn check_ranges(&self) -> Result<()> {
         if self.sharded && (self.route != Route::Redirect || self.groups == Some(1)) {
-            return Err(ConfigError::Requires("--sharded", "--route redirect, and --groups of 2 or more"));
+            return Err(Cause::Requires("--sharded", "--route redirect, and --groups of 2 or more").into());
         }
-        check_count("--max-clients", self.max_clients as u64, 1_000_000)?;
+        if !(1..=1_000_000).contains(&self.max_clients) {
+            return Err(Failure::usage("--max-clients is out of range; it must be in 1..=1000000"));
+        }
         let quorum_loss = self.quorum_loss_timeout.unwrap_or_default();
         if !quorum_loss.is_zero() && quorum_loss < self.election_timeout {
             let expected = "at least --election-timeout, or 0 for never";
-            return Err(ConfigError::Duration("--quorum-loss-timeout", quorum_loss, expected));
+            return Err(Failure::usage(format!(
+                "--quorum-loss-timeout {quorum_loss:?} is out of range; it must be {expected}"
+            )));
         }
         Ok(())
     }

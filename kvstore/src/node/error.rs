@@ -2,62 +2,62 @@
 
 use std::{io, path::PathBuf};
 
-use paxos::{GroupId, SnapshotError, StorageError};
-use paxos_server::{
-    Exit, Failure,
-    common::node::{ConfigError, StartError},
-};
+use kvstore_blobs::Engine as ValueStorage;
+use paxos::{GroupId, NodeError, SnapshotError, StorageError};
+use paxos_server::{Exit, Failure};
 
-use super::{ValueStorage, values::Restart};
 use crate::net::TlsConfigError;
 
 /// Why a node cannot start, or has stopped. The message says what to do, and names settings by the flags of
 /// `kvstore serve`.
 #[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct Error(Box<Cause>);
+#[error("{failure}")]
+pub struct Error {
+    failure: Failure,
+    needs_restart: bool,
+}
 
 impl Error {
+    pub(super) const fn new(failure: Failure) -> Self {
+        Self { failure, needs_restart: false }
+    }
+
+    pub(super) const fn repair(failure: Failure) -> Self {
+        Self { failure, needs_restart: true }
+    }
+
     /// Whether the configuration is invalid, so that starting again with it cannot succeed.
     pub fn is_invalid_config(&self) -> bool {
-        matches!(*self.0, Cause::Start(StartError::Config(_)) | Cause::MissingValueEngine(..) | Cause::Tls(_))
+        self.failure.exit == Exit::Usage
     }
 
     /// Whether the node has stopped in order to repair itself. Shut it down and start it again with the same
     /// configuration, as `kvstore serve` does.
     pub fn needs_restart(&self) -> bool {
-        matches!(*self.0, Cause::Restart(..))
-    }
-}
-
-impl From<Cause> for Error {
-    fn from(cause: Cause) -> Self {
-        Self(Box::new(cause))
-    }
-}
-
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Self {
-        StartError::Config(error).into()
-    }
-}
-
-impl From<StartError> for Error {
-    fn from(error: StartError) -> Self {
-        Cause::Start(error).into()
+        self.needs_restart
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self::new(if error.is_invalid_config() { Exit::Usage } else { Exit::Error }, error)
+        error.failure
     }
 }
 
+impl From<Cause> for Failure {
+    fn from(cause: Cause) -> Self {
+        let is_usage = matches!(cause, Cause::Requires(..) | Cause::MissingValueEngine(..) | Cause::Tls(_));
+        Self::new(if is_usage { Exit::Usage } else { Exit::Error }, cause)
+    }
+}
+
+/// The failures to start that only `kvstore` has.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Cause {
-    #[error(transparent)]
-    Start(StartError),
+    #[error("{0} needs {1}")]
+    Requires(&'static str, &'static str),
+    #[error("group {0} cannot start: {1}")]
+    Group(u32, NodeError),
     #[error(
         "{0} needs the engine {1}, which is not built into this program; build it with: cargo build -p kvstore \
          --features {1}"
@@ -77,14 +77,6 @@ pub(super) enum Cause {
          is the only member, restore a backup, or retry the store with 'kvstore values put-back' ({error})"
     )]
     Unrepairable { group: u32, store: PathBuf, error: StorageError },
-    #[error("node {0} must restart {1}")]
-    Restart(u64, Restart),
-    #[error("node {0} cannot continue: {1}")]
-    Stranded(u64, Stranded),
-    #[error("node {0} has halted: {1}")]
-    Halted(u64, String),
-    #[error("node {0} has stopped serving {1} unexpectedly; see its log")]
-    ServiceEnded(u64, &'static str),
 }
 
 /// The data that a node waits for, and that no other node can send.

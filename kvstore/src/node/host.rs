@@ -1,9 +1,6 @@
 //! Opens and deletes this node's replicas when placement moves them, and gives placement its map.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::{io, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,14 +11,13 @@ use paxos::{
     service::Origin,
     sessions::Sessions,
 };
-use paxos_server::common::node::Manifest;
-use tokio::sync::{Mutex, watch};
+use paxos_server::{Failure, backup::Source, node::ShardHost};
+use tokio::sync::watch;
 
-use super::{config::Config, restore, server::replicated, values::with_scratch_cache};
+use super::{config::Config, groups::replicated, restore};
 use crate::{
     cluster::{Cluster, Proposal, Replica, WriteError},
     coordinator::Quota,
-    program::KVSTORE,
 };
 
 #[derive(Debug)]
@@ -54,37 +50,15 @@ impl Home for FirstGroup {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct ReplicaHost {
-    config: Arc<Config>,
-    manifest: Arc<Manifest>,
-    cluster: Arc<Cluster>,
-    quota: Arc<Quota>,
-    feed: Feed,
-    /// Whether the stored manifest says that this node may lack groups.
-    is_marked: AtomicBool,
-    /// Groups are restored one at a time, because they share the temporary value store.
-    restoring: Mutex<()>,
+    pub(super) config: Arc<Config>,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) quota: Arc<Quota>,
+    pub(super) feed: Feed,
 }
 
 impl ReplicaHost {
-    pub(super) fn new(
-        config: &Config,
-        manifest: &Manifest,
-        cluster: Arc<Cluster>,
-        quota: Arc<Quota>,
-        feed: Feed,
-    ) -> Self {
-        Self {
-            config: Arc::new(config.clone()),
-            manifest: Arc::new(manifest.clone()),
-            is_marked: manifest.is_sharded().into(),
-            restoring: Mutex::default(),
-            cluster,
-            quota,
-            feed,
-        }
-    }
-
     async fn blocking<T: Send + 'static, E: Into<HostError> + Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, E> + Send + 'static,
@@ -92,32 +66,15 @@ impl ReplicaHost {
         self.cluster.platform.blocking(work).await?.map_err(Into::into)
     }
 
-    async fn open_machine(&self, group: GroupId) -> Result<Sessions<Machine>, HostError> {
-        let feed = self.feed.clone();
-        let machine = match self.cluster.value_store().map(|store| store.cache.clone()) {
-            Some(cache) => self.blocking(move || Machine::open(&cache, group.0, feed)).await?,
-            None => Machine::with_feed(feed),
+    /// Blocks.
+    fn open_machine(&self, group: GroupId) -> io::Result<Sessions<Machine>> {
+        let machine = match self.cluster.value_store() {
+            Some(store) => Machine::open(&store.cache, group.0, self.feed.clone())?,
+            None => Machine::with_feed(self.feed.clone()),
         };
         // A new replica counts toward the memory limit from its first byte on.
         machine.report_to(self.quota.memory.tracker.clone());
         Ok(replicated(&self.config, machine))
-    }
-
-    async fn restore(&self, node: &Node, group: GroupId) -> Result<Group, HostError> {
-        let _restoring = self.restoring.lock().await;
-        // An interrupted attempt may have left values.
-        self.delete(group).await?;
-        let (config, manifest) = (Arc::clone(&self.config), Arc::clone(&self.manifest));
-        let (mut machine, limit) =
-            (self.open_machine(group).await?, (self.quota.memory.policy(), self.free_memory()));
-        let load = move || {
-            let target = (group.0 as usize, &mut machine);
-            with_scratch_cache(&config, config.value_engine()?, |cache| {
-                restore::load_group(&config, &manifest, target, limit, cache)
-            })??;
-            Ok::<_, HostError>(machine)
-        };
-        Ok(node.bootstrap_group(group, &self.manifest.peer, self.blocking(load).await?).await?)
     }
 
     fn free_memory(&self) -> u64 {
@@ -126,25 +83,38 @@ impl ReplicaHost {
 }
 
 #[async_trait]
-impl Host for ReplicaHost {
-    async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError> {
-        // Placement creates no groups here, except those of a restore.
-        let started = if matches!(origin, Origin::Members(_)) && !node.stored_groups().contains(&group) {
-            self.restore(node, group).await?
-        } else {
-            node.join_group(group, self.open_machine(group).await?).await?
-        };
-        self.cluster.add_replica(group.0 as usize, started);
+impl ShardHost for ReplicaHost {
+    type Restored = Sessions<Machine>;
+
+    fn load(&self, group: GroupId, source: Source) -> Result<Self::Restored, Failure> {
+        let mut machine = self.open_machine(group).map_err(Failure::error)?;
+        let (target, limit) =
+            ((group.0 as usize, &mut machine), (self.quota.memory.policy(), self.free_memory()));
+        restore::load_group(&self.config, source, self.cluster.shards, target, limit)?;
+        Ok(machine)
+    }
+
+    async fn start(
+        &self,
+        node: &Node,
+        group: GroupId,
+        origin: Origin,
+        machine: Self::Restored,
+    ) -> Result<(), HostError> {
+        self.cluster.add_replica(group.0 as usize, origin.start(node, group, machine).await?);
         Ok(())
+    }
+}
+
+#[async_trait]
+impl Host for ReplicaHost {
+    /// Placement creates no groups here, except those of a restore.
+    async fn open(&self, node: &Node, group: GroupId, _: Origin) -> Result<(), HostError> {
+        let host = self.clone();
+        self.start(node, group, Origin::Join, self.blocking(move || host.open_machine(group)).await?).await
     }
 
     async fn close(&self, group: GroupId) -> Result<(), HostError> {
-        if !self.is_marked.load(Relaxed) {
-            let directory = self.config.data_dir.clone();
-            self.blocking(move || Manifest::update(KVSTORE, &directory, |stored| stored.sharded_if(true)))
-                .await?;
-            self.is_marked.store(true, Relaxed);
-        }
         self.cluster.remove_replica(group.0 as usize);
         Ok(())
     }

@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 
-use paxos_server::common::{
-    http,
-    net::reachable,
-    node::{BoundService, StartError},
-};
+use paxos_server::{net::reachable, node::Ports};
 
 use super::config::Config;
-use crate::net::{Acceptor, certificates, host};
+use crate::{
+    net::{Acceptor, certificates, host},
+    program::Result,
+    server,
+};
 
 const RESP_NEEDS_TLS: &str =
     "-ERR this port speaks TLS only: connect with rediss://, as in redis-cli --tls --cacert FILE\r\n";
@@ -30,37 +30,36 @@ pub struct Addresses {
     pub http: String,
 }
 
-/// The bound ports of a node, except the peer port.
-pub(super) struct Ports {
-    pub(super) resp: BoundService,
-    pub(super) sentinel: BoundService,
-    pub(super) http: BoundService,
+/// The addresses to which the ports for Redis clients are bound.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bound {
+    resp: Option<SocketAddr>,
+    tls_resp: Option<SocketAddr>,
+    sentinel: Option<SocketAddr>,
 }
 
-impl Ports {
-    pub(super) fn bind(config: &Config) -> Result<Self, StartError> {
-        let resp = |plain, tls| {
-            BoundService::bind(
-                &*config.platform,
+impl Bound {
+    pub(super) fn bind<R>(ports: &Ports<R>, config: &Config) -> Result<(Self, server::Ports)> {
+        let bind = |plain, tls| {
+            ports.bind(
                 plain,
                 tls,
                 certificates().map(|it| Acceptor::new(it, config.tls.client_auth, RESP_NEEDS_TLS)),
             )
         };
+        let resp = bind(("--resp", config.resp.as_ref()), ("--tls-resp", config.tls.resp.as_ref()))?;
+        // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
         let (sentinel, none) = (("--sentinel", config.sentinel.as_ref()), ("", None));
-        let (http, tls_http) = (("--http", config.http.as_ref()), ("--tls-http", config.tls.http.as_ref()));
-        Ok(Self {
-            resp: resp(("--resp", config.resp.as_ref()), ("--tls-resp", config.tls.resp.as_ref()))?,
-            // The Sentinel port speaks TLS only if Redis clients have no plaintext port.
-            sentinel: if config.resp.is_some() { resp(sentinel, none)? } else { resp(none, sentinel)? },
-            http: BoundService::bind(&*config.platform, http, tls_http, certificates().map(http::acceptor))?,
-        })
+        let sentinel = if config.resp.is_some() { bind(sentinel, none)? } else { bind(none, sentinel)? };
+        let bound = Self { resp: resp.plain, tls_resp: resp.tls, sentinel: sentinel.plain.or(sentinel.tls) };
+        let is_sentinel_public = config.sentinel_without_password;
+        Ok((bound, server::Ports { data: resp.listeners, sentinel: sentinel.listeners, is_sentinel_public }))
     }
 
     /// The addresses to advertise, given the advertised `peer` address.
-    pub(super) fn addresses(&self, config: &Config, peer: &str) -> Addresses {
-        let main = |service: &BoundService, advertised: &Option<String>| {
-            let derived = service.main_address().map(|bound| reachable(bound, peer));
+    pub(super) fn addresses(&self, config: &Config, peer: &str, http: Option<SocketAddr>) -> Addresses {
+        let main = |bound: Option<SocketAddr>, advertised: &Option<String>| {
+            let derived = bound.map(|bound| reachable(bound, peer));
             advertised.clone().or(derived).unwrap_or_default()
         };
         // The other listeners for Redis clients default to the host of `--advertise-resp`.
@@ -74,10 +73,10 @@ impl Ports {
             if config.resp.is_some() { &config.advertise_tls_resp } else { &config.advertise_resp };
         Addresses {
             peer: peer.to_owned(),
-            resp: main(&self.resp, &config.advertise_resp),
-            tls_resp: self.resp.tls.map(|bound| secondary(bound, advertised_tls)),
-            sentinel: self.sentinel.main_address().map(|bound| secondary(bound, &config.advertise_sentinel)),
-            http: main(&self.http, &config.advertise_http),
+            resp: main(self.resp.or(self.tls_resp), &config.advertise_resp),
+            tls_resp: self.tls_resp.map(|bound| secondary(bound, advertised_tls)),
+            sentinel: self.sentinel.map(|bound| secondary(bound, &config.advertise_sentinel)),
+            http: main(http, &config.advertise_http),
         }
     }
 }

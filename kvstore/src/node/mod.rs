@@ -23,23 +23,25 @@
 //! if any are installed. Certificates, and the login with which a node calls other nodes, are process-wide:
 //! see [`net`](crate::net).
 
+mod application;
 mod config;
-mod directory;
 mod error;
+mod groups;
 mod host;
 mod lifecycle;
 mod listeners;
 mod open_files;
 mod restore;
-mod server;
+mod serving;
 mod sharding;
-mod store;
 mod stranded;
 mod values;
-pub(crate) mod witness;
 
 pub use kvstore_blobs::Engine as ValueStorage;
 pub use paxos_server::{ArchiveAccess, ArchiveConfig, Automatic, RestorePoint};
 
-pub(crate) use self::directory::{backup_source, check as check_data_directory};
+pub(crate) use self::{
+    application::{server, witness_config},
+    serving::Serving,
+};
 pub use self::{config::Config, error::Error, lifecycle::Node, listeners::Addresses};

@@ -1,7 +1,7 @@
 //! The budget of file descriptors: the node reserves what it needs, and clients get the rest.
 
 use paxos::MAX_MEMBERS;
-use paxos_server::common::{node::MAX_PEER_CONNECTIONS, process};
+use paxos_server::{node::Layout, platform::raise_open_files};
 use rustix::process::{Resource, getrlimit};
 
 use super::{config::Config, error::Cause};
@@ -17,7 +17,7 @@ const MAX_CLIENTS: u64 = 1_000_000;
 pub(super) fn reserve(config: &Config) -> Result<usize, Cause> {
     let (wanted, useful) = (config.max_clients, reserved(config) + MAX_CLIENTS);
     let needed = reserved(config) + wanted as u64;
-    process::raise_open_files([useful, needed]);
+    raise_open_files([useful, needed]);
     let open_files = getrlimit(Resource::Nofile).current.unwrap_or(needed);
     let max_clients = capacity(config)?.min(wanted);
     if max_clients < wanted {
@@ -39,7 +39,7 @@ pub(super) fn capacity(config: &Config) -> Result<usize, Cause> {
 /// The limit on incoming peer connections. A node that redirects can be sharded, and then needs two for each of the
 /// most nodes that a cluster can have, plus those that are closing.
 pub(super) fn peer_connections(config: &Config) -> usize {
-    if config.route == Route::Redirect { 2 * MAX_MEMBERS + 32 } else { MAX_PEER_CONNECTIONS }
+    if config.route == Route::Redirect { 2 * MAX_MEMBERS + 32 } else { Layout::default().peer_connections }
 }
 
 fn reserved(config: &Config) -> u64 {

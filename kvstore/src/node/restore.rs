@@ -1,52 +1,43 @@
 //! Loads a backup or an archive into the first member of a new cluster. In a sharded one, that member loads only the
 //! first group, and placement gives each of the others to one of the initial members.
 
-use std::{io::Read, slice, time::Duration};
+use std::{slice, time::Duration};
 
+use anyhow::{Context as _, bail};
 use kvstore_engine::{
     Machine, Shards, Store, ValueCache, changes,
     eviction::{EvictionPolicy, EvictionSettings, UsageTracker},
 };
-use paxos::{Member, NodeId, Slot, SnapshotStore, placement::HostError, sessions::Sessions};
-use paxos_server::common::{
-    Program,
-    node::{BackupIdentity, ConfigError, Manifest, StartError},
-    restore::{Progress, Source},
-};
+use paxos::{Slot, sessions::Sessions};
+use paxos_server::{Failure, backup::Source, node::Opening};
 
-use super::{config::Config, error::Error};
+use super::{config::Config, error::Cause, values::with_scratch_cache};
 use crate::{
     backup::{self, Reader},
     platform::Startup,
-    program::KVSTORE,
+    program::Result,
     settings::size::Size,
 };
 
-pub(super) fn identify(_: Program, from: &mut dyn Read) -> anyhow::Result<BackupIdentity> {
-    let header = Reader::open(from)?.header().clone();
-    Ok(BackupIdentity {
-        id: header.id,
-        groups: header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16,
-    })
-}
-
-/// Loads the backup into the first member's snapshot store, through `cache` if values are kept on disk.
-/// Nothing is stored unless all of it is valid. Blocks.
-pub(super) fn load(
-    config: &Config,
-    manifest: &Manifest,
-    store: &dyn SnapshotStore,
-    cache: Option<&ValueCache>,
-    startup: &Startup,
-) -> Result<(), Error> {
-    let mut states = read(config, manifest, manifest.is_sharded().then_some(0), cache, startup)?;
-    states.truncate(if manifest.is_sharded() { 1 } else { usize::MAX });
-    startup.begin("saving the restored keys", 0);
-    let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
-    prevent_eviction(config, &mut states);
-    let voter = Member::voter(NodeId(manifest.node), manifest.peer.clone());
-    backup::save_initial_snapshots(store, &voter, states).map_err(StartError::Snapshots)?;
-    tracing::info!(keys, "restored the backup");
+/// Loads the backup into the snapshot store, if that is due. Nothing is stored unless all of it is valid. Blocks.
+pub(super) fn load(config: &Config, opening: &mut Opening<'_>) -> Result<()> {
+    let Opening { groups, is_sharded, snapshots, startup, .. } = *opening;
+    let member = opening.member.clone();
+    let save = |mut states: Vec<Store>| {
+        states.truncate(if is_sharded { 1 } else { usize::MAX });
+        startup.begin("saving the restored keys", 0);
+        let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
+        prevent_eviction(config, &mut states);
+        changes::restart(&mut states, config.platform.unix_time().as_millis() as u64);
+        backup::save_snapshots(snapshots, &member, states).map_err(Failure::error)?;
+        tracing::info!(keys, "restored the backup");
+        Ok(())
+    };
+    let load =
+        |source| with_states(config, source, Shards::new(groups), is_sharded.then_some(0), startup, save);
+    if opening.restore(load)?.is_some() {
+        opening.mark_stored();
+    }
     Ok(())
 }
 
@@ -54,53 +45,55 @@ pub(super) fn load(
 /// be safe from eviction. Blocks.
 pub(super) fn load_group(
     config: &Config,
-    manifest: &Manifest,
+    source: Source,
+    shards: Shards,
     (group, machine): (usize, &mut Sessions<Machine>),
     (policy, free_bytes): (EvictionPolicy, u64),
-    cache: Option<&ValueCache>,
-) -> Result<(), HostError> {
-    let mut states = read(config, manifest, Some(group), cache, &Startup::default())?;
-    changes::restart(&mut states, config.platform.unix_time().as_millis() as u64);
-    let state = states.into_iter().nth(group).ok_or("the cluster has no such group")?;
-    let (keys, needed) = (state.totals().keys, used_memory(slice::from_ref(&state), policy));
-    if policy.evicts() && needed > free_bytes {
-        let (needed, free) = (Size(needed), Size(free_bytes));
-        return Err(
-            format!("its restored keys use {needed}, but only {free} are free; raise maxmemory").into()
-        );
-    }
-    backup::restore_machine(machine, state)?;
-    tracing::info!(group, keys, "restored a group from the backup");
-    Ok(())
+) -> Result<()> {
+    with_states(config, source, shards, Some(group), &Startup::default(), |mut states| {
+        changes::restart(&mut states, config.platform.unix_time().as_millis() as u64);
+        let state = states.into_iter().nth(group).context("the cluster has no such group")?;
+        let (keys, needed) = (state.totals().keys, used_memory(slice::from_ref(&state), policy));
+        if policy.evicts() && needed > free_bytes {
+            let (needed, free) = (Size(needed), Size(free_bytes));
+            return Err(Failure::error(format!(
+                "its restored keys use {needed}, but only {free} are free; raise maxmemory"
+            )));
+        }
+        backup::restore_machine(machine, state).map_err(Failure::error)?;
+        tracing::info!(group, keys, "restored a group from the backup");
+        Ok(())
+    })
 }
 
-/// The states of all groups. If `only` names one, the others have no keys.
-fn read(
+/// Passes the states of all groups to `keep`, while their values may be in a temporary store. If `only` names a group,
+/// the others have no keys.
+fn with_states(
     config: &Config,
-    manifest: &Manifest,
+    source: Source,
+    shards: Shards,
     only: Option<usize>,
-    cache: Option<&ValueCache>,
     startup: &Startup,
-) -> Result<Vec<Store>, Error> {
-    let file =
-        config.restore.as_ref().ok_or_else(|| ConfigError::RestoreInterrupted(config.data_dir.clone()))?;
-    let unusable = |error: anyhow::Error| StartError::restoring(file, &error);
-    let shards = Shards::new(manifest.groups);
-    Ok(match Source::open(KVSTORE, &config.node(), file).map_err(unusable)? {
-        Source::Archive(archive) => {
-            tracing::info!(to = %config.restore_to, "restoring {}", file.display());
-            backup::replay_states(&archive, cache, shards, only, startup).map_err(unusable)?
+    keep: impl FnOnce(Vec<Store>) -> Result<()>,
+) -> Result<()> {
+    let read = |cache: Option<&ValueCache>| match source {
+        Source::Archive(archive) => backup::replay_states(&archive, cache, shards, only, startup),
+        Source::Backup(from) => {
+            let reader = Reader::open(from)?;
+            tracing::info!(
+                keys = reader.header().keys(),
+                taken_at = reader.header().taken_at,
+                "reading the backup"
+            );
+            let states = backup::read_states_through(cache, reader, shards, only);
+            Ok(states.with_context(|| {
+                format!("cannot write to the data directory {}", config.data_dir.display())
+            })??)
         }
-        Source::Backup(from, bytes) => {
-            let from = Progress::begin(startup, "restoring the backup", bytes).reading(from);
-            let reader = Reader::open(from).map_err(|error| unusable(error.into()))?;
-            let header = reader.header();
-            tracing::info!(keys = header.keys(), taken_at = header.taken_at, "restoring {}", file.display());
-            backup::read_states_through(cache, reader, shards, only)
-                .map_err(|error| StartError::DirectoryIo("write to", config.data_dir.clone(), error))?
-                .map_err(|error| unusable(error.into()))?
-        }
-    })
+        _ => bail!("it is neither a backup nor an archive"),
+    };
+    let kept = with_scratch_cache(config, config.value_engine()?, |cache| keep(read(cache)?));
+    kept.map_err(|error| Cause::Values(config.data_dir.clone(), error))?
 }
 
 /// Turns eviction off if the restored keys exceed the memory limit.

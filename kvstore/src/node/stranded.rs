@@ -1,8 +1,7 @@
 //! Detects a node that waits for data that no other node can send.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use paxos_server::common::node::Manifest;
 use tokio::time::{Instant, sleep};
 
 use super::error::Stranded;
@@ -13,28 +12,25 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns when a group needs a snapshot and has nobody to ask.
-pub(super) fn watch(cluster: Arc<Cluster>, manifest: &Manifest) -> impl Future<Output = Stranded> + use<> {
+pub(super) async fn watch(cluster: &Cluster, has_seeds: bool) -> Stranded {
     let (own, started) = (cluster.settings.node, Instant::now());
-    let has_seeds = !manifest.join.is_empty() || manifest.members.len() > 1;
-    async move {
-        loop {
-            sleep(INTERVAL).await;
-            for replica in cluster.residents() {
-                let (group, members) = (replica.id(), replica.members());
-                if members == [own]
-                    && let Some(why) = cluster.value_store().and_then(|store| store.cache.damage(group.0))
-                {
-                    return Stranded::Damaged(group, why);
-                }
-                // The membership is lost together with the snapshots.
-                if members.is_empty()
-                    && !has_seeds
-                    && started.elapsed() >= CONTACT_TIMEOUT
-                    && cluster.peers.node().is_some_and(|node| node.peers().is_empty())
-                    && replica.status().await.replica.lacks_snapshot
-                {
-                    return Stranded::Missing(group);
-                }
+    loop {
+        sleep(INTERVAL).await;
+        for replica in cluster.residents() {
+            let (group, members) = (replica.id(), replica.members());
+            if members == [own]
+                && let Some(why) = cluster.value_store().and_then(|store| store.cache.damage(group.0))
+            {
+                return Stranded::Damaged(group, why);
+            }
+            // The membership is lost together with the snapshots.
+            if members.is_empty()
+                && !has_seeds
+                && started.elapsed() >= CONTACT_TIMEOUT
+                && cluster.peers.node().is_some_and(|node| node.peers().is_empty())
+                && replica.status().await.replica.lacks_snapshot
+            {
+                return Stranded::Missing(group);
             }
         }
     }

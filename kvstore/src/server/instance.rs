@@ -16,7 +16,6 @@ use super::{
     sentinel,
 };
 use crate::{
-    admin,
     cluster::{Announcement, Cluster},
     coordinator::{Coordinator, Quota, monitor_quota, receive_accesses},
     platform::{Platform, System},
@@ -84,11 +83,6 @@ impl Server {
             services: &self.services,
             table: &TABLE,
         }
-    }
-
-    /// Announces this node's addresses to the cluster. Never returns.
-    pub(crate) async fn announce(&self) {
-        tokio::join!(self.cluster.maintain_directory(), admin::log_identity_warnings(&self.cluster));
     }
 
     /// Enforces the memory limit, and the disk limit for `backend` in `data_dir`. Never returns.

@@ -64,7 +64,7 @@ async fn answer(incoming: Box<dyn Accepted>, startup: &Startup) -> io::Result<()
     Ok(())
 }
 
-fn info(Stage { activity, loaded_bytes, total_bytes }: &Stage) -> String {
+fn info(Stage { activity, loaded_bytes, total_bytes, .. }: &Stage) -> String {
     let percent = *loaded_bytes as f64 * 100.0 / (*total_bytes).max(1) as f64;
     format!(
         "# Persistence\r\nloading:1\r\nloading_stage:{activity}\r\nloading_total_bytes:{total_bytes}\r\n\

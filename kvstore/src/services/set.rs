@@ -1,8 +1,7 @@
 //! Creates the services and connects them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use paxos_server::common::archive::Archiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -42,8 +41,6 @@ pub(crate) struct Services {
     pub(crate) blocked: Arc<BlockedClients>,
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) notifier: Notifier,
-    /// Set with `--archive`.
-    pub(crate) archiver: OnceLock<Arc<Archiver>>,
     pub(crate) backups: Backups,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stats: Stats,
@@ -93,7 +90,6 @@ impl Services {
                 tracking.clone(),
                 monitors.clone(),
             ),
-            archiver: OnceLock::new(),
             backups: Backups::default(),
             metrics: Arc::new(Metrics::new(catalog.iter().map(|spec| spec.name))),
             traffic: Traffic::default(),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use kvstore_engine::ClusterVersion;
 use kvstore_testkit::workloads::ListAppend;
-use paxos_server::common::admin::placement::PlacementReport;
+use paxos_server::admin::PlacementReport;
 use tokio::time::{Instant, sleep};
 
 use super::{

@@ -71,6 +71,23 @@ fn config_check_compares_the_file_with_the_data_directory_of_a_running_node() {
 }
 
 #[test]
+fn the_files_of_redis_are_recognized_and_the_template_enables_protected_mode() {
+    for (text, expected) in [
+        ("port 6379", "a Redis configuration file, not TOML; convert it with: kvstore config convert"),
+        ("user ann on", "a Redis ACL file"),
+    ] {
+        let error = stderr(&with_file(text, &["config", "check"]));
+        assert!(error.contains(expected), "{error}");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let config = |args: &[&str]| kvstore(args).current_dir(&directory).output().unwrap().stdout;
+    config(&["config", "init"]);
+    let shown = String::from_utf8(config(&["config", "show", "kvstore.toml"])).unwrap();
+    assert!(shown.contains("protected-mode = \"true\" # from the file"), "{shown}");
+    assert!(shown.contains("election-timeout = \"500ms\" # built in"), "{shown}");
+}
+
+#[test]
 fn status_fits_100_columns_and_reports_login_errors() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kill(3);

@@ -5,15 +5,17 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use clap::{Args, value_parser};
 use futures_util::future::try_join_all;
+use paxos_server::{
+    Exit, Failure,
+    cli::{ClientOptions, OutputFormat},
+    terminal::print_json,
+};
 
 use super::target::key_name;
 use crate::{
-    cli::{
-        failure::{Exit, Failure, Result},
-        options::{ClientOptions, OutputFormat},
-        terminal::{print_json, print_line},
-    },
+    cli::lines::print_line,
     net::Client,
+    program::Result,
     resp::{Value, write},
 };
 
@@ -29,7 +31,7 @@ pub(super) struct CacheOptions {
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(0..=8_388_608))]
     value_size: u32,
     /// The TTL of values [default: none]
-    #[arg(long, value_parser = crate::input::duration)]
+    #[arg(long, value_parser = paxos_server::cli::duration)]
     ttl: Option<Duration>,
     /// The number of lookups that fill the cache before measuring starts
     #[arg(long, default_value_t = 3_000_000)]

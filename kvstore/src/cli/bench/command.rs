@@ -8,6 +8,11 @@ use std::{
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use paxos_server::{
+    Exit, Failure,
+    cli::{ClientOptions, OutputFormat},
+    terminal::{Table, print, print_json},
+};
 
 use super::{
     cache::{self, CacheOptions},
@@ -19,13 +24,11 @@ use super::{
 };
 use crate::{
     cli::{
-        failure::{Exit, Failure, Result},
-        new_file::cannot_write,
-        options::{ClientOptions, OutputFormat},
+        lines::{cannot_write, eprint_line, print_line},
         request,
-        terminal::{Table, eprint_line, print, print_json, print_line},
     },
     net::{redact, with_host, without_default_login},
+    program::Result,
 };
 
 #[derive(Debug, Args)]
@@ -127,7 +130,8 @@ struct SideBySide {
 }
 
 async fn alternate(options: &BenchOptions, other: &str, client: &ClientOptions) -> Result {
-    let there = ClientOptions { endpoints: vec![without_default_login(other)], ..client.clone() };
+    let mut there = client.clone();
+    there.endpoints = vec![without_default_login(other)];
     let round = BenchOptions { duration: ROUND, warm_up: ROUND_WARM_UP, ..options.clone() };
     let rounds = options.duration.as_secs().max(3) as usize;
     ping(client).await?;

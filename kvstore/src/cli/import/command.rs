@@ -5,6 +5,7 @@ use std::{env, path::PathBuf};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use paxos::plugins::Plugins;
+use paxos_server::{Exit, Failure, cli::ClientOptions, terminal::Signals};
 use tokio::sync::mpsc;
 
 use super::{
@@ -20,15 +21,7 @@ use super::{
     verify::{self, Leniency},
     writer::Writer,
 };
-use crate::{
-    cli::{
-        failure::{Exit, Failure, Result},
-        options::ClientOptions,
-        runtime::Signals,
-        terminal::eprint_line,
-    },
-    settings::size,
-};
+use crate::{cli::lines::eprint_line, program::Result, settings::size};
 
 /// The flags of `import`.
 #[derive(Clone, Debug, Args)]

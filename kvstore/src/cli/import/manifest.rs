@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::resp::Parser;
+use crate::{cli::lines::directory_of, resp::Parser};
 
 /// A line of a manifest.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,10 +81,6 @@ pub(super) fn files(manifest: &Path) -> Result<Vec<PathBuf>> {
         }
     }
     Ok(entries.iter().map(|entry| directory.join(&entry.name)).collect())
-}
-
-fn directory_of(file: &Path) -> &Path {
-    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn manifests_in(directory: &Path) -> Result<Vec<PathBuf>> {

@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kvstore_engine::Replay;
+use paxos_server::cli::ClientOptions;
 
 use super::{
     info::{Info, Memory},
@@ -12,7 +13,7 @@ use super::{
     target::{Batch, Target},
 };
 use crate::{
-    cli::{options::ClientOptions, terminal::print_line},
+    cli::lines::print_line,
     resp::{Limits, Parser, is},
     settings::size::Size,
 };

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::cli::{
-    backup::keys,
-    terminal::{eprint_line, print_line},
+use crate::{
+    admin::backup::keys,
+    cli::lines::{eprint_line, print_line},
 };
 
 /// How many example keys are listed for each description.

@@ -5,15 +5,10 @@ use std::{fs, path::Path};
 use kvstore_blobs::Engine;
 use kvstore_engine::ValueCache;
 use paxos::plugins::Plugins;
+use paxos_server::Failure;
 use tempfile::TempDir;
 
-use crate::{
-    cli::{
-        failure::{Failure, Result},
-        terminal::eprint_line,
-    },
-    values::ValueStore,
-};
+use crate::{cli::lines::eprint_line, program::Result, values::ValueStore};
 
 const MAX_REMOVAL_ATTEMPTS: usize = 100;
 

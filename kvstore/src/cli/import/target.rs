@@ -7,14 +7,12 @@ use std::{
 };
 
 use bytes::BytesMut;
+use paxos_server::{Failure, cli::ClientOptions};
 
 use super::info::Info;
 use crate::{
-    cli::{
-        failure::{Failure, Result},
-        options::ClientOptions,
-    },
     net::{CallError, Client, ClientError, ErrorCode, explain, with_host},
+    program::Result,
     resp::{Value, write},
 };
 

@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, mem, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use bytes::BytesMut;
 use kvstore_engine::{DATABASES, Replay};
+use paxos_server::cli::ClientOptions;
 use tokio::{sync::mpsc, task::spawn_blocking};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -21,12 +22,15 @@ use super::{
     target::Target,
 };
 use crate::{
+    admin::backup::keys,
     backup::{
-        export::{self, Contents, Entry},
+        export,
+        export::{Contents, Entry},
         fingerprint::Fingerprint,
     },
-    cli::{backup::keys, options::ClientOptions, terminal::print_line},
-    rdb::{self, Key, Value},
+    cli::lines::print_line,
+    rdb,
+    rdb::{Key, Value},
     resp,
 };
 

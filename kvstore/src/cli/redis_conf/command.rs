@@ -4,12 +4,12 @@ use std::{fmt::Write as _, io::Write as _, path::Path};
 
 use anyhow::Context as _;
 use clap::Command;
+use paxos_server::{Exit, Failure, terminal::wrap};
 
 use super::{conversion::Conversion, parse::Source};
-use crate::cli::{
-    failure::{Exit, Failure, Result},
-    new_file::cannot_write,
-    terminal::{print_line, wrap},
+use crate::{
+    cli::lines::{cannot_write, print_line},
+    program::Result,
 };
 
 const CONFIG_FILE: &str = "kvstore.toml";

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use kvstore_engine::glob::matches;
 
 use super::directives::is_known;
-use crate::{cli::new_file::parent, net::decode_text, resp::Parser};
+use crate::{cli::lines::directory_of, net::decode_text, resp::Parser};
 
 /// Bounds the number of files that are read, so that a cycle of `include` directives ends.
 const MAX_FILES: usize = 256;
@@ -83,7 +83,7 @@ impl Source {
                 file.display()
             );
         };
-        let directory = std::path::absolute(parent(file))?;
+        let directory = std::path::absolute(directory_of(file))?;
         let mut source = Self { directives: Vec::new(), directory, files_read: 1 };
         source.add(file, &bytes, format)?;
         if let Some(acl) = source.last("aclfile").filter(|acl| !acl.value().is_empty()) {
@@ -175,7 +175,7 @@ fn expand(path: PathBuf) -> Result<Vec<PathBuf>> {
     if !pattern.iter().any(|byte| b"*?[".contains(byte)) {
         return Ok(vec![path]);
     }
-    let (directory, mut files) = (parent(&path), Vec::new());
+    let (directory, mut files) = (directory_of(&path), Vec::new());
     for entry in directory.read_dir().with_context(|| format!("cannot read {}", directory.display()))? {
         let name = entry?.file_name();
         if matches(pattern, name.as_encoded_bytes()) && !name.as_encoded_bytes().starts_with(b".") {

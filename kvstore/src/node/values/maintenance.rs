@@ -27,15 +27,12 @@ pub(in crate::node) enum Restart {
     Damaged(String),
     /// The engines accept no writes after a failed one until they are reopened.
     WriteFailed,
-    /// A group is quarantined.
-    Rebuild,
 }
 
 impl fmt::Display for Restart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Damaged(why) => write!(f, "to repair its value store from other nodes: {why}"),
-            Self::Rebuild => f.write_str("to rebuild its quarantined data from other nodes"),
             Self::WriteFailed => f.write_str("to reopen its value store after a failed write"),
         }
     }

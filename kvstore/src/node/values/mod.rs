@@ -8,6 +8,6 @@ mod maintenance;
 mod startup;
 
 pub(super) use self::{
-    maintenance::{Maintenance, Restart},
+    maintenance::Maintenance,
     startup::{Machines, convert, open_machines, with_scratch_cache},
 };

@@ -4,10 +4,8 @@ use std::{io, sync::Arc};
 
 use kvstore_blobs::Engine;
 use kvstore_engine::{Machine, ValueCache, events::Feed, session_limits};
-use paxos::{
-    GroupId, Slot, SnapshotStore, StateMachine as _, sessions::Sessions, snapshot::save_from_checkpoint,
-};
-use paxos_server::common::node::Manifest;
+use paxos::{GroupId, Slot, StateMachine as _, sessions::Sessions, snapshot::save_from_checkpoint};
+use paxos_server::node::Opening;
 
 use crate::{
     node::{config::Config, error::ValueError},
@@ -35,8 +33,7 @@ fn capacity(config: &Config) -> u64 {
 pub(in crate::node) fn convert(
     config: &Config,
     wanted: Option<Engine>,
-    manifest: &Manifest,
-    snapshots: &dyn SnapshotStore,
+    &Opening { groups, is_sharded, snapshots, .. }: &Opening<'_>,
 ) -> Result<(), ValueError> {
     let directory = ValueDirectory::new(&config.data_dir);
     directory.remove_scratch()?;
@@ -49,13 +46,13 @@ pub(in crate::node) fn convert(
     }
     tracing::info!(%engine, "converting the value store to snapshots");
     let store = config.platform.open_values(engine, &directory.store(engine), CONVERSION_CAPACITY)?;
-    for group in 0..u32::from(manifest.groups) {
+    for group in 0..u32::from(groups) {
         let machine = Machine::open_read_only(&store.cache, group).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => ValueError::Incomplete,
             _ => error.into(),
         })?;
         // A node of a sharded cluster lacks some groups.
-        if manifest.is_sharded() && machine.applied() == Slot::ZERO {
+        if is_sharded && machine.applied() == Slot::ZERO {
             continue;
         }
         let mut machine = Sessions::with_limits(machine, session_limits());

@@ -15,16 +15,20 @@ use kvstore_engine::{
     Flags,
 };
 use paxos::{ClusterId, NodeId};
-use paxos_server::common::admin::{self, Action, Goal, Request, placement::PlacementChange};
+use paxos_server::{
+    admin,
+    admin::{Action, Goal, PlacementChange, Request},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    admin::{local_node, status},
+    admin::{ClientView, status},
     backup::{Header, IS_SHARDED},
     cluster::{Cluster, Replica},
     coordinator::{Coordinator, Failure, Job, RequestError, invalid},
     net::{ListenerKind, is_address},
-    planted::{self, Bug},
+    planted,
+    planted::Bug,
     resp::{Args, is, number, write},
     server::context::{ALWAYS, Context, HandlerResult, Row, run_async},
     services::{
@@ -98,7 +102,7 @@ const MEMBER: &[Subcommand] = &[
 ];
 
 async fn report(cx: &mut Context<'_>) -> HandlerResult {
-    let report = status::full_report(cx.env.cluster, cx.env.services, cx.session.endpoints.listener).await;
+    let report = status::report(cx.env.cluster, cx.env.services, cx.session.endpoints.listener).await;
     cx.json(&report)
 }
 
@@ -203,7 +207,8 @@ fn node_id(arg: &[u8]) -> Result<NodeId, RequestError> {
 async fn execute(cx: &mut Context<'_>, action: Action, position: usize) -> HandlerResult {
     let force =
         planted::is(Bug::EarlyPromotion) && matches!(action, Action::Change { goal: Goal::Voter, .. });
-    let mut request = Request { action, group: None, force };
+    let mut request = Request::from(action);
+    request.force = force;
     let mut rest = cx.args.from(position);
     while let Some(option) = rest.next() {
         if is(option, "GROUP") {
@@ -227,11 +232,14 @@ async fn execute(cx: &mut Context<'_>, action: Action, position: usize) -> Handl
     cx.json(&outcomes.concat())
 }
 
-async fn execute_locally(coordinator: &Coordinator, request: &Request) -> Result<admin::Reply, RequestError> {
-    request.execute(&local_node(&coordinator.cluster, ListenerKind::Plain)).await.map_err(|error| match error
-    {
-        admin::RequestError::Invalid(why) => invalid!("{why}"),
+async fn execute_locally(
+    coordinator: &Coordinator,
+    request: &Request,
+) -> Result<impl Serialize + use<>, RequestError> {
+    let (local, view) = (coordinator.cluster.local(), ClientView(&coordinator.cluster, ListenerKind::Plain));
+    local.execute(request, &view).await.map_err(|error| match error {
         admin::RequestError::Unavailable(why) => coordinator.unavailable(why),
+        invalid => invalid!("{invalid}"),
     })
 }
 
@@ -261,7 +269,9 @@ impl Job for Administer {
     type Output = Vec<serde_json::Value>;
 
     async fn run(self, coordinator: &Coordinator, group: usize) -> Result<Self::Output, RequestError> {
-        let reply = execute_locally(coordinator, &Request { group: Some(group as u32), ..self.0 }).await?;
+        let mut request = self.0;
+        request.group = Some(group as u32);
+        let reply = execute_locally(coordinator, &request).await?;
         serde_json::from_value(serde_json::json!(reply))
             .map_err(|_| invalid!("the request does not concern a group"))
     }

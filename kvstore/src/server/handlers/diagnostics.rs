@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use kvstore_engine::{CommandError::Syntax, Flags};
+use paxos_server::platform;
 
 use super::reply::{list, number_field, texts};
 use crate::{
     coordinator::invalid,
     resp::{is, number, write},
     server::context::{ALWAYS, Context, HandlerResult, Row, Run, run_async},
-    services::{catalog::Subcommand, metrics::process},
+    services::catalog::Subcommand,
 };
 
 pub(super) const ROWS: &[Row] = &[
@@ -174,7 +175,7 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
             let tracker = &env.services.quota.memory.tracker;
             let (keys, bytes) = (tracker.keys(), tracker.used_memory());
             write::map(cx.reply, 5);
-            number_field(cx.reply, "total.allocated", process::resident_bytes().unwrap_or_default());
+            number_field(cx.reply, "total.allocated", platform::resident_bytes().unwrap_or_default());
             number_field(cx.reply, "clients.normal", env.services.clients.buffered_bytes() as u64);
             number_field(cx.reply, "keys.count", keys);
             number_field(cx.reply, "keys.bytes-per-key", bytes.checked_div(keys).unwrap_or_default());

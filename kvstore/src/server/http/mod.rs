@@ -1,11 +1,8 @@
-//! HTTP for operators and their tools: the web page at `/`, and `/livez`, `/readyz`, `/metrics`, `/status`
-//! and `/cluster`.
+//! What `kvstore` adds to the operators' HTTP port.
 
-mod overview;
-mod routes;
+mod operators;
 mod slow_log;
 
-pub use paxos_server::common::http::MAX_CONNECTIONS;
-pub(crate) use paxos_server::common::http::{Limits, Site, serve};
+pub use paxos_server::node::MAX_HTTP_CONNECTIONS as MAX_CONNECTIONS;
 
-pub(crate) use self::routes::attach;
+pub(crate) use self::operators::Operators;

@@ -4,7 +4,11 @@
 //! `SLOWLOG GET`.
 
 use std::{
-    cmp::Reverse, collections::BTreeSet, fmt::Write as _, net::IpAddr, net::SocketAddr, sync::Arc,
+    cmp::Reverse,
+    collections::BTreeSet,
+    fmt::Write as _,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,7 +20,7 @@ use axum::{
 };
 use futures_util::future::join_all;
 use paxos::NodeId;
-use paxos_server::common::http::credentials;
+use paxos_server::net::basic_login;
 use serde::Serialize;
 use serde_json::json;
 
@@ -47,7 +51,7 @@ pub(super) async fn slow_log(
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
 ) -> Response {
-    let (user, password) = credentials(&headers).unwrap_or_else(|| (DEFAULT_USER.into(), String::new()));
+    let (user, password) = basic_login(&headers).unwrap_or_else(|| (DEFAULT_USER.into(), String::new()));
     if server.cluster.directory.tls().client_auth {
         let reason = "SLOWLOG GET requires a client certificate, which HTTP does not check\n";
         return (StatusCode::FORBIDDEN, reason).into_response();

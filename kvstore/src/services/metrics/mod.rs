@@ -6,5 +6,3 @@ mod traffic;
 
 pub use self::counters::Metrics;
 pub(crate) use self::{stats::Stats, traffic::Traffic};
-
-pub(crate) use paxos_server::common::process;

@@ -4,7 +4,6 @@ use std::{
     io,
     net::SocketAddr,
     path::Path,
-    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -16,10 +15,7 @@ use paxos::{
     storage::Owner,
 };
 use paxos_backends::{Backend, Memory};
-use paxos_server::common::{
-    net::Listener,
-    platform::{self, Answer},
-};
+use paxos_server::{admin::CONNECT_TIMEOUT, net::Listener, platform, platform::Answer};
 use paxos_transports::tcp::{Introduction, Security, TcpConfig};
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -28,7 +24,7 @@ use super::{
     stores::{Blobs, Log, Snapshots},
 };
 use crate::{
-    net::{Acceptor, Client, ClientError},
+    net::{Acceptor, Client, ClientError, Duplex},
     platform::{Platform, Startup},
     simulation::{network::Port, world::pause},
     values::ValueStore,
@@ -60,6 +56,10 @@ impl platform::Platform for Process {
         })
     }
 
+    fn allows_threads(&self) -> bool {
+        false
+    }
+
     fn adapt(&self, config: &mut paxos::node::Config) {
         config.storage_thread = false;
         // Even the small state of a simulation takes many chunks, and time, to transfer.
@@ -80,7 +80,7 @@ impl platform::Platform for Process {
         &self,
         _: &Path,
         _: usize,
-        _: Arc<Startup>,
+        _: Startup,
     ) -> Result<Box<dyn SnapshotStore>, SnapshotError> {
         Ok(Box::new(Snapshots(self.clone())))
     }
@@ -88,6 +88,13 @@ impl platform::Platform for Process {
     fn listen(&self, address: &str, _: Option<Acceptor>) -> io::Result<(Box<dyn Listener>, SocketAddr)> {
         let local = address.parse().map_err(io::Error::other)?;
         Ok((self.machine.world.network.listen(self.machine.node, address), local))
+    }
+
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {
+        Box::pin(async move {
+            let node = self.reach(Port::Http, address, CONNECT_TIMEOUT).await?;
+            Ok(Box::new(self.machine.world.network.connect(node, Port::Http)?) as _)
+        })
     }
 
     fn bind_peers(
@@ -108,7 +115,7 @@ impl platform::Platform for Process {
         Box::pin(async move {
             let node = self.reach(Port::Peer, address, timeout).await?;
             let introduction = self.machine.world.network.introduction(node);
-            Ok(Answer { introduction: introduction.ok_or(io::ErrorKind::ConnectionRefused)?, run: None })
+            Ok(introduction.ok_or(io::ErrorKind::ConnectionRefused)?.into())
         })
     }
 }

@@ -5,16 +5,13 @@ mod s3;
 use std::{
     fs,
     ops::Range,
-    path::Path,
+    path::{Path, PathBuf},
     thread::sleep,
     time::{Duration, SystemTime},
 };
 
 use kvstore_testkit::{Cluster, HOST, eventually, http, run};
-use paxos_server::{
-    ArchiveAccess,
-    common::archive::{Catalog, History, Store, Target},
-};
+use paxos_server::terminal::utc;
 use serde_json::{Value, json};
 
 use self::s3::{S3, SECRET, URL};
@@ -70,23 +67,48 @@ fn file_url(directory: &Path) -> String {
     format!("file://{}", directory.display())
 }
 
-fn open(url: &str) -> (History, Vec<Catalog>) {
-    let history = History::all(&Store::open(url, &ArchiveAccess::default()).unwrap()).unwrap().remove(0);
-    let catalogs = history.catalogs().unwrap();
-    (history, catalogs)
+/// A base or a segment, as its name describes it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Object {
+    last: u64,
+    time: u64,
+    file: PathBuf,
+}
+
+/// The objects in a group's directory `base` or `log` of the only history, oldest first.
+fn objects(archive: &Path, group: usize, kind: &str) -> Vec<Object> {
+    let history = fs::read_dir(archive).unwrap().next().unwrap().unwrap().path();
+    let parse = |file: PathBuf| {
+        let numbers: Vec<u64> =
+            file.file_name()?.to_str()?.split('-').map(|it| it.parse().ok()).collect::<Option<_>>()?;
+        Some(Object { last: numbers[0], time: *numbers.iter().nth_back(1)?, file })
+    };
+    let files = fs::read_dir(history.join(group.to_string()).join(kind)).unwrap();
+    let mut objects: Vec<_> = files.filter_map(|entry| parse(entry.unwrap().path())).collect();
+    objects.sort();
+    objects
+}
+
+/// A Unix time in milliseconds as a restore point.
+fn point(time: u64) -> String {
+    utc(time).replace(" UTC", &format!(".{:03} UTC", time % 1_000))
+}
+
+/// The slot to which the first group is restored.
+fn restored_slot(url: &str, point: &str) -> Result<u64, String> {
+    let verified = kvstore(&["archive", "verify", url, "--to", point, "-o", "json"])?;
+    Ok(serde_json::from_str::<Value>(&verified).unwrap()["replayed"][0]["slot"].as_u64().unwrap())
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
     String::from_utf8_lossy(bytes).contains(text)
 }
 
-/// Whether a restore of the first group from its first base replays the write of `number`.
-fn replays(url: &str, target: Target, number: u32) -> bool {
-    let (history, catalogs) = open(url);
-    let entries = history.entries(&catalogs[0].plan_from(&catalogs[0].bases[0], target).unwrap());
-    entries
-        .flat_map(|entry| entry.unwrap().commands)
-        .any(|it| contains(&it.payload, &format!("key-{number}")))
+/// Whether a restore to `point` includes the write of `number`.
+fn replays(url: &str, point: &str, number: u32) -> bool {
+    let found = kvstore(&["archive", "log", url, "--key", &format!("key-{number}"), "-o", "json"]).unwrap();
+    serde_json::from_str::<Value>(&found).unwrap()["slot"].as_u64().unwrap()
+        <= restored_slot(url, point).unwrap()
 }
 
 #[test]
@@ -174,10 +196,10 @@ fn entries_keep_their_times_until_a_graceful_shutdown_uploads_them() {
     eventually("a base", || cluster.log(1).contains("archived a base").then_some(()).ok_or(()));
     write(&cluster, 1, 1..2);
     sleep(Duration::from_secs(1));
-    let between = Target::Time(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    let between = point(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     write(&cluster, 1, 2..3);
     assert!(cluster.terminate(1).success());
-    assert!(replays(&url, between, 1) && !replays(&url, between, 2) && replays(&url, Target::Latest, 2));
+    assert!(replays(&url, &between, 1) && !replays(&url, &between, 2) && replays(&url, "latest", 2));
 }
 
 #[test]
@@ -190,13 +212,13 @@ fn an_idle_group_is_restorable_to_later_times_but_one_that_lacks_entries_is_not(
         archived(&cluster, 1);
     }
     cluster.kill(1);
-    let (history, mut catalogs) = open(&url);
-    catalogs.sort_by_key(|catalog| catalog.segments.last().unwrap().time);
-    let [idle, busy] = [0, 1].map(|index| *catalogs[index].segments.last().unwrap());
-    assert!(catalogs[0].plan(Target::Time(busy.time)).is_ok());
-    assert!(catalogs[0].plan(Target::Time(busy.time + 1)).is_err());
-    fs::remove_file(history.url(&idle).trim_start_matches("file://")).unwrap();
-    assert!(open(&url).1[idle.group.0 as usize].plan(Target::Time(busy.time)).is_err());
+    let mut newest = [0, 1].map(|group| objects(directory.path(), group, "log").pop().unwrap());
+    newest.sort_by_key(|segment| segment.time);
+    let [idle, busy] = newest;
+    restored_slot(&url, &point(busy.time)).unwrap();
+    assert!(restored_slot(&url, &point(busy.time + 1)).unwrap_err().contains("cannot be restored"));
+    fs::remove_file(idle.file).unwrap();
+    assert!(restored_slot(&url, &point(busy.time)).unwrap_err().contains("cannot be restored"));
 }
 
 #[test]
@@ -206,16 +228,17 @@ fn retention_deletes_only_behind_an_intact_base() {
     let flags = |bases, retention| {
         ["--archive", &url, FAST, "--archive-base-interval", bases, "--archive-retention", retention]
     };
+    let bases = || objects(directory.path(), 0, "base");
     let mut cluster = Cluster::start(1, &flags("50ms", "0"));
     archived(&cluster, 1);
     eventually("four bases", || {
         write(&cluster, 1, 0..1);
-        (open(&url).1[0].bases.len() >= 4).then_some(()).ok_or(())
+        (bases().len() >= 4).then_some(()).ok_or(())
     });
     assert!(cluster.terminate(1).success());
-    let (history, before) = open(&url);
-    let needed = *before[0].bases.iter().nth_back(1).unwrap();
-    let file = history.url(&needed).replace("file://", "");
+    let before = bases();
+    let needed = before.iter().nth_back(1).unwrap();
+    let file = needed.file.clone();
     let (content, modified) = (fs::read(&file).unwrap(), fs::metadata(&file).unwrap().modified().unwrap());
     let replace = |content: &[u8]| {
         fs::write(&file, content).and_then(|()| fs::File::open(&file)?.set_modified(modified))
@@ -223,17 +246,15 @@ fn retention_deletes_only_behind_an_intact_base() {
     replace(&content[..content.len() - 1]).unwrap();
     cluster.restart_with(1, &flags("1h", "1ms"));
     wait_for_alarm(&cluster, 1, "keeps its expired archive objects");
-    assert_eq!(open(&url).1[0].bases[0], before[0].bases[0]);
+    assert_eq!(bases()[0], before[0]);
 
     replace(&content).unwrap();
     cluster.restart_with(1, &flags("1h", "1ms"));
     eventually("the deletion", || cluster.log(1).contains("deleted expired").then_some(()).ok_or(()));
     write(&cluster, 1, 7..8);
     archived(&cluster, 1);
-    let after = open(&url).1.remove(0);
-    assert!(
-        after.bases[0] == needed && after.segments[0].last >= needed.last && replays(&url, Target::Latest, 7)
-    );
+    let first = objects(directory.path(), 0, "log").remove(0);
+    assert!(bases()[0] == *needed && first.last >= needed.last && replays(&url, "latest", 7));
 }
 
 #[test]

@@ -19,6 +19,7 @@
 //! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
 //! | [`Server::start`] | run a [`Node`] inside a program that has its own `main` |
 //! | [`Server::sharded`] | hold more data than fits on one machine |
+//! | [`node`] | serve another protocol than HTTP, or run your own state machines |
 //! | [`Admin`] | administer a cluster from Rust |
 //! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
 //!
@@ -28,36 +29,47 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
-mod backup;
-mod cli;
-#[doc(hidden)]
-pub mod common;
+mod archive;
+pub mod backup;
+pub mod cli;
+mod cluster;
 mod config;
-mod data_dir;
-mod definition;
+mod error;
+mod failure;
+mod http;
 mod http_error;
-mod node;
+mod manifest;
+pub mod net;
+pub mod node;
+pub mod platform;
+mod program;
+mod restore;
 mod server;
-mod sharding;
+mod service;
+mod shards;
 #[cfg(feature = "sql")]
 pub mod sql;
-mod state;
+mod tasks;
+pub mod terminal;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use {axum, clap, paxos_backends::Backend};
+pub use axum;
+pub use clap;
+pub use paxos_backends::Backend;
 
-#[doc(inline)]
-pub use self::common::{
-    archive::{ArchiveAccess, ArchiveConfig},
-    failure::{Exit, Failure},
-    net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
-    node::{Automatic, NodeConfig},
-    restore::RestorePoint,
-};
 pub use self::{
-    admin::Admin, config::Config, http_error::HttpError, node::Node, server::Server, sharding::Shards,
-    state::GROUP,
+    admin::Admin,
+    archive::{ArchiveAccess, ArchiveConfig},
+    config::{Automatic, Config, NodeConfig},
+    failure::{Exit, Failure},
+    http_error::HttpError,
+    net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
+    node::Node,
+    program::Program,
+    restore::RestorePoint,
+    server::Server,
+    shards::{GROUP, Shards},
 };
 
 /// Runs the examples in the README as doctests.

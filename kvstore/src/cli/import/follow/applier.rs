@@ -3,15 +3,13 @@
 use std::{convert::Infallible, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
+use paxos_server::cli::ClientOptions;
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 
 use super::{cache::Cache, commands::Commands, decoder::Step, event::Event};
-use crate::cli::{
-    import::{
-        info::{Info, Memory},
-        target::Target,
-    },
-    options::ClientOptions,
+use crate::cli::import::{
+    info::{Info, Memory},
+    target::Target,
 };
 
 /// How often the import's lease is renewed in all groups, including those that receive no commands.

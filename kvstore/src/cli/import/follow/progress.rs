@@ -8,7 +8,7 @@ use std::{
 use indicatif::HumanBytes;
 
 use super::event::{Applied, Sample};
-use crate::cli::backup::keys;
+use crate::admin::backup::keys;
 
 /// How long the source must be free of writes before the cutover completes.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use paxos_server::cli::ClientOptions;
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use super::{
@@ -20,18 +21,21 @@ use super::{
     spool,
     supervisor::Supervisor,
 };
-use crate::cli::{
-    backup::keys,
-    import::{
-        input::Input,
-        inspect::{self, Unsupported},
-        server,
-        target::Target,
-        url::Url,
-        verify::{self, Expected, Leniency},
+use crate::{
+    admin::backup::keys,
+    cli::{
+        import::{
+            input::Input,
+            inspect,
+            inspect::Unsupported,
+            server,
+            target::Target,
+            url::Url,
+            verify,
+            verify::{Expected, Leniency},
+        },
+        lines::{eprint_line, print_line},
     },
-    options::ClientOptions,
-    terminal::{eprint_line, print_line},
 };
 
 /// Kept small, so that commands accumulate in the spool and form large batches.

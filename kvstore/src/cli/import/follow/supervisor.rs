@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use paxos_server::terminal::Signals;
 use tokio::{
     signal::unix::SignalKind,
     sync::mpsc,
@@ -13,10 +14,9 @@ use tokio::{
 };
 
 use super::{event::Event, failover::Observations, progress::Progress, source::Source};
-use crate::cli::{
-    backup::keys,
-    runtime::Signals,
-    terminal::{eprint_line, print_line},
+use crate::{
+    admin::backup::keys,
+    cli::lines::{eprint_line, print_line},
 };
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,293 +1,305 @@
-//! The administrative client.
+//! Administers a cluster from outside: retries, and the changes that take several requests.
 
-use std::{io::Write, path::Path, sync::Arc, time::Duration};
-
-use axum::http::Method;
-use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
-use paxos_transports::client;
-
-use super::http::Http;
-use crate::{
-    backup::{self, BackupHeader},
-    common::{
-        Program,
-        admin::{
-            Action, FullReport, Goal, MemberReport, Outcome, PoisonReport, Protocol as _, Report,
-            client::{Client, exit_status},
-            failover::{self, Effect},
-            placement::NodePlacement,
-            skipping,
-        },
-        cli::new_file::NewFile,
-        failure::Failure,
-        net::{Certificates, Secret},
-    },
-    sharding::{Dialer, HOME, Shards},
-    state::GROUP,
+use std::{
+    borrow::Borrow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
-type Result<T = (), E = Failure> = std::result::Result<T, E>;
+use futures_util::future::join_all;
+use paxos::NodeId;
+use serde::de::DeserializeOwned;
 
-/// Administers a cluster, as the subcommands of the same names do. It connects for each request, and fails over
-/// between its endpoints. Every change is idempotent: after an error, repeat it.
-///
-/// In a sharded service, members and leaders are those of the group that holds the placement map.
+use super::{
+    failover::{Effect, with_failover},
+    membership::Goal,
+    outcome::{Outcome, Reason},
+    protocol::{CallFailure, Protocol, from_json},
+    report::{FullReport, Report},
+    request::{Action, Request},
+};
+use crate::failure::{Exit, Failure, Result};
+
+/// The delay before retrying a request that found no leader, or another change in progress.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How often to retry while a node catches up.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An endpoint, without its login, and its report.
+pub(crate) type Answer = (String, Result<FullReport, CallFailure>);
+
 #[derive(Clone, Debug)]
-#[must_use]
-pub struct Admin {
-    pub(crate) http: Http,
-    endpoints: Vec<String>,
-    timeout: Duration,
-    force: bool,
+pub(crate) struct Client {
+    pub(crate) protocol: Arc<dyn Protocol>,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) timeout: Duration,
+    pub(crate) group: Option<u32>,
+    pub(crate) force: bool,
+    /// Receives each new reason why a change has to wait.
+    pub(crate) on_wait: fn(&str),
 }
 
-impl Admin {
-    /// A client of the program `name`. `endpoints` are the `--http` or `--tls-http` addresses of some nodes.
-    pub fn new(name: &'static str, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        let http = Http { program: Program::service(name), password: None, certificates: None };
-        Self::over(http, endpoints.into_iter().map(Into::into).collect())
-    }
-
-    pub(crate) const fn over(http: Http, endpoints: Vec<String>) -> Self {
-        Self { http, endpoints, timeout: Duration::from_secs(20), force: false }
-    }
-
-    /// Logs in with the administrator's password.
-    pub fn with_password(mut self, password: Secret) -> Self {
-        self.http.password = Some(password);
-        self
-    }
-
-    /// Uses TLS for every endpoint that does not start with `http://`.
-    pub fn with_tls(mut self, certificates: Certificates) -> Self {
-        self.http.certificates = Some(certificates);
-        self
-    }
-
-    /// Sets the timeout of each request. The default is 20 s.
-    pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout, ..self }
-    }
-
-    /// Skips the safety checks of membership changes and of [`skip`](Self::skip), as `--force` does.
-    pub fn with_force(self) -> Self {
-        Self { force: true, ..self }
-    }
-
-    /// The report of each endpoint, and of each other member that they know.
-    pub async fn status(&self) -> Vec<(String, Result<Report>)> {
-        let answers = self.client().ask_cluster().await.into_iter();
-        answers
-            .map(|(endpoint, answer)| (endpoint, answer.map(|it| it.report).map_err(Failure::error)))
-            .collect()
-    }
-
-    /// The current members.
-    pub async fn members(&self) -> Result<Vec<MemberReport>> {
-        Ok(self.in_first_group(Action::Members).await?.members)
-    }
-
-    /// The id of the leader.
-    pub async fn leader(&self) -> Result<u64> {
-        self.in_first_group(Action::Leader).await?.leader.ok_or_else(|| Failure::error("no leader is known"))
-    }
-
-    /// Makes `node` the leader.
-    pub async fn transfer_leadership(&self, node: u64) -> Result {
-        self.in_first_group(Action::Transfer { to: NodeId(node) }).await.map(drop)
-    }
-
-    /// Adds a node with this peer address as a learner.
-    pub async fn add(&self, node: u64, address: &str) -> Result {
-        self.change(node, Goal::Added(address.into())).await
-    }
-
-    /// Makes a learner a voter, once it has caught up `within` this time.
-    pub async fn promote(&self, node: u64, within: Duration) -> Result {
-        first(self.client().change_within(node, Goal::Voter, within).await?).map(drop)
-    }
-
-    /// Makes a voter a learner.
-    pub async fn demote(&self, node: u64) -> Result {
-        self.change(node, Goal::Learner).await
-    }
-
-    /// Removes a node, which can then be shut down.
-    pub async fn remove(&self, node: u64) -> Result {
-        self.change(node, Goal::Removed).await
-    }
-
-    /// Moves a node's shards to the other nodes and then removes it, `within` this time. The node may be down.
-    pub async fn drain(&self, node: u64, within: Duration) -> Result {
-        self.client().set_draining(node, true).await?;
-        self.client().drain(|it| it == node, within).await.map(drop)
-    }
-
-    /// Adds `new`, and swaps it with `old` once it has caught up `within` this time.
-    pub async fn replace(&self, old: u64, new: u64, address: &str, within: Duration) -> Result {
-        first(self.client().replace(old, new, address, within).await?).map(drop)
-    }
-
-    /// Removes all members with an id above `last`. Each removal may wait `within` this time for other nodes.
-    pub async fn shrink(&self, last: u64, within: Duration) -> Result {
-        self.client().shrink(last, within).await.map(drop)
-    }
-
-    /// Changes the peer address of a node that has been restarted there.
-    pub async fn update(&self, node: u64, address: &str) -> Result {
-        self.change(node, Goal::Moved(address.into())).await
-    }
-
-    /// Sets a node's priority for leadership.
-    pub async fn set_priority(&self, node: u64, priority: u8) -> Result {
-        self.change(node, Goal::Priority(priority)).await
-    }
-
-    /// Takes a snapshot and trims the log at every endpoint.
-    pub async fn snapshot(&self) -> Result {
-        for (_, node) in self.client().each_node() {
-            first(node.execute(Action::Snapshot).await?)?;
+impl Client {
+    pub(crate) fn new(protocol: Arc<dyn Protocol>, endpoints: Vec<String>, timeout: Duration) -> Self {
+        let endpoints = endpoints.iter().map(|it| protocol.normalize(it)).collect();
+        Self {
+            protocol,
+            endpoints,
+            timeout,
+            group: None,
+            force: false,
+            on_wait: |why| tracing::info!(why, "waiting"),
         }
-        Ok(())
     }
 
-    /// The poison command that each endpoint is stuck at, if any.
-    pub async fn poison(&self) -> Vec<(String, Result<Option<PoisonReport>>)> {
-        let reports = skipping::survey(&self.client()).await.into_iter();
-        reports.map(|((endpoint, _), reports)| (endpoint, reports.map(|mut it| it.pop()))).collect()
+    /// Each endpoint without its login, and a client that uses only that one.
+    pub(crate) fn each_node(&self) -> impl Iterator<Item = (String, Self)> {
+        self.endpoints
+            .iter()
+            .map(|it| (self.protocol.redact(it), Self { endpoints: vec![it.clone()], ..self.clone() }))
     }
 
-    /// Skips the poison command in `slot`, which `id` selects if there are several suspects. Returns the
-    /// endpoints whose nodes have halted, and need a restart.
-    pub async fn skip(&self, slot: u64, id: Option<&str>) -> Result<Vec<String>> {
-        let (outcomes, halted) = skipping::skip(&self.client(), slot, id.map(Into::into)).await?;
-        first(outcomes).map(|_| halted)
+    /// Executes `action` once, at the first endpoint that answers.
+    pub(crate) async fn call<T: DeserializeOwned>(&self, action: Action) -> Result<T> {
+        let request = Request { action, group: self.group, force: self.force };
+        let send = |endpoint, _, timeout| self.protocol.send(endpoint, &request, timeout);
+        let json =
+            with_failover(&*self.protocol, &self.endpoints, self.timeout, Effect::Idempotent, send).await?;
+        from_json(&json).map_err(Failure::error)
     }
 
-    /// Saves a backup that includes every acknowledged command. `file` is replaced once the backup is complete,
-    /// verified and durable.
-    pub async fn backup(&self, file: impl AsRef<Path>) -> Result<BackupHeader> {
-        let (file, writer) = NewFile::create(file.as_ref())?;
-        let header = self.download(writer).await?;
-        tokio::task::spawn_blocking(|| file.finish()).await.map_err(Failure::error)??;
-        Ok(header)
-    }
-
-    /// A handle of the service, which connects to the nodes' peer ports. It uses TLS if the
-    /// [certificates](Self::with_tls) include one to present.
-    pub async fn connect<S: Service>(&self) -> Result<Handle<S>> {
-        let full = self.any_status().await?;
-        if full.placement.is_some() {
-            return Err(Failure::usage("the service is sharded; use `Admin::connect_shards`"));
-        }
-        let advice = match &self.http.certificates {
-            Some(own) if !own.can_serve() => {
-                "if the nodes use TLS, this command needs --tls-cert and --tls-key; "
+    /// Executes `action`, and retries it within the timeout while a group has no leader or is busy.
+    pub(crate) async fn execute<T: DeserializeOwned + Borrow<Outcome>>(
+        &self,
+        action: Action,
+    ) -> Result<Vec<T>> {
+        let mut client = self.clone();
+        let deadline = Instant::now() + client.timeout;
+        loop {
+            let asked = Instant::now();
+            let outcomes: Vec<T> = client.call(action.clone()).await?;
+            let took = asked.elapsed();
+            let is_retryable =
+                |outcome: &T| matches!(outcome.borrow().reason, Some(Reason::NoLeader | Reason::Busy));
+            client.timeout = deadline.saturating_duration_since(Instant::now());
+            // Retry only if the retry has time to finish: this definite answer is better than a timeout.
+            if !outcomes.iter().any(is_retryable) || client.timeout <= RETRY_DELAY + took {
+                return Ok(outcomes);
             }
-            _ => "",
-        };
-        let connected = client::connect(self.dialer(&full.report).group(GROUP)?).await;
-        connected.map_err(|error| Failure::error(format!("{advice}{error}")))
-    }
-
-    /// Like [`connect`](Self::connect), for a [sharded](crate::Server::sharded) service.
-    pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
-        let full = self.any_status().await?;
-        let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
-        self.dialer(&full.report).shards(count).map(Shards::new)
-    }
-
-    fn dialer(&self, report: &Report) -> Dialer<'_> {
-        let members = report.groups.iter().take(1).flat_map(|group| &group.members);
-        Dialer {
-            cluster: ClusterId::from_name(&report.cluster_id),
-            seeds: members.map(|member| member.address.clone()).collect(),
-            tls: self.http.certificates.as_ref().filter(|own| own.can_serve()).map(|own| (own, None)),
+            tokio::time::sleep(RETRY_DELAY).await;
+            client.timeout -= RETRY_DELAY;
+            // Try the next endpoint, because this one may be partitioned from the others.
+            client.endpoints.rotate_left(1);
         }
     }
 
-    /// The status of the first endpoint that answers.
-    pub(crate) async fn any_status(&self) -> Result<FullReport> {
-        let ask = |endpoint, _, timeout| self.http.status(endpoint, timeout);
-        failover::call(&self.http, &self.client().endpoints, self.timeout, Effect::Idempotent, ask).await
+    pub(crate) async fn change(&self, node: u64, goal: Goal) -> Result<Vec<Outcome>> {
+        self.execute(Action::Change { node: NodeId(node), goal }).await
     }
 
-    /// Returns the first header, with the caveats of all parts.
-    pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {
-        let Some(count) = shard_count(&self.any_status().await.map_err(|it| self.no_backup(&it))?) else {
-            return Ok(self.download_part(&self.client().endpoints, None, to).await?.0);
-        };
-        let (mut whole, mut to) = self.download_shard(GROUP, to).await?;
-        for group in 2..=count {
-            let (part, rest) = self.download_shard(GroupId(group.into()), to).await?;
-            (whole, to) = (whole.merge(part), rest);
+    /// Retries for up to `limit` while a node is catching up.
+    pub(crate) async fn change_within(&self, node: u64, goal: Goal, limit: Duration) -> Result<Vec<Outcome>> {
+        let deadline = Instant::now() + limit;
+        let mut reported = String::new();
+        loop {
+            let outcomes = self.change(node, goal.clone()).await;
+            let waits = match &outcomes {
+                Ok(outcomes) => waits_for(outcomes),
+                // The quorum may be lost only briefly.
+                Err(failure) if failure.exit == Exit::NoQuorum => Some(failure.text.clone()),
+                Err(_) => None,
+            };
+            let Some(why) = waits.filter(|_| Instant::now() + POLL_INTERVAL < deadline) else {
+                return outcomes;
+            };
+            if why != reported {
+                (self.on_wait)(&why);
+                reported = why;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(whole)
     }
 
-    /// Asks for the placement again, because shards move during a long backup.
-    async fn download_shard<W: Write + Send + 'static>(
+    /// Every step is idempotent. The last step swaps the two nodes atomically, so the quorum never grows and
+    /// never depends on the new node before it has caught up.
+    pub(crate) async fn replace(
         &self,
-        group: GroupId,
-        to: W,
-    ) -> Result<(BackupHeader, W)> {
-        let (known, placement) =
-            (self.client().endpoints, self.any_status().await?.placement.unwrap_or_default());
-        let voters = placement.groups.iter().filter(|it| it.group == group.0).flat_map(|it| &it.voters);
-        let nodes = voters.filter_map(|voter| placement.nodes.iter().find(|node| node.id == *voter));
-        let endpoint =
-            |node: &NodePlacement| Some(self.http.with_address(known.first()?, node.endpoint.as_ref()?));
-        let endpoints: Vec<_> = nodes.filter_map(endpoint).chain(known.iter().cloned()).collect();
-        self.download_part(&endpoints, Some(group), to).await
-    }
-
-    async fn download_part<W: Write + Send + 'static>(
-        &self,
-        endpoints: &[String],
-        shard: Option<GroupId>,
-        to: W,
-    ) -> Result<(BackupHeader, W)> {
-        let path = self.http.group_path("backup", shard);
-        let begin =
-            |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
-        let body = failover::call(&self.http, endpoints, self.timeout, Effect::Idempotent, begin).await;
-        backup::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(|why| {
-            Failure::error(format!("the backup was interrupted: {why}; see the node's log, and try again"))
-        })
-    }
-
-    fn no_backup(&self, cause: &Failure) -> Failure {
-        let program = self.http.program;
-        let advice =
-            format!("if a majority is permanently lost, run: {program} backup save FILE --data-dir DIR");
-        Failure::new(cause.exit, format!("no endpoint can provide a backup ({cause}); {advice}"))
-    }
-
-    pub(crate) fn client(&self) -> Client {
-        Client {
-            force: self.force,
-            ..Client::new(Arc::new(self.http.clone()), self.endpoints.clone(), self.timeout)
+        old: u64,
+        new: u64,
+        address: &str,
+        limit: Duration,
+    ) -> Result<Vec<Outcome>> {
+        if self.is_sharded().await {
+            return self.replace_sharded(old, new, address, limit).await;
         }
+        let listed: Vec<Outcome> = self.execute(Action::Members).await?;
+        exit_status(&listed)?;
+        if let Some(group) =
+            listed.iter().find(|group| group.members.iter().all(|it| it.id != old && it.id != new))
+        {
+            let (group, program) = (group.group, self.protocol.program());
+            let why = format!("group {group}: node {old} is not a member; see '{program} member list'");
+            return Err(Failure::new(Exit::NotFound, why));
+        }
+        exit_status(&self.change(new, Goal::Added(address.into())).await?)?;
+        let limit = if self.force { Duration::ZERO } else { limit };
+        self.change_within(old, Goal::Replaced(NodeId(new), address.into()), limit).await
     }
 
-    /// A shard without a leader must not fail a request about the cluster's nodes.
-    async fn in_first_group(&self, action: Action) -> Result<Outcome> {
-        let group = self.any_status().await?.placement.map(|_| HOME.0);
-        first(Client { group, ..self.client() }.execute(action).await?)
+    async fn replace_sharded(
+        &self,
+        old: u64,
+        new: u64,
+        address: &str,
+        limit: Duration,
+    ) -> Result<Vec<Outcome>> {
+        if old == new {
+            return Err(Failure::usage(format!(
+                "node {old} cannot replace itself; give the new node a new ID"
+            )));
+        }
+        exit_status(&self.change(new, Goal::Added(address.into())).await?)?;
+        self.set_draining(old, true).await?;
+        self.drain(|node| node == old, limit).await?;
+        Ok(vec![drained()])
     }
 
-    async fn change(&self, node: u64, goal: Goal) -> Result {
-        first(self.client().change(node, goal).await?).map(drop)
+    /// Removes the members with an id above `last`, one at a time.
+    pub(crate) async fn shrink(&self, last: u64, limit: Duration) -> Result<Vec<Outcome>> {
+        if self.is_sharded().await {
+            return self.drain(|node| node > last, limit).await.map(|_| vec![drained()]);
+        }
+        let mut outcomes: Vec<Outcome> = self.execute(Action::Leader).await?;
+        exit_status(&outcomes)?;
+        // A node that lags may not know all members.
+        let (answers, mut members) = (self.ask_cluster().await, Vec::new());
+        // The first group comes last, so that its roles count.
+        for &Outcome { group, .. } in outcomes.iter().rev() {
+            let current = reports(&answers)
+                .flat_map(|report| &report.groups)
+                .filter(|it| it.group == group && it.in_sync);
+            let newest = current.max_by_key(|it| it.membership_version);
+            let unknown =
+                || Failure::new(Exit::NoQuorum, format!("group {group}: no node that answers is in sync"));
+            members.extend(newest.ok_or_else(unknown)?.members.clone());
+        }
+        let members: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member)).collect();
+        let (kept, leaving): (Vec<_>, Vec<_>) = members.into_values().partition(|member| member.id <= last);
+        if kept.is_empty() {
+            return Err(Failure::usage(format!(
+                "no member has an id of {last} or less, so none would remain"
+            )));
+        }
+        let mut spares =
+            kept.into_iter().filter(|it| !it.votes() && !it.is_witness() && it.alive != Some(false));
+        for member in leaving.iter().rev() {
+            let spare = if member.votes() { spares.next() } else { None };
+            let goal = spare.map_or(Goal::Removed, |it| Goal::Replaced(NodeId(it.id), it.address));
+            outcomes = self.change_within(member.id, goal, limit).await?;
+            // A node may have joined only some of the groups.
+            outcomes.retain(|group| group.reason != Some(Reason::NotFound));
+            exit_status(&outcomes)?;
+        }
+        Ok(outcomes)
+    }
+
+    /// Asks all endpoints for their status, concurrently.
+    pub(crate) async fn ask_all(&self) -> Vec<Answer> {
+        let answers = join_all(self.endpoints.iter().map(|it| self.protocol.status(it, self.timeout))).await;
+        self.endpoints.iter().map(|it| self.protocol.redact(it)).zip(answers).collect()
+    }
+
+    /// Asks the endpoints, and then the other members that they report.
+    pub(crate) async fn ask_cluster(&self) -> Vec<Answer> {
+        let mut answers = self.ask_all().await;
+        let known: BTreeSet<u64> = reports(&answers).map(|report| report.node_id).collect();
+        let members = reports(&answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
+        let others: BTreeSet<String> = members
+            .filter(|member| !known.contains(&member.id))
+            .filter_map(|member| {
+                Some(self.protocol.with_address(self.endpoints.first()?, member.resp.as_ref()?))
+            })
+            .filter(|address| !self.endpoints.contains(address))
+            .collect();
+        answers.extend(Self { endpoints: Vec::from_iter(others), ..self.clone() }.ask_all().await);
+        answers
     }
 }
 
-/// The outcome of the first group, if all succeeded.
-fn first(outcomes: Vec<Outcome>) -> Result<Outcome> {
-    exit_status(&outcomes)?;
-    outcomes.into_iter().next().ok_or_else(|| Failure::error("the node runs no group"))
+/// The outcome of a drain, which ends with the node's removal from the first group.
+fn drained() -> Outcome {
+    Outcome { ok: true, changed: Some(true), ..Outcome::default() }
 }
 
-/// `None` if the service is not sharded.
-fn shard_count(status: &FullReport) -> Option<u16> {
-    u16::try_from(status.placement.as_ref()?.group_count).ok()?.checked_sub(1).filter(|count| *count > 0)
+pub(crate) fn reports(answers: &[Answer]) -> impl Iterator<Item = &Report> {
+    answers.iter().filter_map(|(_, full)| Some(&full.as_ref().ok()?.report))
+}
+
+/// Success, or a failure that names every group that failed.
+pub(crate) fn exit_status(outcomes: &[impl Borrow<Outcome>]) -> Result {
+    let failed: Vec<&Outcome> = outcomes.iter().map(Borrow::borrow).filter(|outcome| !outcome.ok).collect();
+    if failed.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    let all = |reason| failed.iter().all(|outcome| outcome.reason == Some(reason));
+    let exit = if all(Reason::NoLeader) {
+        Exit::NoQuorum
+    } else if all(Reason::NotFound) {
+        Exit::NotFound
+    } else {
+        Exit::Error
+    };
+    Err(Failure::new(exit, failed.into_iter().map(describe).collect::<Vec<_>>().join("; ")))
+}
+
+fn describe(failed: &Outcome) -> String {
+    format!("group {}: {}", failed.group, failed.error.as_deref().unwrap_or("it failed"))
+}
+
+/// The reason to wait, if every group that failed may still succeed.
+fn waits_for(outcomes: &[Outcome]) -> Option<String> {
+    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.ok).collect();
+    let is_temporary = |outcome: &&Outcome| {
+        use Reason::{Behind, Busy, NoLeader, Unknown, Unreachable};
+        matches!(outcome.reason, Some(Behind | Busy | NoLeader | Unknown | Unreachable))
+    };
+    failed.first().filter(|_| failed.iter().all(is_temporary)).map(|first| describe(first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed(group: u32, reason: Reason) -> Outcome {
+        Outcome { group, reason: Some(reason), error: Some("why".into()), ..Outcome::default() }
+    }
+
+    #[test]
+    fn the_exit_code_says_what_all_failures_have_in_common() {
+        let done = Outcome { ok: true, ..Outcome::default() };
+        let exit = |outcomes: &[Outcome]| exit_status(outcomes).unwrap_or_else(|failure| failure.exit);
+        assert_eq!(exit(std::slice::from_ref(&done)), Exit::Ok);
+        assert_eq!(exit(&[done, failed(1, Reason::NoLeader)]), Exit::NoQuorum);
+        assert_eq!(exit(&[failed(0, Reason::NotFound), failed(1, Reason::NotFound)]), Exit::NotFound);
+        assert_eq!(exit(&[failed(0, Reason::NotFound), failed(1, Reason::NoLeader)]), Exit::Error);
+        assert_eq!(exit(&[failed(0, Reason::Refused)]), Exit::Error);
+    }
+
+    #[test]
+    fn every_group_that_failed_is_named() {
+        let failure = exit_status(&[failed(0, Reason::Busy), failed(7, Reason::Busy)]).unwrap_err();
+        assert_eq!(failure.text, "group 0: why; group 7: why");
+    }
+
+    #[test]
+    fn only_temporary_failures_are_waited_for() {
+        let failed =
+            |reason| Outcome { reason: Some(reason), error: Some("why".into()), ..Outcome::default() };
+        let done = Outcome { ok: true, ..Outcome::default() };
+        assert_eq!(waits_for(std::slice::from_ref(&done)), None);
+        let waiting = Some("group 0: why".to_owned());
+        assert_eq!(waits_for(&[done, failed(Reason::Behind)]), waiting);
+        assert_eq!(waits_for(&[failed(Reason::Behind), failed(Reason::NotFound)]), None);
+    }
 }

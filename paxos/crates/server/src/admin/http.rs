@@ -1,6 +1,6 @@
 //! Administrative requests over HTTP.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use axum::{
@@ -14,10 +14,16 @@ use hyper_util::rt::TokioIo;
 use paxos::GroupId;
 use tokio::{net::TcpStream, time};
 
-use crate::common::{
-    Program,
-    admin::{CallFailure, FailureKind, FullReport, Protocol, Request, failover::CONNECT_TIMEOUT, from_json},
+use super::{
+    failover::CONNECT_TIMEOUT,
+    protocol::{CallFailure, FailureKind, Protocol, from_json},
+    report::FullReport,
+    request::Request,
+};
+use crate::{
     net::{Certificates, Secret, host},
+    platform::{Platform, System},
+    program::Program,
 };
 
 const MAX_REPLY_BYTES: usize = 16 << 20;
@@ -28,9 +34,18 @@ pub(crate) struct Http {
     pub(crate) program: Program,
     pub(crate) password: Option<Secret>,
     pub(crate) certificates: Option<Certificates>,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 impl Http {
+    pub(crate) fn new(
+        program: Program,
+        password: Option<Secret>,
+        certificates: Option<Certificates>,
+    ) -> Self {
+        Self { program, password, certificates, platform: Arc::new(System(program.plugins)) }
+    }
+
     /// Returns the whole body of a successful response.
     pub(crate) async fn fetch(
         &self,
@@ -93,11 +108,13 @@ impl Http {
             ),
             _ => return Err(io::Error::other("write host:port, http://host:port or https://host:port")),
         };
-        let socket = TcpStream::connect(authority(endpoint)).await?;
-        let _ = socket.set_nodelay(true);
         let stream = match certificates {
-            Some(certificates) => certificates.connect(socket, host(authority(endpoint))).await?,
-            None => socket.into(),
+            Some(certificates) => {
+                let socket = TcpStream::connect(authority(endpoint)).await?;
+                let _ = socket.set_nodelay(true);
+                Box::new(certificates.connect(socket, host(authority(endpoint))).await?)
+            }
+            None => self.platform.dial(authority(endpoint)).await?,
         };
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         // The task ends when the response has been read or dropped.

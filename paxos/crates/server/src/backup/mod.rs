@@ -1,14 +1,15 @@
-//! The backups of a service: one snapshot of each of its state machines, with a header and checksums.
+//! Backups in an application's own format.
+//!
+//! The server finds the files and URLs, shows the progress, and decides when a backup is loaded. A [`BackupFormat`]
+//! reads and writes the bytes. A service needs none of this: its backup is a snapshot of each group.
 
+pub(crate) mod file;
 mod format;
-mod offline;
-mod replay;
-mod stream;
+mod salvage;
+pub(crate) mod stream;
 
-pub use self::format::BackupHeader;
-pub(crate) use self::{
-    format::{Reader, open, restore, verify},
-    offline::save_directories,
-    replay::ReplayMachines,
-    stream::{receive, send},
+pub use self::{
+    format::{BackupFormat, OpenMachine, Summary},
+    salvage::{Directory, DirectoryError, Salvage, Salvaged},
 };
+pub use crate::restore::{Archive, Source};

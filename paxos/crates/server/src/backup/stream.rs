@@ -16,7 +16,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::format::{self, BackupHeader, Reader};
+use super::{
+    file,
+    file::{BackupHeader, Reader},
+};
 
 const QUEUED_WRITES: usize = 8;
 /// A receiver that reads nothing for this long no longer holds a copy of the node's state.
@@ -33,7 +36,7 @@ pub(crate) fn send(
 ) -> Body {
     let (sender, mut chunks) = mpsc::channel(QUEUED_WRITES);
     spawn_blocking(move || {
-        match format::write(Upload(&sender), &header, state) {
+        match file::write(Upload(&sender), &header, state) {
             Ok(()) => tracing::info!(slot = header.slot, "sent a backup"),
             Err(error) => tracing::warn!(%error, "a backup has failed"),
         }

@@ -1,95 +1,148 @@
-//! `backup`: saves, verifies and inspects backups.
+//! `backup`: saves, verifies and inspects backups, in files and at URLs.
 
-use std::path::{Path, PathBuf};
-
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-
-use crate::{
-    admin::{Admin, Http},
-    backup::{self, BackupHeader, Reader},
-    common::{
-        cli::{
-            archive::AccessOptions,
-            backup::{BackupCommand, NewBackup},
-            new_file::{is_standard_output, scratch_directory},
-            options::OutputFormat,
-            runtime::unless_interrupted,
-            terminal::{eprint_line, print_json, print_line, utc},
-        },
-        failure::{Exit, Result},
-    },
-    definition::Definition,
+use std::{
+    fs::File,
+    io::{BufReader, Read, Write},
+    path::{Path, PathBuf},
 };
 
-pub(super) async fn run<R: 'static>(service: &Definition<R>, command: &BackupCommand, http: Http) -> Result {
-    let (header, output, text) = match command {
+use clap::{Args, Subcommand};
+
+use super::{
+    archive::AccessOptions,
+    options::{ClientOptions, OutputFormat},
+};
+use crate::{
+    archive::{BackupUpload, Store, open_backup},
+    backup::{BackupFormat, Directory, Summary},
+    error::StartError,
+    failure::{Exit, Failure, Result},
+    net::is_url,
+    program::Program,
+    terminal::{
+        NewFile, eprint_line, is_standard_output, print_line, progress_bar, scratch_directory,
+        unless_interrupted,
+    },
+};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Save all data of a running cluster, or of a stopped node
+    #[command(mut_arg("timeout", |timeout| timeout.default_value("1m")))]
+    Save {
+        /// The output file, s3://bucket/name or file:///path; - for standard output. An existing backup is replaced
+        /// once the new one is complete. Under the URL of a directory or an archive, the backup gets a new name
+        file: PathBuf,
+        /// Read this data directory of a stopped node, or a copy of it, instead of a running cluster. Use it
+        /// when a majority is permanently lost. The directory is not modified, but a temporary copy is made
+        /// next to the output file. For a sharded cluster, repeat it for each surviving node
+        #[arg(long, value_name = "DIR")]
+        data_dir: Vec<PathBuf>,
+        #[command(flatten)]
+        client: ClientOptions,
+        #[command(flatten)]
+        access: AccessOptions,
+    },
+    /// Read a whole backup and check that it is complete and intact
+    Verify(InspectOptions),
+    /// Show a backup's header, without reading the rest
+    Show(InspectOptions),
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct InspectOptions {
+    /// The backup: a file or a URL
+    pub file: PathBuf,
+    /// The output format
+    #[arg(short, long, env = "PROGRAM_OUTPUT", value_enum, default_value_t)]
+    pub output: OutputFormat,
+    #[command(flatten)]
+    access: AccessOptions,
+}
+
+pub(super) async fn run(command: &BackupCommand, program: Program, format: &dyn BackupFormat) -> Result {
+    let (output, text, json) = match command {
         BackupCommand::Save { file, data_dir, client, access } => {
-            let admin = Admin::over(http, client.endpoints.clone()).with_timeout(client.timeout);
-            let (header, name) = unless_interrupted(save(service, file, access, data_dir, &admin)).await?;
-            header.caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
+            let (backup, writer) = NewBackup::create(file, access)?;
+            let save = async {
+                if data_dir.is_empty() {
+                    return format.download(&client.endpoints, client.timeout, writer).await;
+                }
+                let read = data_dir.iter().map(|directory| Directory::read(program, directory));
+                let (directories, scratch) = (read.collect::<Result<Vec<_>>>()?, scratch_directory(file));
+                format.salvage(&directories, &scratch, writer).await.map_err(|error| {
+                    let names: Vec<_> = data_dir.iter().map(|it| it.display().to_string()).collect();
+                    Failure::new(error.exit, format!("cannot back up {}: {error}", names.join(", ")))
+                })
+            };
+            let Summary { line, json, caveats, .. } = unless_interrupted(save).await?;
+            let name = backup.finish()?;
+            caveats.iter().for_each(|caveat| eprint_line!("note: {caveat}"));
             if is_standard_output(file) {
-                eprint_line!("saved {}", summary(&header));
+                eprint_line!("saved {line}");
                 return Ok(Exit::Ok);
             }
-            let text = format!("saved {name}: {}", summary(&header));
-            (header, client.output, text)
+            (client.output, format!("saved {name}: {line}"), json)
         }
         BackupCommand::Verify(options) => {
-            let header =
-                backup::verify(service.program, options.open()?).map_err(|it| options.unusable(it))?;
-            let text = format!("{} is valid: {}", options.file.display(), summary(&header));
-            (header, options.output, text)
+            let Summary { line, json, .. } =
+                format.verify(&mut options.open()?).map_err(|it| options.unusable(it))?;
+            (options.output, format!("{} is valid: {line}", options.file.display()), json)
         }
         BackupCommand::Show(options) => {
-            let (header, _) = Reader::open(options.open()?).map_err(|it| options.unusable(it))?;
-            let text = details(&header);
-            (header, options.output, text)
+            let Summary { details, json, .. } =
+                format.describe(&mut options.open()?).map_err(|it| options.unusable(it))?;
+            (options.output, details, json)
         }
     };
-    match output {
-        OutputFormat::Json => print_json(&header),
-        OutputFormat::Table => print_line!("{text}"),
-    }
+    print_line!("{}", if output == OutputFormat::Json { json } else { text });
     Ok(Exit::Ok)
 }
 
-async fn save<R: 'static>(
-    service: &Definition<R>,
-    file: &Path,
-    access: &AccessOptions,
-    data_dir: &[PathBuf],
-    admin: &Admin,
-) -> Result<(BackupHeader, String)> {
-    let (output, writer) = NewBackup::create(file, access)?;
-    // The size of a snapshot is not known in advance.
-    let style = ProgressStyle::with_template("{bytes} saved").expect("the template is valid");
-    let writer =
-        ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear).wrap_write(writer);
-    let header = match data_dir {
-        [] => admin.download(writer).await?,
-        _ => backup::save_directories(service, data_dir, &scratch_directory(file), writer).await?,
-    };
-    Ok((header, output.finish()?))
-}
+impl InspectOptions {
+    /// Shows the progress while a file is read.
+    fn open(&self) -> Result<Box<dyn Read>> {
+        if is_url(&self.file) {
+            let store = Store::open(&self.file.to_string_lossy(), &self.access.access())?;
+            let missing = || self.unusable("there is no such object; for an archive, see 'archive list'");
+            return Ok(open_backup(&store)?.ok_or_else(missing)?);
+        }
+        let opened =
+            File::open(&self.file).and_then(|file| Ok(progress_bar(file.metadata()?.len()).wrap_read(file)));
+        Ok(Box::new(BufReader::with_capacity(256 << 10, opened.map_err(|error| self.unusable(error))?)))
+    }
 
-fn summary(header: &BackupHeader) -> String {
-    match header.shards {
-        0 => format!("slot {}, as of {}", header.slot, utc(header.taken_at)),
-        shards => format!("{shards} shards, as of {} or later", utc(header.taken_at)),
+    fn unusable(&self, why: impl ToString) -> Failure {
+        StartError::Backup(self.file.clone(), why.to_string()).into()
     }
 }
 
-fn details(header: &BackupHeader) -> String {
-    let mut lines = vec![
-        format!("cluster   {}, taken at node {}", header.cluster, header.node),
-        format!("taken     {}, by {} {}", utc(header.taken_at), header.program, header.version),
-        format!("id        {}", header.id),
-        if header.shards == 0 {
-            format!("slot      {}", header.slot)
-        } else {
-            format!("shards    {}", header.shards)
-        },
-    ];
-    lines.extend(header.caveats.iter().map(|caveat| format!("note      {caveat}")));
-    lines.join("\n")
+/// A backup that appears under its name only once it is complete.
+enum NewBackup {
+    File(NewFile, PathBuf),
+    Object(BackupUpload),
+}
+
+impl NewBackup {
+    /// The writer must be flushed before `finish`.
+    fn create(file: &Path, access: &AccessOptions) -> Result<(Self, Box<dyn Write + Send>)> {
+        let access = access.access();
+        if is_url(file) {
+            let (upload, writer) = BackupUpload::create(&file.to_string_lossy(), &access)?;
+            return Ok((Self::Object(upload), Box::new(writer)));
+        }
+        if access.key_file.is_some() {
+            eprint_line!("note: this backup is not encrypted; --archive-key-file applies only to URLs");
+        }
+        let (new, writer) = NewFile::create(file)?;
+        Ok((Self::File(new, file.into()), Box::new(writer)))
+    }
+
+    /// Returns the backup's path or URL.
+    fn finish(self) -> Result<String> {
+        match self {
+            Self::File(file, path) => file.finish().map(|()| path.display().to_string()),
+            Self::Object(upload) => Ok(upload.finish()?),
+        }
+    }
 }

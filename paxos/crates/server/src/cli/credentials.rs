@@ -1,34 +1,44 @@
-//! The certificates and the password, which every subcommand accepts.
+//! Certificates on the command line.
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use crate::{
-    admin::Http,
-    common::{
-        Program,
-        cli::credentials::{CertificateOptions, read_password},
-        failure::Result,
-        net::Secret,
-    },
+    failure::{Failure, Result},
+    net::Certificates,
 };
 
-#[derive(Clone, Debug, Args)]
-pub(super) struct Credentials {
-    #[command(flatten)]
-    certificates: CertificateOptions,
-    /// A file whose first line is the administrator's password, the same on all nodes
-    #[arg(long, env = "PROGRAM_PASSWORD_FILE", value_name = "FILE", global = true)]
-    password_file: Option<PathBuf>,
+/// The certificate files of a client or a node.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Certificates and login")]
+pub(super) struct CertificateOptions {
+    /// The certificate to present, in PEM, including intermediate certificates. A node reloads it when the
+    /// file changes
+    #[arg(id = "tls-cert", long, env = "PROGRAM_TLS_CERT", value_name = "FILE", global = true)]
+    pub certificate: Option<PathBuf>,
+    /// The private key of --tls-cert, in PEM
+    #[arg(id = "tls-key", long, env = "PROGRAM_TLS_KEY", value_name = "FILE", global = true)]
+    pub key: Option<PathBuf>,
+    /// The certificate authorities (CAs) to trust, in PEM
+    #[arg(id = "tls-ca", long, env = "PROGRAM_TLS_CA", value_name = "FILE", global = true)]
+    pub authorities: Option<PathBuf>,
 }
 
-impl Credentials {
-    pub(super) fn load(&self, program: Program) -> Result<Http> {
-        // There is no flag for the password itself, which would be visible in `ps`.
-        let in_variable =
-            std::env::var(program.variable("password")).ok().filter(|it| !it.is_empty()).map(Secret);
-        let password = self.password_file.as_deref().map(read_password).transpose()?.or(in_variable);
-        Ok(Http { program, password, certificates: self.certificates.load()? })
+/// Loads the certificates that the global `flags` name, if any.
+pub(super) fn certificates(flags: &ArgMatches) -> Result<Option<Certificates>> {
+    CertificateOptions::from_arg_matches(flags).map_err(Failure::usage)?.load()
+}
+
+impl CertificateOptions {
+    fn load(&self) -> Result<Option<Certificates>> {
+        let pair = match (&self.certificate, &self.key) {
+            (None, None) if self.authorities.is_none() => return Ok(None),
+            (Some(_), None) => return Err(Failure::usage("--tls-cert needs --tls-key, its private key")),
+            (None, Some(_)) => return Err(Failure::usage("--tls-key needs --tls-cert, its certificate")),
+            _ => self.certificate.clone().zip(self.key.clone()),
+        };
+        let certificates = Certificates::from_files(pair, self.authorities.clone());
+        certificates.map(Some).map_err(Failure::usage)
     }
 }

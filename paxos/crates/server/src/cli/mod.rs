@@ -1,14 +1,44 @@
-//! The command line of a service.
+//! The command line of a server program.
+//!
+//! [`Server::main`](crate::Server::main) is all that a service needs. A program with its own protocol, login or
+//! settings implements [`CommandLine`] and calls [`main`]: it keeps the standard subcommands, configuration files,
+//! logging, signals and systemd.
+//!
+//! In any flag, `{program}` in the help and in the default stands for the program's name, and `PROGRAM_` in the name
+//! of its environment variable for the program's prefix.
 
 mod archive;
 mod backup;
+mod bootstrap;
+#[cfg(feature = "tls")]
+mod certs;
+mod command_line;
+mod config;
 mod credentials;
 mod demo;
-mod extensions;
-mod program;
+mod leader;
+mod main;
+mod member;
+mod node_options;
+mod options;
+mod parsing;
+mod placement;
+mod restart;
 mod serve;
+mod service;
+mod settings;
+mod skip;
+mod status;
+mod subcommands;
+mod systemd;
 
-pub(crate) use self::{
-    extensions::{Extensions, Flags, Subcommands},
-    program::main,
+pub use self::{
+    command_line::CommandLine,
+    demo::{Demo, DemoOptions},
+    main::{command, main},
+    node_options::listener,
+    options::{ClientOptions, OutputFormat},
+    parsing::show_only,
+    settings::Settings,
 };
+pub use crate::config::duration;

@@ -1,189 +1,201 @@
-//! `serve`: runs one node until it is stopped.
+//! `serve`: runs a node as a process: logging, signals, systemd and graceful shutdown.
 
-use std::{num::NonZero, path::PathBuf, sync::Arc};
+use std::{io, num::NonZero};
 
-use clap::{ArgMatches, Args, FromArgMatches as _};
+use clap::{ArgMatches, Args, Command, FromArgMatches as _, ValueEnum};
+use sd_notify::NotifyState;
+use tokio::signal::unix::SignalKind;
+use tokio_util::sync::CancellationToken;
+use tracing_subscriber::EnvFilter;
 
-use super::credentials::Credentials;
+use super::{
+    command_line::CommandLine, credentials::certificates, node_options::NodeOptions, restart, systemd,
+};
 use crate::{
-    admin::Http,
-    common::{
-        Program,
-        cli::{
-            command_line, config,
-            node_options::{NodeOptions, listener},
-            serve::{ProcessOptions, Stop, Supervised},
-        },
-        failure::{Failure, Result},
-        net::PeerTls,
-        witness::{Witness, WitnessConfig},
-    },
-    config::{Config, DEFAULT_HTTP, DEFAULT_LISTEN},
-    definition::Definition,
-    node::{Layout, Node},
-    state::GROUP,
+    admin::Stop,
+    config::Config,
+    failure::{Exit, Failure, Result},
+    node::Node,
+    program::Program,
+    server::Server,
+    terminal::{Signals, block_on_threads, eprint_line, errors},
 };
 
-/// The flags that a first cluster needs. `-h` shows only these.
-const BASIC_FLAGS: &str = "config id cluster cluster-id join peer listen http data-dir import log";
-
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "'--help' lists all flags.", after_long_help = "")]
-#[command(mut_args(|flag| command_line::show_only(BASIC_FLAGS, flag)))]
-pub(super) struct ServeOptions {
-    #[command(flatten)]
-    node: NodeOptions,
-    /// Bootstrap the cluster from this unreplicated database, which is not changed
-    ///
-    /// Pass the flag to every node in --cluster. Only the one with the lowest id needs the file, and the others
-    /// replicate from that node
-    #[arg(long, env = "PROGRAM_IMPORT", value_name = "FILE", conflicts_with_all = ["join", "restore", "witness"])]
-    import: Option<PathBuf>,
-    /// The listener for the service's own routes, or off [default: 127.0.0.1:7001, or off with --tls-listen]
-    #[arg(long, env = "PROGRAM_LISTEN", value_name = "HOST:PORT")]
-    listen: Option<String>,
-    /// The listener for administration, the web page, /metrics, /livez and /readyz [default: 127.0.0.1:7201, or
-    /// off with --tls-http]
-    ///
-    /// Any other address than a loopback one needs --password-file. Nodes that join must be able to reach it
-    #[arg(long, env = "PROGRAM_HTTP", value_name = "HOST:PORT")]
-    http: Option<String>,
-    /// The address for administration [default: --tls-http or --http, with the peer address's host instead of
-    /// 0.0.0.0]
-    #[arg(
-        long,
-        env = "PROGRAM_ADVERTISE_HTTP",
-        value_name = "HOST:PORT",
-        help_heading = "Advertised addresses"
-    )]
-    advertise_http: Option<String>,
-    /// Like --listen, with TLS
-    #[arg(long, env = "PROGRAM_TLS_LISTEN", value_name = "HOST:PORT", help_heading = "TLS")]
-    tls_listen: Option<String>,
-    /// Like --http, with TLS
-    #[arg(long, env = "PROGRAM_TLS_HTTP", value_name = "HOST:PORT", help_heading = "TLS")]
-    tls_http: Option<String>,
-    /// Mutual TLS between nodes. To enable it in a running cluster, restart each node with prefer, then each node
-    /// with require [default: require if there are certificates]
-    #[arg(long, env = "PROGRAM_TLS_PEERS", value_name = "MODE", value_enum, help_heading = "TLS")]
-    tls_peers: Option<PeerTls>,
-    /// A name that every node's certificate must be valid for. Other certificates from --tls-ca can then call the
-    /// service, but cannot act as nodes
-    #[arg(long, env = "PROGRAM_TLS_PEER_NAME", value_name = "NAME", help_heading = "TLS")]
-    tls_peer_name: Option<String>,
-    #[command(flatten)]
-    process: ProcessOptions,
+struct ProcessOptions {
+    /// The log level: error, warn, info, debug, trace, or a filter such as info,paxos=debug
+    #[arg(long, env = "PROGRAM_LOG", value_name = "LEVEL", default_value = "info")]
+    log: String,
+    /// The log format: text, or json with one object per line
+    #[arg(long, env = "PROGRAM_LOG_FORMAT", value_enum, default_value_t, help_heading = "Process")]
+    log_format: LogFormat,
+    /// Stop when standard input is closed, for programs that start nodes
+    #[arg(long, hide = true)]
+    exit_with_stdin: bool,
     /// The number of threads that run routes and tasks [default: the number of cores]
     #[arg(long, env = "PROGRAM_THREADS", help_heading = "Process", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
 }
 
-impl ServeOptions {
-    fn config(&self, Http { program, password, certificates }: Http) -> Result<Config> {
-        let Self {
-            node,
-            import,
-            listen,
-            http,
-            advertise_http,
-            tls_listen,
-            tls_http,
-            tls_peers,
-            tls_peer_name,
-            ..
-        } = self.clone();
-        let plaintext = |given: Option<String>, tls: &Option<String>, default| {
-            given.as_deref().or(tls.is_none().then_some(default)).and_then(listener)
-        };
-        let (listen, http) =
-            (plaintext(listen, &tls_listen, DEFAULT_LISTEN), plaintext(http, &tls_http, DEFAULT_HTTP));
-        Ok(Config {
-            node: node.config(program)?,
-            import,
-            listen,
-            tls_listen,
-            http,
-            tls_http,
-            advertise_http,
-            password,
-            certificates,
-            tls_peers,
-            tls_peer_name,
-        })
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
+/// The flags of `serve`: the node's, the program's own, and those of the process.
+pub(super) fn command(own: &impl CommandLine) -> Command {
+    ProcessOptions::augment_args(own.add_flags(NodeOptions::augment_args(Command::new("serve"))))
+}
+
+/// Runs one node until it is stopped.
+pub(super) fn run(own: impl CommandLine, flags: &ArgMatches, warnings: &[String]) -> Result {
+    let (node, process) = parse(flags)?;
+    process.start_logging(warnings)?;
+    let program = own.program();
+    let (server, config) = own.server(node.config(program)?, flags)?;
+    if node.witness {
+        return process.run(program, 1, server.witness().start(config));
+    }
+    let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
+    process.run(
+        program,
+        process.threads.map_or_else(cores, usize::from),
+        server.apply_flags(flags)?.start(config),
+    )
+}
+
+/// Runs the checks that `serve` runs before it opens ports and contacts other nodes. If `has_id` is false, the id in
+/// `flags` is a placeholder.
+pub(super) fn check(mut own: impl CommandLine, flags: &ArgMatches, has_id: bool) -> Result<()> {
+    let (options, process) = parse(flags)?;
+    process.log_filter()?;
+    own.log_in(certificates(flags)?, flags)?;
+    let mut node = options.config(own.program())?;
+    if !has_id {
+        node.id = node.cluster.iter().flatten().next().map_or(node.id, |(id, _)| *id);
+    }
+    let (server, config) = own.server(node, flags)?;
+    if options.witness {
+        check_node(server.witness(), &config, has_id)
+    } else {
+        check_node(server, &config, has_id)
     }
 }
 
-pub(super) fn run<R: Clone + Send + Sync + 'static>(
-    definition: Definition<R>,
-    options: &ServeOptions,
-    http: Http,
-    warnings: &[String],
+fn check_node<R: Clone + Send + Sync + 'static>(
+    server: Server<R>,
+    config: &Config,
+    has_id: bool,
+) -> Result<()> {
+    let definition = server.define(config)?;
+    definition.check_settings(config)?.iter().for_each(|warning| eprint_line!("note: {warning}"));
+    if has_id { definition.check_directory(config) } else { Ok(()) }
+}
+
+fn parse(flags: &ArgMatches) -> Result<(NodeOptions, ProcessOptions)> {
+    let parse = || Ok((NodeOptions::from_arg_matches(flags)?, ProcessOptions::from_arg_matches(flags)?));
+    parse().map_err(|error: clap::Error| Failure::usage(error))
+}
+
+impl ProcessOptions {
+    fn log_filter(&self) -> Result<EnvFilter> {
+        EnvFilter::try_new(&self.log)
+            .map_err(|error| Failure::usage(format!("--log {}: {error}; try --log info", self.log)))
+    }
+
+    /// Keeps a subscriber that the program has installed itself.
+    fn start_logging(&self, config_warnings: &[String]) -> Result<()> {
+        let log = tracing_subscriber::fmt().with_env_filter(self.log_filter()?).with_writer(errors);
+        let _ = match self.log_format {
+            LogFormat::Text => log.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).try_init(),
+            LogFormat::Json => log.json().flatten_event(true).try_init(),
+        };
+        for warning in config_warnings {
+            tracing::warn!("{warning}");
+        }
+        Ok(())
+    }
+
+    /// Runs the node that `start` returns until it is stopped.
+    fn run<R: Clone + Send + Sync + 'static>(
+        &self,
+        program: Program,
+        threads: usize,
+        start: impl Future<Output = Result<Node<R>>>,
+    ) -> Result {
+        let stdin_closed = if self.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
+        block_on_threads(program.name, threads, serve(program, Box::pin(start), stdin_closed))
+    }
+}
+
+async fn serve<R: Clone + Send + Sync + 'static>(
+    program: Program,
+    start: impl Future<Output = Result<Node<R>>>,
+    stdin_closed: CancellationToken,
 ) -> Result {
-    options.process.start_logging(warnings)?;
-    if options.node.witness {
-        let config = options.config(http.clone())?;
-        let witness = WitnessConfig {
-            setup: Layout::of(&definition).witness_setup(&config)?,
-            version: definition.version,
-            first_group: GROUP,
-            protocol: Arc::new(http),
-            http: config.http,
-            tls_http: config.tls_http,
-            password: config.password,
-            certificates: config.certificates,
-        };
-        return options.process.run(definition.program, 1, Box::pin(Witness::start(witness)));
-    }
-    let threads = options
-        .threads
-        .map_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get), usize::from);
-    options.process.run(definition.program, threads, Box::pin(Node::start(definition, options.config(http)?)))
-}
-
-impl<R: Clone + Send + Sync + 'static> Supervised for Node<R> {
-    async fn is_ready(&self) -> bool {
-        self.status().await.ready
-    }
-
-    fn is_alive(&self) -> bool {
-        !self.has_halted()
-    }
-
-    async fn stop_requested(&self) -> Stop {
-        let failure = self.failed().await;
-        if self.needs_restart() { Stop::Repair(failure) } else { Stop::Failed(failure) }
-    }
-
-    async fn shutdown(self) {
-        Self::shutdown(self).await;
-    }
-}
-
-pub(super) struct Rules(Layout);
-
-impl Rules {
-    pub(super) const fn of<R: 'static>(definition: &Definition<R>) -> Self {
-        Self(Layout::of(definition))
-    }
-}
-
-impl config::Rules for Rules {
-    fn program(&self) -> Program {
-        self.0.program
-    }
-
-    fn check(&self, matches: &ArgMatches, has_id: bool) -> Result<()> {
-        let options = ServeOptions::from_arg_matches(matches).map_err(Failure::usage)?;
-        options.process.log_filter()?;
-        let mut config = options
-            .config(Credentials::from_arg_matches(matches).map_err(Failure::usage)?.load(self.0.program)?)?;
-        if has_id && options.node.witness {
-            return self.0.witness_setup(&config).map(drop);
+    let mut signals = Signals::new()?;
+    // systemd starts its watchdog at `READY`, which a restarted process has already reported.
+    let is_watched = restart::resume(program.name);
+    let node = tokio::select! {
+        node = start => node?,
+        never = systemd::feed_watchdog(|| is_watched) => match never {},
+        why = stop_signal(&mut signals, &stdin_closed) => {
+            tracing::info!(why, "stopped during startup");
+            return Ok(Exit::Ok);
         }
-        if has_id {
-            return self.0.check(&config);
-        }
-        config.node.id = config.node.cluster.iter().flatten().next().map_or(config.node.id, |(id, _)| *id);
-        self.0.check_settings(&config)
+    };
+    let stop = tokio::select! {
+        why = stop_signal(&mut signals, &stdin_closed) => Stop::Requested(why),
+        stop = node.stop_requested() => stop,
+        never = systemd::supervise(async || node.is_ready().await, || node.is_alive()) => match never {},
+    };
+    if let Stop::Requested(why) = stop {
+        tracing::info!(why, "stopping");
     }
+    let restart = if let Stop::Repair(why) = &stop { Some(why) } else { None };
+    match restart {
+        Some(error) => tracing::warn!("{error}"),
+        None => systemd::notify(NotifyState::Stopping),
+    }
+    // Standard input may be closed already, so ignore it: only another signal cuts the shutdown short.
+    let never = CancellationToken::new();
+    tokio::select! {
+        () = node.shutdown() => if restart.is_some() {
+            tracing::error!(error = %restart::exec(), "cannot restart; start the node again");
+        },
+        never = systemd::feed_watchdog(|| restart.is_some()) => match never {},
+        why = stop_signal(&mut signals, &never) => tracing::warn!(why, "second signal: stopping immediately"),
+    }
+    match stop {
+        Stop::Requested(_) => Ok(Exit::Ok),
+        Stop::Failed(failure) | Stop::Repair(failure) => Err(failure),
+    }
+}
+
+/// Waits for a reason to stop. `SIGHUP` is ignored: it reloads certificates, and log rotation sends it too.
+async fn stop_signal(signals: &mut Signals, stdin_closed: &CancellationToken) -> &'static str {
+    loop {
+        match stdin_closed.run_until_cancelled(signals.next()).await {
+            None => return "standard input was closed",
+            Some(kind) if kind == SignalKind::interrupt() => return "interrupted",
+            Some(kind) if kind == SignalKind::terminate() => return "terminated",
+            Some(_) => {}
+        }
+    }
+}
+
+/// Returns a token that is cancelled when standard input closes, as it does on any exit of the parent.
+fn watch_stdin() -> CancellationToken {
+    // A suspended process cannot read standard input, so also have the kernel kill it when its parent exits.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
+    let closed = CancellationToken::new();
+    let guard = closed.clone().drop_guard();
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        drop(guard);
+    });
+    closed
 }

@@ -1,166 +1,78 @@
-//! Checks a node's settings and data directory against the program, and finds its cluster.
+//! What the application, and not its operator, decides about a node.
 
-use std::{io::Read, sync::Arc};
-
-use paxos::ClusterId;
+use paxos::GroupId;
 
 use crate::{
-    backup,
-    common::{
-        Program,
-        failure::{Failure, Result},
-        net::PeerTls,
-        node::{
-            BackupIdentity, ConfigError, Launch, Manifest, Mismatch, Setup, StartError, check_data_directory,
-            require_tcp,
-        },
-        platform::{Prober, Startup, System},
-    },
-    config::Config,
-    data_dir::DataDir,
-    definition::Definition,
+    error::{ConfigError, Mismatch, StartError},
+    failure::Failure,
+    shards::{GROUP, HOME},
 };
 
-/// What the program, and not its operator, decides about a cluster.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Layout {
-    pub(crate) program: Program,
-    /// 0 if the service is not sharded.
-    pub(crate) shards: u16,
+/// The groups of a node, and the entries of its data directory. The groups are numbered from 0.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Layout {
+    /// The number of groups, at most 1,024. The default is that of the existing cluster or the backup, or else 1.
+    pub groups: Option<u16>,
+    /// Whether to shard a cluster that has never been sharded, once all its nodes are up. A restore then divides the
+    /// groups among the initial members. It needs [`Starting::place`](super::Starting::place).
+    pub is_sharded: bool,
+    /// The subdirectory of the log; `log` by default. If it is empty, the log is in the data directory itself, which
+    /// it locks, and the server never deletes an unfinished restore: the next attempt must overwrite it.
+    pub log: &'static str,
+    /// The entries of the data directory in which the application keeps its state. A restore begins only if they
+    /// are absent or empty, and empties them if it is interrupted.
+    pub state: Vec<String>,
+    /// The limit on incoming peer connections: two per node, plus those that are closing.
+    pub peer_connections: usize,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Application,
+    /// The only group is [`GROUP`].
+    Service,
+    /// Group 0 holds nothing but the placement map.
+    ShardedService,
+}
+
+impl Default for Layout {
+    fn default() -> Self {
+        Self {
+            groups: None,
+            is_sharded: false,
+            log: "log",
+            state: Vec::new(),
+            peer_connections: 64,
+            kind: Kind::Application,
+        }
+    }
 }
 
 impl Layout {
-    pub(crate) const fn of<R: 'static>(definition: &Definition<R>) -> Self {
-        Self { program: definition.program, shards: definition.state.shards() }
+    /// All of a cluster's `count` groups.
+    pub(super) fn all_groups(&self, count: u16) -> impl Iterator<Item = GroupId> + use<> {
+        let first = if self.kind == Kind::Service { GROUP } else { HOME };
+        (first.0..).take(count.into()).map(GroupId)
     }
 
-    /// An import is a restore from another kind of file.
-    fn setup(self, config: &Config) -> Result<Setup> {
-        let mut node = config.node.clone();
-        node.restore = node.restore.or(config.import.clone());
-        let prober = Prober {
-            platform: Arc::new(System(self.program.plugins)),
-            security: config.security(self.program)?,
-        };
-        let (restore_flag, identify_backup) = match config.import {
-            Some(_) => ("--import", None),
-            None => ("--restore", Some(identify_backup as _)),
-        };
-        Ok(Setup {
-            program: self.program,
-            config: node,
-            groups: Some(self.shards + 1),
-            is_witness: false,
-            is_sharded: self.shards > 0,
-            prober,
-            restore_flag,
-            identify_backup,
-        })
-    }
-
-    /// Validates the settings without opening a port or the data directory.
-    pub(crate) fn check_settings(self, config: &Config) -> Result<()> {
-        config.check(self.program)?;
-        // The nodes of a sharded service are clients of each other's shards.
-        if self.shards > 0 {
-            require_tcp(self.program, "a sharded service")?;
-        }
-        match config.peer_tls() {
-            PeerTls::Prefer if self.shards > 0 => Err(Failure::usage(
-                "a sharded service does not support --tls-peers prefer; restart all nodes at once with require",
-            )),
-            PeerTls::Require if self.shards > 0 && config.tls_peer_name.is_none() => {
-                Err(ConfigError::Requires("TLS between the nodes of a sharded service", "--tls-peer-name")
-                    .into())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Runs the startup checks that write nothing and contact no other node.
-    pub(crate) fn check(self, config: &Config) -> Result<()> {
-        self.check_settings(config)?;
-        if !self.is_adopted(config)? {
-            check_data_directory(&self.setup(config)?).map_err(|error| self.explain(error))?;
-        }
-        Ok(())
-    }
-
-    /// Runs the same checks for a witness.
-    pub(crate) fn witness_setup(self, config: &Config) -> Result<Setup> {
-        if self.shards > 0 {
-            return Err(Failure::usage("a sharded service has no witnesses; omit --witness"));
-        }
-        self.check_settings(config)?;
-        if self.is_adopted(config)? {
-            return Err(Failure::usage("--witness needs a --data-dir without data"));
-        }
-        let setup = Setup { is_witness: true, ..self.setup(config)? };
-        check_data_directory(&setup)?;
-        Ok(setup)
-    }
-
-    /// Whether the directory is that of a program that has assembled its node from the library's parts. Fails if it
-    /// holds any other data without a manifest.
-    fn is_adopted(self, Config { node, .. }: &Config) -> Result<bool> {
-        let program = self.program;
-        let data = DataDir::new(program, &node.data_dir);
-        if !node.storage.is_durable() || Manifest::read(program, &data.root)?.is_some() {
-            return Ok(false);
-        }
-        let advice = match data.data().next() {
-            None => return Ok(false),
-            Some(found) if found != data.log() => {
-                format!(
-                    "move {} away, and pass it to --import if it is the service's database",
-                    found.display()
-                )
-            }
-            Some(_) if self.shards > 0 => "a sharded service cannot take it over".into(),
-            Some(_)
-                if node.cluster.is_none() && node.restore.is_none() && node.advertised_peer().is_some() =>
-            {
-                return Ok(true);
-            }
-            Some(_) => "to take over that node, pass its --id and --peer, and no --cluster".into(),
-        };
-        let root = data.root.display();
-        Err(Failure::usage(format!(
-            "the data directory {root} holds data but no {program}.json; {advice}; or choose another --data-dir"
-        )))
-    }
-
-    pub(super) async fn find_cluster(self, config: &Config, startup: &Startup) -> Result<Launch> {
-        let setup = self.setup(config)?;
-        if self.is_adopted(config)? {
-            let name = config.node.cluster_name.as_deref().unwrap_or(self.program.name);
-            return Ok(Launch::adopt(setup, ClusterId::from_name(name)));
-        }
-        let mut launch = Launch::new(setup, startup).await.map_err(|error| self.explain(error))?;
-        launch.manifest = launch.manifest.sharded_if(self.shards > 0);
-        Ok(launch)
+    /// Those that hold the application's state.
+    pub(crate) fn data_groups(&self, count: u16) -> Vec<GroupId> {
+        self.all_groups(count).skip((self.kind == Kind::ShardedService).into()).collect()
     }
 
     /// A service has no flag for its number of groups.
-    fn explain(self, error: StartError) -> Failure {
-        let (owner, groups) = match &error {
-            StartError::Mismatch(_, Mismatch::Setting { flag: "--groups", stored, .. }) => {
-                ("data directory", stored)
-            }
-            StartError::Config(ConfigError::ClusterDiffers { flag: "--groups", actual, .. }) => {
-                ("cluster", actual)
-            }
+    pub(super) fn explain(&self, error: StartError) -> Failure {
+        let (owner, found, own) = match error {
+            _ if self.kind == Kind::Application => return error.into(),
+            StartError::Mismatch(_, Mismatch::Groups { stored, given }) => ("data directory", stored, given),
+            StartError::Config(ConfigError::OtherGroups { actual, given }) => ("cluster", actual, given),
             _ => return error.into(),
         };
-        let found = groups.parse::<u16>().unwrap_or_default().saturating_sub(1);
+        let [found, own] = [found, own].map(|groups| groups.saturating_sub(1));
         Failure::usage(format!(
-            "this program has {} shards, but the {owner} has {found}; run the program that created it",
-            self.shards
+            "this program has {own} shards, but the {owner} has {found}; run the program that created it"
         ))
     }
-}
-
-fn identify_backup(program: Program, from: &mut dyn Read) -> anyhow::Result<BackupIdentity> {
-    let header = backup::open(program, from)?.0;
-    Ok(BackupIdentity { id: header.id, groups: header.shards.saturating_add(1) })
 }

@@ -2,51 +2,48 @@
 
 use std::{
     fmt,
-    net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use axum::Router;
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, ready, select_all};
 use paxos::metrics::Exposition;
 use paxos_backends::Backend;
-use tokio::{
-    sync::SetOnce,
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::{sync::SetOnce, task::JoinSet, time::sleep};
 
 use super::{
-    commit_indexes,
+    consensus,
+    definition::{Definition, Extras, Routes, Task},
+    directory::Claim,
     layout::Layout,
-    loading::{CONNECTIONS_PER_SHARD, Claim, Loaded, Loader},
-    monitor::Monitor,
-    routes,
-    status::Instance,
+    monitor,
+    ports::{Frontend, Port, Ports},
+    routes::{self, Instance},
+    sharding,
+    start::{CONNECTIONS_PER_SHARD, Registration, Start, Started},
 };
 use crate::{
-    admin::{Admin, Http},
-    common::{
-        admin::{Report, log_identity_warnings},
-        archive::Archiver,
-        failure::{Failure, Result},
-        http::{self, Limits, PoolEvent, Site},
-        net::{Reloader, reachable},
-        node::{Activity, BoundService, Promotion, Tasks, consensus},
-        platform::{Startup, System},
-        process,
-    },
+    admin::{Admin, Http, Report, Stop},
+    archive::Archiver,
+    cluster::MembershipTask,
     config::Config,
-    definition::{Definition, Routes, Task},
+    failure::{Exit, Failure, Result},
+    http::{self, Limits, PoolEvent, Site},
+    net::{Certificates, reachable},
+    platform::raise_open_files,
+    tasks::Tasks,
 };
 
 /// Long enough for a call that has just begun to end its retries.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
+
 const MAX_CLIENTS: u64 = 10_000;
+
 /// The file descriptors for snapshots, the state, peers, remote handles and operators.
 const RESERVED_FILES: u64 = 824;
 const FILES_PER_SHARD: u64 = 32;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running node, from [`Server::start`](crate::Server::start). Dropping it stops it abruptly, which loses no
@@ -56,167 +53,185 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Node<R> {
     replica: R,
     instance: Arc<Instance>,
-    failure: Arc<SetOnce<Cause>>,
+    admin: Admin,
+    url: Option<String>,
+    // The rest is in the order in which it is stopped.
+    clients: Vec<Frontend>,
     background: Tasks,
-    service_port: Port,
     archiving: Tasks,
+    _registration: Registration,
     consensus: Arc<paxos::Node>,
-    admin_port: Port,
+    operators: Frontend,
     _claim: Arc<Claim>,
 }
 
-#[derive(Debug, thiserror::Error)]
-enum Cause {
-    #[error("{0}")]
-    Service(String),
-    #[error("it must restart to rebuild its quarantined data from other nodes")]
-    Rebuild,
-}
-
-/// An HTTP server on a plaintext listener, a TLS listener, both or neither.
-struct Port {
+/// An HTTP port that answers only the probes until it gets its routes.
+struct HttpPort {
     site: Arc<Site>,
-    tasks: Tasks,
-    plain: Option<SocketAddr>,
-    tls: Option<SocketAddr>,
+    /// The plaintext and the TLS listener.
+    addresses: [Option<std::net::SocketAddr>; 2],
 }
 
-impl Port {
-    fn open(
+impl HttpPort {
+    fn open<R: Clone + Send + Sync + 'static>(
+        ports: &mut Ports<R>,
         config: &Config,
         [plain, tls]: [(&'static str, Option<&String>); 2],
         limits: Limits,
-        startup: &Arc<Startup>,
     ) -> Result<Self> {
-        let acceptor = config.certificates.as_ref().map(http::acceptor);
-        let BoundService { listeners, plain, tls } =
-            BoundService::bind(&System::default(), plain, tls, acceptor)?;
-        let (site, tasks) = (Site::starting(Arc::clone(startup)), Tasks::default());
-        tasks.spawn(http::serve(Arc::clone(&site), listeners, limits, tasks.drain_token().cancelled_owned()));
-        Ok(Self { site, tasks, plain, tls })
+        let Port { listeners, plain, tls } =
+            ports.bind(plain, tls, config.certificates.as_ref().map(http::acceptor))?;
+        let site = Site::starting(ports.startup.clone());
+        let served = Arc::clone(&site);
+        ports.serve("HTTP", limits.drain, async move |it| {
+            http::serve(served, listeners, limits, it.draining()).await;
+        });
+        Ok(Self { site, addresses: [plain, tls] })
     }
 
-    fn url(&self, advertised: Option<&String>, peer: &str) -> Option<String> {
-        let address = advertised.cloned().unwrap_or(reachable(self.tls.or(self.plain)?, peer));
-        Some(format!("{}://{address}", if self.tls.is_some() { "https" } else { "http" }))
+    fn url(&self, peer: &str) -> Option<String> {
+        let [plain, tls] = self.addresses;
+        Some(format!(
+            "{}://{}",
+            if tls.is_some() { "https" } else { "http" },
+            reachable(tls.or(plain)?, peer)
+        ))
     }
 }
 
 impl<R: Clone + Send + Sync + 'static> Node<R> {
-    pub(crate) async fn start(definition: Definition<R>, mut config: Config) -> Result<Self> {
-        let layout = Layout::of(&definition);
-        let Definition { program, version, state, routes, tasks, metrics } = definition;
-        if config.import.is_some() && !state.can_import() {
-            return Err(Failure::usage(format!(
-                "{program} cannot --import a database; use --restore for a backup"
-            )));
+    /// The settings must be valid.
+    pub(crate) async fn start(definition: Definition<R>, config: Config) -> Result<Self> {
+        let mut ports = Ports::new(config.platform(definition.program));
+        let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports)).await;
+        // After a failure, the ports are closed on return.
+        for server in &ports.servers {
+            server.tasks.stop(Duration::ZERO).await;
         }
-        if routes.is_empty() {
-            (config.listen, config.tls_listen) = (None, None);
-        }
-        layout.check(&config)?;
-        let startup = Arc::new(Startup::default());
-        let listeners = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
-        let service_port = Port::open(
-            &config,
-            listeners,
-            Limits { connections: max_clients(layout.shards, config.node.storage), drain: DRAIN_TIMEOUT },
-            &startup,
-        )?;
-        let listeners = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
-        let admin_port = Port::open(&config, listeners, Limits::OPERATORS, &startup)?;
+        started
+    }
 
-        let claim = Arc::new(Claim::new(program, &config)?);
-        let mut launch = layout.find_cluster(&config, &startup).await?;
-        let endpoint =
-            admin_port.url(config.advertise_http.as_ref(), &launch.manifest.peer).unwrap_or_default();
-        let archived = state.groups();
-        let loader = Loader { config: &config, claim: &claim, launch: &mut launch, startup: &startup };
-        let Loaded { consensus, replica, replicas, clients } = loader.load(state, &endpoint).await?;
-        let exposed = replica.clone();
+    async fn bind_and_load(definition: Definition<R>, config: &Config, ports: &mut Ports<R>) -> Result<Self> {
+        let layout = definition.application.layout();
+        let setup = definition.setup(&layout, config)?;
+        let Definition { mut application, extras: Extras { routes, listeners, tasks, metrics }, .. } =
+            definition;
+
+        // Bind before opening the stores: if the node is already running, "address in use" is clearer.
+        application.listen(ports)?;
+        let flags = [("--listen", config.listen.as_ref()), ("--tls-listen", config.tls_listen.as_ref())];
+        let limits =
+            || Limits { connections: max_clients(&layout, config.node.storage), drain: DRAIN_TIMEOUT };
+        let service =
+            (!routes.is_empty()).then(|| HttpPort::open(ports, config, flags, limits())).transpose()?;
+        listeners.into_iter().try_for_each(|listen| listen(ports))?;
+        let flags = [("--http", config.http.as_ref()), ("--tls-http", config.tls_http.as_ref())];
+        let operators = HttpPort::open(ports, config, flags, Limits::OPERATORS)?;
+
+        let start = Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses };
+        let Started { replica, running, consensus, local, launch, protocol, url, claim } =
+            Box::pin(start.run(setup, application)).await?;
+        let (exposed, manifest, setup) = (replica.clone(), launch.manifest.clone(), launch.setup.clone());
         let instance = Arc::new(Instance {
-            setup: launch.setup.clone(),
-            manifest: launch.manifest.clone(),
-            version,
-            endpoint: endpoint.clone(),
-            http: Http { program, password: config.password, certificates: config.certificates },
-            consensus: Arc::downgrade(&consensus),
-            replicas,
-            clients,
-            startup,
-            started: Instant::now(),
+            local: local.0.clone(),
+            running,
+            password: config.password.clone(),
             own_metrics: Box::new(move |to: &mut Exposition| {
                 metrics.iter().for_each(|expose| expose(&exposed, to));
             }),
-            activity: Activity::default(),
-            archiver: Archiver::new(&launch, &consensus, archived)?,
-            monitor: Monitor::default(),
-            reloader: Reloader::default(),
-            connections: 0.into(),
-            awaits_promotion: launch.manifest.awaits_promotion().into(),
-            is_serving: false.into(),
-            is_stopping: false.into(),
+            is_witness: setup.is_witness,
         });
-        admin_port.site.attach(routes::all(&instance), drop);
+        routes::attach(&operators.site, &instance);
+        let http = Http::new(setup.program, config.password.clone(), config.certificates.clone());
+        let http = Http { platform: Arc::clone(&setup.prober.platform), ..http };
+        let mut clients = std::mem::take(&mut ports.servers);
         let node = Self {
             archiving: start_archiving(&instance),
             replica,
-            instance,
-            failure: Arc::default(),
+            admin: Admin::over(http, vec![url.clone()]),
+            url: service.as_ref().and_then(|port| port.url(&manifest.peer)),
+            operators: clients.pop().expect("the operators' port is the last one"),
+            clients,
             background: Tasks::default(),
-            service_port,
+            _registration: local,
             consensus,
-            admin_port,
             _claim: claim,
+            instance,
         };
-        tracing::info!(
-            node = config.node.id,
-            listen = node.url(),
-            http = endpoint,
-            storage = launch.manifest.storage,
-            "started"
-        );
+        let (storage, groups) = (&manifest.storage, manifest.groups);
+        tracing::info!(node = manifest.node, listen = node.url, http = url, storage, groups, "started");
 
-        let mut membership =
-            launch.into_membership_task(Vec::new(), Arc::new(node.instance.http.clone()), endpoint);
-        membership.select_groups(&node.consensus, layout.shards > 0);
-        let (instance, failure) = (Arc::clone(&node.instance), Arc::clone(&node.failure));
+        node.spawn_membership(MembershipTask::new(launch, node.instance.local.clone(), protocol));
+        let (instance, data_groups) = (Arc::clone(&node.instance), layout.data_groups(manifest.groups));
         node.background.spawn(async move {
-            membership.run(Arc::clone(&instance), &instance.activity).await;
-            let _ = failure.set(Cause::Rebuild);
+            let Instance { local, running, .. } = &*instance;
+            tokio::join!(
+                sharding::create_shards(local, &**running, &setup, &manifest),
+                monitor::run(local, &**running, &setup, &data_groups),
+                OptionFuture::from(local.0.certificates.as_ref().map(Certificates::keep_current)),
+                local.log_warnings(&**running),
+            );
         });
-        node.background.spawn(observe(Arc::clone(&node.instance)));
-        node.spawn_service(routes, tasks);
+        node.spawn_service(service.map(|port| (port.site, routes)), Arc::clone(&ports.replica), tasks);
         Ok(node)
     }
 
-    /// Runs the service's own code once the state is prepared. An error or a panic fails the node.
-    fn spawn_service(&self, routes: Vec<Routes<R>>, tasks: Vec<Task<R>>) {
-        let (instance, replica, site) =
-            (Arc::clone(&self.instance), self.replica.clone(), Arc::clone(&self.service_port.site));
+    fn spawn_membership(&self, membership: MembershipTask) {
+        let instance = Arc::clone(&self.instance);
+        self.background.spawn(async move {
+            membership.run(|| instance.running.may_vote()).await;
+            let node = instance.local.0.owner.node;
+            let why = format!("node {node} must restart to rebuild its quarantined data from other nodes");
+            instance.local.request_stop(Stop::Repair(Failure::error(why)));
+        });
+    }
+
+    /// Runs the program's own code once the state is prepared. An error or a panic fails the node.
+    fn spawn_service(
+        &self,
+        routes: Option<(Arc<Site>, Vec<Routes<R>>)>,
+        loaded: Arc<SetOnce<R>>,
+        tasks: Vec<Task<R>>,
+    ) {
+        let (instance, replica) = (Arc::clone(&self.instance), self.replica.clone());
+        let mut prepare: BoxFuture<'_, _> = Box::pin({
+            let instance = Arc::clone(&instance);
+            async move { instance.running.prepare(&instance.local).await }
+        });
+        // An application that needs no preparation serves as soon as `start` returns.
+        if let Some(prepared) = (&mut prepare).now_or_never() {
+            if prepared.is_ok() && routes.is_none() {
+                let _ = loaded.set(replica.clone());
+                instance.local.0.is_serving.store(true, Relaxed);
+            }
+            prepare = Box::pin(ready(prepared));
+        }
         let serve = async move {
-            prepare(&instance).await?;
-            let router =
-                routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(replica.clone())));
-            let counted = Arc::clone(&instance);
-            site.attach(routes::unless_removed(&instance, router), move |event| {
-                if let PoolEvent::Open(count) = event {
-                    counted.connections.store(count, Relaxed);
-                }
-            });
-            instance.clients.iter().for_each(|clients| instance.replicas.offer(clients));
-            instance.is_serving.store(true, Relaxed);
-            tracing::info!("serving");
-            let tasks =
-                tasks.into_iter().map(|task| task(replica.clone(), instance.replicas.first_group().clone()));
+            prepare.await?;
+            let Instance { local, running, .. } = &*instance;
+            let first = running.groups().into_iter().next().ok_or(Failure::error("it runs no group"))?;
+            if let Some((site, routes)) = routes {
+                let router =
+                    routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(replica.clone())));
+                let counted = local.clone();
+                site.attach(routes::unless_removed(&first, router), move |event| {
+                    if let PoolEvent::Open(count) = event {
+                        counted.0.connections.store(count, Relaxed);
+                    }
+                });
+            }
+            let _ = loaded.set(replica.clone());
+            local.0.is_serving.store(true, Relaxed);
+            tracing::info!(endpoint = local.0.endpoint, "serving");
+            let tasks = tasks.into_iter().map(|task| task(replica.clone(), first.clone()));
             tasks.collect::<JoinSet<()>>().join_all().await;
             Ok::<_, Failure>(())
         };
-        let failure = Arc::clone(&self.failure);
+        let local = self.instance.local.clone();
         self.background.spawn(async move {
             let ended = JoinSet::from_iter([serve]).join_next().await;
             if let Some(Err(why)) = ended.map(|it| it.map_err(Failure::error).flatten()) {
-                let _ = failure.set(Cause::Service(why.text));
+                local.halt(why);
             }
         });
     }
@@ -229,12 +244,13 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
     /// The URL of the service's [routes](crate::Server::routes), if it has any.
     pub fn url(&self) -> Option<String> {
-        self.service_port.url(None, &self.instance.manifest.peer)
+        self.url.clone()
     }
 
-    /// A client that administers the cluster through this node.
+    /// A client that administers the cluster through this node, unless the application has its own
+    /// [protocol](super::Application::protocol) for that.
     pub fn admin(&self) -> Admin {
-        Admin::over(self.instance.http.clone(), vec![self.instance.endpoint.clone()])
+        self.admin.clone()
     }
 
     /// `/livez`, `/readyz` and `/metrics`, to merge into the program's own HTTP server. If the node has a
@@ -245,12 +261,22 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
     /// What `/status` reports.
     pub async fn status(&self) -> Report {
-        self.instance.report().await
+        self.instance.full_status().await.report
+    }
+
+    /// Whether `/readyz` passes.
+    pub async fn is_ready(&self) -> bool {
+        self.instance.status().await.report.ready
+    }
+
+    /// Whether `/livez` passes.
+    pub fn is_alive(&self) -> bool {
+        self.instance.halted().is_empty()
     }
 
     /// Waits until `/readyz` passes, or the node [fails](Self::failed).
     pub async fn ready(&self) -> Result<(), Failure> {
-        while !self.status().await.ready {
+        while !self.is_ready().await {
             tokio::select! {
                 failure = self.failed() => return Err(failure),
                 () = sleep(POLL_INTERVAL) => {}
@@ -259,96 +285,83 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         Ok(())
     }
 
+    /// Waits until the node wants to be shut down. Cancel safe.
+    pub async fn stop_requested(&self) -> Stop {
+        let local = &self.instance.local;
+        let ended = self
+            .clients
+            .iter()
+            .chain([&self.operators])
+            .map(|it| Box::pin(it.tasks.ended().map(|()| it.name)));
+        tokio::select! {
+            biased;
+            _ = local.0.stop.wait() => {}
+            why = self.consensus.halted() => local.halt(why),
+            (name, ..) = select_all(ended) => local.halt(format_args!("it has stopped serving {name}; see its log")),
+        }
+        local.0.stop.wait().await.clone()
+    }
+
     /// Waits until the node cannot continue, because its disk, a migration or a task has failed. Shut it down
     /// then. Cancel safe.
     ///
     /// If only the state machine halts, the node stays up for its operator, and `/livez` fails.
     pub async fn failed(&self) -> Failure {
-        let why = tokio::select! {
-            why = self.consensus.halted() => why,
-            failure = self.instance.replicas.failed() => failure.text,
-            cause = self.failure.wait() => cause.to_string(),
-        };
-        Failure::error(format!("node {} has halted: {why}", self.instance.manifest.node))
+        match self.stop_requested().await {
+            Stop::Requested(why) => Failure::new(Exit::Ok, why),
+            Stop::Failed(failure) | Stop::Repair(failure) => failure,
+        }
     }
 
     /// Whether the node has [failed](Self::failed) in order to repair itself. Shut it down and start it again with
     /// the same configuration, as `serve` does.
     pub fn needs_restart(&self) -> bool {
-        matches!(self.failure.get(), Some(Cause::Rebuild))
+        matches!(self.instance.local.0.stop.get(), Some(Stop::Repair(_)))
     }
 
-    pub(crate) fn has_halted(&self) -> bool {
-        self.instance.halted().is_some()
-    }
-
-    /// Stops gracefully: hands over leadership, answers the requests already received, and closes the stores.
+    /// Stops gracefully: hands over leadership, answers the requests already received, and closes the stores. The
+    /// operators' port closes last, so that it can report the shutdown.
     pub async fn shutdown(self) {
-        self.instance.is_stopping.store(true, Relaxed);
-        consensus::hand_over(&self.consensus, self.instance.setup.config.request_timeout()).await;
-        self.service_port.tasks.stop(DRAIN_TIMEOUT).await;
+        let local = &self.instance.local;
+        local.0.is_stopping.store(true, Relaxed);
+        consensus::hand_over(&self.consensus, local.0.request_timeout).await;
+        for server in &self.clients {
+            server.tasks.stop(server.drain).await;
+        }
         self.background.stop(Duration::ZERO).await;
         Archiver::stop(&self.archiving).await;
-        self.instance.replicas.stop().await;
+        if let Some(sharding) = local.sharding() {
+            sharding.placement.stop().await;
+        }
         consensus::close(self.consensus).await;
-        self.admin_port.tasks.stop(Limits::OPERATORS.drain).await;
+        self.operators.tasks.stop(self.operators.drain).await;
     }
 }
 
 /// Clients must not use up the file descriptors that the log needs.
-fn max_clients(shards: u16, storage: Backend) -> usize {
+fn max_clients(layout: &Layout, storage: Backend) -> usize {
+    let shards = layout.groups.unwrap_or(1).saturating_sub(1);
     let reserved = RESERVED_FILES
         + storage.max_open_files()
         + u64::from(shards) * (FILES_PER_SHARD + CONNECTIONS_PER_SHARD as u64);
-    process::raise_open_files([MAX_CLIENTS + reserved]);
+    raise_open_files([MAX_CLIENTS + reserved]);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
     limit.saturating_sub(reserved).max(limit / 4).clamp(1, MAX_CLIENTS) as usize
 }
 
 fn start_archiving(instance: &Arc<Instance>) -> Tasks {
-    let Some(archiver) = &instance.archiver else { return Tasks::default() };
-    if instance.manifest.is_sharded() {
-        let instance = Arc::downgrade(instance);
-        archiver.set_remote_progress(Box::new(move || {
-            let asked = OptionFuture::from(instance.upgrade().map(commit_indexes::fetch));
-            Box::pin(async { asked.await.unwrap_or_default() })
-        }));
-    }
+    let Some(archiver) = instance.local.0.archiver.get() else { return Tasks::default() };
+    let instance = Arc::downgrade(instance);
+    archiver.set_remote_progress(Box::new(move || {
+        let sharded = instance.upgrade().filter(|it| it.local.is_sharded());
+        let ask = async |it: Arc<Instance>| it.running.remote_commit_indexes(&it.local).await;
+        Box::pin(OptionFuture::from(sharded.map(ask)).map(Option::unwrap_or_default))
+    }));
     archiver.start()
-}
-
-async fn observe(instance: Arc<Instance>) {
-    let local = instance.local();
-    tokio::join!(
-        instance.monitor.run(&instance.setup, &local, &instance.replicas),
-        instance.reloader.run(instance.http.certificates.as_ref()),
-        log_identity_warnings(&local),
-    );
-}
-
-async fn prepare(instance: &Instance) -> Result<()> {
-    instance.startup.begin("waiting for a majority of the initial members to have the data", 0);
-    while instance.awaits_promotion.load(Relaxed) {
-        sleep(POLL_INTERVAL).await;
-    }
-    instance.startup.begin("catching up with a leader, and running any migrations", 0);
-    instance.replicas.prepare().await
-}
-
-impl Promotion for Arc<Instance> {
-    async fn wait_until_safe(&self) {
-        while self.replicas.first_group().read_barrier().await.is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn finish(&self) {
-        self.awaits_promotion.store(false, Relaxed);
-    }
 }
 
 impl<R> fmt::Debug for Node<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("id", &self.instance.manifest.node).finish_non_exhaustive()
+        f.debug_struct("Node").field("id", &self.instance.local.0.owner.node.0).finish_non_exhaustive()
     }
 }

@@ -1,134 +1,106 @@
 //! What a node observes in the background for its reports: traffic, free space, leaders and its peers' endpoints.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use paxos::{
-    Group, Incarnation, NodeId, directory::disk_space, metrics::HistogramSnapshot, node::PeerHealth,
-    storage::Owner,
-};
-use tokio::{
-    sync::watch,
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use futures_util::future::{OptionFuture, join_all};
+use paxos::{Group, GroupId, metrics::HistogramSnapshot, node::PeerHealth, storage::Owner};
+use tokio::time::{Instant, sleep};
 
-use super::replicas::Replicas;
-use crate::common::{
-    admin::{LeaderChange, LocalNode, Second},
-    node::{Setup, probe},
+use crate::{
+    admin::{LeaderChange, LocalNode, Second, Shared, View},
+    cluster::{Setup, probe},
 };
 
 const HISTORY_SECONDS: usize = 60;
 const MAX_LEADER_CHANGES: usize = 20;
 const PEER_INTERVAL: Duration = Duration::from_millis(250);
 
-#[derive(Debug, Default)]
-pub(super) struct Monitor(watch::Sender<Seen>);
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
-    pub(super) traffic: VecDeque<Second>,
-    pub(super) leader_changes: VecDeque<LeaderChange>,
-    /// Free and used bytes.
-    pub(super) disk: (u64, u64),
-    /// An endpoint can change only with its node's incarnation.
-    endpoints: BTreeMap<NodeId, (Option<Incarnation>, String)>,
-}
-
-impl Monitor {
-    pub(super) fn seen(&self) -> Seen {
-        self.0.borrow().clone()
-    }
-
-    pub(super) fn endpoint(&self, node: NodeId) -> Option<String> {
-        self.0.borrow().endpoints.get(&node).map(|(_, endpoint)| endpoint.clone())
-    }
-
-    /// The endpoints of the other nodes that have answered.
-    pub(super) fn endpoints(&self) -> Vec<String> {
-        self.0.borrow().endpoints.values().map(|(_, endpoint)| endpoint.clone()).collect()
-    }
-
-    /// Never returns.
-    pub(super) async fn run(&self, setup: &Setup, local: &LocalNode<'_>, replicas: &Replicas) {
+/// Returns at once if the application has its own protocol, and so observes all this itself.
+pub(super) async fn run(
+    LocalNode(node): &LocalNode,
+    view: &dyn View,
+    setup: &Setup,
+    data_groups: &[GroupId],
+) {
+    if node.http.is_some() {
+        let first = view.groups().into_iter().next();
         tokio::join!(
-            self.sample(setup, replicas),
-            self.follow_leader(setup, replicas.first_group()),
-            self.find_endpoints(setup, local)
+            sample(node, view, setup, data_groups),
+            OptionFuture::from(first.as_ref().map(|group| follow_leader(node, group))),
+            find_endpoints(node, setup)
         );
     }
+}
 
-    async fn sample(&self, setup: &Setup, replicas: &Replicas) {
-        loop {
-            let groups: Vec<_> = replicas.serving().iter().map(|replica| replica.group().clone()).collect();
-            let take = || (Instant::now(), groups.iter().map(reads).sum::<u64>(), writes(&groups));
-            let ((began, reads_before, writes_before), data_dir) = (take(), setup.config.data_dir.clone());
-            if let Ok(Some(disk)) = spawn_blocking(move || disk_space(&data_dir)).await {
-                self.0.send_modify(|seen| seen.disk = (disk.free, disk.total.saturating_sub(disk.free)));
-            }
-            sleep(Duration::from_secs(1)).await;
-            let (now, reads, writes) = take();
-            let (seconds, writes) = ((now - began).as_secs_f64(), writes.since(&writes_before));
-            let [p50_ms, p99_ms] = [0.5, 0.99]
-                .map(|it| 1000.0 * writes.quantile(it))
-                .map(|it| if it.is_finite() { it } else { 0.0 });
-            let second = Second {
-                reads: (reads - reads_before) as f64 / seconds,
-                writes: writes.count as f64 / seconds,
-                p50_ms,
-                p99_ms,
-            };
-            self.0.send_modify(|seen| push(&mut seen.traffic, second, HISTORY_SECONDS));
+async fn sample(node: &Shared, view: &dyn View, setup: &Setup, data_groups: &[GroupId]) {
+    loop {
+        let mut groups = view.groups();
+        groups.retain(|group| data_groups.binary_search(&group.id()).is_ok());
+        let take = || (Instant::now(), groups.iter().map(reads).sum::<u64>(), writes(&groups));
+        let (began, reads_before, writes_before) = take();
+        let (platform, data_dir) = (Arc::clone(&node.prober.platform), setup.config.data_dir.clone());
+        if let Ok(Some(disk)) = node.prober.platform.blocking(move || platform.disk_space(&data_dir)).await {
+            node.observations
+                .send_modify(|seen| seen.disk = (disk.free, disk.total.saturating_sub(disk.free)));
+        }
+        sleep(Duration::from_secs(1)).await;
+        let (now, reads, writes) = take();
+        let (seconds, writes) = ((now - began).as_secs_f64(), writes.since(&writes_before));
+        let [p50_ms, p99_ms] = [0.5, 0.99]
+            .map(|it| 1000.0 * writes.quantile(it))
+            .map(|it| if it.is_finite() { it } else { 0.0 });
+        let second = Second {
+            reads: (reads - reads_before) as f64 / seconds,
+            writes: writes.count as f64 / seconds,
+            p50_ms,
+            p99_ms,
+        };
+        node.observations.send_modify(|seen| push(&mut seen.traffic, second, HISTORY_SECONDS));
+    }
+}
+
+async fn follow_leader(node: &Shared, group: &Group) {
+    let (mut leader, mut last) = (group.leader(), None);
+    leader.mark_changed();
+    while leader.changed().await.is_ok() {
+        let Some(ballot) = *leader.borrow_and_update() else {
+            tracing::info!("there is no leader");
+            continue;
+        };
+        tracing::info!(leader = %ballot.node, %ballot, "the leader is known");
+        if last.replace(ballot.node).is_some_and(|last| last != ballot.node) {
+            let at = node.prober.platform.unix_time().as_secs();
+            let change = LeaderChange { at, group: group.id().0, leader: ballot.node.0 };
+            node.observations.send_modify(|seen| push(&mut seen.leader_changes, change, MAX_LEADER_CHANGES));
         }
     }
+}
 
-    async fn follow_leader(&self, setup: &Setup, group: &Group) {
-        let (mut leader, mut last) = (group.leader(), None);
-        leader.mark_changed();
-        while leader.changed().await.is_ok() {
-            let Some(ballot) = *leader.borrow_and_update() else {
-                tracing::info!("there is no leader");
-                continue;
-            };
-            tracing::info!(leader = %ballot.node, %ballot, "the leader is known");
-            if last.replace(ballot.node).is_some_and(|last| last != ballot.node) {
-                let change = LeaderChange {
-                    at: setup.prober.platform.unix_time().as_secs(),
-                    group: group.id().0,
-                    leader: ballot.node.0,
-                };
-                self.0.send_modify(|seen| push(&mut seen.leader_changes, change, MAX_LEADER_CHANGES));
-            }
-        }
+async fn find_endpoints(node: &Shared, setup: &Setup) {
+    loop {
+        let peers = node.consensus.upgrade().map(|node| node.peers()).unwrap_or_default();
+        node.observations
+            .send_modify(|seen| seen.endpoints.retain(|id, _| peers.iter().any(|peer| peer.node == *id)));
+        join_all(peers.iter().map(|peer| find_endpoint(node, setup, peer))).await;
+        sleep(PEER_INTERVAL).await;
     }
+}
 
-    async fn find_endpoints(&self, setup: &Setup, local: &LocalNode<'_>) {
-        loop {
-            let peers = local.consensus.upgrade().map(|node| node.peers()).unwrap_or_default();
-            self.0.send_modify(|seen| {
-                seen.endpoints.retain(|node, _| peers.iter().any(|peer| peer.node == *node));
-            });
-            join_all(peers.iter().map(|peer| self.find_endpoint(setup, local, peer))).await;
-            sleep(PEER_INTERVAL).await;
-        }
-    }
-
-    async fn find_endpoint(&self, setup: &Setup, local: &LocalNode<'_>, peer: &PeerHealth) {
-        let is_known =
-            self.0.borrow().endpoints.get(&peer.node).is_some_and(|(known, _)| *known == peer.incarnation);
-        if !is_known
-            && peer.alive == Some(true)
-            && let Ok((owner, introduction)) = probe(setup, &peer.address).await
-            && owner == (Owner { cluster: local.cluster, node: peer.node })
-        {
-            self.0.send_modify(|seen| {
-                _ = seen.endpoints.insert(peer.node, (peer.incarnation, introduction.clients));
-            });
-        }
+async fn find_endpoint(node: &Shared, setup: &Setup, peer: &PeerHealth) {
+    let is_known = node
+        .observations
+        .borrow()
+        .endpoints
+        .get(&peer.node)
+        .is_some_and(|(known, _)| *known == peer.incarnation);
+    if !is_known
+        && peer.alive == Some(true)
+        && let Ok((owner, introduction)) = probe(setup, &peer.address).await
+        && owner == (Owner { node: peer.node, ..node.owner })
+    {
+        node.observations.send_modify(|seen| {
+            _ = seen.endpoints.insert(peer.node, (peer.incarnation, introduction.clients));
+        });
     }
 }
 

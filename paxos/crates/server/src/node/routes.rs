@@ -1,68 +1,143 @@
-//! The routes of `--http`, and the guard of the service's own.
+//! The routes of the operators' port, and the guard of a service's own.
 
 use std::sync::Arc;
 
 use axum::{
     Json, Router,
-    body::Body,
-    extract::{Path, RawQuery, Request, State},
-    http::{StatusCode, header},
+    extract::{RawQuery, Request, State},
+    http::{HeaderMap, StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{get, post},
 };
-use paxos::{GroupId, NodeId};
-use serde_json::{Value, json};
-use tokio::sync::Semaphore;
-
-use super::{commit_indexes, metrics, status::Instance};
-use crate::{
-    backup::{self, BackupHeader},
-    common::{
-        admin::{self, FullReport, Protocol as _, Reply, handover_report},
-        http,
-    },
-    http_error::HttpError,
-    state::Running,
+use paxos::{
+    Group, GroupId,
+    metrics::{Exposition, Kind},
 };
+use serde_json::{Value, json};
+
+use super::{commit_indexes, running::Running};
+use crate::{
+    admin::{self, FullReport, Http, LocalNode},
+    http::{self, Limits, Site},
+    http_error::HttpError,
+    net::{ListenerSet, Secret},
+    platform::{Startup, expose_process},
+};
+
+/// What a node's tasks and routes share.
+pub(super) struct Instance {
+    pub(super) local: LocalNode,
+    pub(super) running: Arc<dyn Running>,
+    pub(super) password: Option<Secret>,
+    pub(super) own_metrics: Box<dyn Fn(&mut Exposition) + Send + Sync>,
+    pub(super) is_witness: bool,
+}
 
 type Node = State<Arc<Instance>>;
 
+impl Instance {
+    /// Without the size of the data.
+    pub(super) async fn status(&self) -> FullReport {
+        let mut status = self.local.status(&*self.running).await;
+        self.running.amend(&mut status);
+        status
+    }
+
+    pub(super) async fn full_status(&self) -> FullReport {
+        let (data_bytes, mut status) = (self.running.data_bytes().await, self.status().await);
+        status.report.data_bytes = data_bytes;
+        status
+    }
+
+    /// Empty during a shutdown, when halting is expected.
+    pub(super) fn halted(&self) -> Vec<(GroupId, String)> {
+        let groups = self.running.groups().into_iter().filter(|_| !self.local.is_stopping());
+        groups.filter_map(|group| Some((group.id(), group.halted()?))).collect()
+    }
+
+    async fn metrics(&self) -> Response {
+        let (node, mut to) = (&*self.local.0, Exposition::default());
+        self.running.metrics(&mut to).await;
+        to.family("process_uptime_seconds", Kind::Gauge, "Time since the server started");
+        to.value(&[], node.started.elapsed().as_secs());
+        to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
+        to.value(&[("version", &node.program.version)], 1);
+        node.archiver.get().inspect(|archiver| archiver.expose(&mut to));
+        expose_process(&mut to);
+        (self.own_metrics)(&mut to);
+        http::metrics(
+            node.consensus.upgrade().map(|node| node.prometheus()).unwrap_or_default() + &to.into_text(),
+        )
+    }
+
+    fn protect(&self, routes: Router) -> Router {
+        http::require_password(routes, self.local.0.program, self.password.clone())
+    }
+}
+
+/// Serves the operators' port of a [standalone](LocalNode::standalone) node until `stopped` completes.
+pub async fn serve_operators(
+    local: LocalNode,
+    running: Arc<dyn Running>,
+    listeners: ListenerSet,
+    stopped: impl Future,
+) {
+    let instance =
+        Instance { local, running, password: None, own_metrics: Box::new(|_| ()), is_witness: false };
+    let site = Site::starting(Startup::default());
+    attach(&site, &Arc::new(instance));
+    http::serve(site, listeners, Limits::OPERATORS, stopped).await;
+}
+
+pub(super) fn attach(site: &Site, node: &Arc<Instance>) {
+    let pages = if node.is_witness {
+        Router::new()
+            .route("/", get("This node is a witness. Open the page of a node with data, or see /status.\n"))
+    } else {
+        Router::new()
+            .route("/", get(http::page(node.local.0.program, node.running.script())))
+            .route("/cluster", get(overview))
+    };
+    let mut private = pages.route("/status", get(status)).merge(metrics()).with_state(Arc::clone(node));
+    if let Some(http) = &node.local.0.http {
+        let routes = Router::new()
+            .route("/status", get(status))
+            .route("/request", post(execute))
+            .route("/chosen", get(chosen));
+        private = private.merge(administration(http, routes.with_state(Arc::clone(node))));
+    }
+    let (private, running) = (Arc::clone(&node.running).routes(private), Arc::clone(&node.running));
+    site.attach(node.protect(private).merge(probes(node)), move |event| running.on_http(event));
+}
+
 pub(super) fn monitoring(node: &Arc<Instance>) -> Router {
-    let private =
-        Router::new().route("/metrics", get(async |State(node): Node| http::metrics(metrics::render(&node))));
-    http::require_password(private, node.setup.program, node.http.password.clone())
+    node.protect(metrics().with_state(Arc::clone(node))).merge(probes(node))
+}
+
+/// Puts `routes` where [`Http::path`] expects them.
+pub(crate) fn administration(http: &Http, routes: Router) -> Router {
+    Router::new()
+        .nest(http.path("").trim_end_matches('/'), routes.route_layer(middleware::from_fn(reject_browsers)))
+}
+
+fn metrics() -> Router<Arc<Instance>> {
+    Router::new().route("/metrics", get(async |State(node): Node| node.metrics().await))
+}
+
+fn probes(node: &Arc<Instance>) -> Router {
+    Router::new()
         .route("/livez", get(async |State(node): Node| http::livez(node.halted())))
         .route(
             "/readyz",
-            get(async |State(node): Node, RawQuery(query)| http::readyz(&node.report().await, query)),
+            get(async |State(node): Node, RawQuery(query)| http::readyz(&node.status().await.report, query)),
         )
         .with_state(Arc::clone(node))
 }
 
-pub(super) fn all(node: &Arc<Instance>) -> Router {
-    // Each backup may hold a copy of the state.
-    let backups = Arc::new(Semaphore::new(1));
-    let administration = Router::new()
-        .route("/status", get(status))
-        .route("/request", post(execute))
-        .route("/backup", post(move |node, query| save_backup(node, query, backups)))
-        .route("/chosen", get(commit_indexes::report))
-        .route("/sql/{operation}", post(operate))
-        .with_state(Arc::clone(node))
-        .route_layer(middleware::from_fn(reject_browsers));
-    let private = Router::new()
-        .route("/", get(http::page(node.setup.program, include_str!("page.js"))))
-        .route("/status", get(status))
-        .route("/cluster", get(overview))
-        .with_state(Arc::clone(node))
-        .nest(node.http.path("").trim_end_matches('/'), administration);
-    http::require_password(private, node.setup.program, node.http.password.clone()).merge(monitoring(node))
-}
-
 /// A removed node would hold each request until it times out. Closing the connection moves the client elsewhere.
-pub(super) fn unless_removed(node: &Instance, routes: Router) -> Router {
-    let (id, membership) = (NodeId(node.manifest.node), node.replicas.first_group().membership());
+pub(super) fn unless_removed(first: &Group, routes: Router) -> Router {
+    let (id, membership) = (first.node(), first.membership());
     routes.layer(middleware::from_fn(move |request: Request, next: Next| {
         let now = membership.borrow();
         let is_removed = now.member(id).is_none() && now.removed.contains(&id);
@@ -86,72 +161,24 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
 }
 
 async fn status(State(node): Node) -> Json<FullReport> {
-    Json(FullReport {
-        placement: node.placement(),
-        report: node.report().await,
-        archive: node.archiver.as_ref().map(|archiver| archiver.report()),
-        automatic_membership: node.activity.lines(),
-        handovers: node.replicas.groups().iter().filter_map(handover_report).collect(),
-    })
+    Json(node.full_status().await)
 }
 
-async fn overview(State(node): Node) -> Json<Value> {
-    let (node, own) = (&*node, node.report().await);
-    let usage =
-        json!({"version": own.level, "applied": own.groups.iter().map(|group| group.applied).sum::<u64>()});
-    let fetch = |peer, timeout| async move {
-        let endpoint = node.monitor.endpoint(peer).ok_or("it has not answered since this node started")?;
-        Ok(node.http.status(&endpoint, timeout).await.map_err(|error| error.to_string())?.report)
-    };
-    let mut overview = http::overview(node.setup.program, own, fetch).await;
-    overview["usage"] = usage;
-    overview["placement"] = json!(node.placement());
+async fn chosen(State(node): Node) -> Response {
+    Json(commit_indexes::of(&*node.running)).into_response()
+}
+
+/// What the web page shows.
+async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
+    let (Instance { local, running, .. }, own) = (&*node, node.full_status().await);
+    let (usage, history) = running.page_data(&own.report).await;
+    let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
+    let mut overview = http::overview(local.0.program, own.report, fetch).await;
+    (overview["usage"], overview["history"], overview["placement"]) = (usage, history, json!(own.placement));
     Json(overview)
 }
 
-async fn execute(State(node): Node, Json(request): Json<admin::Request>) -> Result<Json<Reply>, HttpError> {
-    request
-        .execute(&node.local())
-        .await
-        .map(Json)
-        .map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why.to_string()))
-}
-
-/// The replica that the query `group=N` names, or the only one.
-fn select(node: &Instance, query: Option<&str>) -> Result<Arc<dyn Running>, HttpError> {
-    let invalid = || HttpError::new(StatusCode::BAD_REQUEST, "expected ?group=N");
-    let parse = |query: &str| query.strip_prefix("group=")?.parse().ok().map(GroupId);
-    let group = query.map(|query| parse(query).ok_or_else(invalid)).transpose()?;
-    node.replicas.get(group).ok_or_else(|| {
-        group.map_or_else(invalid, |group| unavailable(format!("this node does not serve group {group}")))
-    })
-}
-
-/// Another node may be able to answer.
-fn unavailable(why: impl ToString) -> HttpError {
-    HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why)
-}
-
-async fn operate(
-    State(node): Node,
-    Path(operation): Path<String>,
-    RawQuery(query): RawQuery,
-) -> Result<String, HttpError> {
-    select(&node, query.as_deref())?.operate(&operation).await
-}
-
-async fn save_backup(
-    State(node): Node,
-    RawQuery(query): RawQuery,
-    backups: Arc<Semaphore>,
-) -> Result<Body, HttpError> {
-    let replica = select(&node, query.as_deref())?;
-    if let Some(alarm) = replica.alarm() {
-        return Err(unavailable(alarm));
-    }
-    let permit = backups.try_acquire_owned().map_err(|_| unavailable("another backup is running"))?;
-    let (slot, state) = replica.freeze().await?;
-    let header =
-        BackupHeader::new(node.setup.program, node.version, &node.manifest, replica.group().id(), slot);
-    Ok(backup::send(header, state, permit))
+async fn execute(State(node): Node, Json(request): Json<admin::Request>) -> Result<Response, HttpError> {
+    let reply = node.local.execute(&request, &*node.running).await;
+    Ok(Json(reply.map_err(|why| HttpError::new(StatusCode::BAD_REQUEST, why.to_string()))?).into_response())
 }

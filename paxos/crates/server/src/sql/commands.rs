@@ -13,17 +13,11 @@ use paxos::{GroupId, service::Machine};
 use paxos_backends::sql::{self, Options, SqlService};
 
 use crate::{
-    admin::Admin,
+    admin::{Admin, CallFailure, GroupPlacement, PlacementReport, Protocol as _},
     backup,
-    common::{
-        Program,
-        admin::{
-            CallFailure, Protocol as _,
-            placement::{GroupPlacement, PlacementReport},
-        },
-        cli::{new_file::parent, runtime::unless_interrupted, terminal::print_line},
-        failure::{Failure, Result},
-    },
+    failure::{Failure, Result},
+    program::Program,
+    terminal::{print_line, scratch_directory, unless_interrupted},
 };
 
 /// Each operation reads the whole database, so `--timeout` can only lengthen this.
@@ -184,12 +178,12 @@ async fn extract<S: SqlService>(
         return Err(Failure::error(format!("{} exists; choose another name", file.display())));
     }
     let failed = || format!("cannot extract {}", backup.display());
-    let scratch = tempfile::tempdir_in(parent(file)).with_context(failed)?;
+    let scratch = tempfile::tempdir_in(scratch_directory(file)).with_context(failed)?;
     let (sessions, database) =
         sql::open::<S>(scratch.path().join("restored.db"), options).with_context(failed)?;
     let mut machine = Machine::from(sessions);
     std::fs::File::open(backup)
-        .and_then(|from| backup::restore(program, from, shard, &mut machine))
+        .and_then(|from| backup::file::restore(program, from, shard, &mut machine))
         .with_context(failed)?;
     database.backup(file).await.with_context(failed)?;
     Ok(())

@@ -19,10 +19,12 @@ use paxos_backends::sql::{Database, Error, MigrationError, SqlMachine, SqlServic
 use paxos_transports::client;
 
 use crate::{
-    common::failure::{Failure, Result},
-    data_dir::DataDir,
+    failure::{Failure, Result},
     http_error::HttpError,
-    state::{Frozen, Opened, Running},
+    service::{
+        directory::DataDir,
+        state::{Frozen, Opened, Serving},
+    },
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -138,7 +140,7 @@ impl<S: SqlService> Opened<SqlReplica<S>> for OpenedDatabase<S> {
         node: &Node,
         group: GroupId,
         origin: Origin,
-    ) -> Result<(SqlReplica<S>, Arc<dyn Running>), NodeError> {
+    ) -> Result<(SqlReplica<S>, Arc<dyn Serving>), NodeError> {
         let sql = SqlReplica {
             replica: Replica::start(node, group, origin, self.machine).await?,
             database: self.database,
@@ -161,7 +163,7 @@ impl<S> RunningDatabase<S> {
 }
 
 #[async_trait]
-impl<S: SqlService> Running for RunningDatabase<S> {
+impl<S: SqlService> Serving for RunningDatabase<S> {
     fn group(&self) -> &Group {
         self.sql.group()
     }

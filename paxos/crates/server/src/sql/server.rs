@@ -8,7 +8,11 @@ use super::{
     commands,
     replica::{OpenedDatabase, SqlReplica},
 };
-use crate::{definition::State, server::Server, sharding::Shards};
+use crate::{
+    server::{Contents, Server},
+    service::state::State,
+    shards::Shards,
+};
 
 impl<S: SqlService> Server<SqlReplica<S>> {
     /// A service whose state is a SQLite database. Its nodes run the [migrations](SqlService::MIGRATIONS) before
@@ -24,7 +28,7 @@ impl<S: SqlService> Server<SqlReplica<S>> {
             name,
             Arc::new(move |data| OpenedDatabase::open(data, |path| sql::open(path, for_open.clone()))),
         );
-        if let State::Single { import, .. } = &mut server.definition.state {
+        if let Contents::Service(State::Single { import, .. }) = &mut server.contents {
             *import = Some(Arc::new(move |source, data| {
                 OpenedDatabase::open(data, |path| sql::import_from(source, path, for_import.clone()))
             }));

@@ -1,0 +1,134 @@
+//! Downloads a backup of a sharded cluster: each group from one of its voters.
+//!
+//! All nodes begin before any data is read, so the backup contains every write that was acknowledged before that.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read, Write},
+    time::Duration,
+};
+
+use bytes::{Buf as _, Bytes};
+use paxos_server::{Exit, Failure, admin::PlacementReport, terminal::with_progress};
+use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
+
+use super::chunks::{cannot_write, interrupted, next_chunk};
+use crate::{
+    admin::protocol::fetch_report,
+    backup::{Header, merge, merged_header},
+    net::{CallError, Client, explain, from_json, redact, with_host},
+    program::Result,
+    services::backup::ChunkWriter,
+};
+
+/// Groups may move, and nodes may fail, between reading the placement and beginning.
+const ATTEMPTS: usize = 8;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const BUFFERED_CHUNKS: usize = 2;
+
+pub(super) async fn receive(seed: &str, timeout: Duration, to: impl Write) -> Result<Header> {
+    let (groups, parts) = begin(seed, timeout).await?;
+    let (headers, clients): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
+    let header = merged_header(&headers, groups).map_err(interrupted)?;
+    let (senders, parts): (Vec<_>, Vec<_>) = clients.iter().map(|_| mpsc::channel(BUFFERED_CHUNKS)).unzip();
+    let ((output, mut merged), whole) = (mpsc::channel(BUFFERED_CHUNKS), header.clone());
+    let merging = spawn_blocking(move || {
+        merge(&whole, parts.into_iter().map(|part| ChunkReader(part, Bytes::new())), ChunkWriter::new(output))
+    });
+    let download = async {
+        for (mut client, sender) in clients.into_iter().zip(senders) {
+            while let Some(chunk) = next_chunk(&mut client).await? {
+                // The merge has failed, and reports why.
+                if sender.send(chunk).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    };
+    let mut to = with_progress(header.bytes(), to);
+    let write = async {
+        while let Some(chunk) = merged.recv().await {
+            chunk.and_then(|chunk| to.write_all(&chunk)).map_err(cannot_write)?;
+        }
+        to.flush().map_err(cannot_write)
+    };
+    tokio::try_join!(download, write)?;
+    merging.await.map_err(interrupted)?.map_err(interrupted)?;
+    Ok(header)
+}
+
+/// Returns the number of groups, and the backups that have begun, starting with that of the first group.
+async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Client)>)> {
+    let (mut failed, mut why) = (BTreeSet::new(), String::new());
+    'attempts: for attempt in 0..ATTEMPTS {
+        sleep(RETRY_DELAY * attempt as u32).await;
+        let status = fetch_report(seed, None, timeout).await.map_err(|error| interrupted(explain(&error)))?;
+        let placement = status.placement.ok_or_else(|| interrupted("the node has no placement map yet"))?;
+        let mut parts = Vec::new();
+        for (node, groups) in assign(&placement, status.report.node_id, &failed) {
+            let address = placement.nodes.iter().find(|it| it.id == node).and_then(|it| it.endpoint.as_ref());
+            let endpoint = match address {
+                _ if node == status.report.node_id => seed.to_owned(),
+                Some(address) => with_host(seed, address),
+                None => {
+                    why = format!("node {node} has not announced its address");
+                    failed.insert(node);
+                    continue 'attempts;
+                }
+            };
+            match begin_part(&endpoint, &groups, timeout).await {
+                Ok(part) => parts.push(part),
+                Err(error) => {
+                    why = format!("{}: {}", redact(&endpoint), explain(&error));
+                    failed.insert(node);
+                    continue 'attempts;
+                }
+            }
+        }
+        return Ok((placement.group_count, parts));
+    }
+    let advice = "if a group's majority is permanently lost, run: kvstore backup save FILE --data-dir DIR --data-dir ...";
+    Err(Failure::new(Exit::NoQuorum, format!("some groups cannot be backed up ({why}); {advice}")))
+}
+
+async fn begin_part(
+    endpoint: &str,
+    groups: &[u32],
+    timeout: Duration,
+) -> Result<(Header, Client), CallError> {
+    let words: Vec<_> =
+        ["KV.BACKUP".into(), "BEGIN".into()].into_iter().chain(groups.iter().map(u32::to_string)).collect();
+    let mut client = Client::connect(endpoint, timeout).await?;
+    let header = client.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).await?;
+    Ok((from_json(header)?, client))
+}
+
+/// Each node with its groups. The `seed` is in front, with the first group. Nodes that have `failed` are a last resort.
+fn assign(placement: &PlacementReport, seed: u64, failed: &BTreeSet<u64>) -> Vec<(u64, Vec<u32>)> {
+    let mut assigned = BTreeMap::from([(seed, vec![0])]);
+    let is_down = |node: u64| placement.nodes.iter().any(|it| it.id == node && it.alive == Some(false));
+    for group in &placement.groups {
+        let load = |node: &u64| assigned.get(node).map_or(0, Vec::len);
+        let best =
+            group.voters.iter().min_by_key(|node| (is_down(**node), failed.contains(node), load(node)));
+        assigned.entry(best.copied().unwrap_or(seed)).or_default().push(group.group);
+    }
+    let mut assigned = Vec::from_iter(assigned);
+    assigned.sort_by_key(|(node, _)| *node != seed);
+    assigned
+}
+
+/// Reads the chunks that a task sends.
+struct ChunkReader(mpsc::Receiver<Bytes>, Bytes);
+
+impl Read for ChunkReader {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        if self.1.is_empty() {
+            self.1 = self.0.blocking_recv().unwrap_or_default();
+        }
+        let len = to.len().min(self.1.len());
+        self.1.copy_to_slice(&mut to[..len]);
+        Ok(len)
+    }
+}

@@ -1,0 +1,288 @@
+//! The Redis server as `paxos-server` operates it: its status, its metrics and its web page.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::{HeaderMap, StatusCode, header},
+    middleware::{self, Next},
+    response::{IntoResponse as _, Response},
+    routing::get,
+};
+use paxos::{ApplyCommand, Group, GroupId, NodeId, Slot, metrics::Exposition};
+use paxos_server::{
+    admin::{FullReport, LocalNode, Report, View},
+    net::basic_login,
+    node::{PoolEvent, Running},
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::slow_log::slow_log;
+use crate::{
+    admin::{self, ClientView, protocol::fetch_report, status},
+    cluster::fetch_chosen,
+    net::{ListenerKind, Login, Secret},
+    planted::{self, Bug},
+    program::Result,
+    server::instance::Server,
+    values::{ValueCacheReport, ValueStore},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Operators(pub(crate) Arc<Server>);
+
+impl Operators {
+    fn view(&self) -> ClientView<'_> {
+        ClientView(&self.0.cluster, ListenerKind::Plain)
+    }
+}
+
+impl View for Operators {
+    fn groups(&self) -> Vec<Group> {
+        self.view().groups()
+    }
+
+    fn endpoint(&self, node: NodeId) -> Option<String> {
+        self.view().endpoint(node)
+    }
+
+    fn describe(&self, command: &ApplyCommand) -> String {
+        self.view().describe(command)
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        self.view().obstacle()
+    }
+
+    fn sharding_obstacle(&self) -> Option<String> {
+        self.view().sharding_obstacle()
+    }
+}
+
+#[async_trait]
+impl Running for Operators {
+    /// A restore is administered over the Redis port, so the coordinator rejects writes meanwhile.
+    async fn prepare(&self, _: &LocalNode) -> Result<()> {
+        Ok(())
+    }
+
+    /// Waits until this node has the restored keys, and they fit its memory limit. A voter's limit applies to the whole
+    /// cluster, so a lower one would evict them.
+    async fn may_vote(&self) {
+        let Server { cluster, services, .. } = &*self.0;
+        while !cluster.residents().iter().all(|it| it.has_caught_up()) || !services.tuning.is_loaded() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let (memory, mut is_logged) = (&services.quota.memory, false);
+        while memory.policy().evicts()
+            && memory.limit().is_some_and(|limit| memory.tracker.used_memory() > limit)
+        {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(
+                    "this node remains a learner, because its --max-memory would evict restored keys; raise it, or \
+                     run CONFIG SET maxmemory"
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn remote_commit_indexes(&self, _: &LocalNode) -> BTreeMap<GroupId, Slot> {
+        fetch_chosen(&self.0.cluster.calls).await
+    }
+
+    fn amend(&self, status: &mut FullReport) {
+        status::amend(&self.0.cluster, &self.0.services, ListenerKind::Plain, status);
+        let report = &mut status.report;
+        report.ready |=
+            planted::is(Bug::ReadyBeforeAdmission) && report.groups.iter().all(|it| it.leader.is_some());
+    }
+
+    async fn data_bytes(&self) -> u64 {
+        status::data_bytes(&self.0.cluster).await
+    }
+
+    async fn metrics(&self, to: &mut Exposition) {
+        admin::expose(&self.0.cluster, &self.0.services, to).await;
+    }
+
+    fn routes(self: Arc<Self>, standard: Router) -> Router {
+        let own = Router::new().route("/slowlog", get(slow_log)).with_state(Arc::clone(&self.0));
+        standard.merge(own).route_layer(middleware::from_fn_with_state(Arc::clone(&self.0), authenticate))
+    }
+
+    fn on_http(&self, event: PoolEvent) {
+        let metrics = &self.0.services.metrics;
+        match event {
+            PoolEvent::Open(count) => metrics.http_connections.set(count as u64),
+            PoolEvent::Evicted => metrics.http_evicted.increment(),
+            _ => {}
+        }
+    }
+
+    fn script(&self) -> &'static str {
+        include_str!("page.js")
+    }
+
+    async fn page_data(&self, _: &Report) -> (Value, Value) {
+        (json!(Usage::of(&self.0).await), json!(self.0.services.traffic.cluster_history()))
+    }
+
+    /// Asks with the request's credentials.
+    async fn report_of(
+        &self,
+        _: &LocalNode,
+        other: NodeId,
+        headers: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<Report, String> {
+        let login = basic_login(headers).map(|(user, password)| Login { user, secret: Secret(password) });
+        let address = self.0.cluster.directory.endpoint(other, login.is_some());
+        let address = address.ok_or("it has not announced a client address")?;
+        Ok(fetch_report(&address, login.as_ref(), timeout).await.map_err(|error| error.to_string())?.report)
+    }
+}
+
+async fn authenticate(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
+    let given = basic_login(request.headers());
+    let given = given.as_ref().map(|(name, password)| (&name[..], &password[..]));
+    match server.services.auth.allows_http(given).await {
+        Some(true) => next.run(request).await,
+        Some(false) => {
+            let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="kvstore", charset="UTF-8""#)];
+            (StatusCode::UNAUTHORIZED, challenge, "log in as a user that is allowed to run INFO\n")
+                .into_response()
+        }
+        None => {
+            let reason = "this node has no users yet and reaches no node that has; see /readyz?verbose\n";
+            (StatusCode::SERVICE_UNAVAILABLE, reason).into_response()
+        }
+    }
+}
+
+/// The size of this node's replicas. Unless the cluster is sharded, they hold all of its data.
+#[derive(Serialize)]
+struct Usage {
+    keys: u64,
+    expiring_keys: u64,
+    /// The memory that counts toward `memory_limit`.
+    memory_bytes: u64,
+    /// 0 if there is no limit.
+    memory_limit: u64,
+    /// As long as some keys can be evicted, reaching the limit is normal.
+    evictable_keys: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_cache: Option<ValueCacheReport>,
+}
+
+impl Usage {
+    async fn of(server: &Server) -> Self {
+        let totals: Vec<_> = server.cluster.totals().await.into_iter().flatten().collect();
+        let memory = &server.services.quota.memory;
+        Self {
+            keys: totals.iter().map(|group| group.keys).sum(),
+            expiring_keys: totals.iter().map(|group| group.expiring_keys).sum(),
+            memory_bytes: memory.tracker.used_memory(),
+            memory_limit: memory.limit().unwrap_or_default(),
+            value_cache: server.cluster.value_store().map(ValueStore::report),
+            evictable_keys: memory.tracker.evictable_keys(memory.policy()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use bytes::Bytes;
+    use paxos::{
+        Chosen, ClusterId, MachineError, Member, Membership, Node, SnapshotSource, StateMachine,
+        storage::Owner,
+    };
+    use paxos_backends::Backend;
+    use paxos_server::node::serve_operators;
+    use paxos_transports::tcp::{Tcp, TcpConfig};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+    use crate::{
+        net::{ListenerSet, Listeners},
+        server::tests::settings,
+        settings::Options,
+    };
+
+    /// A state machine that fails at its first command.
+    #[derive(Default)]
+    struct Broken(Slot);
+
+    impl StateMachine for Broken {
+        fn applied(&self) -> Slot {
+            self.0
+        }
+
+        fn apply(&mut self, chosen: Chosen<'_>, _replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+            self.0 = chosen.upto;
+            if chosen.commands.is_empty() { Ok(()) } else { Err(MachineError::new("out of order")) }
+        }
+
+        fn query(&self, _query: Bytes) -> Bytes {
+            Bytes::new()
+        }
+
+        fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+            Err(MachineError::new("none"))
+        }
+
+        fn restore(&mut self, _upto: Slot, _from: &mut dyn std::io::Read) -> Result<(), MachineError> {
+            Err(MachineError::new("none"))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_halted_group_fails_both_probes() {
+        let owner = Owner { cluster: ClusterId(1), node: NodeId(1) };
+        let storage = paxos_backends::open(Backend::Memory, "".as_ref(), owner).unwrap();
+        let transport = Tcp::bind(TcpConfig::new("127.0.0.1:0")).unwrap();
+        let node = Node::builder(storage, transport).spawn().await.unwrap();
+        let members = Membership::new([Member::voter(NodeId(1), "127.0.0.1:1")]);
+        let group = node.add_group(GroupId(0), members, Broken::default()).await.unwrap();
+        let server = Arc::new(Server::new(settings(), Options::default(), vec![group.clone()]));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, operators) = (listener.local_addr().unwrap(), Arc::new(Operators(Arc::clone(&server))));
+        let listeners = ListenerSet::of(Listeners::from(listener));
+        tokio::spawn(serve_operators(
+            server.cluster.local(),
+            operators,
+            listeners,
+            std::future::pending::<()>(),
+        ));
+        assert!(fetch(address, "/livez").await.starts_with("HTTP/1.1 200"));
+
+        assert!(group.propose(Bytes::from_static(b"a command")).await.is_err());
+        for (path, problem) in [("/livez", "group 0 has halted: "), ("/readyz?verbose", "it has halted: ")] {
+            let response = fetch(address, path).await;
+            let is_explained = response.contains(problem) && response.contains("out of order");
+            assert!(response.starts_with("HTTP/1.1 503") && is_explained, "{response}");
+        }
+
+        server.services.metrics.stopping.set(1);
+        let report = status::report(&server.cluster, &server.services, ListenerKind::Plain).await.report;
+        assert!(report.groups[0].halted && report.problems().iter().any(|it| it.contains("shutting down")));
+    }
+
+    async fn fetch(address: SocketAddr, path: &str) -> String {
+        let (mut socket, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
+        let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
+        socket.write_all(request.as_bytes()).await.unwrap();
+        socket.read_to_string(&mut response).await.unwrap();
+        response
+    }
+}

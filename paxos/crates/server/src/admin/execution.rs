@@ -1,0 +1,99 @@
+//! Executes administrative requests on a node.
+
+use futures_util::future::join_all;
+use paxos::{Group, NodeId, Slot};
+use serde::Serialize;
+
+use super::{
+    context::Context,
+    leadership,
+    membership::{self, Goal},
+    outcome::{Listing, Outcome},
+    placement,
+    placement_report::PlacementReport,
+    poison::{self, PoisonReport},
+    request::{Action, Request, RequestError},
+};
+use crate::net::is_address;
+
+/// Except for the placement, it serializes as a list with one element per group.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(crate) enum Reply {
+    Outcomes(Vec<Outcome>),
+    Members(Vec<Listing>),
+    Poison(Vec<PoisonReport>),
+    Placement(PlacementReport),
+}
+
+impl Request {
+    /// Acts on the selected groups of this node in parallel.
+    pub(super) async fn execute(&self, local: &Context<'_>) -> Result<Reply, RequestError> {
+        match placement::restrict(local, self)? {
+            Some(request) => request.execute_unrestricted(local).await,
+            None => Ok(Reply::Outcomes(Vec::new())),
+        }
+    }
+
+    async fn execute_unrestricted(&self, local: &Context<'_>) -> Result<Reply, RequestError> {
+        let groups = self.select(local)?;
+        let each = groups.iter();
+        Ok(Reply::Outcomes(match &self.action {
+            Action::Members => {
+                return Ok(Reply::Members(join_all(each.map(|it| membership::list(local, it))).await));
+            }
+            Action::Poison => {
+                return Ok(Reply::Poison(each.filter_map(|it| poison::report(local, it)).collect()));
+            }
+            Action::Placement(change) => {
+                return placement::execute(local, change).await.map(Reply::Placement);
+            }
+            Action::Leader => each.map(leadership::leader).collect(),
+            Action::Transfer { to } => join_all(each.map(|it| leadership::transfer(local, it, *to))).await,
+            Action::Snapshot => join_all(each.map(leadership::save_snapshot)).await,
+            Action::Change { node, goal } => {
+                check_goal(*node, goal)?;
+                membership::change(local, groups, *node, goal, self.force).await
+            }
+            Action::Enrol { cluster, .. } if *cluster != local.cluster => {
+                return Err(format!("this node belongs to cluster {}, not {cluster}", local.cluster).into());
+            }
+            Action::Enrol { node, address, .. } => {
+                let goal = Goal::Enrolled(address.clone());
+                check_goal(*node, &goal)?;
+                membership::change(local, groups, *node, &goal, self.force).await
+            }
+            Action::Skip { slot, command } => {
+                let [group] = groups else {
+                    return Err("this cluster has several groups; add GROUP n".into());
+                };
+                let outcome = poison::skip(group, Slot(*slot), command.as_deref(), self.force).await;
+                let not_stuck =
+                    || format!("this node is not stuck at such a command; see '{} skip'", local.program);
+                vec![outcome.ok_or_else(not_stuck)?]
+            }
+        }))
+    }
+
+    fn select<'a>(&self, local: &'a Context<'_>) -> Result<&'a [Group], String> {
+        let (all, count) = (&local.groups, local.sharding.as_ref().map(|it| u32::from(it.groups)));
+        let Some(wanted) = self.group else { return Ok(all) };
+        all.iter().find(|group| group.id().0 == wanted).map(std::slice::from_ref).ok_or_else(|| {
+            let [first, last] = [all.first(), all.last()].map(|group| group.map_or(0, |group| group.id().0));
+            match count.map_or(last, |count| count - 1) {
+                last if (first..=last).contains(&wanted) => {
+                    format!("this node has no replica of group {wanted}")
+                }
+                last => format!("no such group; the groups are {first} to {last}"),
+            }
+        })
+    }
+}
+
+fn check_goal(node: NodeId, goal: &Goal) -> Result<(), &'static str> {
+    match goal.address(node) {
+        Some((NodeId(0), _)) => Err("invalid node ID: expected a number above 0"),
+        Some((_, address)) if !is_address(address) => Err("invalid peer address: expected host:port"),
+        _ => Ok(()),
+    }
+}

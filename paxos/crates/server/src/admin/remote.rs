@@ -1,0 +1,295 @@
+//! Administration of a service from Rust.
+
+use std::{io::Write, path::Path, sync::Arc, time::Duration};
+
+use axum::http::Method;
+use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
+use paxos_transports::client;
+
+use super::{
+    client::{Client, exit_status},
+    failover::{Effect, with_failover},
+    http::Http,
+    membership::Goal,
+    outcome::Outcome,
+    placement_report::NodePlacement,
+    poison::PoisonReport,
+    protocol::Protocol as _,
+    report::{FullReport, MemberReport, Report},
+    request::Action,
+    skipping,
+};
+use crate::{
+    backup::{file::BackupHeader, stream},
+    failure::Failure,
+    net::{Certificates, Secret},
+    program::Program,
+    shards::{Dialer, GROUP, HOME, Shards},
+    terminal::NewFile,
+};
+
+type Result<T = (), E = Failure> = std::result::Result<T, E>;
+
+/// Administers a cluster, as the subcommands of the same names do. It connects for each request, and fails over
+/// between its endpoints. Every change is idempotent: after an error, repeat it.
+///
+/// In a sharded service, members and leaders are those of the group that holds the placement map.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Admin {
+    pub(crate) http: Http,
+    endpoints: Vec<String>,
+    timeout: Duration,
+    force: bool,
+}
+
+impl Admin {
+    /// A client of the program `name`. `endpoints` are the `--http` or `--tls-http` addresses of some nodes.
+    pub fn new(name: &'static str, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let http = Http::new(Program::new(name), None, None);
+        Self::over(http, endpoints.into_iter().map(Into::into).collect())
+    }
+
+    pub(crate) const fn over(http: Http, endpoints: Vec<String>) -> Self {
+        Self { http, endpoints, timeout: Duration::from_secs(20), force: false }
+    }
+
+    /// Logs in with the administrator's password.
+    pub fn with_password(mut self, password: Secret) -> Self {
+        self.http.password = Some(password);
+        self
+    }
+
+    /// Uses TLS for every endpoint that does not start with `http://`.
+    pub fn with_tls(mut self, certificates: Certificates) -> Self {
+        self.http.certificates = Some(certificates);
+        self
+    }
+
+    /// Sets the timeout of each request. The default is 20 s.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Skips the safety checks of membership changes and of [`skip`](Self::skip), as `--force` does.
+    pub fn with_force(self) -> Self {
+        Self { force: true, ..self }
+    }
+
+    /// The report of each endpoint, and of each other member that they know.
+    pub async fn status(&self) -> Vec<(String, Result<Report>)> {
+        let answers = self.client().ask_cluster().await.into_iter();
+        answers
+            .map(|(endpoint, answer)| (endpoint, answer.map(|it| it.report).map_err(Failure::error)))
+            .collect()
+    }
+
+    /// The current members.
+    pub async fn members(&self) -> Result<Vec<MemberReport>> {
+        Ok(self.in_first_group(Action::Members).await?.members)
+    }
+
+    /// The id of the leader.
+    pub async fn leader(&self) -> Result<u64> {
+        self.in_first_group(Action::Leader).await?.leader.ok_or_else(|| Failure::error("no leader is known"))
+    }
+
+    /// Makes `node` the leader.
+    pub async fn transfer_leadership(&self, node: u64) -> Result {
+        self.in_first_group(Action::Transfer { to: NodeId(node) }).await.map(drop)
+    }
+
+    /// Adds a node with this peer address as a learner.
+    pub async fn add(&self, node: u64, address: &str) -> Result {
+        self.change(node, Goal::Added(address.into())).await
+    }
+
+    /// Makes a learner a voter, once it has caught up `within` this time.
+    pub async fn promote(&self, node: u64, within: Duration) -> Result {
+        first(self.client().change_within(node, Goal::Voter, within).await?).map(drop)
+    }
+
+    /// Makes a voter a learner.
+    pub async fn demote(&self, node: u64) -> Result {
+        self.change(node, Goal::Learner).await
+    }
+
+    /// Removes a node, which can then be shut down.
+    pub async fn remove(&self, node: u64) -> Result {
+        self.change(node, Goal::Removed).await
+    }
+
+    /// Moves a node's shards to the other nodes and then removes it, `within` this time. The node may be down.
+    pub async fn drain(&self, node: u64, within: Duration) -> Result {
+        self.client().set_draining(node, true).await?;
+        self.client().drain(|it| it == node, within).await.map(drop)
+    }
+
+    /// Adds `new`, and swaps it with `old` once it has caught up `within` this time.
+    pub async fn replace(&self, old: u64, new: u64, address: &str, within: Duration) -> Result {
+        first(self.client().replace(old, new, address, within).await?).map(drop)
+    }
+
+    /// Removes all members with an id above `last`. Each removal may wait `within` this time for other nodes.
+    pub async fn shrink(&self, last: u64, within: Duration) -> Result {
+        self.client().shrink(last, within).await.map(drop)
+    }
+
+    /// Changes the peer address of a node that has been restarted there.
+    pub async fn update(&self, node: u64, address: &str) -> Result {
+        self.change(node, Goal::Moved(address.into())).await
+    }
+
+    /// Sets a node's priority for leadership.
+    pub async fn set_priority(&self, node: u64, priority: u8) -> Result {
+        self.change(node, Goal::Priority(priority)).await
+    }
+
+    /// Takes a snapshot and trims the log at every endpoint.
+    pub async fn snapshot(&self) -> Result {
+        for (_, node) in self.client().each_node() {
+            first(node.execute(Action::Snapshot).await?)?;
+        }
+        Ok(())
+    }
+
+    /// The poison command that each endpoint is stuck at, if any.
+    pub async fn poison(&self) -> Vec<(String, Result<Option<PoisonReport>>)> {
+        let reports = skipping::survey(&self.client()).await.into_iter();
+        reports.map(|((endpoint, _), reports)| (endpoint, reports.map(|mut it| it.pop()))).collect()
+    }
+
+    /// Skips the poison command in `slot`, which `id` selects if there are several suspects. Returns the
+    /// endpoints whose nodes have halted, and need a restart.
+    pub async fn skip(&self, slot: u64, id: Option<&str>) -> Result<Vec<String>> {
+        let (outcomes, halted) = skipping::skip(&self.client(), slot, id.map(Into::into)).await?;
+        first(outcomes).map(|_| halted)
+    }
+
+    /// Saves a backup that includes every acknowledged command. `file` is replaced once the backup is complete,
+    /// verified and durable.
+    pub async fn backup(&self, file: impl AsRef<Path>) -> Result<BackupHeader> {
+        let (file, writer) = NewFile::create(file.as_ref())?;
+        let header = self.download(writer).await?;
+        tokio::task::spawn_blocking(|| file.finish()).await.map_err(Failure::error)??;
+        Ok(header)
+    }
+
+    /// A handle of the service, which connects to the nodes' peer ports. It uses TLS if the
+    /// [certificates](Self::with_tls) include one to present.
+    pub async fn connect<S: Service>(&self) -> Result<Handle<S>> {
+        let full = self.any_status().await?;
+        if full.placement.is_some() {
+            return Err(Failure::usage("the service is sharded; use `Admin::connect_shards`"));
+        }
+        let advice = match &self.http.certificates {
+            Some(own) if !own.can_serve() => {
+                "if the nodes use TLS, this command needs --tls-cert and --tls-key; "
+            }
+            _ => "",
+        };
+        let connected = client::connect(self.dialer(&full.report).group(GROUP)?).await;
+        connected.map_err(|error| Failure::error(format!("{advice}{error}")))
+    }
+
+    /// Like [`connect`](Self::connect), for a [sharded](crate::Server::sharded) service.
+    pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
+        let full = self.any_status().await?;
+        let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
+        self.dialer(&full.report).shards(count).map(Shards::new)
+    }
+
+    fn dialer(&self, report: &Report) -> Dialer<'_> {
+        let members = report.groups.iter().take(1).flat_map(|group| &group.members);
+        Dialer {
+            cluster: ClusterId::from_name(&report.cluster_id),
+            seeds: members.map(|member| member.address.clone()).collect(),
+            tls: self.http.certificates.as_ref().filter(|own| own.can_serve()).map(|own| (own, None)),
+        }
+    }
+
+    /// The status of the first endpoint that answers.
+    pub(crate) async fn any_status(&self) -> Result<FullReport> {
+        let ask = |endpoint, _, timeout| self.http.status(endpoint, timeout);
+        with_failover(&self.http, &self.client().endpoints, self.timeout, Effect::Idempotent, ask).await
+    }
+
+    /// Returns the first header, with the caveats of all parts.
+    pub(crate) async fn download(&self, to: impl Write + Send + 'static) -> Result<BackupHeader> {
+        let Some(count) = shard_count(&self.any_status().await.map_err(|it| self.no_backup(&it))?) else {
+            return Ok(self.download_part(&self.client().endpoints, None, to).await?.0);
+        };
+        let (mut whole, mut to) = self.download_shard(GROUP, to).await?;
+        for group in 2..=count {
+            let (part, rest) = self.download_shard(GroupId(group.into()), to).await?;
+            (whole, to) = (whole.merge(part), rest);
+        }
+        Ok(whole)
+    }
+
+    /// Asks for the placement again, because shards move during a long backup.
+    async fn download_shard<W: Write + Send + 'static>(
+        &self,
+        group: GroupId,
+        to: W,
+    ) -> Result<(BackupHeader, W)> {
+        let (known, placement) =
+            (self.client().endpoints, self.any_status().await?.placement.unwrap_or_default());
+        let voters = placement.groups.iter().filter(|it| it.group == group.0).flat_map(|it| &it.voters);
+        let nodes = voters.filter_map(|voter| placement.nodes.iter().find(|node| node.id == *voter));
+        let endpoint =
+            |node: &NodePlacement| Some(self.http.with_address(known.first()?, node.endpoint.as_ref()?));
+        let endpoints: Vec<_> = nodes.filter_map(endpoint).chain(known.iter().cloned()).collect();
+        self.download_part(&endpoints, Some(group), to).await
+    }
+
+    async fn download_part<W: Write + Send + 'static>(
+        &self,
+        endpoints: &[String],
+        shard: Option<GroupId>,
+        to: W,
+    ) -> Result<(BackupHeader, W)> {
+        let path = self.http.group_path("backup", shard);
+        let begin =
+            |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
+        let body = with_failover(&self.http, endpoints, self.timeout, Effect::Idempotent, begin).await;
+        stream::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(|why| {
+            Failure::error(format!("the backup was interrupted: {why}; see the node's log, and try again"))
+        })
+    }
+
+    fn no_backup(&self, cause: &Failure) -> Failure {
+        let program = self.http.program;
+        let advice =
+            format!("if a majority is permanently lost, run: {program} backup save FILE --data-dir DIR");
+        Failure::new(cause.exit, format!("no endpoint can provide a backup ({cause}); {advice}"))
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        Client {
+            force: self.force,
+            ..Client::new(Arc::new(self.http.clone()), self.endpoints.clone(), self.timeout)
+        }
+    }
+
+    /// A shard without a leader must not fail a request about the cluster's nodes.
+    async fn in_first_group(&self, action: Action) -> Result<Outcome> {
+        let group = self.any_status().await?.placement.map(|_| HOME.0);
+        first(Client { group, ..self.client() }.execute(action).await?)
+    }
+
+    async fn change(&self, node: u64, goal: Goal) -> Result {
+        first(self.client().change(node, goal).await?).map(drop)
+    }
+}
+
+/// The outcome of the first group, if all succeeded.
+fn first(outcomes: Vec<Outcome>) -> Result<Outcome> {
+    exit_status(&outcomes)?;
+    outcomes.into_iter().next().ok_or_else(|| Failure::error("the node runs no group"))
+}
+
+/// `None` if the service is not sharded.
+fn shard_count(status: &FullReport) -> Option<u16> {
+    u16::try_from(status.placement.as_ref()?.group_count).ok()?.checked_sub(1).filter(|count| *count > 0)
+}

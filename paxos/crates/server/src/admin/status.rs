@@ -1,0 +1,197 @@
+//! Collects the parts of a node's report that concern replication.
+
+use futures_util::future::join_all;
+use paxos::{
+    Group, Member, Role,
+    core::{Standing, Status},
+    node::{GroupStatus, Obstacle, PoisonState},
+};
+
+use super::{
+    context::Context,
+    health::{EXPORT_ADVICE, skip_advice},
+    placement_report,
+    report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
+    warnings::{identity_warnings, link_alarms},
+    witnesses,
+};
+use crate::program::Program;
+
+/// A replica with more unapplied slots than this is not ready.
+const MAX_READY_LAG_SLOTS: u64 = 1024;
+
+/// The report of each group, and the node's alarms. It does not wait for a state machine that is running a long
+/// command.
+pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>, Vec<String>) {
+    let (mut groups, mut alarms) = (Vec::new(), Vec::new());
+    for (replica, status) in local.groups.iter().zip(join_all(local.groups.iter().map(Group::status)).await) {
+        let prefixed = |alarm| format!("group {} {alarm}", replica.id());
+        alarms.extend(group_alarms(local.program, replica, &status).map(prefixed));
+        groups.push(group_report(local, replica, &status));
+    }
+    alarms.extend(placement_report::alarms(local));
+    alarms.extend(identity_warnings(local));
+    alarms.extend(link_alarms(local));
+    alarms.extend(witnesses::alarms(local));
+    (groups, alarms)
+}
+
+pub(crate) fn handover_report(replica: &Group) -> Option<HandoverReport> {
+    let handover = replica.last_handover()?;
+    Some(HandoverReport {
+        group: replica.id().0,
+        from: handover.from.0,
+        to: BallotReport { round: handover.to.round, node: handover.to.node.0 },
+        reason: handover.reason.name().into(),
+        description: handover.to_string(),
+    })
+}
+
+/// The alarms of one group, each worded to follow the prefix "group N".
+fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl Iterator<Item = String> {
+    let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
+    let alarms = [
+        status.halted.as_ref().map(|why| match status.replica.quarantine {
+            Some(_) => format!("has halted: {why}. To export its data: {program} {EXPORT_ADVICE}"),
+            None => format!("has halted: {why}"),
+        }),
+        replica.poison().borrow().clone().map(|poison| match poison.state {
+            PoisonState::Stalled => format!("is stalled: {}", poison.description),
+            _ => format!("cannot apply slot {}: {}", poison.slot, skip_advice(program)),
+        }),
+        replica.is_disk_stalled().then(|| "cannot write its log, because the disk hangs or is full".into()),
+        status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
+        (replica.metrics().digest_mismatches.get() > 0)
+            .then(|| "has different data here than on another node; see 'Quarantine' in the recovery manual".into()),
+        (replica.metrics().uncovered_voters.get() > 0).then(|| "may no longer have all entries that a node with data has missed; do not stop another node until it has caught up".into()),
+        status.replica.membership.is_quorum(Member::is_witness).then(|| "has a majority of witnesses, so one lost disk can lose writes; add nodes with data".into()),
+        lacks_snapshot.then(|| "has lost its snapshots, and is fetching one from another node".into()),
+        (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired from other nodes")),
+        undecided.map(|slot| {
+            format!(
+                "is stuck: too few voters have an intact record of slot {slot}; bring the other voters back with \
+                 their disks"
+            )
+        }),
+    ];
+    alarms.into_iter().flatten()
+}
+
+pub(super) fn members(local: &Context<'_>, replica: &Group, status: &Status) -> Vec<MemberReport> {
+    let report = |member: &Member| {
+        let peer = status.peers.get(&member.node);
+        let is_own_leader = replica.is_leader() && member.node == local.id;
+        MemberReport {
+            id: member.node.0,
+            address: member.address.clone(),
+            role: match member.role {
+                Role::Voter if member.is_witness() => "witness",
+                Role::Voter => "voter",
+                Role::Learner => "learner",
+            }
+            .into(),
+            matched: if is_own_leader { Some(status.last.0) } else { peer.map(|peer| peer.matched.0) },
+            alive: peer.map(|peer| peer.alive).or_else(|| local.is_alive(member.node)),
+            resp: (local.endpoint_of)(member.node)
+                .filter(|endpoint| !endpoint.is_empty() && !member.is_witness()),
+            disk: member.storage.map(|storage| storage.to_string()),
+        }
+    };
+    status.membership.members.iter().map(report).collect()
+}
+
+fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> GroupReport {
+    let status = &group.replica;
+    let ballot = status.leader.unwrap_or(status.promised);
+    let (sync, hash) = (group.in_sync(MAX_READY_LAG_SLOTS), status.checkpoint);
+    let out_of_sync = out_of_sync(local, replica, group);
+    let standing = match status.standing {
+        Standing::Voter => "voter",
+        Standing::Learner => "learner",
+        Standing::Joining => "joining",
+        Standing::NotAdmitted => "not admitted",
+        Standing::Removed => "removed",
+    };
+    GroupReport {
+        group: status.group.0,
+        is_leader: replica.is_leader(),
+        leader: status.leader.map(|ballot| ballot.node.0),
+        ballot: BallotReport { round: ballot.round, node: ballot.node.0 },
+        standing: standing.into(),
+        halted: group.halted.is_some(),
+        in_sync: out_of_sync.is_none(),
+        out_of_sync,
+        chosen: status.chosen.0,
+        applied: group.applied.0,
+        lag: sync.lag_slots,
+        snapshot: status.snapshot.0,
+        fetch: status.fetch.map(|fetch| FetchReport {
+            from: fetch.peer.0,
+            upto: fetch.upto.0,
+            done_bytes: fetch.done_bytes,
+            total_bytes: fetch.total_bytes,
+        }),
+        first_slot: status.trimmed.next().0,
+        last_slot: status.last.0,
+        damaged: status.damaged as u64,
+        repaired: status.repaired,
+        digest: group.digest.map(|digest| format!("{digest:016x}")),
+        hash: (hash.hash != 0)
+            .then(|| HashReport { slot: hash.slot.0, value: format!("{:016x}", hash.hash) }),
+        membership_version: status.membership.version,
+        members: members(local, replica, status),
+    }
+}
+
+/// Why this replica could not stand in for a voter that fails.
+fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Option<String> {
+    let stall = (replica.is_disk_stalled() && group.halted.is_none()).then_some(Obstacle::DiskStalled);
+    let obstacle = stall.or_else(|| group.in_sync(MAX_READY_LAG_SLOTS).obstacle);
+    obstacle.map(|it| describe(local.program, &it)).or_else(|| pending_admission(local, &group.replica))
+}
+
+/// Why stopping another node is not safe yet, although this replica keeps up.
+fn pending_admission(local: &Context<'_>, status: &Status) -> Option<String> {
+    let own = status.membership.member(local.id)?;
+    if own.storage.is_none() {
+        return Some("the leader has not recorded its disk ID yet".into());
+    }
+    let why = match own.role {
+        Role::Learner => "it has not become a voter of the restored cluster yet",
+        Role::Voter => "too few nodes of the restored cluster are voters yet",
+    };
+    local.restorers.is_some().then(|| why.into())
+}
+
+/// Why a replica is not in sync, and what to do.
+fn describe(program: Program, obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::Halted(why) => format!("it has halted: {why}"),
+        Obstacle::Stranded(slot) => format!(
+            "it cannot catch up: the other nodes have trimmed their logs up to slot {slot}, and it cannot fetch a \
+             snapshot from them"
+        ),
+        Obstacle::Fetching(fetch) if fetch.total_bytes == 0 => {
+            format!("it is fetching a snapshot from node {}, which is preparing it", fetch.peer)
+        }
+        Obstacle::Fetching(fetch) => format!(
+            "it is fetching a snapshot from node {}: {} of {} bytes",
+            fetch.peer, fetch.done_bytes, fetch.total_bytes
+        ),
+        Obstacle::Restoring(slot) => format!("it is restoring the snapshot at slot {slot}"),
+        Obstacle::LostState => "it has lost its data, and is waiting for another node's snapshot".into(),
+        Obstacle::Standing(Standing::Joining) => {
+            format!("it has not joined yet: run '{program} member add' for this node")
+        }
+        Obstacle::Standing(Standing::NotAdmitted) => {
+            "its disk was replaced: it has no vote until it has caught up and a majority admits it".into()
+        }
+        Obstacle::Standing(Standing::Removed) => {
+            "it was removed from the cluster and can be shut down".into()
+        }
+        Obstacle::DiskStalled => "its disk completes no writes: check the disk and its free space".into(),
+        Obstacle::NoLeader => "it knows no leader".into(),
+        Obstacle::Behind { lag_slots } => format!("it has {lag_slots} slots to apply"),
+        other => format!("{other:?}"),
+    }
+}

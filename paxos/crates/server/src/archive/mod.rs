@@ -1,0 +1,34 @@
+//! Continuous backup to an object store; see `paxos/book/internals/archive.md`.
+//!
+//! A [`Store`] holds one [`History`] for each bootstrap of a cluster. For each group, a history has *bases*, which
+//! are snapshots, and *segments* of applied entries. A [`Catalog`] derives from their names what can be restored.
+//! The [`Archiver`] writes them.
+//!
+//! Apart from the archiver, all calls block. They may be made from any thread, because requests run on a runtime
+//! of their own. Times are in milliseconds since the Unix epoch.
+
+mod backup;
+mod catalog;
+mod config;
+mod entries;
+mod error;
+mod history;
+mod object;
+mod runtime;
+mod segment;
+#[cfg_attr(not(feature = "archive"), path = "no_store.rs")]
+mod store;
+mod upload;
+
+pub use self::config::{ArchiveAccess, ArchiveConfig};
+pub(crate) use self::{
+    backup::{BackupUpload, open_backup},
+    catalog::{Catalog, Plan, Range, Target},
+    entries::Entries,
+    error::{Error, Result},
+    history::{Base, History, Manifest},
+    object::Object,
+    segment::{Digest, Entry},
+    store::Store,
+    upload::{ArchiveReport, Archiver},
+};

@@ -1,0 +1,237 @@
+//! Starts, observes and stops the archiving of a node's groups.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use paxos::{
+    Ballot, ClusterId, Group, GroupId, Node,
+    metrics::{Exposition, Kind},
+};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    bases,
+    clock::Clock,
+    log,
+    progress::Progress,
+    report::{ArchiveReport, GroupArchiveReport},
+    source::{Counters, RemoteProgress, Shared, Source},
+};
+use crate::{
+    archive::{ArchiveConfig, History, Manifest, Store, runtime::RUNTIME},
+    platform::Platform,
+    tasks::Tasks,
+};
+
+/// How long a node that stops, or no longer leads, may take to upload what it has applied.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A lag that exceeds the interval by this much raises an alarm.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+const MAX_THREADS: usize = 64;
+const MAX_BASES: usize = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How soon a replica that has moved to this node is noticed.
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) struct Archiver {
+    shared: Arc<Shared>,
+    first: Option<Group>,
+    sources: Mutex<BTreeMap<GroupId, Arc<Source>>>,
+    store: Store,
+    cluster: ClusterId,
+    manifest: Manifest,
+}
+
+impl Archiver {
+    /// Archives those of the manifest's groups that `node` leads.
+    pub(crate) fn new(
+        (store, config): (Store, &ArchiveConfig),
+        manifest: Manifest,
+        node: &Arc<Node>,
+        platform: Arc<dyn Platform>,
+    ) -> Arc<Self> {
+        let shared = Arc::new(Shared {
+            config: config.clone(),
+            clock: Clock { platform, node: Arc::downgrade(node) },
+            groups: manifest.groups.len(),
+            remote: OnceLock::new(),
+            threads: Arc::new(Semaphore::new(MAX_THREADS)),
+            bases: Arc::new(Semaphore::new(MAX_BASES)),
+            counters: Counters::default(),
+        });
+        let (first, cluster) = (node.groups().into_iter().min_by_key(Group::id), node.identity().cluster);
+        Arc::new(Self { shared, first, sources: Mutex::default(), store, cluster, manifest })
+    }
+
+    /// Needed if this node may lack some groups.
+    pub(crate) fn set_remote_progress(&self, ask: RemoteProgress) {
+        let _ = self.shared.remote.set(ask);
+    }
+
+    /// Archives until the tasks are dropped, or passed to [`stop`](Self::stop).
+    pub(crate) fn start(self: &Arc<Self>) -> Tasks {
+        let (tasks, _runtime) =
+            (Tasks::default(), self.shared.clock.platform.allows_threads().then(|| RUNTIME.enter()));
+        let (this, stop, mut running) = (Arc::clone(self), tasks.drain_token(), JoinSet::new());
+        this.add_new_groups(&mut running, &stop);
+        tasks.spawn(async move {
+            while stop.run_until_cancelled(sleep(SCAN_INTERVAL)).await.is_some() {
+                while running.try_join_next().is_some() {}
+                this.add_new_groups(&mut running, &stop);
+            }
+            while running.join_next().await.is_some() {}
+        });
+        tasks
+    }
+
+    fn add_new_groups(self: &Arc<Self>, running: &mut JoinSet<()>, stop: &CancellationToken) {
+        let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let mut sources = self.sources();
+        for group in groups.into_iter().filter(|group| self.manifest.groups.contains(&group.id())) {
+            if sources.contains_key(&group.id()) || group.halted().is_some() {
+                continue;
+            }
+            let source = Arc::new(Source::new(Arc::clone(&self.shared), group));
+            sources.insert(source.group.id(), Arc::clone(&source));
+            let (this, stop) = (Arc::clone(self), stop.clone());
+            running.spawn(async move {
+                tokio::select! {
+                    _ = async { tokio::join!(source.observe(), source.catch_up()) } => {}
+                    () = Box::pin(this.run(&source, &stop)) => {}
+                }
+                this.sources().remove(&source.group.id());
+            });
+        }
+    }
+
+    fn sources(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<Source>>> {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn group_reports(&self) -> Vec<GroupArchiveReport> {
+        self.sources().values().filter_map(|source| group_report(source)).collect()
+    }
+
+    /// Uploads the last entries. Call it once clients can no longer write.
+    pub(crate) async fn stop(tasks: &Tasks) {
+        tasks.stop(FLUSH_TIMEOUT).await;
+    }
+
+    /// Every bootstrap has a new identity, even under the same name, so it never writes into an older history.
+    fn history(&self) -> Option<History> {
+        let id = format!("{}-{}", self.cluster, self.first.as_ref()?.identity()?);
+        Some(History { store: self.store.clone(), id, manifest: self.manifest.clone() })
+    }
+
+    async fn run(&self, source: &Source, stop: &CancellationToken) {
+        let mut leader = source.group.leader();
+        let is_own =
+            |leader: &Option<Ballot>| leader.is_some_and(|ballot| ballot.node == source.group.node());
+        // Without a successor, as after the loss of a majority, this node keeps uploading what it has.
+        let is_other = |leader: &Option<Ballot>| leader.is_some() && !is_own(leader);
+        while stop.run_until_cancelled(leader.wait_for(is_own)).await.is_some_and(|it| it.is_ok()) {
+            let Some(history) = self.history() else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            source.progress.send_replace(Progress::leading(Instant::now()));
+            let deposed = stop.child_token();
+            let mut log = pin!(log::run(source, &history, &deposed));
+            tokio::select! {
+                () = &mut log => return,
+                never = bases::run(source, &history) => match never {},
+                _ = leader.wait_for(is_other) => deposed.cancel(),
+            }
+            // The successor may be stopping too.
+            let _ = timeout(FLUSH_TIMEOUT, log).await;
+            source.progress.send_replace(Progress::default());
+        }
+    }
+
+    pub(crate) fn report(&self) -> ArchiveReport {
+        let groups = self.group_reports();
+        ArchiveReport { url: self.store.url(""), history: self.history().map(|history| history.id), groups }
+    }
+
+    /// One alarm for all groups, since they usually fail together.
+    pub(crate) fn alarm(&self) -> Option<String> {
+        let reports = self.group_reports().into_iter();
+        let mut alarms = reports.filter_map(|it| Some(format!("group {} {}", it.group, it.alarm?)));
+        Some(match (alarms.next()?, alarms.count()) {
+            (only, 0) => only,
+            (first, more) => format!("{first} ({} groups have an archive alarm)", more + 1),
+        })
+    }
+
+    pub(crate) fn expose(&self, to: &mut Exposition) {
+        let Counters { bytes, segments, bases, gaps, failures } = &self.shared.counters;
+        for (name, help, counter) in [
+            ("paxos_archive_uploaded_bytes_total", "Bytes uploaded to the archive", bytes),
+            ("paxos_archive_segments_total", "Log segments uploaded", segments),
+            ("paxos_archive_bases_total", "Base snapshots uploaded", bases),
+            ("paxos_archive_gaps_total", "Gaps recorded because the log was trimmed before its upload", gaps),
+            ("paxos_archive_failures_total", "Failed attempts to update the archive", failures),
+        ] {
+            to.family(name, Kind::Counter, help);
+            to.value(&[], counter.get());
+        }
+        let groups = self.report().groups;
+        let mut gauge = |name, help, value: fn(&GroupArchiveReport) -> Option<u64>| {
+            to.family(name, Kind::Gauge, help);
+            for (group, value) in groups.iter().filter_map(|it| Some((it.group, value(it)?))) {
+                to.value(&[("group", &group)], value);
+            }
+        };
+        gauge("paxos_archive_restorable_index", "The newest restorable slot", |it| {
+            (it.slot > 0).then_some(it.slot)
+        });
+        gauge(
+            "paxos_archive_restorable_timestamp_seconds",
+            "The Unix time of the newest restorable slot",
+            |it| (it.slot > 0).then_some(it.time / 1_000),
+        );
+        gauge("paxos_archive_lag_seconds", "The age of the oldest write that cannot be restored yet", |it| {
+            Some(it.lag_ms.div_ceil(1_000))
+        });
+        gauge("paxos_archive_alarm", "1 while archiving fails or lags", |it| Some(it.alarm.is_some().into()));
+    }
+}
+
+fn group_report(source: &Source) -> Option<GroupArchiveReport> {
+    let progress = source.progress.borrow().clone();
+    let (led, end) = (progress.leads_since?.elapsed(), progress.restorable.unwrap_or_default());
+    let lag_ms = match progress.restorable {
+        None => (led.as_millis() as u64).max(1),
+        Some(_) if source.group.metrics().applied_index.get() <= end.slot.0 => 0,
+        Some(_) => source.shared.clock.now().saturating_sub(source.point(end.slot.next()).time).max(1),
+    };
+    let alarm = if let Some(error) = progress.log_error.as_ref().or(progress.base_error.as_ref()) {
+        Some(format!("cannot be archived: {error}"))
+    } else if Duration::from_millis(lag_ms) > source.shared.config.interval + MAX_DELAY {
+        let awaits_base = progress.uploaded.is_some() && !progress.has_base();
+        let why = if awaits_base { "a base snapshot is being uploaded" } else { "the store is slow" };
+        Some(format!(
+            "has {} s of writes that cannot be restored from the archive yet: {why}",
+            lag_ms / 1_000
+        ))
+    } else {
+        progress.retention_error.map(|error| format!("keeps its expired archive objects: {error}"))
+    };
+    Some(GroupArchiveReport { group: source.group.id().0, slot: end.slot.0, time: end.time, lag_ms, alarm })
+}
+
+impl fmt::Debug for Archiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Archiver").field("store", &self.store).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,164 @@
+//! The state that the tasks of an archiver share.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use anyhow::Result;
+use futures_util::future::BoxFuture;
+use paxos::{Group, GroupId, Slot, metrics::Counter};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{sleep, timeout},
+};
+
+use super::{
+    clock::Clock,
+    digests::Digests,
+    progress::Progress,
+    timeline::{Point, Timeline},
+};
+use crate::archive::{ArchiveConfig, History, Object, object::Kind};
+
+/// The precision of an entry's time.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+const REMOTE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Asks other nodes for the commit indexes of the groups that they lead.
+pub(super) type RemoteProgress = Box<dyn Fn() -> BoxFuture<'static, BTreeMap<GroupId, Slot>> + Send + Sync>;
+
+/// Common to all groups of a node.
+pub(super) struct Shared {
+    pub(super) config: ArchiveConfig,
+    pub(super) clock: Clock,
+    /// The number of groups in the cluster.
+    pub(super) groups: usize,
+    pub(super) remote: OnceLock<RemoteProgress>,
+    /// Limits the threads that wait for the store.
+    pub(super) threads: Arc<Semaphore>,
+    /// Limits the frozen states, each of which retains the data that is overwritten during its upload.
+    pub(super) bases: Arc<Semaphore>,
+    pub(super) counters: Counters,
+}
+
+impl Shared {
+    /// The known commit index of each group. It shows a restore that an idle group has missed nothing.
+    pub(super) async fn chosen(&self) -> BTreeMap<GroupId, Slot> {
+        let local = self.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let mut chosen: BTreeMap<_, _> =
+            local.iter().filter_map(|it| Some((it.id(), it.known_chosen()?))).collect();
+        if let Some(ask) = self.remote.get() {
+            for (group, slot) in timeout(REMOTE_TIMEOUT, ask()).await.unwrap_or_default() {
+                chosen.entry(group).and_modify(|known| *known = slot.max(*known)).or_insert(slot);
+            }
+        }
+        chosen
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) bytes: Counter,
+    pub(super) segments: Counter,
+    pub(super) bases: Counter,
+    pub(super) gaps: Counter,
+    pub(super) failures: Counter,
+}
+
+/// One group of the node.
+pub(super) struct Source {
+    pub(super) shared: Arc<Shared>,
+    pub(super) group: Group,
+    pub(super) progress: watch::Sender<Progress>,
+    pub(super) digests: Digests,
+    timeline: Mutex<Timeline>,
+}
+
+impl Source {
+    pub(super) fn new(shared: Arc<Shared>, group: Group) -> Self {
+        Self {
+            shared,
+            group,
+            progress: watch::Sender::default(),
+            digests: Digests::default(),
+            timeline: Mutex::default(),
+        }
+    }
+
+    pub(super) fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) async fn applied(&self) -> Result<Slot> {
+        Ok(self.group.wait_applied(Slot::ZERO).await?)
+    }
+
+    /// The time of `slot`, which must have been applied.
+    pub(super) fn point(&self, slot: Slot) -> Point {
+        let known = self.timeline().time_of(slot);
+        let point = Point { slot, time: known.unwrap_or_else(|| self.shared.clock.now()) };
+        self.timeline().note(point);
+        point
+    }
+
+    /// Keeps the timeline until the group stops.
+    pub(super) async fn observe(&self) {
+        let mut seen = Slot::ZERO;
+        while let Ok(applied) = self.group.wait_applied(seen.next()).await {
+            seen = self.point(applied).slot;
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    /// Marks what the node replays or fetches after its start as late.
+    pub(super) async fn catch_up(&self) {
+        while self.group.halted().is_none() {
+            let _ = self.group.leader().wait_for(Option::is_some).await;
+            if let Ok(slot) = self.group.read_barrier().await {
+                return self.timeline().caught_up(slot);
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    pub(super) fn object(&self, kind: Kind, first: Slot, end: Point) -> Object {
+        Object {
+            kind,
+            group: self.group.id(),
+            first,
+            last: end.slot,
+            time: end.time,
+            node: self.group.node(),
+            bytes: 0,
+        }
+    }
+
+    /// Calls the store on a thread that may block. The call continues if the future is dropped.
+    pub(super) async fn call<T: Send + 'static, E: Into<anyhow::Error> + Send + 'static>(
+        &self,
+        history: &History,
+        call: impl FnOnce(History) -> Result<T, E> + Send + 'static,
+    ) -> Result<T> {
+        let (history, permit) = (history.clone(), Arc::clone(&self.shared.threads).acquire_owned().await?);
+        self.shared.clock.platform.blocking(move || (call(history), permit)).await?.0.map_err(Into::into)
+    }
+
+    pub(super) async fn list(&self, history: &History, kind: Kind, from: Slot) -> Result<Vec<Object>> {
+        let group = self.group.id();
+        self.call(history, move |history| history.list(group, kind, from)).await
+    }
+
+    /// Raises the alarm in `field`. Only the first failure of a series is logged.
+    pub(super) fn fail(&self, field: fn(&mut Progress) -> &mut Option<String>, error: &anyhow::Error) {
+        self.shared.counters.failures.increment();
+        self.progress.send_modify(|progress| {
+            if field(progress).replace(format!("{error:#}")).is_none() {
+                tracing::error!(group = %self.group.id(), "alarm: archiving has failed: {error:#}");
+            }
+        });
+    }
+}

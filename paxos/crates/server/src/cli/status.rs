@@ -1,0 +1,234 @@
+//! `status`: the health of a cluster and the state of each node.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    io::IsTerminal,
+    sync::Arc,
+    time::Duration,
+};
+
+use serde_json::json;
+
+use super::options::{ClientOptions, OutputFormat};
+use crate::{
+    admin::{
+        CallFailure, FailureKind, FullReport, GroupReport, Protocol, Verdict,
+        client::{Answer, Client, reports},
+        witnesses,
+    },
+    failure::{Exit, Failure, Result},
+    program::Program,
+    terminal::{Table, print, reader_is_gone, stop_blocking, utc_millis, wrap},
+};
+
+/// The width to which sentences are wrapped. The default tables fit into it too.
+const WIDTH: usize = 100;
+
+/// The `STATE` of an endpoint that sent no report.
+fn error_state(error: &CallFailure) -> &'static str {
+    match error.kind {
+        FailureKind::PasswordRequired => "password required",
+        FailureKind::WrongPassword => "wrong password",
+        FailureKind::PermissionDenied => "permission denied",
+        FailureKind::Unavailable => "not ready",
+        _ if error.is_reply() => "error",
+        _ => "unreachable",
+    }
+}
+
+/// A line for each group's last handover that any node knows of. Only `wide` shows routine balancing.
+fn handovers(answers: &[Answer], wide: bool) -> impl Iterator<Item = String> {
+    let known = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).flat_map(|full| &full.handovers);
+    let mut known: Vec<_> = known.collect();
+    known.sort_by_key(|it| (it.group, Reverse((it.to.round, it.to.node))));
+    known.dedup_by_key(|it| it.group);
+    let shown = known.into_iter().filter(move |it| wide || it.reason != "balance");
+    shown.map(|it| format!("group {}, ballot {}.{}: {}", it.group, it.to.round, it.to.node, it.description))
+}
+
+/// If no endpoint sent a report, the most informative error: a reply rather than a failed connection.
+fn failure(answers: &[Answer]) -> Option<String> {
+    let errors: Option<Vec<&CallFailure>> = answers.iter().map(|(_, report)| report.as_ref().err()).collect();
+    let error = errors?.into_iter().min_by_key(|error| !error.is_reply())?;
+    Some(if error.is_reply() {
+        format!("{}: {error}", error_state(error))
+    } else {
+        format!("no node can be reached ({error}); see --endpoints")
+    })
+}
+
+/// A table of nodes, a table of their replicas, and a line for each problem and handover.
+pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String {
+    let mut nodes = Table::new(&["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME"]);
+    let titles = [
+        "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
+        "LOG", "HASH", "DIGEST",
+    ];
+    let columns = if wide { titles.len() } else { titles.len() - 3 };
+    let mut replicas = Table::new(&titles[..columns]);
+    let mut notes = Vec::new();
+    for (endpoint, report) in answers {
+        let report = match report {
+            Ok(full) => &full.report,
+            Err(error) => {
+                nodes.row(["-", endpoint, error_state(error)]);
+                continue;
+            }
+        };
+        let (node, uptime) = (report.node_id.to_string(), format!("{} s", report.uptime_seconds));
+        let state = match (report.stopping, report.ready) {
+            (true, _) => "stopping",
+            (false, true) => "ready",
+            (false, false) => "not ready",
+        };
+        nodes.row([&node, endpoint, state, &report.version, &report.storage, &uptime]);
+        let obstacle = report.level_obstacle.iter();
+        notes.extend(obstacle.map(|why| format!("node {node}: new commands are not enabled yet: {why}")));
+        for group in &report.groups {
+            replicas.row(replica_row(&node, group).into_iter().take(columns));
+            let id = group.group;
+            notes.extend(group.out_of_sync.iter().map(|why| format!("node {node}, group {id}: {why}")));
+        }
+        notes.extend(report.alarms.iter().map(|alarm| format!("alarm: node {node}: {alarm}")));
+    }
+    for (node, state) in witnesses::states(&reports(answers).collect::<Vec<_>>()) {
+        nodes.row([&node.to_string(), "(witness)", state]);
+    }
+    if reports(answers).next().is_none() {
+        return nodes.to_string();
+    }
+    let answered: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
+    notes.extend(archive_summary(&answered));
+    let current =
+        answered.iter().filter(|full| full.placement.is_some()).max_by_key(|full| full.report.ready);
+    notes.extend(
+        current.and_then(|full| full.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
+    );
+    for full in answered {
+        notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
+    }
+    notes.extend(handovers(answers, wide));
+    let verdict = Verdict::of(program, &reports(answers).collect::<Vec<_>>());
+    let notes: String =
+        notes.iter().flat_map(|note| wrap(verdict.shorten(note), WIDTH)).map(|line| line + "\n").collect();
+    format!("{nodes}\n{replicas}{notes}")
+}
+
+fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
+    let role = match group.standing.as_str() {
+        _ if group.halted => "halted",
+        "voter" if group.is_leader => "leader",
+        "voter" => "follower",
+        other => other,
+    };
+    let snapshot = match group.fetch {
+        Some(fetch) if fetch.total_bytes > 0 => {
+            format!("fetching {}%", fetch.done_bytes * 100 / fetch.total_bytes)
+        }
+        Some(_) => "fetching".to_owned(),
+        None if group.snapshot == 0 => "-".to_owned(),
+        None => group.snapshot.to_string(),
+    };
+    [
+        node.to_owned(),
+        group.group.to_string(),
+        role.to_owned(),
+        group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
+        format!("{}.{}", group.ballot.round, group.ballot.node),
+        group.chosen.to_string(),
+        group.applied.to_string(),
+        group.lag.to_string(),
+        snapshot,
+        if group.in_sync { "yes" } else { "no" }.to_owned(),
+        format!("{}-{}", group.first_slot, group.last_slot),
+        group.hash.as_ref().map_or_else(|| "-".to_owned(), |hash| format!("{}:{}", hash.slot, hash.value)),
+        group.digest.clone().unwrap_or_else(|| "-".to_owned()),
+    ]
+}
+
+/// Whether every group has a leader.
+fn has_leaders(answers: &[Answer]) -> bool {
+    let mut answered = answers.iter().filter_map(|(_, full)| full.as_ref().ok());
+    let Some(placement) = answered.find_map(|full| full.placement.as_ref()) else {
+        return reports(answers).any(|report| report.groups.iter().all(|group| group.leader.is_some()));
+    };
+    let led = reports(answers).flat_map(|report| &report.groups).filter(|group| group.leader.is_some());
+    led.map(|group| group.group).collect::<BTreeSet<_>>().len() >= placement.group_count
+}
+
+fn to_json((endpoint, report): &Answer) -> serde_json::Value {
+    match report {
+        Ok(report) => json!({"endpoint": endpoint, "status": report}),
+        Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
+    }
+}
+
+pub(super) async fn run(
+    options: &ClientOptions,
+    watch: bool,
+    wide: bool,
+    protocol: Arc<dyn Protocol>,
+) -> Result {
+    let client = Client::new(protocol, options.endpoints.clone(), options.timeout);
+    if watch {
+        stop_blocking();
+    }
+    loop {
+        let answers = client.ask_cluster().await;
+        let (reports, failure) = (reports(&answers).collect::<Vec<_>>(), failure(&answers));
+        let text = match options.output {
+            OutputFormat::Table => {
+                let verdict =
+                    failure.clone().unwrap_or_else(|| Verdict::of(client.protocol.program(), &reports).text);
+                format!(
+                    "{}\n\n{}",
+                    wrap(&verdict, WIDTH).join("\n"),
+                    tables(client.protocol.program(), &answers, wide)
+                )
+            }
+            OutputFormat::Json => format!("{}\n", answers.iter().map(to_json).collect::<serde_json::Value>()),
+        };
+        let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+        print(format_args!("{clear}{text}"));
+        if !watch {
+            let exit = if has_leaders(&answers) { Exit::Ok } else { Exit::NoQuorum };
+            return failure.map_or(Ok(exit), |failure| Err(Failure::error(failure)));
+        }
+        if reader_is_gone() {
+            return Ok(Exit::Ok);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_secs(1)) => {}
+            _ = tokio::signal::ctrl_c() => return Ok(Exit::Ok),
+        }
+    }
+}
+
+/// The newest restorable time of a cluster, in one line. `None` if no node archives.
+fn archive_summary(nodes: &[&FullReport]) -> Option<String> {
+    let archives = || nodes.iter().filter_map(|node| node.archive.as_ref());
+    let url = &archives().next()?.url;
+    if let Some(node) = nodes.iter().find(|node| {
+        node.report.groups.iter().any(|group| group.is_leader)
+            && node.archive.as_ref().is_none_or(|it| it.url != *url)
+    }) {
+        return Some(format!("alarm: node {} leads, but does not archive to {url}", node.report.node_id));
+    }
+    let mut led: Vec<_> = archives().flat_map(|archive| &archive.groups).filter(|it| it.slot > 0).collect();
+    led.sort_by_key(|it| it.slot);
+    let led: BTreeMap<_, _> = led.into_iter().map(|it| (it.group, it)).collect();
+    if let Some(unknown) =
+        nodes.iter().flat_map(|it| &it.report.groups).find(|it| !led.contains_key(&it.group))
+    {
+        return Some(format!("archive: no restorable time is known for group {} in {url}", unknown.group));
+    }
+    // A group that is up to date does not limit the others.
+    let behind = led.values().filter(|it| it.lag_ms > 0).map(|it| it.time).min();
+    let time = behind.or(led.values().map(|it| it.time).max())?;
+    let lag = match led.values().map(|it| it.lag_ms).max()? {
+        0 => "up to date".into(),
+        lag => format!("{:.1} s behind", lag as f64 / 1e3),
+    };
+    Some(format!("archive: restorable to {} ({lag}) from {url}", utc_millis(time)))
+}

@@ -1,0 +1,241 @@
+//! The membership changes that a running node requests for itself: to be added, and to have its address updated.
+
+use std::{collections::BTreeSet, future::pending, sync::Arc};
+
+use futures_util::future::join_all;
+use paxos::{NodeId, node::Group, storage::Owner};
+
+use super::{
+    agent,
+    discovery::{self, RETRY_DELAY},
+    launch::Launch,
+    promotion, rebuild,
+    requests::{RequestError, Requests, warn_once},
+    setup::Setup,
+};
+use crate::{
+    admin::{Action, Activity, Goal, LocalNode, Protocol, Reason, Request},
+    manifest::Manifest,
+};
+
+/// The background task that brings the groups' memberships in line with the manifest.
+pub(crate) struct MembershipTask {
+    requests: Requests,
+    local: LocalNode,
+    has_cluster_moved: bool,
+}
+
+/// The task while the cluster stays sharded, or unsharded.
+struct Round<'a> {
+    requests: &'a Requests,
+    setup: &'a Setup,
+    manifest: &'a Manifest,
+    /// The groups of which every node is a member.
+    groups: &'a [Group],
+    task: &'a MembershipTask,
+}
+
+impl MembershipTask {
+    pub(crate) fn new(launch: Launch, local: LocalNode, protocol: Arc<dyn Protocol>) -> Self {
+        let Launch { setup, manifest, has_cluster_moved, .. } = launch;
+        let requests = Requests { setup, manifest, protocol, endpoint: local.0.endpoint.clone() };
+        Self { requests, local, has_cluster_moved }
+    }
+
+    /// `may_vote` waits until an initial member of a restored cluster may ask for its promotion. Returns only when the
+    /// node should restart, to be rebuilt.
+    pub(crate) async fn run<F: Future<Output = ()>>(&self, may_vote: impl Fn() -> F) {
+        loop {
+            let is_sharded = self.local.is_sharded();
+            tokio::select! {
+                biased;
+                () = self.sharding_differs_from(is_sharded) => {}
+                () = self.round(is_sharded, may_vote()) => return,
+            }
+        }
+    }
+
+    async fn sharding_differs_from(&self, is_sharded: bool) {
+        if let Some(sharding) = self.local.sharding()
+            && sharding.placement.watch().wait_for(|map| sharding.is_on(map) != is_sharded).await.is_ok()
+        {
+            return;
+        }
+        pending::<()>().await;
+    }
+
+    /// In a sharded cluster, placement manages the other groups, and the voters of the first.
+    async fn round(&self, is_sharded: bool, may_vote: impl Future<Output = ()>) {
+        let (requests @ Requests { setup, manifest, protocol, .. }, node) = (&self.requests, &*self.local.0);
+        let open = || node.consensus.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let mut groups = open();
+        groups.sort_by_key(Group::id);
+        groups.truncate(if is_sharded { 1 } else { usize::MAX });
+        let Activity { planner, rebuild } = &node.activity;
+        planner.clear();
+        let maintain = async {
+            let round = Round { requests, setup, manifest, groups: &groups, task: self };
+            tokio::join!(
+                round.maintain(promotion::finish_restore(requests, &self.local, &groups, may_vote)),
+                agent::run(setup, manifest.cluster, if is_sharded { &[] } else { &groups }, planner)
+            );
+            pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = maintain => {}
+            () = rebuild::wait_until_due(setup, manifest.cluster, open, &**protocol, rebuild) => {}
+        }
+    }
+}
+
+impl Round<'_> {
+    async fn maintain(&self, finish_restore: impl Future<Output = ()>) {
+        if self.setup.config.automatic.discovers() {
+            tokio::join!(self.stay_member(), finish_restore);
+            return;
+        }
+        if !self.manifest.join.is_empty() {
+            self.join().await;
+        }
+        tokio::join!(self.update_address(), finish_restore);
+    }
+
+    /// With `--discover`, a node is a member at its current address whenever it runs. If it is removed while it
+    /// runs, it is probably about to be stopped, and stays out for `--replace-after`.
+    async fn stay_member(&self) {
+        let (mut has_served, mut logged) = (false, String::new());
+        loop {
+            // A node that was removed while it was cut off sees only that it has no leader.
+            let is_settled = |group: &Group| {
+                let is_member = group
+                    .membership()
+                    .borrow()
+                    .member(group.node())
+                    .is_some_and(|it| it.address == self.manifest.peer);
+                is_member && group.leader().borrow().is_some()
+            };
+            if self.groups.iter().all(is_settled) {
+                has_served = has_served
+                    || join_all(self.groups.iter().map(Group::read_barrier)).await.iter().all(Result::is_ok);
+            } else {
+                match self.request_admission(has_served).await {
+                    Ok(()) => logged.clear(),
+                    Err(RequestError::Removed) => {
+                        let delay = self.setup.config.automatic.replace_after;
+                        tracing::warn!(
+                            "this node was removed; unless it is stopped, it joins again in {delay:?}"
+                        );
+                        tokio::time::sleep(delay).await;
+                        has_served = false;
+                    }
+                    Err(error) => {
+                        warn_once(&mut logged, &error, "this node cannot confirm its membership yet");
+                    }
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn request_admission(&self, respects_removal: bool) -> Result<(), RequestError> {
+        let (Owner { cluster, node }, address) = (self.manifest.owner(), || self.manifest.peer.clone());
+        let action = if respects_removal {
+            Action::Enrol { node, address: address(), cluster }
+        } else {
+            Action::Change { node, goal: Goal::Added(address()) }
+        };
+        let endpoint = self.requests.find_endpoint().await?;
+        let Some(failed) = self.requests.call(&endpoint, action.into()).await?.into_iter().find(|it| !it.ok)
+        else {
+            return Ok(());
+        };
+        match failed.reason {
+            Some(Reason::Removed) => return Err(RequestError::Removed),
+            // The node may be a member at another address.
+            Some(Reason::Refused) => {
+                let moved = self
+                    .requests
+                    .call(&endpoint, Action::Change { node, goal: Goal::Moved(address()) }.into())
+                    .await?;
+                if moved.iter().all(|outcome| outcome.ok) {
+                    return Ok(());
+                }
+            }
+            _ => {}
+        }
+        Err(RequestError::Rejected(failed.group, failed.error.unwrap_or_default()))
+    }
+
+    /// Asks the cluster to add this node as a learner to every group whose membership it does not know yet. A
+    /// node that was removed from a group does not rejoin it by itself.
+    async fn join(&self) {
+        let (mut removed_from, mut logged) = (BTreeSet::new(), String::new());
+        loop {
+            let unknown = self.groups.iter().filter(|group| group.membership().borrow().version == 0);
+            let wanted: Vec<u32> =
+                unknown.map(|group| group.id().0).filter(|id| !removed_from.contains(id)).collect();
+            if wanted.is_empty() {
+                return;
+            }
+            match self.enrol(&wanted, &mut removed_from).await {
+                Ok(()) => logged.clear(),
+                Err(error) => {
+                    warn_once(&mut logged, &error, "this node has not been added to the cluster yet");
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Tries all of `groups` once, and returns the last rejection that may be temporary.
+    async fn enrol(&self, groups: &[u32], removed_from: &mut BTreeSet<u32>) -> Result<(), RequestError> {
+        let Manifest { node, peer, cluster, .. } = self.manifest;
+        let (endpoint, program) = (self.requests.find_endpoint().await?, self.setup.program);
+        let mut result = Ok(());
+        for &group in groups {
+            let action = Action::Enrol { node: NodeId(*node), address: peer.clone(), cluster: *cluster };
+            for outcome in
+                self.requests.call(&endpoint, Request { group: Some(group), ..action.into() }).await?
+            {
+                let why = outcome.error.unwrap_or_default();
+                if outcome.ok {
+                    let advice = format_args!("to make it a voter: {program} member promote {node} --wait");
+                    // The request is repeated until the membership arrives, which may take a whole snapshot.
+                    if outcome.changed == Some(true) && !self.task.local.is_restoring() {
+                        tracing::info!(group, "this node is now a learner; {advice}");
+                    }
+                } else if outcome.reason == Some(Reason::Removed) {
+                    tracing::error!(group, why, "this node cannot rejoin the group");
+                    removed_from.insert(group);
+                } else {
+                    result = Err(RequestError::Rejected(group, why));
+                }
+            }
+        }
+        result
+    }
+
+    /// If a group has an old address for this node, updates it or tells the operator how to.
+    async fn update_address(&self) {
+        let Manifest { node, peer, .. } = self.manifest;
+        let old_address = |group: &Group| {
+            let address = group.membership().borrow().member(NodeId(*node))?.address.clone();
+            (address != *peer).then_some(address)
+        };
+        let Some(old) = self.groups.iter().find_map(old_address) else { return };
+        if self.task.has_cluster_moved {
+            self.requests
+                .retry(Goal::Moved(peer.clone()), "the cluster does not have this node's new address yet")
+                .await;
+            tracing::info!(address = peer, "the cluster has this node's new address");
+        } else if discovery::identify(&self.setup.prober, &old).await != Some(self.manifest.owner()) {
+            // No warning if the node still answers at the old address: then this is a copy, and will halt.
+            tracing::warn!(
+                from = old,
+                "this node has moved; tell the cluster: {} member update {node}={peer}",
+                self.setup.program
+            );
+        }
+    }
+}

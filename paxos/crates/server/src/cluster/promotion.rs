@@ -1,0 +1,111 @@
+//! Takes a running node through the [phases](Phase) of its restore.
+
+use std::{future::pending, time::Duration};
+
+use paxos::{Group, Membership, NodeId, placement::Map, storage::Owner};
+
+use super::{discovery, requests::Requests};
+use crate::{
+    admin::{Goal, LocalNode, Sharding},
+    manifest::Manifest,
+    restore::Phase,
+};
+
+/// How often the first member of a restored cluster looks for members that have not joined.
+const MISSING_MEMBER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Placement keeps no more voters in the first group.
+const MAX_SHARDED_VOTERS: u8 = 5;
+
+/// `groups` are those of which every node is a member. Cancel safe.
+pub(super) async fn finish_restore(
+    requests: &Requests,
+    local: &LocalNode,
+    groups: &[Group],
+    may_vote: impl Future<Output = ()>,
+) {
+    let (manifest, status) = (&requests.manifest, &local.0.restore);
+    let advance = async {
+        if status.phase() == Phase::CatchingUp {
+            may_vote.await;
+            become_voter(requests, groups).await;
+            status.enter(Phase::AwaitingMajority);
+        }
+        if status.phase() == Phase::AwaitingMajority {
+            wait_for_majority(requests, local, groups).await;
+            status.enter(manifest.clone().after(Phase::AwaitingMajority).restore_phase());
+        }
+        if status.phase() == Phase::Copying {
+            if let Some(sharding) = local.sharding() {
+                let mut map = sharding.placement.watch();
+                if map.wait_for(|map| is_copied(&sharding, map, manifest.members.len())).await.is_err() {
+                    return;
+                }
+            }
+            status.enter(Phase::Complete);
+        }
+    };
+    tokio::join!(advance, report_missing_members(requests, groups));
+}
+
+async fn become_voter(requests: &Requests, groups: &[Group]) {
+    // The seed may be lost just after it has promoted this node.
+    let is_voter = |now: &Membership| now.voters().any(|voter| voter.0 == requests.manifest.node);
+    tokio::select! {
+        biased;
+        () = wait_until(groups, is_voter) => {}
+        () = requests.retry(Goal::Voter, "this node is not a voter yet") => {}
+    }
+    tracing::info!("this node has caught up and is now a voter");
+}
+
+async fn wait_for_majority(Requests { setup, manifest, .. }: &Requests, local: &LocalNode, groups: &[Group]) {
+    let limit = if local.is_sharded() { Some(MAX_SHARDED_VOTERS) } else { setup.config.automatic.voters };
+    let intended = manifest.members.len().min(limit.map_or(usize::MAX, usize::from));
+    wait_until(groups, |now| now.voters().count() > intended / 2).await;
+    let finish = |stored: Manifest| stored.after(Phase::AwaitingMajority);
+    if let Err(error) = Manifest::update(setup.program, &setup.config.data_dir, finish) {
+        tracing::warn!(%error, "cannot record that the restore is complete");
+    }
+}
+
+/// Whether every shard is on a majority of its intended voters.
+fn is_copied(sharding: &Sharding, map: &Map, initial_members: usize) -> bool {
+    let intended = map.policy.voters.min(initial_members).min(map.nodes.len());
+    let has_majority = map.groups.values().all(|it| !it.is_unconfirmed && it.voters.len() > intended / 2);
+    !sharding.is_on(map) || map.groups.len() == sharding.shards().len() && has_majority
+}
+
+/// Waits until `holds` has been true of every group's membership.
+async fn wait_until(groups: &[Group], holds: impl Fn(&Membership) -> bool) {
+    for group in groups {
+        if group.membership().wait_for(&holds).await.is_err() {
+            pending::<()>().await;
+        }
+    }
+}
+
+/// Until all initial members have joined, the first one warns about those that belong to another cluster.
+async fn report_missing_members(Requests { setup, manifest, .. }: &Requests, groups: &[Group]) {
+    let has_joined = |id: u64| {
+        groups.iter().map(Group::membership).all(|membership| {
+            let membership = membership.borrow();
+            membership.member(NodeId(id)).is_some() || membership.removed.contains(&NodeId(id))
+        })
+    };
+    let is_first = manifest.backup.is_some() && manifest.join.is_empty();
+    while is_first && !manifest.members.keys().copied().all(has_joined) {
+        tokio::time::sleep(MISSING_MEMBER_INTERVAL).await;
+        for (id, address) in &manifest.members {
+            if !has_joined(*id)
+                && let Some(Owner { cluster, .. }) = discovery::identify(&setup.prober, address).await
+                && cluster != manifest.cluster
+            {
+                tracing::warn!(
+                    "node {id} at {address} belongs to another cluster; restart it with an empty \
+                     --data-dir and the same --restore as this node"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The settings of a node that concern its listeners and its machine.
+
+use std::{path::PathBuf, sync::Arc};
+
+use paxos_transports::tcp::Security;
+
+use super::node::{NodeConfig, require_tcp};
+use crate::{
+    error::ConfigError,
+    failure::{Failure, Result},
+    net::{Certificates, PeerTls, Secret, check_advertised, check_listener, is_loopback},
+    platform::{Platform, System},
+    program::Program,
+    restore::Location,
+};
+
+pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7001";
+pub(crate) const DEFAULT_HTTP: &str = "127.0.0.1:7201";
+
+/// The settings of a node. Each field corresponds to a flag of `serve`, whose `--help` has the details.
+/// Addresses are `host:port`; with port 0, the system picks the port of an HTTP listener.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The node's identity, storage and replication.
+    pub node: NodeConfig,
+    /// An unreplicated database with which to bootstrap the cluster.
+    pub import: Option<PathBuf>,
+    /// The plaintext listener for the service's [routes](crate::Server::routes), if it has any.
+    pub listen: Option<String>,
+    /// The TLS listener for those routes.
+    pub tls_listen: Option<String>,
+    /// The plaintext listener for administration, probes, metrics and the web page.
+    pub http: Option<String>,
+    /// The TLS listener for the same.
+    pub tls_http: Option<String>,
+    /// The address at which others reach `tls_http`, or else `http`, if it differs.
+    pub advertise_http: Option<String>,
+    /// The administrator's password, the same on all nodes. It is required unless `http` and `tls_http` are
+    /// loopback addresses.
+    pub password: Option<Secret>,
+    /// This node's certificate, and the CAs to trust.
+    pub certificates: Option<Certificates>,
+    /// TLS between nodes. By default it is required if there are `certificates`.
+    pub tls_peers: Option<PeerTls>,
+    /// A name that only the certificates of nodes are valid for.
+    pub tls_peer_name: Option<String>,
+    /// Replaces the operating system, in a simulation. Handles in other processes then cannot connect.
+    pub platform: Option<Arc<dyn Platform>>,
+}
+
+impl Config {
+    /// The defaults of `serve`. A new node also needs [`NodeConfig::cluster`] or [`NodeConfig::join`].
+    pub fn new(id: u64, data_dir: impl Into<PathBuf>) -> Self {
+        Self {
+            node: NodeConfig::new(id, data_dir),
+            import: None,
+            listen: Some(DEFAULT_LISTEN.into()),
+            tls_listen: None,
+            http: Some(DEFAULT_HTTP.into()),
+            tls_http: None,
+            advertise_http: None,
+            password: None,
+            certificates: None,
+            tls_peers: None,
+            tls_peer_name: None,
+            platform: None,
+        }
+    }
+
+    /// Validates the settings other than [`node`](Self::node).
+    pub(crate) fn check(&self, program: Program, has_routes: bool) -> Result<()> {
+        let may_bootstrap = self.node.cluster.is_some() || self.node.automatic.discovers();
+        if self.import.is_some() && (!may_bootstrap || self.node.restore.is_some()) {
+            let needs = "--cluster or --discover, and no --restore";
+            return Err(ConfigError::Requires("--import", needs).into());
+        }
+        if self.password.as_ref().is_some_and(|password| password.0.is_empty()) {
+            return Err(Failure::usage("the password is empty"));
+        }
+        self.check_listeners(program, has_routes)?;
+        self.security(program).map(drop)
+    }
+
+    fn check_listeners(&self, program: Program, has_routes: bool) -> Result<()> {
+        let [listen, tls_listen, http, tls_http] = [
+            ("--listen", if has_routes { &self.listen } else { &None }),
+            ("--tls-listen", if has_routes { &self.tls_listen } else { &None }),
+            ("--http", &self.http),
+            ("--tls-http", &self.tls_http),
+        ];
+        for (flag, address) in [listen, tls_listen, http, tls_http] {
+            check_listener(flag, address.as_ref())?;
+        }
+        check_advertised("--advertise-http", self.advertise_http.as_ref())?;
+        if self.http.is_none() && self.tls_http.is_none() {
+            return Err(
+                ConfigError::Requires("--http off", "--tls-http host:port, for administration").into()
+            );
+        }
+        for (flag, _) in [tls_listen, tls_http].into_iter().filter(|(_, address)| address.is_some()) {
+            self.own_certificate(program, flag)?;
+        }
+        Ok(())
+    }
+
+    /// For a node that is administered over HTTP.
+    pub(crate) fn check_password(&self) -> Result<()> {
+        for (flag, address) in [("--http", &self.http), ("--tls-http", &self.tls_http)] {
+            if let Some(address) = address
+                && !is_loopback(address)
+                && self.password.is_none()
+            {
+                return Err(Failure::usage(format!(
+                    "{flag} {address} would let other machines administer the cluster and download its data; set \
+                     --password-file FILE, or listen on 127.0.0.1"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn platform(&self, program: Program) -> Arc<dyn Platform> {
+        self.platform.clone().unwrap_or_else(|| Arc::new(System(program.plugins)))
+    }
+
+    /// An import is a restore from another kind of file.
+    pub(crate) fn source(&self) -> Option<Location> {
+        let node = &self.node;
+        Some(Location {
+            name: node.restore.clone().or(self.import.clone())?,
+            is_import: self.import.is_some(),
+            access: node.archive.access.clone(),
+            point: node.restore_to.clone(),
+            history: node.restore_history.clone(),
+        })
+    }
+
+    fn own_certificate(&self, program: Program, flag: &str) -> Result<&Certificates> {
+        self.certificates.as_ref().filter(|it| it.can_serve()).ok_or_else(|| {
+            Failure::usage(format!(
+                "{flag} needs --tls-cert and --tls-key; '{program} certs' creates test certificates"
+            ))
+        })
+    }
+
+    pub(crate) fn peer_tls(&self) -> PeerTls {
+        self.tls_peers.unwrap_or(if self.certificates.is_some() { PeerTls::Require } else { PeerTls::Off })
+    }
+
+    pub(crate) fn security(&self, program: Program) -> Result<Security> {
+        match self.peer_tls() {
+            PeerTls::Off if self.tls_peer_name.is_some() => {
+                Err(ConfigError::Requires("--tls-peer-name", "--tls-peers prefer or require").into())
+            }
+            PeerTls::Off => Ok(Security::default()),
+            mode => {
+                require_tcp(program, "TLS between nodes (which --tls-peers off disables)")?;
+                let certificates = self.own_certificate(program, "TLS between nodes")?;
+                certificates.security(self.tls_peer_name.clone(), mode == PeerTls::Require).map_err(|error| {
+                    Failure::usage(format!(
+                        "TLS between nodes needs --tls-cert, --tls-key and --tls-ca: {error}"
+                    ))
+                })
+            }
+        }
+    }
+}

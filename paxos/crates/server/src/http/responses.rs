@@ -1,0 +1,91 @@
+//! The responses of the routes that every program has.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    time::Duration,
+};
+
+use axum::{
+    http::{StatusCode, header},
+    response::{Html, IntoResponse as _, Response},
+};
+use futures_util::future::join_all;
+use paxos::{GroupId, NodeId};
+use serde_json::{Value, json};
+
+use crate::{
+    admin::{Report, Verdict, witnesses},
+    program::Program,
+};
+
+/// How long to wait for another node's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// 503 if a group has halted, which a restart usually fixes. It depends on no other node and never waits.
+pub(crate) fn livez(halted: impl IntoIterator<Item = (GroupId, String)>) -> (StatusCode, String) {
+    let mut text = String::new();
+    for (group, reason) in halted {
+        let _ = writeln!(text, "group {group} has halted: {reason}");
+    }
+    if text.is_empty() { (StatusCode::OK, "ok\n".into()) } else { (StatusCode::SERVICE_UNAVAILABLE, text) }
+}
+
+/// 200 if every group has a leader and keeps up, otherwise 503. `?verbose` adds the reasons.
+pub(crate) fn readyz(report: &Report, query: Option<String>) -> (StatusCode, String) {
+    let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
+    if query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose"))) {
+        for group in &report.groups {
+            let leader = group.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
+            let _ = writeln!(text, "group {}: leader {leader}, {} slots to apply", group.group, group.lag);
+        }
+        for problem in report.problems() {
+            let _ = writeln!(text, "obstacle: {problem}");
+        }
+    }
+    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)
+}
+
+pub(crate) fn metrics(text: String) -> Response {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+}
+
+/// The web page. `script` defines the functions `usageCards(usage, placement)` and `charts(history, reports)`.
+pub(crate) fn page(program: Program, script: &str) -> Html<String> {
+    Html(include_str!("page.html").replace("PROGRAM_NAME", program.name).replace("PROGRAM_SCRIPT", script))
+}
+
+/// `/cluster`: the cluster's health and each node's report, to which the program adds `usage` and `history`.
+pub(crate) async fn overview<F: Future<Output = Result<Report, String>>>(
+    program: Program,
+    own: Report,
+    fetch: impl Fn(NodeId, Duration) -> F,
+) -> Value {
+    let (asked, members) = (own.node_id, own.groups.iter().flat_map(|group| &group.members));
+    let others: BTreeSet<u64> = members
+        .filter(|member| !member.is_witness())
+        .map(|member| member.id)
+        .filter(|id| *id != asked)
+        .collect();
+    let fetch = &fetch;
+    let fetch = |id: u64| async move {
+        let report = fetch(NodeId(id), REPORT_TIMEOUT).await?;
+        if report.node_id == id {
+            Ok(report)
+        } else {
+            Err(format!("node {} answers at its address", report.node_id))
+        }
+    };
+    let fetched = join_all(others.iter().copied().map(fetch)).await;
+    let nodes: BTreeMap<u64, Result<Report, String>> =
+        others.into_iter().zip(fetched).chain([(asked, Ok(own))]).collect();
+    let reports: Vec<_> = nodes.values().flatten().collect();
+    let verdict = Verdict::of(program, &reports);
+    let witnesses =
+        witnesses::states(&reports).into_iter().map(|(id, state)| json!({"id": id, "witness": state}));
+    let nodes = nodes.iter().map(|(id, result)| match result {
+        Ok(report) => json!({"id": id, "report": report}),
+        Err(error) => json!({"id": id, "error": error}),
+    });
+    json!({"verdict": verdict, "asked": asked, "nodes": nodes.chain(witnesses).collect::<Vec<_>>()})
+}

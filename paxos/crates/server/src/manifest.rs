@@ -1,0 +1,182 @@
+//! The manifest, `PROGRAM.json`: which node and cluster a data directory belongs to.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, ErrorKind, Write as _},
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use paxos::{ClusterId, Member, Membership, NodeId, storage::Owner};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+
+use crate::{
+    error::{GroupCountError, Mismatch, StartError},
+    program::Program,
+    restore::{Phase, Record},
+};
+
+pub(crate) const FORMAT: u32 = 2;
+/// The same fields, on a node that may lack some groups. It only ever joins any group but the first.
+const SHARDED_FORMAT: u32 = 3;
+
+/// Keeps an update of a running node's manifest from undoing another.
+static UPDATING: Mutex<()> = Mutex::new(());
+
+/// The identity of a node. Only the format, the addresses and the progress of a restore change after the first start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Manifest {
+    pub format: u32,
+    pub storage: String,
+    /// Nodes reject peers with another cluster id.
+    #[serde(serialize_with = "to_hex", deserialize_with = "from_hex")]
+    pub cluster: ClusterId,
+    /// The cluster's name, if it has one.
+    pub name: Option<String>,
+    pub node: u64,
+    pub groups: u16,
+    /// The initial members, with their addresses at bootstrap. Empty on a node that joined later.
+    pub members: BTreeMap<u64, String>,
+    /// The advertised peer address.
+    pub peer: String,
+    /// The address of the peer listener, if it differs from `peer`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listen: Option<String>,
+    /// Peer addresses of other nodes: the last `--join`, or the last `--cluster` if all nodes have moved.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub join: Vec<String>,
+    /// Set on the initial members of a cluster that was restored from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Record>,
+    /// With `--discover`, identifies the empty disks that have agreed to bootstrap the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<u64>,
+    /// The directory holds only a log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
+}
+
+impl Manifest {
+    pub(crate) fn path(program: Program, directory: &Path) -> PathBuf {
+        directory.join(format!("{program}.json"))
+    }
+
+    /// Like [`read`](Self::read), for a directory that must belong to a node with data.
+    pub(crate) fn read_existing(program: Program, directory: &Path) -> Result<Self, StartError> {
+        match Self::read(program, directory)? {
+            None => Err(StartError::NoManifest(Self::path(program, directory))),
+            Some(Self { witness: true, .. }) => Err(StartError::NoData(directory.into())),
+            Some(manifest) => Ok(manifest),
+        }
+    }
+
+    /// Reads and validates the manifest in `directory`, if there is one.
+    pub(crate) fn read(program: Program, directory: &Path) -> Result<Option<Self>, StartError> {
+        let file = Self::path(program, directory);
+        let text = match fs::read(&file) {
+            Ok(text) => text,
+            // A path that cannot be a directory is reported when the store tries to create it.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(StartError::DirectoryIo("read", directory.into(), error)),
+        };
+        let manifest: Self =
+            serde_json::from_slice(&text).map_err(|error| StartError::Manifest(file, error))?;
+        if manifest.format != FORMAT && !manifest.is_sharded() {
+            return Err(StartError::Mismatch(directory.into(), Mismatch::Format(manifest.format)));
+        }
+        GroupCountError::check(manifest.groups)
+            .map_err(|error| StartError::Damaged(directory.into(), error, program.name))?;
+        Ok(Some(manifest))
+    }
+
+    /// Replaces the manifest atomically and durably.
+    pub(crate) fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
+        let write = || -> io::Result<()> {
+            paxos::directory::create(directory)?;
+            // A fixed name, so that crashes cannot accumulate temporary files.
+            let file = Self::path(program, directory);
+            let temporary = file.with_extension("tmp");
+            let mut to =
+                paxos::directory::private().write(true).create(true).truncate(true).open(&temporary)?;
+            to.write_all((serde_json::to_string_pretty(self)? + "\n").as_bytes())?;
+            to.sync_all()?;
+            fs::rename(temporary, file)?;
+            paxos::directory::sync(directory)
+        };
+        write().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
+    }
+
+    /// Changes the manifest that a running node has stored, if it has one.
+    pub(crate) fn update(
+        program: Program,
+        directory: &Path,
+        change: impl FnOnce(Self) -> Self,
+    ) -> Result<(), StartError> {
+        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+        Self::read(program, directory)?.map_or(Ok(()), |stored| change(stored).write(program, directory))
+    }
+
+    pub(crate) const fn is_sharded(&self) -> bool {
+        self.format == SHARDED_FORMAT
+    }
+
+    /// Marks the node as one that may lack some groups, if `is_sharded`. The mark is never removed.
+    #[must_use]
+    pub(crate) fn sharded_if(self, is_sharded: bool) -> Self {
+        Self { format: if is_sharded { SHARDED_FORMAT } else { self.format }, ..self }
+    }
+
+    pub(crate) const fn owner(&self) -> Owner {
+        Owner { cluster: self.cluster, node: NodeId(self.node) }
+    }
+
+    /// The cluster's name, or its id if it has none.
+    pub(crate) fn cluster_label(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.cluster.to_string())
+    }
+
+    /// The phase of the restore in which this node starts.
+    pub(crate) fn restore_phase(&self) -> Phase {
+        self.backup.as_ref().map_or(Phase::Complete, |it| it.phase(self.is_first_member(), self.is_sharded()))
+    }
+
+    /// Records that a phase of the restore is over.
+    #[must_use]
+    pub(crate) fn after(mut self, phase: Phase) -> Self {
+        self.backup.iter_mut().for_each(|record| record.finish(phase));
+        self
+    }
+
+    pub(crate) fn is_first_member(&self) -> bool {
+        self.members.keys().next() == Some(&self.node)
+    }
+
+    /// The voters with which this node creates its groups; `None` if it joins them instead.
+    pub(crate) fn initial_membership(&self) -> Option<Membership> {
+        let voter = |(id, address): (&u64, &String)| Member::voter(NodeId(*id), address);
+        match &self.backup {
+            None if !self.members.is_empty() => Some(Membership::new(self.members.iter().map(voter))),
+            Some(_) if self.is_first_member() => Some(Membership::new([voter((&self.node, &self.peer))])),
+            _ => None,
+        }
+    }
+
+    /// The addresses at which to look for the cluster while no known member answers.
+    pub(crate) fn seeds(&self) -> Vec<String> {
+        self.join.iter().chain(self.members.values()).cloned().collect()
+    }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn to_hex<S: Serializer>(cluster: &ClusterId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(cluster)
+}
+
+fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
+    let id = u64::from_str_radix(&String::deserialize(deserializer)?, 16);
+    id.map(ClusterId).map_err(|_| D::Error::custom("the cluster id is not a hexadecimal number"))
+}

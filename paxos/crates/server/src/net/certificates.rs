@@ -1,0 +1,105 @@
+//! Certificates loaded from PEM files.
+
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::SystemTime,
+};
+
+use paxos_transports::{
+    client::{ClientConfig, ServerConfig},
+    tcp::{Security, Stream},
+    tls::{Callers, CredentialFiles, Credentials},
+};
+use tokio::net::TcpStream;
+
+/// Why a certificate or key file cannot be used.
+pub type CertificateError = paxos_transports::tls::TlsError;
+
+/// A certificate with its private key, and the CAs to trust. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Certificates(Credentials, Arc<Mutex<Option<String>>>);
+
+impl Certificates {
+    /// Reads a certificate and its key, the CAs to trust, or both.
+    pub fn from_files(
+        certificate: Option<(PathBuf, PathBuf)>,
+        authorities: Option<PathBuf>,
+    ) -> Result<Self, CertificateError> {
+        let files = CredentialFiles { certificate, authorities };
+        Ok(Self(Credentials::load(files)?, Arc::default()))
+    }
+
+    /// The name of `from_files` in `kvstore` 0.2.0.
+    #[doc(hidden)]
+    #[deprecated = "use `from_files`"]
+    pub fn load(pair: Option<(PathBuf, PathBuf)>, authorities: Option<PathBuf>) -> Result<Self, String> {
+        Self::from_files(pair, authorities).map_err(|error| error.to_string())
+    }
+}
+
+impl Certificates {
+    /// Why the last reload failed.
+    pub(super) fn reload_error(&self) -> &Mutex<Option<String>> {
+        &self.1
+    }
+
+    pub(crate) fn secure_server(&self, config: ServerConfig) -> Result<ServerConfig, CertificateError> {
+        config.with_tls(self.0.clone())
+    }
+
+    pub(crate) fn secure_client(
+        &self,
+        config: ClientConfig,
+        node_name: Option<String>,
+    ) -> Result<ClientConfig, CertificateError> {
+        config.with_tls(self.0.clone(), node_name)
+    }
+
+    /// Whether there is a certificate to present.
+    pub fn can_serve(&self) -> bool {
+        self.0.can_accept(Callers::All)
+    }
+
+    /// Whether there are also CAs with which to verify clients.
+    pub fn can_verify_clients(&self) -> bool {
+        self.0.can_accept(Callers::Certified)
+    }
+
+    /// Mutual TLS between nodes, whose certificates must be valid for `name`.
+    pub fn security(&self, name: Option<String>, is_required: bool) -> Result<Security, CertificateError> {
+        Security::tls(self.0.clone(), name, is_required)
+    }
+
+    /// Performs the server handshake. With `client_auth`, the client must present a certificate.
+    pub async fn accept(&self, socket: TcpStream, client_auth: bool) -> io::Result<Stream> {
+        let callers = if client_auth { Callers::Certified } else { Callers::All };
+        self.0.accept(socket, callers).await
+    }
+
+    /// Performs the client handshake. The server's certificate must be valid for `host`.
+    pub async fn connect(&self, socket: TcpStream, host: &str) -> io::Result<Stream> {
+        self.0.connect(socket, host).await
+    }
+
+    /// Reads the files again, and returns whether they changed.
+    pub fn reload(&self) -> Result<bool, CertificateError> {
+        self.0.reload()
+    }
+
+    /// When the certificate expires.
+    pub fn expiry(&self) -> Option<SystemTime> {
+        self.0.expiry()
+    }
+
+    /// When the CA certificate expires.
+    pub fn authority_expiry(&self) -> Option<SystemTime> {
+        self.0.authority_expiry()
+    }
+
+    /// Fails if clients that verify host names would reject the certificate, whatever the name.
+    pub fn check_for_server(&self, host: &str) -> Result<(), CertificateError> {
+        self.0.check_for_server(host)
+    }
+}

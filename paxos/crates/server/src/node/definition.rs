@@ -1,0 +1,117 @@
+//! Everything that a program has said about a node, and the checks of its settings.
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use paxos::{Group, metrics::Exposition};
+
+use super::{
+    application::Application,
+    directory::is_adopted,
+    layout::{Kind, Layout},
+    ports::Ports,
+};
+use crate::{
+    cluster::{Setup, check_data_directory},
+    config::{Config, require_tcp},
+    error::{ConfigError, MAX_GROUPS},
+    failure::{Failure, Result},
+    net::PeerTls,
+    platform::Prober,
+    program::Program,
+};
+
+pub(crate) type Routes<R> = Box<dyn FnOnce(R) -> Router + Send>;
+pub(crate) type Listen<R> = Box<dyn FnOnce(&mut Ports<R>) -> Result<()> + Send>;
+pub(crate) type Task<R> = Box<dyn FnOnce(R, Group) -> BoxFuture<'static, ()> + Send>;
+pub(crate) type Metrics<R> = Box<dyn Fn(&R, &mut Exposition) + Send + Sync>;
+
+pub(crate) struct Definition<R> {
+    pub(crate) program: Program,
+    pub(crate) application: Box<dyn Application<Replica = R>>,
+    pub(crate) extras: Extras<R>,
+    pub(crate) is_witness: bool,
+}
+
+/// What runs around the state.
+pub(crate) struct Extras<R> {
+    pub(crate) routes: Vec<Routes<R>>,
+    pub(crate) listeners: Vec<Listen<R>>,
+    pub(crate) tasks: Vec<Task<R>>,
+    pub(crate) metrics: Vec<Metrics<R>>,
+}
+
+impl<R> Default for Extras<R> {
+    fn default() -> Self {
+        Self { routes: Vec::new(), listeners: Vec::new(), tasks: Vec::new(), metrics: Vec::new() }
+    }
+}
+
+impl<R> Extras<R> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.routes.is_empty()
+            && self.listeners.is_empty()
+            && self.tasks.is_empty()
+            && self.metrics.is_empty()
+    }
+}
+
+impl<R: Clone + Send + Sync + 'static> Definition<R> {
+    /// Validates the settings without opening a port or the data directory. Returns the warnings.
+    pub(crate) fn check_settings(&self, config: &Config) -> Result<Vec<String>> {
+        let (program, layout) = (self.program, self.application.layout());
+        config.node.check(program)?;
+        if layout.groups.is_some_and(|groups| !(1..=MAX_GROUPS).contains(&groups)) {
+            return Err(ConfigError::Number("--groups", MAX_GROUPS.into()).into());
+        }
+        let warnings = self.application.check()?;
+        config.check(program, !self.extras.routes.is_empty())?;
+        if self.application.protocol().is_none() {
+            config.check_password()?;
+        }
+        if layout.kind == Kind::ShardedService {
+            self.check_sharded_service(config)?;
+        }
+        Ok(warnings)
+    }
+
+    /// Its nodes are clients of each other's shards.
+    fn check_sharded_service(&self, config: &Config) -> Result<()> {
+        require_tcp(self.program, "a sharded service")?;
+        let why = match config.peer_tls() {
+            _ if self.is_witness => "a sharded service has no witnesses; omit --witness",
+            _ if config.platform.is_some() => "a sharded service runs only on the operating system",
+            PeerTls::Prefer => {
+                "a sharded service does not support --tls-peers prefer; restart all nodes at once with require"
+            }
+            PeerTls::Require if config.tls_peer_name.is_none() => {
+                "TLS between the nodes of a sharded service needs --tls-peer-name"
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::usage(why))
+    }
+
+    /// Runs those checks of the data directory that write nothing and contact no other node.
+    pub(crate) fn check_directory(&self, config: &Config) -> Result<()> {
+        let layout = self.application.layout();
+        let setup = self.setup(&layout, config)?;
+        if !is_adopted(&setup, &layout)? {
+            check_data_directory(&setup).map_err(|error| layout.explain(error))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn setup(&self, layout: &Layout, config: &Config) -> Result<Setup> {
+        let program = self.program;
+        Ok(Setup {
+            program,
+            config: config.node.clone(),
+            groups: layout.groups,
+            is_witness: self.is_witness,
+            is_sharded: layout.is_sharded,
+            prober: Prober { platform: config.platform(program), security: config.security(program)? },
+            source: config.source(),
+            backups: self.application.backups(),
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! The ports on which a node serves clients, from its start to its shutdown.
+
+use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
+
+use tokio::sync::SetOnce;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    error::StartError,
+    failure::Result,
+    net::{Acceptor, ListenerSet},
+    platform::{Platform, Startup},
+    tasks::Tasks,
+};
+
+/// Binds a node's ports, and runs their servers.
+///
+/// The servers start before the data is loaded, so that they can tell clients why they have to wait. In a shutdown,
+/// they are drained in the order in which they were added: after the node has handed over its leadership, and before
+/// its groups stop.
+pub struct Ports<R> {
+    platform: Arc<dyn Platform>,
+    pub(super) startup: Startup,
+    pub(super) replica: Arc<SetOnce<R>>,
+    pub(super) servers: Vec<Frontend>,
+}
+
+/// A running server.
+#[derive(Debug)]
+pub(super) struct Frontend {
+    pub(super) name: &'static str,
+    pub(super) drain: Duration,
+    pub(super) tasks: Tasks,
+}
+
+/// The listeners of one protocol: plaintext, TLS, both or neither.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Port {
+    /// Accepts from all of them.
+    pub listeners: ListenerSet,
+    /// The address of the plaintext listener.
+    pub plain: Option<SocketAddr>,
+    /// The address of the TLS listener.
+    pub tls: Option<SocketAddr>,
+}
+
+/// Tells a server when it may serve clients, and when it must stop. Clones share their state.
+#[derive(Clone)]
+pub struct Clients<R> {
+    startup: Startup,
+    replica: Arc<SetOnce<R>>,
+    drain: CancellationToken,
+}
+
+impl<R> Ports<R> {
+    pub(super) fn new(platform: Arc<dyn Platform>) -> Self {
+        Self { platform, startup: Startup::default(), replica: Arc::default(), servers: Vec::new() }
+    }
+
+    /// Binds the addresses that are given. Each comes with the flag that an error names. The TLS listener needs an
+    /// `acceptor`.
+    pub fn bind(
+        &self,
+        plain: (&'static str, Option<&String>),
+        tls: (&'static str, Option<&String>),
+        acceptor: Option<Acceptor>,
+    ) -> Result<Port> {
+        let mut listeners = ListenerSet::default();
+        let mut bind = |(flag, address): (_, Option<&String>), acceptor| {
+            let Some(address) = address else { return Ok(None) };
+            let bound = self.platform.listen(address, acceptor);
+            let (listener, local) =
+                bound.map_err(|error| StartError::Listen(flag, address.clone(), error))?;
+            listeners.push(listener);
+            Ok::<_, StartError>(Some(local))
+        };
+        let plain = bind(plain, None)?;
+        let tls = if acceptor.is_some() { bind(tls, acceptor)? } else { None };
+        Ok(Port { listeners, plain, tls })
+    }
+
+    /// Spawns the server of the protocol `name`. It is dropped if it has not returned `drain` after it was told to
+    /// [stop](Clients::draining). If it ends before that, the node fails.
+    pub fn serve<F>(&mut self, name: &'static str, drain: Duration, server: impl FnOnce(Clients<R>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (tasks, startup, replica) = (Tasks::default(), self.startup.clone(), Arc::clone(&self.replica));
+        tasks.spawn(server(Clients { startup, replica, drain: tasks.drain_token() }));
+        self.servers.push(Frontend { name, drain, tasks });
+    }
+}
+
+impl<R: Clone> Clients<R> {
+    /// What the node is doing until it has [`loaded`](Self::loaded).
+    pub const fn startup(&self) -> &Startup {
+        &self.startup
+    }
+
+    /// Waits until the node may serve clients. `None` if it is shut down before that. Cancel safe.
+    pub async fn loaded(&self) -> Option<R> {
+        self.drain.run_until_cancelled(self.replica.wait()).await.cloned()
+    }
+
+    /// Waits until the server must accept nothing new, answer what it has received, and return. Cancel safe.
+    pub async fn draining(&self) {
+        self.drain.cancelled().await;
+    }
+}
+
+impl<R> fmt::Debug for Ports<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Ports").field(&self.servers).finish()
+    }
+}
+
+impl<R> fmt::Debug for Clients<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Clients").field("is_loaded", &self.replica.initialized()).finish_non_exhaustive()
+    }
+}

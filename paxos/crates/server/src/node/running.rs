@@ -1,0 +1,91 @@
+//! What a server needs from an application that runs.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use axum::{Router, http::HeaderMap};
+use paxos::{GroupId, NodeId, Slot, metrics::Exposition};
+use serde_json::{Value, json};
+
+use super::commit_indexes;
+use crate::{
+    admin::{FullReport, LocalNode, Protocol as _, Report, View},
+    failure::Result,
+    http::PoolEvent,
+    restore::Phase,
+};
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// An [`Application`](super::Application) whose groups have started. All methods have defaults.
+#[async_trait]
+pub trait Running: View + 'static {
+    /// Returns when clients may be served. An error stops the node.
+    ///
+    /// The default waits until a restore is complete. Any other implementation must reject writes while the node
+    /// [is restoring](LocalNode::is_restoring).
+    async fn prepare(&self, node: &LocalNode) -> Result<()> {
+        node.0.startup.begin("waiting for a majority of the initial members to have the data", 0);
+        node.0.restore.reached(Phase::Complete).await;
+        Ok(())
+    }
+
+    /// Returns when an initial member of a restored cluster may become a voter: by default, once it has caught up.
+    async fn may_vote(&self) {
+        while let Some(first) = self.groups().first()
+            && first.read_barrier().await.is_err()
+        {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// The commit indexes of the groups that other nodes lead, which the archive of a sharded cluster records. The
+    /// default asks them over HTTP.
+    async fn remote_commit_indexes(&self, node: &LocalNode) -> BTreeMap<GroupId, Slot> {
+        commit_indexes::fetch(node).await
+    }
+
+    /// Completes the [status](LocalNode::status) for `/status` and `/readyz`. It must not block.
+    fn amend(&self, _status: &mut FullReport) {}
+
+    /// The size of the data on this node, which `/readyz` does not wait for.
+    async fn data_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Adds to `/metrics`.
+    async fn metrics(&self, _to: &mut Exposition) {}
+
+    /// Adds routes and middleware to those of the operators' port, except for the probes. The
+    /// [`password`](crate::Config::password) protects the result.
+    fn routes(self: Arc<Self>, standard: Router) -> Router {
+        standard
+    }
+
+    /// Observes the connections of that port.
+    fn on_http(&self, _event: PoolEvent) {}
+
+    /// JavaScript for the web page. It defines `usageCards(usage, placement)` and `charts(history, reports)`.
+    fn script(&self) -> &'static str {
+        include_str!("../http/page.js")
+    }
+
+    /// The `usage` and the `history` for that script, given this node's report.
+    async fn page_data(&self, own: &Report) -> (Value, Value) {
+        let applied: u64 = own.groups.iter().map(|group| group.applied).sum();
+        (json!({"version": own.level, "applied": applied}), Value::Null)
+    }
+
+    /// The report of another node for the web page, whose request has these `headers`. The default asks over HTTP.
+    async fn report_of(
+        &self,
+        node: &LocalNode,
+        other: NodeId,
+        _headers: &HeaderMap,
+        timeout: Duration,
+    ) -> Result<Report, String> {
+        let known = node.0.http.as_ref().zip(node.endpoint(other));
+        let (http, endpoint) = known.ok_or("it has not answered since this node started")?;
+        Ok(http.status(&endpoint, timeout).await.map_err(|error| error.to_string())?.report)
+    }
+}

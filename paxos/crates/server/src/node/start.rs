@@ -1,0 +1,293 @@
+//! The slow part of a node's start: it finds its cluster, opens its data directory and starts its groups.
+
+use std::{fs, net::SocketAddr, sync::Arc};
+
+use paxos::{ClusterId, Transport};
+use paxos_transports::{
+    Tcp,
+    client::{self, ServerConfig},
+};
+
+use super::{
+    application::Application,
+    consensus::{self, Stores},
+    directory::{Claim, is_adopted},
+    layout::{Kind, Layout},
+    running::Running,
+    stages::{Opening, Starting},
+};
+use crate::{
+    admin::{Http, LocalNode, Protocol, Shared},
+    archive::{self, Archiver},
+    cluster::{Launch, Setup},
+    config::Config,
+    error::StartError,
+    failure::{Failure, Result},
+    manifest::Manifest,
+    net::{PeerTls, reachable},
+    platform::Startup,
+    restore::{self, Phase},
+};
+
+/// The connections of remote handles that a node accepts for each shard, in addition to the default.
+pub(super) const CONNECTIONS_PER_SHARD: usize = 32;
+
+type Boxed<R> = Box<dyn Application<Replica = R>>;
+
+/// A node whose ports are bound.
+pub(super) struct Start<'a> {
+    pub(super) config: &'a Config,
+    pub(super) layout: &'a Layout,
+    pub(super) startup: &'a Startup,
+    /// The plaintext and the TLS address of the operators' port.
+    pub(super) http: [Option<SocketAddr>; 2],
+}
+
+pub(super) struct Started<R> {
+    pub(super) replica: R,
+    pub(super) running: Arc<dyn Running>,
+    pub(super) consensus: Arc<paxos::Node>,
+    pub(super) local: Registration,
+    pub(super) launch: Launch,
+    pub(super) protocol: Arc<dyn Protocol>,
+    /// That of the operators' port.
+    pub(super) url: String,
+    pub(super) claim: Arc<Claim>,
+}
+
+/// Placement refers to the application, and that to its [`LocalNode`]. Dropping this breaks the cycle.
+pub(super) struct Registration(pub(super) LocalNode);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.0.0.sharding.send_replace(None);
+    }
+}
+
+impl Start<'_> {
+    pub(super) async fn run<R: Clone + Send + Sync + 'static>(
+        &self,
+        setup: Setup,
+        application: Boxed<R>,
+    ) -> Result<Started<R>> {
+        let (config, own_protocol) = (self.config, application.protocol());
+        // Nothing is created in a directory that is not this program's.
+        is_adopted(&setup, self.layout)?;
+        let claim = Arc::new(Claim::new(self.layout, &config.node)?);
+        let http = Http::new(setup.program, config.password.clone(), config.certificates.clone());
+        let http = Http { platform: Arc::clone(&setup.prober.platform), ..http };
+        let protocol = own_protocol.clone().unwrap_or_else(|| Arc::new(http.clone()));
+        let mut launch = Box::pin(self.find_cluster(setup, &*protocol)).await?;
+
+        let url = self.url(&launch.manifest.peer);
+        let endpoint = application.endpoint(&launch.manifest.peer).unwrap_or_else(|| url.clone());
+        let (transport, clients) = self.bind_peers(&launch, &endpoint)?;
+        let (application, stores, is_stored) = self.open(&mut launch, &claim, application).await?;
+        self.startup.begin("reading the log", 0);
+        let mut settings = consensus::settings(&launch.setup, launch.manifest.groups);
+        application.tune(&mut settings);
+        let consensus =
+            Arc::new(consensus::spawn(&launch.setup, &launch.manifest, stores, transport, settings).await?);
+        // An adopted directory gets its manifest only after its log has confirmed the node and the cluster.
+        if is_stored {
+            launch.finish_loading()?;
+        } else {
+            launch.save()?;
+        }
+
+        let http = (own_protocol.is_none() && !launch.setup.is_witness).then_some(http);
+        let local = Registration(self.local(&launch, &consensus, http, endpoint));
+        let starting = self.starting(&launch, &consensus, &local.0, clients);
+        let (replica, running) = application.start(&starting).await?;
+        launch.finish_loading()?;
+        local.0.0.restore.enter(launch.manifest.restore_phase());
+        self.add_archiver(&launch, &consensus, &local.0)?;
+        Ok(Started { replica, running, consensus, local, launch, protocol, url, claim })
+    }
+
+    async fn find_cluster(&self, setup: Setup, protocol: &dyn Protocol) -> Result<Launch> {
+        let (program, node) = (setup.program, &self.config.node);
+        if is_adopted(&setup, self.layout)? {
+            let name = node.cluster_name.as_deref().unwrap_or(program.name);
+            return Ok(Launch::adopt(setup, ClusterId::from_name(name)));
+        }
+        let mut launch =
+            Launch::new(setup, self.startup).await.map_err(|error| self.layout.explain(error))?;
+        if self.layout.kind == Kind::ShardedService {
+            launch.manifest = launch.manifest.sharded_if(true);
+        } else if !launch.setup.is_witness {
+            launch.detect_sharding(protocol).await;
+        }
+        Ok(launch)
+    }
+
+    /// The advertised URL of the operators' port.
+    fn url(&self, peer: &str) -> String {
+        let [plain, tls] = self.http;
+        let address = self.config.advertise_http.clone().or_else(|| Some(reachable(tls.or(plain)?, peer)));
+        format!("{}://{}", if tls.is_some() { "https" } else { "http" }, address.unwrap_or_default())
+    }
+
+    /// Only a service on TCP also accepts handles in other processes.
+    fn bind_peers(
+        &self,
+        launch: &Launch,
+        endpoint: &str,
+    ) -> Result<(Box<dyn Transport>, Option<client::Server>)> {
+        let Launch { setup, manifest, .. } = launch;
+        let (mut config, security) = (launch.tcp_config(endpoint), setup.prober.security.clone());
+        config.max_inbound_connections = self.layout.peer_connections;
+        let is_tcp = setup.program.transport().is_none() && self.config.platform.is_none();
+        if self.layout.kind == Kind::Application || setup.is_witness || !is_tcp {
+            let transport = setup.prober.platform.bind_peers(manifest.owner(), config, security);
+            return Ok((transport.map_err(StartError::Transport)?, None));
+        }
+        let tcp = Tcp::bind_with(config, security).map_err(StartError::Transport)?;
+        let clients = accept_clients(&tcp, self.config, launch)?;
+        Ok((Box::new(tcp), clients))
+    }
+
+    /// Opens the stores and the application's state. Also returns whether that has stored a restored state.
+    async fn open<R: Clone + Send + Sync + 'static>(
+        &self,
+        launch: &mut Launch,
+        claim: &Arc<Claim>,
+        mut application: Boxed<R>,
+    ) -> Result<(Boxed<R>, Stores, bool)> {
+        let (is_new, is_loading) = (
+            claim.is_new(launch.setup.program, self.layout),
+            launch.manifest.restore_phase() == Phase::Loading,
+        );
+        // Otherwise the manifest is written under the log's lock. A restore records its random cluster id first, so
+        // that it resumes under the same id if it is interrupted.
+        if is_new || is_loading {
+            launch.save()?;
+        }
+        let (setup, manifest) = (launch.setup.clone(), launch.manifest.clone());
+        // The directory stays locked while this runs, even if the start is cancelled.
+        let (claim, layout, startup) = (Arc::clone(claim), self.layout.clone(), self.startup.clone());
+        let open = move || {
+            let opened = open_directory(&setup, &manifest, (&claim, &layout), &startup, &mut *application);
+            // No other node has seen the new cluster id, so the next attempt may use another file.
+            if opened.is_err() && is_new && is_loading && claim.discard_unfinished_restore(&layout).is_ok() {
+                let _ = fs::remove_file(Manifest::path(setup.program, &claim.root));
+            }
+            opened.map(|(stores, is_stored)| (application, stores, is_stored))
+        };
+        launch.setup.prober.platform.blocking(open).await.map_err(StartError::StartupAborted)?
+    }
+
+    fn local(
+        &self,
+        launch: &Launch,
+        node: &Arc<paxos::Node>,
+        http: Option<Http>,
+        endpoint: String,
+    ) -> LocalNode {
+        let Launch { setup, manifest, .. } = launch;
+        LocalNode(Arc::new(Shared {
+            cluster: manifest.cluster_label(),
+            storage: manifest.storage.clone(),
+            certificates: self.config.certificates.clone(),
+            request_timeout: setup.config.request_timeout(),
+            http,
+            endpoint,
+            initial_members: manifest.members.keys().copied().collect(),
+            restore: restore::Status::new(manifest.restore_phase()),
+            startup: self.startup.clone(),
+            ..Shared::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
+        }))
+    }
+
+    fn starting(
+        &self,
+        Launch { setup, manifest, .. }: &Launch,
+        node: &Arc<paxos::Node>,
+        local: &LocalNode,
+        clients: Option<client::Server>,
+    ) -> Starting {
+        let others =
+            manifest.members.iter().filter(|(id, _)| **id != manifest.node).map(|(_, address)| address);
+        Starting {
+            node: Arc::clone(node),
+            local: local.clone(),
+            owner: manifest.owner(),
+            cluster: manifest.cluster_label(),
+            groups: manifest.groups,
+            is_sharded: manifest.is_sharded(),
+            peer: manifest.peer.clone(),
+            seeds: manifest.join.iter().chain(others).cloned().collect(),
+            http: self.http[0].or(self.http[1]),
+            security: setup.prober.security.clone(),
+            config: self.config.clone(),
+            setup: setup.clone(),
+            manifest: manifest.clone(),
+            clients,
+        }
+    }
+
+    fn add_archiver(&self, launch: &Launch, node: &Arc<paxos::Node>, local: &LocalNode) -> Result<()> {
+        let Launch { setup, manifest, .. } = launch;
+        let Some(store) = setup.config.open_archive()?.filter(|_| !setup.is_witness) else { return Ok(()) };
+        let described = archive::Manifest {
+            program: setup.program.name.into(),
+            cluster: manifest.cluster_label(),
+            groups: self.layout.data_groups(manifest.groups),
+            created_at: 0,
+        };
+        let platform = Arc::clone(&setup.prober.platform);
+        let _ =
+            local.0.archiver.set(Archiver::new((store, &setup.config.archive), described, node, platform));
+        Ok(())
+    }
+}
+
+/// Blocks.
+fn open_directory<R: Clone + Send + Sync + 'static>(
+    setup: &Setup,
+    manifest: &Manifest,
+    (claim, layout): (&Claim, &Layout),
+    startup: &Startup,
+    application: &mut dyn Application<Replica = R>,
+) -> Result<(Stores, bool)> {
+    // The source is opened first: without it, an earlier attempt's copy may be the only one.
+    let source = (manifest.restore_phase() == Phase::Loading).then(|| setup.open_source()).transpose()?;
+    if source.is_some() {
+        let discarded = claim.discard_unfinished_restore(layout);
+        discarded.map_err(|error| StartError::DirectoryIo("write to", claim.root.clone(), error))?;
+    }
+    let log = match layout.log {
+        _ if setup.is_witness => claim.root.join("witness"),
+        "" => claim.root.clone(),
+        log => claim.root.join(log),
+    };
+    let stores = consensus::open(setup, &log, manifest.owner(), startup)?;
+    startup.begin("opening its state", 0);
+    let source = source.map(|(location, source)| (&*location.name, source));
+    let mut opening = Opening::new(&claim.root, manifest, &*stores.snapshots, startup, source);
+    application.open(&mut opening)?;
+    if opening.source.is_some() {
+        return Err(Failure::usage(format!("{} cannot restore a backup", setup.program)));
+    }
+    let is_stored = opening.is_stored;
+    Ok((stores, is_stored))
+}
+
+/// Lets handles in other processes connect to the peer port, by the program's or the cluster's name.
+fn accept_clients(tcp: &Tcp, config: &Config, launch: &Launch) -> Result<Option<client::Server>> {
+    let mut clients = ServerConfig::default();
+    clients.max_connections += CONNECTIONS_PER_SHARD * usize::from(launch.manifest.groups - 1);
+    clients.aliases =
+        [launch.setup.program.name, &launch.manifest.cluster_label()].map(ClusterId::from_name).into();
+    if let Some(certificates) = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require)
+    {
+        if config.tls_peer_name.is_none() {
+            tracing::warn!(
+                "without --tls-peer-name, any certificate from --tls-ca can act as a node, and remote handles are refused"
+            );
+            return Ok(None);
+        }
+        clients = certificates.secure_server(clients).map_err(Failure::usage)?;
+    }
+    tcp.accept_clients(clients).map(Some).map_err(Failure::usage)
+}

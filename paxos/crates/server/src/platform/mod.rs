@@ -1,0 +1,22 @@
+//! What a node needs from its machine: the wall clock, threads, sockets and stores.
+//!
+//! A node reaches them only through a [`Platform`], so that a simulation can replace them with
+//! [`Config::platform`](crate::Config::platform). Monotonic time comes from `tokio::time`, which a simulation pauses,
+//! and randomness from `fastrand`, which it seeds.
+
+mod interface;
+mod loading;
+mod prober;
+mod process;
+mod snapshots;
+mod startup;
+mod system;
+mod transport;
+
+pub use self::{
+    interface::{Answer, Platform},
+    process::{cpu_seconds, expose_process, raise_open_files, resident_bytes},
+    startup::{Stage, Startup},
+    system::System,
+};
+pub(crate) use self::{prober::Prober, snapshots::open_copied_snapshots, startup::Progress};

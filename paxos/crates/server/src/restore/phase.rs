@@ -1,0 +1,138 @@
+//! The state machine of a node's restore.
+//!
+//! ```text
+//! the first member     Loading ─────┐
+//!                                   ├─► AwaitingMajority ─► Copying, if sharded ─► Complete
+//! the other members    CatchingUp ──┘
+//! ```
+//!
+//! No client's write is accepted before `Complete`, because fewer voters than intended would acknowledge it. A node
+//! that is not an initial member of a restored cluster is `Complete` from the start.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    /// The member with the lowest id has not stored the data durably yet.
+    Loading,
+    /// Another member replicates from it, and has not become a voter yet.
+    CatchingUp,
+    /// Fewer than a majority of the initial members vote. If the first one has merely lost its disk and loaded the
+    /// old file again, this never ends.
+    AwaitingMajority,
+    /// Some shard is not on a majority of its voters yet.
+    Copying,
+    Complete,
+}
+
+/// What the manifest stores about a restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The backup's id.
+    pub(crate) id: String,
+    /// Set by the first member after [`Phase::Loading`], and by the others after [`Phase::AwaitingMajority`].
+    done: bool,
+    /// Cleared by the first member after [`Phase::AwaitingMajority`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_only_copy: bool,
+}
+
+impl Record {
+    /// For the first of `members`.
+    pub(crate) const fn loading(id: String, members: usize) -> Self {
+        Self { id, done: false, is_only_copy: members > 1 }
+    }
+
+    pub(crate) const fn catching_up(id: String) -> Self {
+        Self { id, done: false, is_only_copy: false }
+    }
+
+    /// The phase in which a node starts. Those that are not stored are passed through again.
+    pub(crate) const fn phase(&self, is_first_member: bool, is_sharded: bool) -> Phase {
+        match (self.done, self.is_only_copy) {
+            (false, _) if is_first_member => Phase::Loading,
+            (false, _) => Phase::CatchingUp,
+            (true, true) => Phase::AwaitingMajority,
+            (true, false) if is_sharded => Phase::Copying,
+            (true, false) => Phase::Complete,
+        }
+    }
+
+    /// Records that `phase` is over.
+    pub(crate) const fn finish(&mut self, phase: Phase) {
+        match phase {
+            Phase::Loading => self.done = true,
+            Phase::AwaitingMajority => (self.done, self.is_only_copy) = (true, false),
+            Phase::CatchingUp | Phase::Copying | Phase::Complete => {}
+        }
+    }
+}
+
+/// The phase of a running node.
+#[derive(Debug)]
+pub(crate) struct Status {
+    phase: watch::Sender<Phase>,
+    /// A copy that every write can read without a lock.
+    is_complete: AtomicBool,
+}
+
+impl Status {
+    pub(crate) fn new(phase: Phase) -> Self {
+        Self { phase: watch::Sender::new(phase), is_complete: (phase == Phase::Complete).into() }
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete.load(Relaxed)
+    }
+
+    pub(crate) fn enter(&self, phase: Phase) {
+        self.is_complete.store(phase == Phase::Complete, Relaxed);
+        self.phase.send_replace(phase);
+    }
+
+    pub(crate) async fn reached(&self, phase: Phase) {
+        // Cannot fail, since `self` holds the sender.
+        let _ = self.phase.subscribe().wait_for(|now| *now >= phase).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Phase::*, *};
+
+    /// The phases in which a node starts, at first and after each of `finished`.
+    fn restarts(mut record: Record, is_first: bool, is_sharded: bool, finished: &[Phase]) -> Vec<Phase> {
+        let mut phases = vec![record.phase(is_first, is_sharded)];
+        for phase in finished {
+            record.finish(*phase);
+            record = serde_json::from_value(serde_json::json!(record)).unwrap();
+            phases.push(record.phase(is_first, is_sharded));
+        }
+        phases
+    }
+
+    #[test]
+    fn a_restart_never_skips_a_phase() {
+        let (first, other) =
+            (|members| Record::loading(String::new(), members), || Record::catching_up(String::new()));
+        let (loads, follows) = ([Loading, AwaitingMajority, Copying], [CatchingUp, AwaitingMajority]);
+        assert_eq!(restarts(first(3), true, false, &loads), [Loading, AwaitingMajority, Complete, Complete]);
+        assert_eq!(restarts(first(3), true, true, &loads), [Loading, AwaitingMajority, Copying, Copying]);
+        assert_eq!(restarts(first(1), true, false, &[Loading]), [Loading, Complete]);
+        assert_eq!(restarts(other(), false, false, &follows), [CatchingUp, CatchingUp, Complete]);
+        assert_eq!(restarts(other(), false, true, &follows), [CatchingUp, CatchingUp, Copying]);
+    }
+
+    #[test]
+    fn the_record_of_an_earlier_release_is_read() {
+        let record: Record = serde_json::from_str(r#"{"id": "a", "done": true}"#).unwrap();
+        assert_eq!(record.phase(true, false), Complete);
+    }
+}

@@ -1,0 +1,228 @@
+//! Applies one group's base and entries to a state machine, and compares its digests with the recorded ones.
+
+use std::{
+    io::{self, Read},
+    mem,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine};
+
+use crate::{
+    archive::{Base, Digest, Entries, Entry, History, Object, Plan},
+    platform::Progress,
+};
+
+/// Entries are merged into runs of about this size, because a database commits once per run.
+const RUN_COMMANDS: usize = 256;
+const RUN_BYTES: usize = 1 << 20;
+/// A persistent machine may buffer its writes until a checkpoint, so it gets one as often as in a node.
+const CHECKPOINT_BYTES: u64 = 256 << 20;
+/// A digest that takes no longer than this is never left out.
+const CHEAP_DIGEST: Duration = Duration::from_millis(10);
+
+/// Creates a program's state machines.
+pub(crate) trait Machines {
+    type Opened;
+
+    /// An empty machine. The previous one of the same group has been dropped.
+    fn open(&mut self, group: GroupId) -> io::Result<Self::Opened>;
+
+    /// The machine as the node runs it, with all wrappers.
+    fn machine(opened: &mut Self::Opened) -> &mut dyn StateMachine;
+}
+
+/// Machines that a function opens.
+pub(crate) struct OpenedBy<F>(pub(crate) F);
+
+impl<M: StateMachine, F: FnMut(GroupId) -> io::Result<M>> Machines for OpenedBy<F> {
+    type Opened = M;
+
+    fn open(&mut self, group: GroupId) -> io::Result<M> {
+        self.0(group)
+    }
+
+    fn machine(opened: &mut M) -> &mut dyn StateMachine {
+        opened
+    }
+}
+
+/// Which recorded digests are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scrutiny {
+    /// All of them, and any difference is an error.
+    Verify,
+    /// As many as take a tenth of the time, since a digest may scan the whole state. A difference is only a
+    /// warning if an upgrade may have caused it.
+    Restore,
+}
+
+/// Where a replay has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replayed {
+    pub group: GroupId,
+    pub base: Slot,
+    pub slot: Slot,
+    /// The time of that slot, in Unix milliseconds.
+    pub time: u64,
+    pub commands: u64,
+    /// How many recorded digests were compared and found equal.
+    pub matched: u64,
+    pub digest: Option<u64>,
+}
+
+/// After an error, it must be dropped.
+pub(crate) struct Replay<M: Machines> {
+    opened: M::Opened,
+    /// Includes `run`.
+    reached: Replayed,
+    /// The commands that have not been applied yet.
+    run: Vec<ApplyCommand>,
+    run_bytes: usize,
+    bytes_since_checkpoint: u64,
+    scrutiny: Scrutiny,
+    /// `None` once the digests have differed, after which they all would.
+    next_comparison: Option<Instant>,
+}
+
+impl<M: Machines> Replay<M> {
+    /// Loads a base into a new machine.
+    pub(crate) fn start(
+        history: &History,
+        object: &Object,
+        machines: &mut M,
+        scrutiny: Scrutiny,
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        let (group, slot, mut base) = (object.group, object.last, history.base(object)?);
+        let (recorded, mut opened) = (base.digest, machines.open(group).context("cannot open the state")?);
+        let restored = M::machine(&mut opened).restore(slot, &mut BaseReader(&mut base, progress));
+        // If the object is at fault, its error says more than the machine's.
+        base.finish()?;
+        restored.with_context(|| format!("cannot load the base at slot {slot}"))?;
+        let mut replay = Self {
+            opened,
+            reached: Replayed {
+                group,
+                base: slot,
+                slot,
+                time: object.time,
+                commands: 0,
+                matched: 0,
+                digest: None,
+            },
+            run: Vec::new(),
+            run_bytes: 0,
+            bytes_since_checkpoint: 0,
+            scrutiny,
+            next_comparison: Some(Instant::now()),
+        };
+        replay.compare(recorded)?;
+        Ok(replay)
+    }
+
+    /// Applies the entries of `plan` up to `limit`. Returns the entry after them, if it was read.
+    pub(crate) fn follow(
+        &mut self,
+        history: &History,
+        plan: &Plan,
+        limit: Option<Slot>,
+        progress: &mut Progress,
+    ) -> Result<Option<Entry>> {
+        let mut entries = Entries::new(history, plan);
+        while let Some(entry) = entries.next().transpose()? {
+            if limit.is_some_and(|limit| entry.slot > limit) {
+                return Ok(Some(entry));
+            }
+            self.push(entry)?;
+            progress.advance_to(plan.base.bytes + entries.read_bytes());
+        }
+        Ok(entries.excluded().cloned())
+    }
+
+    pub(crate) fn push(&mut self, entry: Entry) -> Result<()> {
+        let Entry { slot, time, commands, skipped, digest, .. } = entry;
+        ensure!(slot == self.reached.slot.next(), "slot {slot} follows slot {}", self.reached.slot);
+        // The effect of a skip on the sessions is defined only for a run of one entry.
+        if !skipped.is_empty() {
+            self.apply(Vec::new())?;
+        }
+        (self.reached.slot, self.reached.time) = (slot, time);
+        self.reached.commands += commands.len() as u64;
+        self.run_bytes += commands.iter().map(|command| command.payload.len()).sum::<usize>();
+        self.run.extend(commands);
+        if !skipped.is_empty() || self.run.len() >= RUN_COMMANDS || self.run_bytes >= RUN_BYTES {
+            self.apply(skipped)?;
+        }
+        self.compare(digest)
+    }
+
+    pub(crate) fn finish(mut self) -> Result<(M::Opened, Replayed)> {
+        let digest = self.digest()?;
+        Ok((self.opened, Replayed { digest, ..self.reached }))
+    }
+
+    /// The digest after all entries so far.
+    pub(crate) fn digest(&mut self) -> Result<Option<u64>> {
+        self.apply(Vec::new())?;
+        let frozen = M::machine(&mut self.opened).freeze_digest();
+        frozen.map(|frozen| frozen.compute(&|| false)).transpose().context("cannot compute a digest")
+    }
+
+    fn apply(&mut self, skipped: Vec<ApplyCommand>) -> Result<()> {
+        let (machine, upto) = (M::machine(&mut self.opened), self.reached.slot);
+        let first = machine.applied().next();
+        if upto < first {
+            return Ok(());
+        }
+        paxos::replay::apply(machine, Chosen { upto, commands: &self.run }, skipped)
+            .and_then(|()| machine.health())
+            .with_context(|| format!("cannot apply slots {first} to {upto}"))?;
+        self.run.clear();
+        self.bytes_since_checkpoint += mem::take(&mut self.run_bytes) as u64;
+        if self.bytes_since_checkpoint >= CHECKPOINT_BYTES
+            && let Some(database) = machine.persistent()
+            && self.bytes_since_checkpoint >= database.checkpoint_bytes()
+        {
+            self.bytes_since_checkpoint = 0;
+            database.checkpoint()?.write_to(&mut io::sink()).context("cannot write a checkpoint")?;
+        }
+        Ok(())
+    }
+
+    fn compare(&mut self, recorded: Option<Digest>) -> Result<()> {
+        let (Some(recorded), Some(due)) = (recorded, self.next_comparison) else { return Ok(()) };
+        self.apply(Vec::new())?;
+        let began = Instant::now();
+        if self.scrutiny == Scrutiny::Restore && began < due {
+            return Ok(());
+        }
+        let Some(actual) = self.digest()? else { return Ok(()) };
+        self.next_comparison = Some(due + 10 * began.elapsed().saturating_sub(CHEAP_DIGEST));
+        if actual == recorded.value {
+            self.reached.matched += 1;
+            return Ok(());
+        }
+        let difference = format!(
+            "the digest at slot {} is {actual:016x}, but the cluster recorded {:016x}; either the state machine \
+             is not deterministic, or it has changed, and the release that wrote the archive is needed",
+            self.reached.slot, recorded.value
+        );
+        let is_stable = recorded.is_stable && M::machine(&mut self.opened).digest_is_stable();
+        ensure!(self.scrutiny == Scrutiny::Restore && !is_stable, difference);
+        tracing::warn!(group = %self.reached.group, "{difference}. A new field in the state also causes this");
+        self.next_comparison = None;
+        Ok(())
+    }
+}
+
+/// Reports the stored bytes, which are compressed.
+struct BaseReader<'a>(&'a mut Base, &'a mut Progress);
+
+impl Read for BaseReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.1.advance_to(self.0.read_bytes());
+        self.0.read(buffer)
+    }
+}

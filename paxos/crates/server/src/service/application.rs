@@ -1,0 +1,129 @@
+//! Opens and starts the state of a service.
+
+use std::{path::Path, sync::Arc};
+
+use anyhow::ensure;
+use async_trait::async_trait;
+use paxos::service::Origin;
+
+use super::{
+    backups::Backups,
+    directory::DataDir,
+    host::Host,
+    replay::ReplayMachines,
+    running::{Replicas, RunningService},
+    state::{Opened, State},
+};
+use crate::{
+    admin::Http,
+    backup::{BackupFormat, file},
+    error::StartError,
+    failure::{Failure, Result},
+    net::PeerTls,
+    node::{Application, Kind, Layout, Opening, Running, Starting},
+    program::Program,
+    restore::Source,
+    shards::{Dialer, GROUP},
+};
+
+pub(crate) struct Service<R> {
+    program: Program,
+    state: State<R>,
+    data: DataDir,
+    /// The state machine of a service without shards, between `open` and `start`.
+    opened: Option<Box<dyn Opened<R>>>,
+}
+
+impl<R> Service<R> {
+    pub(crate) fn new(program: Program, state: State<R>) -> Self {
+        Self { program, state, data: DataDir::new(program, Path::new("")), opened: None }
+    }
+}
+
+#[async_trait]
+impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
+    type Replica = R;
+
+    fn layout(&self) -> Layout {
+        let (shards, entries) = (self.state.shards(), DataDir::new(self.program, Path::new("")).entries());
+        Layout {
+            groups: Some(shards + 1),
+            is_sharded: shards > 0,
+            state: entries.map(|name| name.to_string_lossy().into()).collect(),
+            kind: if shards > 0 { Kind::ShardedService } else { Kind::Service },
+            ..Layout::default()
+        }
+    }
+
+    fn backups(&self) -> Arc<dyn BackupFormat> {
+        Arc::new(Backups::new(&self.state, Http::new(self.program, None, None)))
+    }
+
+    fn open(&mut self, opening: &mut Opening<'_>) -> Result<()> {
+        self.data = DataDir::new(self.program, opening.directory);
+        let (program, data, startup) = (self.program, &self.data, opening.startup);
+        match &self.state {
+            State::Single { open, import } => {
+                let load = |source| match (source, import) {
+                    (Source::Import(file), Some(import)) => import(&file, data).map_err(Failure::error),
+                    (source, _) => Ok(ReplayMachines::single(Arc::clone(open), data.clone())
+                        .load(program, None, source, startup)?),
+                };
+                let opened = opening.restore(load)?.map_or_else(|| open(data), Ok);
+                self.opened =
+                    Some(opened.map_err(|error| Failure::error(format!("cannot open the state: {error}")))?);
+            }
+            // The shards are only checked here. Placement then has each of them loaded by one node.
+            State::Sharded { count, .. } => {
+                opening.restore(|source| Ok(check_shards(program, *count, source)?))?;
+                opening.mark_stored();
+            }
+        }
+        Ok(())
+    }
+
+    async fn start(self: Box<Self>, starting: &Starting) -> Result<(R, Arc<dyn Running>)> {
+        let Self { state, data, opened, .. } = *self;
+        let (replica, replicas) = if let State::Sharded { count, open, connect } = state {
+            let clients = starting
+                .clients
+                .clone()
+                .expect("a sharded service requires TCP, and --tls-peer-name with TLS");
+            let host = Host::new(starting, data, open, clients.clone());
+            let placement = starting.start_placement(host.clone()).await?;
+            clients.redirect_with(&placement);
+            (connect(dialer(starting).shards(count)?), Replicas::Sharded(placement, Box::new(host)))
+        } else {
+            let origin = match starting.origin() {
+                // Only the import creates the group of a restored cluster.
+                Origin::Members(_) if starting.manifest.backup.is_some() => Origin::Join,
+                origin => origin,
+            };
+            let started = opened.expect("`open` precedes `start`").start(&starting.node, GROUP, origin).await;
+            let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
+            (replica, Replicas::Single(serving))
+        };
+        Ok((replica, Arc::new(RunningService::new(starting, replicas))))
+    }
+}
+
+/// Fails unless `source` has all `count` shards, and a backup is intact.
+fn check_shards(program: Program, count: u16, source: Source) -> anyhow::Result<()> {
+    let found = match source {
+        Source::Archive(archive) => archive.groups(),
+        Source::Backup(from) => file::verify(program, from)?.shards.into(),
+        Source::Import(_) => 1,
+    };
+    ensure!(found == usize::from(count), "this program has {count} shards, but it has {}", found.max(1));
+    Ok(())
+}
+
+/// A node redirects its own handles, like those of any other process.
+fn dialer(Starting { config, owner, peer, .. }: &Starting) -> Dialer<'_> {
+    let certificates = config.certificates.as_ref().filter(|_| config.peer_tls() == PeerTls::Require);
+    Dialer {
+        cluster: owner.cluster,
+        seeds: vec![peer.clone()],
+        tls: certificates.map(|own| (own, config.tls_peer_name.clone())),
+    }
+}

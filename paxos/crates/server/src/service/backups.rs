@@ -1,0 +1,146 @@
+//! The backups of a service, for the subcommands: a snapshot of each of its state machines.
+
+use std::{
+    fmt,
+    io::{self, Read, Write},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context as _, ensure};
+use async_trait::async_trait;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use paxos::{GroupId, StateMachine};
+
+use super::{
+    directory::DataDir,
+    state::{Open, State},
+};
+use crate::{
+    admin::{Admin, Http},
+    backup::{
+        BackupFormat, Directory, OpenMachine, Salvage, Summary,
+        file::{self, BackupHeader},
+    },
+    failure::{Failure, Result},
+    node::Layout,
+    shards::GROUP,
+    terminal::utc,
+};
+
+pub(crate) struct Backups {
+    open: Open<()>,
+    /// 0 if the service is not sharded.
+    shards: u16,
+    http: Http,
+}
+
+impl Backups {
+    pub(crate) fn new<R: 'static>(state: &State<R>, http: Http) -> Self {
+        Self { open: state.open_machine(), shards: state.shards(), http }
+    }
+
+    async fn save_directories(
+        &self,
+        directories: &[Directory],
+        scratch: &Path,
+        mut to: impl Write,
+    ) -> anyhow::Result<BackupHeader> {
+        let (program, groups) = (self.http.program, self.shards + 1);
+        ensure!(directories.iter().all(|it| it.groups == groups), "it has another number of shards");
+        let mut salvage = Salvage::open(program, directories, scratch, Layout::default().log, &[]).await?;
+        let (paths, mut headers) = (salvage.paths(), Vec::new());
+        for group in (GROUP.0..=self.shards.max(1).into()).map(GroupId) {
+            let open = |index: usize| {
+                let data = DataDir::new(program, &paths[index]);
+                let data = if self.shards > 0 { data.shard(group) } else { data };
+                paxos::directory::create(&data.root)?;
+                Ok((self.open)(&data)?.into_machine())
+            };
+            let found = salvage.most_recent(group, open, |machine| machine).await?;
+            let Directory { cluster, owner, .. } = &directories[found.index];
+            let mut header = BackupHeader::new(
+                program,
+                (cluster.clone(), owner.node),
+                groups,
+                group,
+                found.state.applied(),
+            );
+            header.caveats = found.caveats;
+            header.caveats.extend(headers.is_empty().then(|| salvage.caveat()));
+            file::write(&mut to, &header, found.state.snapshot()?)?;
+            headers.push(header);
+        }
+        headers.into_iter().reduce(BackupHeader::merge).context("the service has no group")
+    }
+}
+
+#[async_trait(?Send)]
+impl BackupFormat for Backups {
+    fn describe(&self, from: &mut dyn Read) -> Result<Summary> {
+        Ok(summary(file::open(self.http.program, from).map_err(Failure::error)?.0))
+    }
+
+    fn verify(&self, from: &mut dyn Read) -> Result<Summary> {
+        file::verify(self.http.program, from).map(summary).map_err(Failure::error)
+    }
+
+    async fn download(
+        &self,
+        endpoints: &[String],
+        timeout: Duration,
+        to: Box<dyn Write + Send>,
+    ) -> Result<Summary> {
+        let admin = Admin::over(self.http.clone(), endpoints.to_vec()).with_timeout(timeout);
+        admin.download(counted(to)).await.map(summary)
+    }
+
+    async fn salvage(
+        &self,
+        directories: &[Directory],
+        scratch: &Path,
+        to: Box<dyn Write + Send>,
+    ) -> Result<Summary> {
+        Ok(summary(self.save_directories(directories, scratch, counted(to)).await?))
+    }
+
+    fn machines(&self, scratch: &Path) -> io::Result<OpenMachine> {
+        let (open, data) = (Arc::clone(&self.open), DataDir::new(self.http.program, scratch));
+        Ok(Box::new(move |group| {
+            let data = data.shard(group);
+            data.make_empty()?;
+            Ok(open(&data)?.into_machine())
+        }))
+    }
+}
+
+impl fmt::Debug for Backups {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backups").field("shards", &self.shards).finish_non_exhaustive()
+    }
+}
+
+/// The size of a snapshot is not known in advance.
+fn counted(to: Box<dyn Write + Send>) -> impl Write + Send {
+    let style = ProgressStyle::with_template("{bytes} saved").expect("the template is valid");
+    ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear).wrap_write(to)
+}
+
+fn summary(header: BackupHeader) -> Summary {
+    let taken_at = utc(header.taken_at);
+    let (line, size) = match header.shards {
+        0 => (format!("slot {}, as of {taken_at}", header.slot), format!("slot      {}", header.slot)),
+        shards => (format!("{shards} shards, as of {taken_at} or later"), format!("shards    {shards}")),
+    };
+    let mut details = vec![
+        format!("cluster   {}, taken at node {}", header.cluster, header.node),
+        format!("taken     {taken_at}, by {} {}", header.program, header.version),
+        format!("id        {}", header.id),
+        size,
+    ];
+    details.extend(header.caveats.iter().map(|caveat| format!("note      {caveat}")));
+    let json = serde_json::to_string(&header).expect("a header has only string keys");
+    let BackupHeader { id, shards, caveats, .. } = header;
+    Summary { id, groups: shards.saturating_add(1), line, details: details.join("\n"), json, caveats }
+}

@@ -1,0 +1,152 @@
+//! Opens and deletes this node's shards when placement moves them.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::Path,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use async_trait::async_trait;
+use paxos::{
+    GroupId, Node, directory,
+    placement::{self, HostError},
+    service::Origin,
+};
+use paxos_transports::client;
+use tokio::task::spawn_blocking;
+
+use super::{
+    directory::DataDir,
+    replay::ReplayMachines,
+    state::{Open, Opened, Serving},
+};
+use crate::{
+    admin::LocalNode,
+    failure::{Failure, Result},
+    node::{ShardHost, Starting},
+    platform::Startup,
+    restore::{Phase, Source},
+    tasks::Tasks,
+};
+
+struct Shard {
+    replica: Arc<dyn Serving>,
+    is_offered: Arc<AtomicBool>,
+    _preparation: Tasks,
+}
+
+/// The open shards of a node. Clones share them.
+#[derive(Clone)]
+pub(super) struct Host {
+    local: LocalNode,
+    data: DataDir,
+    open: Open<()>,
+    clients: client::Server,
+    shards: Arc<Mutex<BTreeMap<GroupId, Shard>>>,
+}
+
+impl Host {
+    pub(super) fn new(starting: &Starting, data: DataDir, open: Open<()>, clients: client::Server) -> Self {
+        Self { local: starting.local.clone(), data, open, clients, shards: Arc::default() }
+    }
+
+    fn shards(&self) -> MutexGuard<'_, BTreeMap<GroupId, Shard>> {
+        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<Arc<dyn Serving>> {
+        self.shards().get(&group).map(|shard| Arc::clone(&shard.replica))
+    }
+
+    pub(super) fn is_offered(&self, group: GroupId) -> bool {
+        self.shards().get(&group).is_some_and(|shard| shard.is_offered.load(Relaxed))
+    }
+
+    /// Offers the replica to clients once it is prepared and votes.
+    fn insert(&self, replica: Arc<dyn Serving>) {
+        let (group, tasks, is_offered) =
+            (replica.group().id(), Tasks::default(), Arc::<AtomicBool>::default());
+        let (serving, offered) = (Arc::clone(&replica), Arc::clone(&is_offered));
+        let (local, clients) = (self.local.clone(), self.clients.clone());
+        tasks.spawn(async move {
+            local.0.restore.reached(Phase::Complete).await;
+            if let Err(why) = serving.prepare().await {
+                return local.halt(format_args!("group {group}: {why}"));
+            }
+            // A learner would forward writes to a restored group whose only voter does not serve yet.
+            let (own, mut membership) = (serving.group().node(), serving.group().membership());
+            if membership.wait_for(|now| now.voters().any(|voter| voter == own)).await.is_ok() {
+                serving.offer(&clients);
+                offered.store(true, Relaxed);
+            }
+        });
+        self.shards().insert(group, Shard { replica, is_offered, _preparation: tasks });
+    }
+}
+
+#[async_trait]
+impl placement::Host for Host {
+    async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError> {
+        let (open, data) = (Arc::clone(&self.open), self.data.shard(group));
+        let opened =
+            spawn_blocking(move || directory::create(&data.root).and_then(|()| open(&data))).await??;
+        self.start(node, group, origin, opened).await
+    }
+
+    async fn close(&self, group: GroupId) -> Result<(), HostError> {
+        self.shards().remove(&group);
+        Ok(())
+    }
+
+    async fn delete(&self, group: GroupId) -> Result<(), HostError> {
+        let root = self.data.shard(group).root;
+        Ok(spawn_blocking(move || remove(&root)).await??)
+    }
+
+    async fn bytes(&self, group: GroupId) -> u64 {
+        let data = self.data.clone();
+        spawn_blocking(move || data.shard_bytes(group)).await.unwrap_or_default()
+    }
+
+    /// A replica arrives as a snapshot, which needs as much space again.
+    async fn free_bytes(&self) -> u64 {
+        let root = self.data.root.clone();
+        let disk = spawn_blocking(move || directory::disk_space(&root)).await;
+        disk.ok().flatten().map_or(u64::MAX, |disk| disk.free / 2)
+    }
+}
+
+#[async_trait]
+impl ShardHost for Host {
+    type Restored = Box<dyn Opened<()>>;
+
+    fn load(&self, group: GroupId, source: Source) -> Result<Self::Restored> {
+        let machines = ReplayMachines::for_shard(Arc::clone(&self.open), self.data.clone(), group);
+        let loaded = machines.load(self.local.0.program, Some(group), source, &Startup::default());
+        remove(&self.data.scratch().root).map_err(Failure::error)?;
+        Ok(loaded?)
+    }
+
+    async fn start(
+        &self,
+        node: &Node,
+        group: GroupId,
+        origin: Origin,
+        opened: Self::Restored,
+    ) -> Result<(), HostError> {
+        self.insert(opened.start(node, group, origin).await?.1);
+        Ok(())
+    }
+}
+
+/// Durably removes a directory, if it exists.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => path.parent().filter(|parent| parent.exists()).map_or(Ok(()), directory::sync),
+    }
+}

@@ -1,0 +1,111 @@
+//! Routes requests to the shards of a service.
+
+use std::{fmt, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use paxos::{
+    ClusterId, GroupId, Read,
+    service::{Endpoint, Error, Handle},
+    typed::Service,
+};
+use paxos_transports::client::{Client, ClientConfig};
+use tokio::{sync::OnceCell, time::timeout};
+
+use crate::{
+    failure::{Failure, Result},
+    net::Certificates,
+};
+
+/// The group in which a [`Server`](crate::Server) runs its service, or the first shard of it.
+pub const GROUP: GroupId = GroupId(1);
+
+/// The group that holds the placement map.
+pub(crate) const HOME: GroupId = GroupId(0);
+
+/// The handles of a [sharded](crate::Server::sharded) service. Clones are cheap.
+///
+/// Each handle connects to its shard's leader on first use, and follows the shard when it moves.
+pub struct Shards<S>(Arc<[Handle<S>]>);
+
+impl<S: Service> Shards<S> {
+    /// `configs` must not be empty.
+    pub(crate) fn new(configs: Vec<ClientConfig>) -> Self {
+        Self(
+            configs.into_iter().map(|config| Handle::new(Lazy { config, client: OnceCell::new() })).collect(),
+        )
+    }
+
+    /// The shard that owns `key`, such as a tenant's name: the one at the index `CRC-32C(key) % count` in
+    /// [`all`](Self::all).
+    pub fn get(&self, key: impl AsRef<[u8]>) -> &Handle<S> {
+        &self.0[crc32c::crc32c(key.as_ref()) as usize % self.0.len()]
+    }
+
+    /// All shards, for a request to each of them or for a mapping of your own. Index 0 is group 1.
+    pub fn all(&self) -> &[Handle<S>] {
+        &self.0
+    }
+}
+
+impl<S> Clone for Shards<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<S> fmt::Debug for Shards<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shards").field("count", &self.0.len()).finish()
+    }
+}
+
+/// How a client reaches the groups of a cluster.
+pub(crate) struct Dialer<'a> {
+    pub(crate) cluster: ClusterId,
+    pub(crate) seeds: Vec<String>,
+    /// The certificate to present, and the name to expect instead of a node's host.
+    pub(crate) tls: Option<(&'a Certificates, Option<String>)>,
+}
+
+impl Dialer<'_> {
+    pub(crate) fn group(&self, group: GroupId) -> Result<ClientConfig> {
+        let config = ClientConfig::new(self.cluster, group, &self.seeds);
+        match &self.tls {
+            Some((own, name)) => own.secure_client(config, name.clone()).map_err(Failure::usage),
+            None => Ok(config),
+        }
+    }
+
+    pub(crate) fn shards(&self, count: u16) -> Result<Vec<ClientConfig>> {
+        (1..=count).map(|group| self.group(GroupId(group.into()))).collect()
+    }
+}
+
+/// A shard without a majority must not delay the start of a node, or the use of other shards.
+struct Lazy {
+    config: ClientConfig,
+    client: OnceCell<Client>,
+}
+
+impl Lazy {
+    async fn client(&self) -> Result<&Client, Error> {
+        let (connect, limit) = (|| Client::connect(self.config.clone()), self.config.options);
+        // Attempts run one after another, so only this timeout bounds the wait of later requests.
+        match timeout(limit.deadline + limit.attempt, self.client.get_or_try_init(connect)).await {
+            Ok(connected) => connected.map_err(|error| Error::Unavailable(error.to_string())),
+            Err(_) => Err(Error::Unavailable("no node that serves this shard answers".into())),
+        }
+    }
+}
+
+#[async_trait]
+impl Endpoint for Lazy {
+    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        Endpoint::call(self.client().await?, command).await
+    }
+
+    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
+        Endpoint::query(self.client().await?, read, query).await
+    }
+}

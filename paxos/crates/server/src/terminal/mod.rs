@@ -1,0 +1,24 @@
+//! What a subcommand needs from its process: output, files, signals and a runtime.
+//!
+//! Unlike `println!`, nothing here panics if the reader has exited. [`cli::main`](crate::cli::main) reports a failed
+//! write in the exit status.
+
+mod new_file;
+mod output;
+mod print;
+mod runtime;
+
+pub use self::{
+    new_file::NewFile,
+    output::{Output, errors, report_panics},
+    print::{Table, print, print_bytes, print_json, utc, with_progress, wrap},
+    runtime::{Signals, block_on, unless_interrupted},
+};
+pub(crate) use self::{
+    new_file::{is_standard_output, scratch_directory},
+    print::{
+        eprint_line, finish, has_failed, or_dash, print_line, progress_bar, reader_is_gone, stop_blocking,
+        utc_millis,
+    },
+    runtime::block_on_threads,
+};
