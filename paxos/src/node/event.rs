@@ -3,8 +3,8 @@
 use std::boxed::Box;
 
 use super::{
+    log_request::Wanted,
     request::{Caller, Responder},
-    subscription::Wanted,
 };
 use crate::{
     host::{self, GroupStatus, Request},

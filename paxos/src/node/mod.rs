@@ -47,6 +47,7 @@ mod inbox;
 mod leading;
 mod liveness;
 mod load;
+mod log_request;
 mod outbox;
 mod prometheus;
 mod relaying;
@@ -74,10 +75,11 @@ pub use self::{
     error::NodeError,
     group::Group,
     liveness::{PeerEvent, PeerHealth},
+    log_request::SubscribeError,
     request::Answers,
     running::Node,
     skipping::SkipError,
-    subscription::{AppliedEntry, Position, SubscribeError, Subscription},
+    subscription::{AppliedEntry, Position, Subscription},
 };
 pub use crate::host::{
     DigestComparison, GroupStatus, InSync, Obstacle, Read,

@@ -1,11 +1,15 @@
 //! Following the commands that a group applies.
 
-use std::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
+use std::{boxed::Box, collections::BTreeSet, vec::Vec};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::{event::Event, group::Group};
+use super::{
+    event::Event,
+    group::Group,
+    log_request::{Reply, SubscribeError, Wanted},
+};
 use crate::{
     core::batch,
     host::unwind::lock,
@@ -26,50 +30,6 @@ pub struct AppliedEntry {
     pub commands: Vec<ApplyCommand>,
     /// The commands that were not applied, because the group has [skipped](Group::skip) them.
     pub skipped: Vec<ApplyCommand>,
-}
-
-/// Why a [`Subscription`] cannot return the next entry.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SubscribeError {
-    /// This node has trimmed its log. Try another node, or copy the state with [`Group::inspect`] and
-    /// subscribe to the slots after it.
-    #[error("the log has been truncated; this node can provide the entries from slot {first} on")]
-    Truncated {
-        /// The first slot at which a new subscription can start.
-        first: Slot,
-    },
-    /// The entry is being repaired from peers, so try again.
-    #[error("the entry at slot {slot} is damaged on this node")]
-    Damaged {
-        /// The entry's slot.
-        slot: Slot,
-    },
-    /// The group has stopped or halted, for this reason.
-    #[error("{0}")]
-    Stopped(String),
-}
-
-type Reply<T> = oneshot::Sender<Result<T, SubscribeError>>;
-
-/// What a subscriber asks for once a slot has been applied.
-pub(super) enum Wanted {
-    /// The last applied slot.
-    Applied(Reply<Slot>),
-    /// The duplicate filter after that slot or an earlier one, from which the log is complete.
-    Mark(Reply<(Slot, Origins)>),
-    /// The entry in that slot, and some that follow it.
-    Entries(Reply<Vec<Entry>>),
-}
-
-impl Wanted {
-    pub(super) fn is_abandoned(&self) -> bool {
-        match self {
-            Self::Applied(reply) => reply.is_closed(),
-            Self::Mark(reply) => reply.is_closed(),
-            Self::Entries(reply) => reply.is_closed(),
-        }
-    }
 }
 
 /// The end of what a subscription has returned. Unlike a slot, it lets any node continue that still has the

@@ -12,9 +12,9 @@ use crate::{
     node::{
         event::Event,
         load::{Load, Range},
+        log_request::{SubscribeError, Wanted},
         shared::Shared,
         storage::{self, Job},
-        subscription::{SubscribeError, Wanted},
     },
     snapshot::{Origins, SnapshotHeader},
     types::{Entry, Slot},
