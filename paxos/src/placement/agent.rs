@@ -19,7 +19,8 @@ use tokio::{
 };
 
 use super::{
-    client::{self, Client},
+    client::Client,
+    error,
     host::{Host, HostError},
     map::{GroupEntry, Map},
     planning,
@@ -48,7 +49,7 @@ const MIN_REPORTED_BYTES: u64 = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
-    Map(#[from] client::Error),
+    Map(#[from] error::Error),
     /// Usually, the target has not caught up yet.
     #[error(transparent)]
     Change(#[from] ChangeError),

@@ -17,7 +17,8 @@ use tokio::{
 
 use super::{
     agent::Agent,
-    client::{Client, Error},
+    client::Client,
+    error::Error,
     home::Home,
     host::Host,
     machine::{Dedicated, Machine},

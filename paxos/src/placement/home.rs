@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{client::Error, map::Map};
+use super::{error::Error, map::Map};
 use crate::node::Group;
 
 /// A group of the service whose state machine also holds the [`Map`], for [`Placement::embed`](super::Placement::embed).

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
-    client::Error,
+    error::Error,
     home::Home,
     map::Map,
     record::{Record, decode},

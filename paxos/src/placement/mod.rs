@@ -12,6 +12,8 @@ mod agent;
 #[cfg(feature = "runtime")]
 mod client;
 #[cfg(feature = "runtime")]
+mod error;
+#[cfg(feature = "runtime")]
 mod handle;
 #[cfg(feature = "runtime")]
 mod home;
@@ -38,7 +40,7 @@ pub mod voters;
 pub use self::map::{GroupEntry, MAX_GROUPS, Map, Move, NodeEntry, Policy, Reason};
 #[cfg(feature = "runtime")]
 pub use self::{
-    client::Error,
+    error::Error,
     handle::{Config, Placement},
     home::Home,
     host::{Host, HostError},

@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    client::{Client, Error},
+    client::Client,
+    error::Error,
     home_members,
     planner::{self, Healths},
     record::Record,
