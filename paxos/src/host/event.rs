@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{
     job::Done,
+    poison::Learned,
     query::{Query, Read},
 };
 use crate::{
@@ -62,6 +63,15 @@ pub(crate) enum Event {
     Resume,
     /// The group has skipped a command that this replica has applied.
     AppliedSkipped(Skip),
+}
+
+impl From<Learned> for Event {
+    fn from(learned: Learned) -> Self {
+        match learned {
+            Learned::Stored => Self::Resume,
+            Learned::AlreadyApplied(skip) => Self::AppliedSkipped(skip),
+        }
+    }
 }
 
 /// An input that gets exactly one [`Answer`](super::Answer). It is cancelled at its deadline.

@@ -15,5 +15,5 @@ pub use self::report::{Poison, PoisonState};
 pub(crate) use self::{
     agreement::Agreement,
     guard::Guard,
-    participant::{Participant, Reaction},
+    participant::{Learned, Participant, Reaction},
 };

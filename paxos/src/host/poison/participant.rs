@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, sync::Arc, vec::Vec};
 
 use super::guard::Guard;
 use crate::{
-    host::Event,
     identity::belongs_to_group,
     poison::Skip,
     types::{GroupIdentity, Membership, NodeId, StorageId},
@@ -23,7 +22,15 @@ pub(crate) struct Participant {
 #[derive(Default)]
 pub(crate) struct Reaction {
     pub(crate) messages: Vec<(NodeId, SkipMessage)>,
-    pub(crate) event: Option<Event>,
+    pub(crate) learned: Option<Learned>,
+}
+
+/// What a new decision means for the host.
+pub(crate) enum Learned {
+    /// The guard has stored it, so a paused state machine may be able to continue.
+    Stored,
+    /// This replica has already applied the skipped command.
+    AlreadyApplied(Skip),
 }
 
 impl Participant {
@@ -70,9 +77,9 @@ impl Participant {
         // Close the gate first: the machine may continue, and take a snapshot, as soon as the guard knows.
         self.guard.gate.close();
         match self.guard.learn(decided) {
-            Ok(()) => Reaction { messages: self.reminders(), event: Some(Event::Resume) },
+            Ok(()) => Reaction { messages: self.reminders(), learned: Some(Learned::Stored) },
             Err((skip, Vote::Applied)) => {
-                Reaction { event: Some(Event::AppliedSkipped(skip)), ..Reaction::default() }
+                Reaction { learned: Some(Learned::AlreadyApplied(skip)), ..Reaction::default() }
             }
             // The sender repeats the decision.
             Err((_, vote)) => {

@@ -67,7 +67,7 @@ async fn handle(environment: &Environment, (sender, SkipFrame { group, identity,
     }
     let participant = participant(&group);
     let reaction = environment.blocking(move || participant.receive(sender, identity, message)).await;
-    let Reaction { messages, event } = reaction.unwrap_or_default();
-    event.into_iter().for_each(|event| group.notify(Event::Host(event)));
+    let Reaction { messages, learned } = reaction.unwrap_or_default();
+    learned.into_iter().for_each(|learned| group.notify(Event::Host(learned.into())));
     messages.into_iter().for_each(|(to, message)| group.send_skip(to, message));
 }

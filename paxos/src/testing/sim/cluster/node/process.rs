@@ -175,7 +175,7 @@ impl Process {
             return Ok(());
         }
         let reaction = instance.participant(own.node).receive(sender, identity, message);
-        reaction.event.into_iter().for_each(|event| self.push(world, group, Item::Event(event)));
+        reaction.learned.into_iter().for_each(|it| self.push(world, group, Item::Event(it.into())));
         reaction.messages.into_iter().try_for_each(|message| self.send_skip(world, (own, group), message))
     }
 
