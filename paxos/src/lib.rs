@@ -85,8 +85,6 @@ pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod node;
 #[cfg(feature = "std")]
-mod persistent;
-#[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub mod placement;
 #[cfg(feature = "std")]
@@ -133,7 +131,6 @@ pub use self::{
 };
 #[cfg(feature = "std")]
 pub use self::{
-    persistent::{Persistent, Provenance},
     snapshot::{FileSnapshots, MemorySnapshots, SnapshotError, SnapshotStore},
     state_machine::*,
     storage::{Storage, StorageError},

@@ -5,9 +5,8 @@ use alloc::{boxed::Box, format, string::String};
 use std::io::{self, Read, Write};
 
 use crate::{
-    persistent::Provenance,
     snapshot::{CheckpointStore, Found, SnapshotError, SnapshotHeader, SnapshotStore},
-    state_machine::{MachineError, SnapshotSource, StateMachine},
+    state_machine::{MachineError, Provenance, SnapshotSource, StateMachine},
     storage::RecoveredGroup,
     types::{ChosenMembership, Slot},
 };

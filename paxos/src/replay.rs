@@ -10,11 +10,10 @@ use alloc::{
 
 use crate::{
     core::batch,
-    persistent::Persistent,
     poison::{self, Cause, Progress, Skips, scope},
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
-    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
+    state_machine::{ApplyCommand, Chosen, MachineError, Persistent, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
     types::{Accepted, EntryKind, GroupId, Slot},
 };

@@ -5,10 +5,12 @@ mod concurrent;
 mod error;
 mod forward;
 mod interface;
+mod persistent;
 
 pub use self::{
     command::{ApplyCommand, Chosen},
     concurrent::{DigestSource, ParallelReader, ReadView, SnapshotSource},
     error::{MachineError, QueryError},
     interface::StateMachine,
+    persistent::{Persistent, Provenance},
 };

@@ -6,9 +6,8 @@ use bytes::Bytes;
 
 use super::unwind::caught;
 use crate::{
-    persistent::Provenance,
     recovery,
-    state_machine::{ApplyCommand, SnapshotSource, StateMachine},
+    state_machine::{ApplyCommand, Provenance, SnapshotSource, StateMachine},
 };
 
 /// A state machine whose concrete type can be recovered, for [`Group::inspect`](crate::Group::inspect).

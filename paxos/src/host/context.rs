@@ -12,7 +12,7 @@ use super::{
 use crate::{
     core::{self, Input, Rejection, Replica, Token},
     metrics::GroupMetrics,
-    persistent::Provenance,
+    state_machine::Provenance,
     types::{Ballot, GroupId, Identity, Membership, Time},
 };
 

@@ -13,10 +13,9 @@ use std::{
 
 use super::{any_machine::AnyMachine, unwind::caught};
 use crate::{
-    persistent::Provenance,
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
-    state_machine::SnapshotSource,
+    state_machine::{Provenance, SnapshotSource},
     types::Slot,
 };
 

@@ -14,8 +14,7 @@ use super::{
     snapshot::{Frozen, cannot_read},
 };
 use crate::{
-    persistent::{Persistent, Provenance},
-    state_machine::{MachineError, SnapshotSource},
+    state_machine::{MachineError, Persistent, Provenance, SnapshotSource},
     types::Slot,
 };
 

@@ -21,11 +21,10 @@ use super::{
     snapshot::{Frozen, Part, cannot_read, read_ids},
 };
 use crate::{
-    persistent::Persistent,
     poison::scope,
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, SnapshotSource,
-        StateMachine,
+        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, QueryError,
+        SnapshotSource, StateMachine,
     },
     types::Slot,
 };

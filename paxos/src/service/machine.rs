@@ -23,10 +23,12 @@ use tokio::sync::watch;
 use super::envelope::{self, Envelope};
 use crate::{
     forward_state_machine,
-    persistent::{Persistent, Provenance},
     poison::scope,
     sessions::{Command, Sessions},
-    state_machine::{ApplyCommand, Chosen, DigestSource, MachineError, SnapshotSource, StateMachine},
+    state_machine::{
+        ApplyCommand, Chosen, DigestSource, MachineError, Persistent, Provenance, SnapshotSource,
+        StateMachine,
+    },
     typed::{
         Service, Typed, TypedStateMachine,
         context::{self, Context},

@@ -14,9 +14,11 @@ use super::{
 };
 use crate::{
     forward_state_machine,
-    persistent::{Persistent, Provenance},
     poison::scope,
-    state_machine::{ApplyCommand, Chosen, DigestSource, MachineError, SnapshotSource, StateMachine},
+    state_machine::{
+        ApplyCommand, Chosen, DigestSource, MachineError, Persistent, Provenance, SnapshotSource,
+        StateMachine,
+    },
     types::Slot,
 };
 

@@ -2,9 +2,8 @@
 
 use super::{SnapshotError, SnapshotStore};
 use crate::{
-    persistent::Persistent,
     recovery::{self, OpenError},
-    state_machine::StateMachine,
+    state_machine::{Persistent, StateMachine},
     types::{GroupId, Slot},
 };
 

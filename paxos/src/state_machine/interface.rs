@@ -8,8 +8,9 @@ use super::{
     command::Chosen,
     concurrent::{DigestSource, ParallelReader, SnapshotSource},
     error::{MachineError, QueryError},
+    persistent::Persistent,
 };
-use crate::{persistent::Persistent, types::Slot};
+use crate::types::Slot;
 
 /// A replicated service.
 ///

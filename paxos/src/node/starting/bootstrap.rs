@@ -15,10 +15,9 @@ use crate::{
         store::{self, Cancel},
         unwind::lock,
     },
-    persistent::Provenance,
     recovery::{self, LogState, OpenError, Opened},
     snapshot::{Found, Origins, SnapshotHeader, SnapshotStore},
-    state_machine::{Chosen, MachineError, StateMachine},
+    state_machine::{Chosen, MachineError, Provenance, StateMachine},
     storage::RecoveredGroup,
     types::{Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Member, Membership, WriteOp},
 };

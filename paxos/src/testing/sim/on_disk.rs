@@ -15,9 +15,8 @@ use super::{
     sessions::{Retrying, with_sessions},
 };
 use crate::{
-    persistent::{Persistent, Provenance},
     sessions::Sessions,
-    state_machine::{Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{Chosen, MachineError, Persistent, Provenance, SnapshotSource, StateMachine},
     testing::database::Database,
     types::Slot,
 };

@@ -7,9 +7,8 @@ use bytes::Bytes;
 
 use super::{Check, Entry, Log, Reference, caught, expect, write};
 use crate::{
-    persistent::{Persistent, Provenance},
     sessions::Answer,
-    state_machine::{MachineError, SnapshotSource, StateMachine},
+    state_machine::{MachineError, Persistent, Provenance, SnapshotSource, StateMachine},
     testing::{
         database::{Database, Interrupted},
         sim::Random,

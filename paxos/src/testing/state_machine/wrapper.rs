@@ -11,10 +11,9 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    persistent::{Persistent, Provenance},
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, ReadView,
-        SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+        ReadView, SnapshotSource, StateMachine,
     },
     types::{Ballot, ProposalId, Slot},
 };

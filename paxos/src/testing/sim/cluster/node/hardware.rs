@@ -7,7 +7,7 @@ use super::probe::Defects;
 use crate::{
     core::PersistId,
     host::Loaded,
-    persistent::Provenance,
+    state_machine::Provenance,
     testing::sim::{
         cluster::{
             group::{Group, group_id},

@@ -3,10 +3,8 @@
 use alloc::boxed::Box;
 use std::io::Read;
 
-use crate::{
-    state_machine::{MachineError, SnapshotSource},
-    types::{ClusterId, GroupId, Identity, NodeId, Slot, StorageId},
-};
+use super::{concurrent::SnapshotSource, error::MachineError};
+use crate::types::{ClusterId, GroupId, Identity, NodeId, Slot, StorageId};
 
 /// A state machine whose state is in a database; see
 /// [`StateMachine::persistent`](crate::StateMachine::persistent).
