@@ -11,8 +11,7 @@ use alloc::{
 use crate::{
     core::batch,
     poison::{self, Cause, Progress, Skips, scope},
-    recovery,
-    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
+    snapshot::{SnapshotError, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{ApplyCommand, Chosen, MachineError, Persistent, StateMachine},
     storage::{RecoveredGroup, Storage, StorageError},
     types::{Accepted, EntryKind, GroupId, Slot},
@@ -161,7 +160,7 @@ fn start(
     let provenance = machine.persistent().and_then(Persistent::provenance);
     if let Some(own) = provenance.filter(|provenance| provenance.group == group)
         && let Some(checkpoints) = snapshots.checkpoints()
-        && let Some(header) = recovery::reopen::<ReplayError>(checkpoints, own, trimmed, machine)?
+        && let Some(header) = checkpoint::reopen::<ReplayError>(checkpoints, own, trimmed, machine)?
     {
         return Ok(header);
     }

@@ -1,6 +1,9 @@
 //! Snapshot metadata and snapshot stores.
 
 #[cfg(feature = "std")]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub(crate) mod checkpoint;
+#[cfg(feature = "std")]
 mod files;
 #[cfg(feature = "std")]
 mod format;
@@ -32,8 +35,6 @@ pub use self::{
     read_back::ReadBack,
     store::{CheckpointStore, Chunk, Found, Metadata, MetadataStore, Received, SnapshotError, SnapshotStore},
 };
-#[cfg(feature = "runtime")]
-use crate::poison::Skip;
 use crate::types::{ChosenMembership, GroupId, Incarnation, NodeId, ProposalId, Slot};
 
 /// The metadata that a replica needs, in addition to the machine's state, to resume from a snapshot. A
@@ -96,17 +97,13 @@ impl SnapshotHeader {
 
     /// Records which of the `decided` commands the state has skipped.
     #[cfg(feature = "runtime")]
-    pub(crate) fn set_skips(&mut self, decided: &BTreeSet<Skip>) {
-        let covered = decided.iter().filter(|skip| skip.slot <= self.upto);
-        self.origins.skipped = covered.map(|skip| (skip.slot, skip.command)).collect();
+    pub(crate) fn set_skips(&mut self, decided: impl Iterator<Item = (Slot, ProposalId)>) {
+        self.origins.skipped = decided.filter(|(slot, _)| *slot <= self.upto).collect();
     }
 
     #[cfg(feature = "runtime")]
-    pub(crate) fn take_skips(&mut self) -> BTreeSet<Skip> {
+    pub(crate) fn take_skips(&mut self) -> BTreeSet<(Slot, ProposalId)> {
         core::mem::take(&mut self.origins.skipped)
-            .into_iter()
-            .map(|(slot, command)| Skip { slot, command })
-            .collect()
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::unwind::caught;
 use crate::{
-    recovery,
+    snapshot::checkpoint,
     state_machine::{ApplyCommand, Provenance, SnapshotSource, StateMachine},
 };
 
@@ -37,7 +37,7 @@ impl dyn AnyMachine {
 
     /// Starts a checkpoint of a persistent machine.
     pub(super) fn try_checkpoint(&mut self, own: Provenance) -> Result<Box<dyn SnapshotSource>, String> {
-        caught("checkpoint panicked", || recovery::checkpoint(self, own))?.map_err(|error| error.0)
+        caught("checkpoint panicked", || checkpoint::start(self, own))?.map_err(|error| error.0)
     }
 
     /// See [`Persistent::checkpoint_bytes`](crate::Persistent::checkpoint_bytes).

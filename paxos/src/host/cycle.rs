@@ -85,7 +85,7 @@ impl<C> Host<C> {
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
         if let Some(header) = &mut start.snapshot {
-            guard.adopt(&header.take_skips());
+            guard.adopt(&Skip::take_from(header));
         }
         metrics.quarantined.set(start.hard_state.quarantine.is_some().into());
         let config = settings.replica.clone();

@@ -126,7 +126,7 @@ impl Snapshots {
 
     /// Freezes the machine, which should be at the header's slot, and saves that state in a job.
     pub(super) fn save<I: Io>(&mut self, cx: &mut Context<'_, I>, mut header: SnapshotHeader) {
-        header.set_skips(&cx.group.guard.decided());
+        header.set_skips(cx.group.guard.decided().iter().map(|skip| (skip.slot, skip.command)));
         let upto = header.upto;
         let source = match self.freeze(cx, upto) {
             Ok(source) => source,
@@ -353,7 +353,7 @@ impl Snapshots {
         let input = match stored {
             Ok(Received::UpTo(next_offset)) => Input::ChunkStored { upto, next_offset },
             Ok(Received::Whole(mut header)) => {
-                self.opened.insert(upto, (opened, header.take_skips()));
+                self.opened.insert(upto, (opened, Skip::take_from(&mut header)));
                 log!(info, cx, %upto, "received a peer's snapshot");
                 self.newest = self.newest.max(upto);
                 Input::SnapshotReceived(*header)

@@ -4,6 +4,8 @@ use alloc::{collections::BTreeSet, vec::Vec};
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "runtime")]
+use crate::snapshot::SnapshotHeader;
 use crate::{
     state_machine::ApplyCommand,
     types::{ProposalId, Slot},
@@ -19,6 +21,12 @@ pub(crate) struct Skip {
 impl Skip {
     pub(crate) const fn of(command: &ApplyCommand) -> Self {
         Self { slot: command.slot, command: command.id }
+    }
+
+    /// Removes the skips that `header` records, and returns them.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn take_from(header: &mut SnapshotHeader) -> BTreeSet<Self> {
+        header.take_skips().into_iter().map(|(slot, command)| Self { slot, command }).collect()
     }
 }
 

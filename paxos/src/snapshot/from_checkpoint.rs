@@ -1,11 +1,17 @@
 //! Turns a checkpoint into a full snapshot.
 
-use super::{SnapshotError, SnapshotStore};
+use super::{SnapshotError, SnapshotStore, checkpoint};
 use crate::{
-    recovery::{self, OpenError},
-    state_machine::{Persistent, StateMachine},
+    state_machine::{MachineError, Persistent, StateMachine},
     types::{GroupId, Slot},
 };
+
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+enum ReopenError {
+    Snapshot(#[from] SnapshotError),
+    Machine(#[from] MachineError),
+}
 
 /// Saves the state of a [`Persistent`] machine as a full snapshot, so that the group can start with an
 /// in-memory machine instead. Call it while the group is stopped, with a machine that has just been opened.
@@ -24,9 +30,9 @@ pub fn save_from_checkpoint(
     }
     let own = machine.persistent().and_then(Persistent::provenance).filter(|own| own.group == group);
     let (Some(own), Some(checkpoints)) = (own, store.checkpoints()) else { return Ok(false) };
-    let header = recovery::reopen(checkpoints, own, Slot::ZERO, machine).map_err(|error| match error {
-        OpenError::Snapshot(error) => error,
-        other => SnapshotError::Source(alloc::format!("{other}")),
+    let header = checkpoint::reopen(checkpoints, own, Slot::ZERO, machine).map_err(|error| match error {
+        ReopenError::Snapshot(error) => error,
+        ReopenError::Machine(error) => SnapshotError::Source(alloc::format!("{error}")),
     })?;
     let Some(header) = header.filter(|header| header.upto == reaches) else { return Ok(false) };
     store.save(&header, machine.snapshot().map_err(|error| SnapshotError::Source(error.0))?)?;

@@ -15,8 +15,8 @@ use crate::{
         store::{self, Cancel},
         unwind::lock,
     },
-    recovery::{self, LogState, OpenError, Opened},
-    snapshot::{Found, Origins, SnapshotHeader, SnapshotStore},
+    recovery::{LogState, OpenError, Opened},
+    snapshot::{Found, Origins, SnapshotHeader, SnapshotStore, checkpoint},
     state_machine::{Chosen, MachineError, Provenance, StateMachine},
     storage::RecoveredGroup,
     types::{Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Member, Membership, WriteOp},
@@ -128,7 +128,7 @@ fn save_first(
     }
     let is_checkpoint = store.checkpoints().is_some() && machine.persistent().is_some();
     if is_checkpoint {
-        store::save_checkpoint(store, &header, recovery::checkpoint(machine, own)?, Cancel::default())?;
+        store::save_checkpoint(store, &header, checkpoint::start(machine, own)?, Cancel::default())?;
     } else {
         store::save(store, &header, machine.snapshot()?, Cancel::default())?;
     }
