@@ -4,7 +4,7 @@ use std::{boxed::Box, fs, io, path::Path, rc::Rc};
 
 use tempfile::TempDir;
 
-use super::sim::Random;
+use super::random::Random;
 
 /// The files of one replica's [`Persistent`](crate::Persistent) state machine, initially empty.
 ///

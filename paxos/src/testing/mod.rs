@@ -4,6 +4,7 @@
 mod contexts;
 pub mod database;
 pub mod linearizability;
+mod random;
 pub mod sim;
 pub mod snapshots;
 pub mod state_machine;

@@ -3,7 +3,7 @@
 use std::{vec, vec::Vec};
 
 use super::{Model, Operation, Verdict, check};
-use crate::testing::sim::random::Random;
+use crate::testing::random::Random;
 
 const MAX_VISITED: usize = 1_000_000;
 

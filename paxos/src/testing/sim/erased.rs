@@ -11,9 +11,9 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    Random,
     machine::{Auditor, PayloadKind, Script, Workload},
     oracle::Violation,
-    random::Random,
 };
 use crate::{
     state_machine::{MachineError, SnapshotSource, StateMachine},

@@ -11,10 +11,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    Random,
     erased::{AnyWorkload, Machine, call_machine, write_source},
     machine::PayloadKind,
     oracle::Violation,
-    random::Random,
 };
 use crate::{
     state_machine::{ApplyCommand, Chosen, StateMachine},

@@ -4,7 +4,7 @@ use std::{boxed::Box, format, io, string::String, vec::Vec};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::random::Random;
+use super::Random;
 use crate::{
     state_machine::{Chosen, MachineError, SnapshotSource, StateMachine},
     testing::{database::Database, storage::Place},

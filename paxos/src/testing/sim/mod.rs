@@ -116,7 +116,6 @@ mod oracle;
 mod paths;
 mod phases;
 mod plan;
-pub(in crate::testing) mod random;
 mod report;
 mod rig;
 mod sessions;
@@ -137,13 +136,13 @@ pub use self::{
     oracle::{Oracle, Violation},
     phases::run,
     plan::Options,
-    random::Random,
     report::{Failure, Report},
     rig::{DiskCopy, Ending, NodeCopy, Packet, Rig},
     sessions::Retrying,
     shrink::{Progress, Shrunk, shrink, shrink_with_progress},
     typed::{OfTyped, TypedWorkload},
 };
+pub use super::random::Random;
 
 // Former names. Re-exports, unlike type aliases, also keep `use What::*` working.
 #[doc(hidden)]

@@ -10,8 +10,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    Random,
     machine::{Auditor, Checking, Ledger, Script, Workload},
-    random::Random,
     sessions::{Retrying, with_sessions},
 };
 use crate::{

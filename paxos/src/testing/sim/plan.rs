@@ -4,8 +4,8 @@ use core::{fmt::Write, time::Duration};
 use std::{string::String, vec::Vec};
 
 use super::{
+    Random,
     faults::{Fault, FaultSet, MS, SECOND},
-    random::Random,
 };
 use crate::core::{Config, Lease};
 

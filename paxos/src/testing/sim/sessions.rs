@@ -7,8 +7,8 @@ use std::{boxed::Box, collections::BTreeMap, format, string::String};
 use bytes::{Buf, Bytes};
 
 use super::{
+    Random,
     machine::{Auditor, Checking, Ledger, Script, Workload},
-    random::Random,
 };
 use crate::{
     sessions::{Answer, Call, Command, Limits, SessionId, Sessions},

@@ -3,11 +3,11 @@
 use std::string::String;
 
 use super::{
+    Random,
     faults::Fault,
     machine::Workload,
     phases::{run, run_unexplained},
     plan::{Options, Plan},
-    random::Random,
     report::Failure,
 };
 

@@ -1,6 +1,7 @@
 //! A cluster with its clients, its operator and its nemesis, in one thread and on virtual time.
 
 use super::{
+    Random,
     clients::Clients,
     cluster::{Cluster, Notice, World},
     erased::AnyWorkload,
@@ -9,7 +10,6 @@ use super::{
     operator::{Operator, changes},
     oracle::{Check, ensure},
     plan::{Options, Plan},
-    random::Random,
 };
 
 /// More events than any healthy run has.

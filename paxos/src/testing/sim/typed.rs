@@ -6,8 +6,8 @@ use std::{format, string::String};
 use bytes::Bytes;
 
 use super::{
+    Random,
     machine::{PayloadKind, Workload, readable},
-    random::Random,
 };
 use crate::typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query};
 

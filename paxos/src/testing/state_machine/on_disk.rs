@@ -11,7 +11,7 @@ use crate::{
     state_machine::{MachineError, Persistent, Provenance, SnapshotSource, StateMachine},
     testing::{
         database::{Database, Interrupted},
-        sim::Random,
+        random::Random,
     },
     types::{ClusterId, GroupId, Identity, NodeId, Slot, StorageId},
 };

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use crate::{
     core::{Token, TransferRejection},
     testing::sim::{
+        Random,
         coverage::Coverage,
         erased::AnyWorkload,
         faults::{Fault, SECOND},
         oracle::Check,
         plan::Plan,
-        random::Random,
     },
     types::{ChangeRejection, ClusterId, Membership, NodeId},
 };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::trace::{Event, Handle};
-use crate::testing::sim::Random;
+use crate::testing::random::Random;
 
 /// Which data survives a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

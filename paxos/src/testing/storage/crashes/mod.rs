@@ -51,7 +51,7 @@ use self::{
 use super::{Failure, Outcome};
 use crate::{
     storage::{Owner, Storage, StorageError},
-    testing::sim::Random,
+    testing::random::Random,
 };
 
 /// How many times the writer is killed, unless `PAXOS_KILL_CYCLES` is set.

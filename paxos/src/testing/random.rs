@@ -1,4 +1,4 @@
-//! The only source of randomness in a simulation.
+//! The only source of randomness in the simulator and the conformance suites.
 
 /// A small seeded generator (SplitMix64). It uses only integers, so a seed gives the same numbers in every
 /// build and on every machine.
