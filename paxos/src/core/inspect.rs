@@ -27,7 +27,7 @@ impl Replica {
     /// The last leadership transfer that this replica has learned of. Elections do not count, and releases
     /// before 0.2.2 do not announce their transfers.
     pub fn last_handover(&self) -> Option<&Handover> {
-        self.base.handovers.last().map(|(handover, _)| handover)
+        self.base.placement.last_handover().map(|(handover, _)| handover)
     }
 
     /// Whether [`Input::HoldApply`](super::Input::HoldApply) with this value would have an effect.

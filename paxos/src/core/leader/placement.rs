@@ -72,7 +72,7 @@ impl Leader {
                 is_eligible: holds.is_some_and(is_near) && !base.nodes.is_silent(node),
             }
         };
-        let relief = base.handovers.last().filter(|(handover, _)| {
+        let relief = base.placement.last_handover().filter(|(handover, _)| {
             handover.to == self.ballot && matches!(handover.reason, HandoverReason::Latency { .. })
         });
         View {
@@ -81,7 +81,7 @@ impl Leader {
             group: base.log.group(),
             own: base.identity.node,
             voters: base.log.members().voting().filter(|it| !it.is_witness()).map(voter).collect(),
-            penalties: &base.penalties,
+            penalties: base.placement.penalties(),
             disk: self.disk(base),
             in_flight_bytes: self.in_flight_bytes,
             lateness: if self.is_quiesced() {

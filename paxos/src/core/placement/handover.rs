@@ -1,5 +1,5 @@
 //! The record of the last handover. The leader announces each one, so that every member can report its reason
-//! and apply the same [penalties](super::Penalties).
+//! and apply the same [penalties](super::penalties::Penalties).
 
 use core::{fmt, time::Duration};
 
@@ -92,14 +92,14 @@ struct Announced {
 }
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Handovers {
+pub(super) struct Handovers {
     announced: Option<Announced>,
     /// The last completed handover, and when this replica learned of it.
     last: Option<(Handover, Time)>,
 }
 
 impl Handovers {
-    pub(crate) const fn last(&self) -> Option<&(Handover, Time)> {
+    pub(super) const fn last(&self) -> Option<&(Handover, Time)> {
         self.last.as_ref()
     }
 }
@@ -109,7 +109,7 @@ impl Base {
         let announced = Announced { by, to, reason, at: self.now };
         let followed = self.log.followed().ballot;
         if by >= followed {
-            self.handovers.announced = Some(announced);
+            self.placement.handovers.announced = Some(announced);
         } else if followed.node == to && followed.round - by.round <= 1 {
             // The successor's first heartbeat has overtaken the announcement.
             self.complete_handover(announced, followed);
@@ -118,14 +118,14 @@ impl Base {
 
     /// Records that the handover to `to` has failed.
     pub(crate) fn on_handover_failed(&mut self, to: NodeId) {
-        self.handovers.announced = None;
+        self.placement.handovers.announced = None;
         self.penalize(to, Offense::FailedTakeover);
     }
 
     /// Concludes the announced handover, now that `leader` leads.
     pub(crate) fn conclude_handover(&mut self, leader: Ballot) {
-        self.penalties.on_leading(leader.node);
-        let announced = self.handovers.announced.take_if(|announced| announced.by < leader);
+        self.placement.penalties.on_leading(leader.node);
+        let announced = self.placement.handovers.announced.take_if(|announced| announced.by < leader);
         let is_valid = |it: &Announced| self.now.since(it.at) < self.config.election_timeout * VALID_TIMEOUTS;
         match announced.filter(is_valid) {
             Some(announced) if announced.to == leader.node => self.complete_handover(announced, leader),
@@ -135,10 +135,10 @@ impl Base {
     }
 
     fn complete_handover(&mut self, Announced { by, reason, .. }: Announced, to: Ballot) {
-        if self.handovers.last.is_some_and(|(last, _)| last.to >= to) {
+        if self.placement.handovers.last.is_some_and(|(last, _)| last.to >= to) {
             return;
         }
-        self.handovers.last = Some((Handover { from: by.node, to, reason }, self.now));
+        self.placement.handovers.last = Some((Handover { from: by.node, to, reason }, self.now));
         match reason {
             HandoverReason::DiskStalled => self.penalize(by.node, Offense::Outage),
             HandoverReason::Latency { .. } => self.penalize(by.node, Offense::SlowLeader),
@@ -154,7 +154,7 @@ impl Base {
     }
 
     pub(crate) fn penalize(&mut self, node: NodeId, offense: Offense) {
-        self.penalties.keep_members(self.log.members());
-        self.penalties.add(node, offense, self.now, self.config.election_timeout);
+        self.placement.penalties.keep_members(self.log.members());
+        self.placement.penalties.add(node, offense, self.now, self.config.election_timeout);
     }
 }

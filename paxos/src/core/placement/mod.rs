@@ -2,7 +2,7 @@
 //!
 //! An election yields an arbitrary leader. At each heartbeat, that leader asks its [`Policy`] whether another
 //! voter should lead instead. It knows only its own links, so it sends the possible successors a
-//! [`Signal::Survey`]. Each of them runs a [`Probe`], which times a round trip to a quorum, and reports the
+//! [`Signal::Survey`]. Each of them runs a [`Probe`](probe::Probe), which times a round trip to a quorum, and reports the
 //! result. A leader that is fast, healthy and not outranked surveys nobody.
 //!
 //! | module | responsibility |
@@ -14,6 +14,7 @@
 //! | [`handover`] | the last handover and its reason |
 //! | [`probe`] | a follower's measurement |
 //! | [`signal`] | the messages |
+//! | [`state`] | what a replica keeps in every role |
 //!
 //! Only `probe` and `handover` use the replica's state. Nothing here affects safety: a handover is an election.
 
@@ -24,12 +25,12 @@ mod policy;
 mod probe;
 mod rival;
 mod signal;
+mod state;
 
 pub use self::handover::{Handover, HandoverReason};
 pub(super) use self::{
-    handover::Handovers,
-    penalties::{Offense, Penalties},
+    penalties::Offense,
     policy::{Disk, Policy, View, Voter},
-    probe::Probe,
     signal::{Signal, Trial},
+    state::Placement,
 };

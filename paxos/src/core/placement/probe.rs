@@ -9,7 +9,7 @@ use crate::types::{Ballot, NodeId, Time, nanos};
 
 /// A measurement in progress. A replica runs one at a time.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Probe {
+pub(super) struct Probe {
     leader: Ballot,
     trial: Trial,
     /// When the pings are due. The time is counted from then, as the leader counts from when its heartbeat was
@@ -28,9 +28,9 @@ impl Probe {
 impl Base {
     pub(crate) fn on_survey(&mut self, leader: Ballot, trial: Trial) {
         let is_awake = self.election_at().is_some();
-        if self.probe.is_none() && self.leader() == Some(leader) && is_awake && self.could_lead() {
+        if self.placement.probe.is_none() && self.leader() == Some(leader) && is_awake && self.could_lead() {
             let due = self.now.plus(self.config.heartbeat_interval / 2);
-            self.probe = Some(Probe { leader, trial, due, answered: Vec::new() });
+            self.placement.probe = Some(Probe { leader, trial, due, answered: Vec::new() });
         }
     }
 
@@ -44,7 +44,7 @@ impl Base {
     pub(crate) fn on_pong(&mut self, (from, storage): AcceptorId, id: u64) {
         let members = self.log.members();
         let is_awaited = |probe: &&mut Probe| probe.id() == id && !probe.answered.is_empty();
-        let Some(probe) = self.probe.as_mut().filter(is_awaited) else { return };
+        let Some(probe) = self.placement.probe.as_mut().filter(is_awaited) else { return };
         if members.may_vote(from, storage) && !probe.answered.contains(&from) {
             probe.answered.push(from);
         }
@@ -55,7 +55,7 @@ impl Base {
     }
 
     pub(crate) fn probe_deadline(&self) -> Option<Time> {
-        let probe = self.probe.as_ref()?;
+        let probe = self.placement.probe.as_ref()?;
         Some(if probe.answered.is_empty() { probe.due } else { probe.due.plus(self.config.election_timeout) })
     }
 
@@ -71,7 +71,7 @@ impl Base {
     fn advance_probe(&mut self) {
         let (own, timeout) = (self.identity.node, self.config.election_timeout);
         let is_due = |probe: &&mut Probe| self.now.since(probe.due) < timeout;
-        let Some(probe) = self.probe.as_mut().filter(is_due) else { return self.end_probe(None) };
+        let Some(probe) = self.placement.probe.as_mut().filter(is_due) else { return self.end_probe(None) };
         probe.answered.push(own);
         let (ping, trial) = (Signal::Ping { probe: probe.id() }, probe.trial);
         let skipped = (trial == Trial::WithoutLeader).then_some(probe.leader.node);
@@ -89,7 +89,7 @@ impl Base {
     }
 
     fn end_probe(&mut self, took: Option<Duration>) {
-        if let Some(Probe { leader, trial, .. }) = self.probe.take() {
+        if let Some(Probe { leader, trial, .. }) = self.placement.probe.take() {
             self.send(leader.node, Signal::Fitness { round: leader.round, trial, took }.into());
         }
     }
