@@ -190,7 +190,7 @@ impl Cluster {
             }),
             self.availability.run(&self.replicas, &self.view, quorum_loss_timeout, on_unavailable),
             self.peers.run(&self.replicas, &self.view, announcement),
-            self.version.run(self),
+            self.version.run(&self.replicas, &self.sharding, &self.peers),
             repair_functions(self.settings.node, &self.replicas, &self.view, &self.calls),
             self.expiry.run(self.settings.node, &self.replicas, &self.clock, &self.peers, &self.version),
         );

@@ -17,7 +17,8 @@ use super::{
     announcement::Announcement,
     peers::Peers,
     replica::{LOCAL, Replica},
-    state::Cluster,
+    replicas::Replicas,
+    sharding::Sharding,
     writer::Proposal,
 };
 use crate::planted::{self, Bug};
@@ -98,8 +99,8 @@ impl VersionGate {
     }
 
     /// Returns when all groups that this node serves are at the newest version, which is final.
-    pub(crate) async fn run(&self, cluster: &Cluster) {
-        let (started, count) = (Instant::now(), cluster.replicas.groups());
+    pub(crate) async fn run(&self, replicas: &Replicas, sharding: &Sharding, peers: &Peers) {
+        let (started, count) = (Instant::now(), replicas.groups());
         let mut versions = vec![ClusterVersion::FIRST; count];
         let mut rotation = (0..count).cycle();
         let mut ticks = interval(CHECK_INTERVAL);
@@ -108,24 +109,21 @@ impl VersionGate {
             ticks.tick().await;
             let groups = rotation.by_ref().take(count.min(GROUPS_PER_CHECK));
             let groups = groups.filter(|group| versions[*group] < ClusterVersion::NEWEST);
-            let mut replicas: Vec<_> = groups.filter_map(|group| cluster.replicas.get(group)).collect();
-            let reads = replicas.iter().map(|it| it.inspect(LOCAL, |machine| machine.store().version()));
-            for (replica, found) in replicas.iter().zip(join_all(reads).await) {
+            let mut checked: Vec<_> = groups.filter_map(|group| replicas.get(group)).collect();
+            let reads = checked.iter().map(|it| it.inspect(LOCAL, |machine| machine.store().version()));
+            for (replica, found) in checked.iter().zip(join_all(reads).await) {
                 versions[replica.index] = found.unwrap_or(versions[replica.index]);
             }
             // Sharding required this version of every group. A replica that is absent or empty cannot show that.
-            if cluster.sharding.is_on() && !planted::is(Bug::AbsentReplicaHasFirstVersion) {
+            if sharding.is_on() && !planted::is(Bug::AbsentReplicaHasFirstVersion) {
                 versions.iter_mut().for_each(|version| *version = op::PLACE.since.max(*version));
             }
-            replicas.retain(|replica| versions[replica.index] < ClusterVersion::NEWEST);
+            checked.retain(|replica| versions[replica.index] < ClusterVersion::NEWEST);
 
             let is_starting = started.elapsed() <= STARTUP_GRACE;
             let (mut blocker, mut upgrades) = (None, Vec::new());
-            for replica in &replicas {
-                match next_version(
-                    versions[replica.index],
-                    &announcements(replica, &cluster.peers, is_starting),
-                ) {
+            for replica in &checked {
+                match next_version(versions[replica.index], &announcements(replica, peers, is_starting)) {
                     Ok(next) if replica.is_leader() => upgrades.push(upgrade(replica, next, count)),
                     Err(reason) if !is_starting => blocker = Some(reason),
                     _ => {}
