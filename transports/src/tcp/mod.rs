@@ -34,6 +34,7 @@ mod shared;
 mod silence;
 mod stream;
 mod verification;
+mod warnings;
 
 use std::{
     net::{SocketAddr, TcpListener},

@@ -15,7 +15,7 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{
     Answer, Introduction, Stream,
     handshake::{self, HandshakeError},
-    shared::Warnings,
+    warnings::Warnings,
 };
 use crate::tls::MutualTls;
 #[cfg(feature = "tls")]
