@@ -16,6 +16,10 @@ pub mod client;
 #[cfg(feature = "in-process")]
 pub mod in_process;
 #[cfg(feature = "tcp")]
+mod lock;
+#[cfg(feature = "tcp")]
+mod socket;
+#[cfg(feature = "tcp")]
 pub mod tcp;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -1,27 +1,10 @@
-//! Uninhabited stand-ins for the `tls` module when that feature is off.
+//! An uninhabited stand-in for the `tls` module when that feature is off.
 
-use std::io::{self, IoSlice};
+use std::io;
 
-use tokio::{io::ReadBuf, net::TcpStream};
+use tokio::net::TcpStream;
 
-use crate::tcp::Stream;
-
-#[derive(Debug)]
-pub(crate) enum Session {}
-
-impl Session {
-    pub(crate) fn read(&mut self, _: &TcpStream, _: &mut ReadBuf<'_>) -> io::Result<()> {
-        match *self {}
-    }
-
-    pub(crate) fn write(&mut self, _: &TcpStream, _: &[IoSlice<'_>]) -> io::Result<usize> {
-        match *self {}
-    }
-
-    pub(crate) fn end(&mut self, _: &TcpStream) {
-        match *self {}
-    }
-}
+use crate::socket::Stream;
 
 #[derive(Clone, Debug)]
 pub(crate) enum MutualTls {}

@@ -24,10 +24,12 @@ use super::{
         Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response, VERSION, View, Welcome,
     },
 };
-use crate::tcp::{
-    Stream,
-    handshake::{self, HandshakeError},
-    locked, security,
+use crate::{
+    lock::locked,
+    socket::{
+        self, Stream,
+        verdict::{self, HandshakeError},
+    },
 };
 
 /// A node that misses this many heartbeats is considered down.
@@ -112,9 +114,9 @@ async fn handshake_with(
     config: &ClientConfig,
     address: &str,
 ) -> Result<(Reader, Writer, Welcome), HandshakeError> {
-    let mut socket = security::connect(address).await?;
+    let mut socket = socket::connect(address).await?;
     socket.write_all(&[&MAGIC[..], &[VERSION, u8::from(config.tls.is_some())]].concat()).await?;
-    handshake::expect("the node", &mut socket, handshake::WELCOME).await?;
+    verdict::expect("the node", &mut socket, verdict::WELCOME).await?;
     let stream = match &config.tls {
         Some(tls) => tls.connect(socket, address).await?,
         None => Stream::from(socket),

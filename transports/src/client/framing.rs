@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::protocol::MAX_OVERHEAD_BYTES;
-use crate::tcp::Stream;
+use crate::socket::Stream;
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 const MIN_READ_BYTES: usize = 4 << 10;

@@ -15,7 +15,7 @@ use tokio::{
 use tracing::debug;
 
 use super::{ClientConfig, connection::Connection, protocol::View};
-use crate::tcp::backoff::Backoff;
+use crate::socket::Backoff;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);

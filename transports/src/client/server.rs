@@ -35,10 +35,10 @@ use super::{
     },
 };
 use crate::{
-    tcp::{
+    lock::locked,
+    socket::{
         Stream,
-        handshake::{self, HandshakeError},
-        locked,
+        verdict::{self, HandshakeError},
     },
     tls::MutualTls,
 };
@@ -210,12 +210,12 @@ impl Accepted {
         let mut preamble = [0; 6];
         socket.read_exact(&mut preamble).await?;
         let Some(server) = server else {
-            return handshake::refuse(&mut socket.into(), "this node does not accept clients".into()).await;
+            return verdict::refuse(&mut socket.into(), "this node does not accept clients".into()).await;
         };
         if let Err(why) = server.check_preamble(preamble) {
-            return handshake::refuse(&mut socket.into(), why).await;
+            return verdict::refuse(&mut socket.into(), why).await;
         }
-        socket.write_all(handshake::WELCOME).await?;
+        socket.write_all(verdict::WELCOME).await?;
         let stream = match server.tls() {
             Some(tls) => tls.accept(socket).await?,
             None => Stream::from(socket),

@@ -28,19 +28,19 @@ use std::io;
 
 use bytes::{Buf, BufMut};
 use paxos::{ClusterId, Identity, NodeId, StorageId, transport::Lane, wire};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Stream;
+use crate::socket::{
+    Stream,
+    verdict::{HandshakeError, WELCOME, expect, printable, refuse, refused},
+};
 
 const HELLO: &[u8; 4] = b"PxHi";
-pub(crate) const WELCOME: &[u8; 4] = b"PxOk";
-const REFUSAL: &[u8; 4] = b"PxNo";
 const QUESTION: &[u8; 4] = b"PxWh";
 const ANSWER: &[u8; 4] = b"PxMe";
 const HAS_RUN_ID: u8 = 1;
 /// The first byte of every TLS connection. No plaintext handshake starts with it.
 pub(super) const TLS_HANDSHAKE: u8 = 0x16;
-const MAX_REFUSAL_BYTES: usize = 512;
 pub(super) const MAX_INTRODUCTION_BYTES: usize = 4 << 10;
 
 /// What a node reports to anyone who asks; see [`introduction`](super::introduction).
@@ -110,24 +110,6 @@ pub(super) struct Caller {
     pub(super) owns_address: bool,
 }
 
-#[derive(Debug)]
-pub(crate) enum HandshakeError {
-    /// The connection broke before the handshake was over.
-    Io(io::Error),
-    /// One side rejected the other.
-    Refused(String),
-}
-
-impl From<io::Error> for HandshakeError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-fn refused<T>(why: impl Into<String>) -> Result<T, HandshakeError> {
-    Err(HandshakeError::Refused(why.into()))
-}
-
 /// Performs the caller's side of the handshake. Returns the run id of the node that it reached.
 pub(super) async fn call(
     stream: &mut Stream,
@@ -178,26 +160,6 @@ async fn expect_welcome(stream: &mut Stream, to: NodeId) -> Result<(), Handshake
     expect(&format!("node {to}"), stream, WELCOME).await
 }
 
-/// Reads the `expected` magic, or a refusal. `other_side` names the other side in errors.
-pub(crate) async fn expect(
-    other_side: &str,
-    stream: &mut (impl AsyncRead + Unpin),
-    expected: &[u8; 4],
-) -> Result<(), HandshakeError> {
-    let mut magic = [0; 4];
-    stream.read_exact(&mut magic).await?;
-    if magic == *REFUSAL {
-        let length = usize::from(stream.read_u16_le().await?);
-        let mut why = vec![0; length.min(MAX_REFUSAL_BYTES)];
-        stream.read_exact(&mut why).await?;
-        return refused(format!("{other_side} refused: {}", printable(&why)));
-    }
-    if magic != *expected {
-        return refused(format!("the other side is not a node; it sent {:?}", printable(&magic)));
-    }
-    Ok(())
-}
-
 /// Requests the other side's introduction.
 pub(super) async fn ask(stream: &mut Stream) -> Result<Answer, HandshakeError> {
     stream.write_all(QUESTION).await?;
@@ -241,21 +203,6 @@ pub(super) async fn answer(
         Err(HandshakeError::Refused(why)) => refuse(stream, why).await,
         received => received,
     }
-}
-
-/// Tells a caller why it is refused.
-pub(crate) async fn refuse<T>(stream: &mut Stream, why: String) -> Result<T, HandshakeError> {
-    let mut refusal = Vec::new();
-    refusal.put_slice(REFUSAL);
-    let text = &why.as_bytes()[..why.len().min(MAX_REFUSAL_BYTES)];
-    refusal.put_u16_le(text.len() as u16);
-    refusal.put_slice(text);
-    // The refusal stands even if the caller has already disconnected.
-    let _ = stream.write_all(&refusal).await;
-    let _ = stream.shutdown().await;
-    // Closing a socket with unread data resets the connection, which could discard the refusal.
-    let _ = stream.try_read(&mut [0; 4 << 10]);
-    Err(HandshakeError::Refused(why))
 }
 
 async fn receive(
@@ -330,9 +277,4 @@ async fn read_hello(stream: &mut Stream, me: Identity) -> Result<Option<(Caller,
         return refused(format!("the caller wants lane {lane}, which this node does not know"));
     };
     Ok(Some((Caller { cluster, node, storage, lane, run: None, owns_address: true }, has_run_id)))
-}
-
-/// Makes untrusted bytes safe to log.
-fn printable(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).chars().filter(|char| !char.is_control()).collect()
 }

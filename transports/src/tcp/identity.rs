@@ -26,10 +26,8 @@ use paxos::{
 use tokio::{sync::watch, time::Instant};
 use tracing::warn;
 
-use super::{
-    handshake::{Me, RunId},
-    locked,
-};
+use super::handshake::{Me, RunId};
+use crate::lock::locked;
 
 /// How long a duplicate is reported after its last connection attempt.
 const REPORT_DUPLICATE_FOR: Duration = Duration::from_mins(1);

@@ -19,11 +19,11 @@ use tracing::debug;
 use super::{
     Stream,
     codec::{BUFFER_BYTES, FrameCodec, KEEPALIVE, ReadError},
-    handshake::{self, Caller, HandshakeError},
+    handshake::{self, Caller},
     shared::Shared,
     silence::{Activity, keepalive_interval},
 };
-use crate::client;
+use crate::{client, socket::verdict::HandshakeError};
 
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener, inbox: Inbox) {
     let slots = Arc::new(Semaphore::new(shared.config.max_inbound_connections));

@@ -22,23 +22,21 @@
 //! * A broken connection is redialed with exponential backoff and jitter, or sooner if the peer connects to
 //!   this node.
 
-pub(crate) mod backoff;
 mod codec;
-pub(crate) mod handshake;
+mod handshake;
 mod identity;
 mod inbound;
 mod outbound;
 mod queue;
-pub(crate) mod security;
+mod security;
 mod shared;
 mod silence;
-mod stream;
 mod verification;
 mod warnings;
 
 use std::{
     net::{SocketAddr, TcpListener},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -53,9 +51,9 @@ use self::shared::Shared;
 pub use self::{
     handshake::{Answer, Introduction, RunId},
     security::Security,
-    stream::Stream,
 };
 use crate::client::{Server, ServerConfig};
+pub use crate::socket::Stream;
 
 /// How a [`Tcp`] transport behaves. Start from [`TcpConfig::new`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -210,10 +208,6 @@ impl Tcp {
             self.shared.spawn(outbound::keep_connected(self.shared.clone(), peer, inbox, addresses));
         }
     }
-}
-
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[async_trait]

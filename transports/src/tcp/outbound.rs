@@ -18,12 +18,12 @@ use tracing::{debug, info, warn};
 
 use super::{
     Stream,
-    backoff::Backoff,
-    handshake::{self, HandshakeError, RunId},
+    handshake::{self, RunId},
     queue::Written,
     shared::{PeerState, Reached, Shared},
     silence::{Activity, keepalive_interval},
 };
+use crate::socket::{Backoff, verdict::HandshakeError};
 
 /// Keeps this node connected to a peer whenever the peer has an address.
 pub(super) async fn keep_connected(

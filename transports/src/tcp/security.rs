@@ -12,14 +12,16 @@ use std::{
 
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{
-    Answer, Introduction, Stream,
-    handshake::{self, HandshakeError},
-    warnings::Warnings,
-};
-use crate::tls::MutualTls;
+use super::{Answer, Introduction, Stream, handshake, warnings::Warnings};
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, TlsError};
+use crate::{
+    socket::{
+        connect,
+        verdict::{self, HandshakeError},
+    },
+    tls::MutualTls,
+};
 
 /// How connections between nodes are secured. The default is plaintext. Clones share one count of plaintext
 /// connections.
@@ -153,7 +155,7 @@ impl Security {
         };
         match rejection {
             None => Ok(stream),
-            Some(why) => handshake::refuse(&mut stream, why).await,
+            Some(why) => verdict::refuse(&mut stream, why).await,
         }
     }
 
@@ -164,10 +166,4 @@ impl Security {
             PlaintextGuard(Arc::clone(&self.plaintext))
         })
     }
-}
-
-pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(address).await?;
-    socket.set_nodelay(true)?;
-    Ok(socket)
 }

@@ -24,11 +24,10 @@ use super::{
     Security, TcpConfig,
     handshake::RunId,
     identity::Identities,
-    locked,
     queue::{LaneQueue, Written},
     warnings::Warnings,
 };
-use crate::client::Server;
+use crate::{client::Server, lock::locked};
 
 /// The state of one peer. Removing a peer only clears its address, so each peer has exactly one task even if
 /// it is added again. That keeps the peer's events in order.

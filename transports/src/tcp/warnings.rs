@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Mutex, time::Duration};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::locked;
+use crate::lock::locked;
 
 /// Limits warnings that remote hosts can trigger to one line per second.
 #[derive(Debug, Default)]

@@ -20,11 +20,9 @@ use tokio::net::TcpStream;
 use super::{
     certificate::{Certificate, authority_expiry},
     defect::{Defect, quoted},
-    error::TlsError,
-    session::Session,
     verifier::Verifier,
 };
-use crate::tcp::Stream;
+use crate::socket::{Session, Stream, TlsError};
 
 /// The paths of PEM files. A server needs a certificate, a client needs CAs, and mutual TLS needs both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,13 +11,9 @@
 mod certificate;
 mod credentials;
 mod defect;
-mod error;
 mod mutual;
-mod session;
 mod verifier;
 
-pub use self::{
-    credentials::{Callers, CredentialFiles, Credentials},
-    error::TlsError,
-};
-pub(crate) use self::{mutual::MutualTls, session::Session};
+pub use self::credentials::{Callers, CredentialFiles, Credentials};
+pub(crate) use self::mutual::MutualTls;
+pub use crate::socket::TlsError;

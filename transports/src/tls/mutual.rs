@@ -5,7 +5,7 @@ use std::io;
 use tokio::net::TcpStream;
 
 use super::{Callers, Credentials, TlsError, credentials};
-use crate::tcp::Stream;
+use crate::socket::Stream;
 
 /// How one side authenticates itself and verifies the other.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use rustls::{
 };
 use tokio::{io::ReadBuf, net::TcpStream};
 
-use super::TlsError;
+use super::tls_error::TlsError;
 
 /// How many encrypted bytes are read at once.
 const READ_BYTES: usize = 16 << 10;
@@ -28,7 +28,7 @@ pub(crate) struct Session {
 
 impl Session {
     /// Performs the TLS handshake.
-    pub(super) async fn begin(connection: impl Into<Connection>, socket: &TcpStream) -> io::Result<Self> {
+    pub(crate) async fn begin(connection: impl Into<Connection>, socket: &TcpStream) -> io::Result<Self> {
         let mut session = Self { connection: connection.into(), received: BytesMut::new(), unreported: 0 };
         loop {
             match session.flush(socket) {

@@ -1,10 +1,10 @@
-//! The error of this module.
+//! The error of the `tls` module, which a TLS session also reports.
 
 use std::{fmt, io};
 
 /// Why credentials cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsError(pub(super) String);
+pub struct TlsError(pub(crate) String);
 
 impl fmt::Display for TlsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -3,7 +3,7 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, PoisonError},
     task::{Context, Poll, ready},
 };
 
@@ -12,7 +12,8 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::tls::Session;
+use super::session::Session;
+use crate::lock::locked;
 
 /// A TCP connection, with TLS or without.
 ///
@@ -90,8 +91,10 @@ impl Stream {
     }
 }
 
-fn locked(tls: &Mutex<Session>) -> MutexGuard<'_, Session> {
-    tls.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
 }
 
 impl AsyncRead for Stream {
