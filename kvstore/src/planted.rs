@@ -15,6 +15,10 @@ pub(crate) enum Bug {
     GroupsAreCountedLocally,
     /// A replica that is absent or still empty holds the node's cluster version down.
     AbsentReplicaHasFirstVersion,
+    /// A restored node accepts writes before its groups have a majority of their voters.
+    RestoreAcceptsWrites,
+    /// A first member that has lost its disk restores again, without asking the other members or waiting for them.
+    RestoreRunsBesideCluster,
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ async fn fetch_as(address: &str, login: Option<&Login>, timeout: Duration) -> Re
     from_json(Client::connect_as(address, login, timeout).await?.call(&[b"KV.STATUS"]).await?)
 }
 
-fn command(request: &Request) -> Option<Vec<String>> {
+pub(crate) fn command(request: &Request) -> Option<Vec<String>> {
     macro_rules! words {
         ($($word:expr),*) => { vec![$($word.to_string()),*] };
     }

@@ -160,6 +160,8 @@ impl Cluster {
     /// Whether a restored group may still have fewer voters than a majority of the intended ones.
     pub(crate) fn is_restoring(&self) -> bool {
         self.node.get().is_some_and(LocalNode::is_restoring)
+            && !planted::is(Bug::RestoreAcceptsWrites)
+            && !planted::is(Bug::RestoreRunsBesideCluster)
     }
 
     /// Executes administrative requests, and reports the status.

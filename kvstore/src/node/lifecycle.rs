@@ -34,11 +34,6 @@ impl Node {
         &self.1
     }
 
-    #[cfg(all(test, feature = "wal", feature = "fjall"))]
-    pub(crate) fn server(&self) -> &Arc<crate::server::Server> {
-        &self.0.replica().server
-    }
-
     /// Whether every group has a leader, and this node has its data and is admitted with its disk, as
     /// `/readyz` reports.
     pub async fn is_ready(&self) -> bool {

@@ -41,7 +41,7 @@ pub(super) struct Bound {
 impl Bound {
     pub(super) fn bind<R>(ports: &Ports<R>, config: &Config) -> Result<(Self, server::Ports)> {
         let bind = |plain, tls| {
-            ports.bind(
+            ports.bind_with_tls(
                 plain,
                 tls,
                 certificates().map(|it| Acceptor::new(it, config.tls.client_auth, RESP_NEEDS_TLS)),

@@ -1,4 +1,4 @@
-//! The machines of a run, and what an operator can do with them.
+//! The machines of a run, and how an operator starts and stops their nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,25 +8,21 @@ use std::{
 
 use kvstore_engine::eviction::EvictionPolicy;
 use kvstore_testkit::workloads::Target;
-use paxos::{NodeId, node::GroupStatus};
-use serde::de::DeserializeOwned;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::{Instant, sleep, timeout},
-};
 
 use super::{
+    feature::Feature,
     lock::lock,
     machine::{Disk, Machine},
     network::Port,
-    supervisor::{Servers, Service, Stop, Supervisor},
+    observed::Processes,
+    supervisor::{Stop, Supervisor, Unit},
     world::World,
 };
-use crate::{admin::Outcome, net::from_json, node::Config, settings::Route};
+use crate::{
+    node::{Config, RestorePoint},
+    settings::Route,
+};
 
-/// How long the cluster may take to reach a state that it must reach.
-const TIMEOUT: Duration = Duration::from_mins(1);
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const MAX_MEMORY: u64 = 60_000;
 /// The machines that may replace members.
 const SPARES: u64 = 2;
@@ -36,26 +32,38 @@ const CLIENT_SLOWDOWN: u32 = 40;
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) world: Arc<World>,
-    pub(super) servers: Arc<Servers>,
+    pub(super) processes: Arc<Processes>,
     pub(super) target: Target,
+    urls: Urls,
     machines: Vec<Arc<Machine>>,
+    /// By machine. It is locked while the node stops.
+    supervisors: Vec<tokio::sync::Mutex<Option<Supervisor>>>,
     state: Mutex<State>,
+}
+
+/// The archives that the nodes are told about.
+#[derive(Debug, Default)]
+pub(super) struct Urls {
+    pub(super) archive: Option<String>,
+    pub(super) restore: Option<(String, RestorePoint)>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     members: BTreeSet<u64>,
     disks: BTreeMap<u64, Arc<Disk>>,
-    running: BTreeMap<u64, Supervisor>,
-    /// The nodes that start with `--join`.
+    /// How many incidents keep each node down. A node that has never started has one.
+    stops: BTreeMap<u64, u32>,
+    /// The nodes that start with `--join` or `--discover` only.
     joining: BTreeSet<u64>,
     /// The nodes that start with `--hold-level`.
     holding: BTreeSet<u64>,
+    refusals: BTreeMap<u64, &'static str>,
 }
 
 impl Cluster {
-    /// Starts the initial members.
-    pub(super) fn start(world: Arc<World>) -> Self {
+    /// No node is running yet.
+    pub(super) fn new(world: Arc<World>, urls: Urls) -> Self {
         let (count, members) = (world.plan.voters + SPARES, (1..=world.plan.voters).collect::<BTreeSet<_>>());
         let connected = Arc::clone(&world);
         let target = Target::new(count as usize, CLIENT_SLOWDOWN, move |node| {
@@ -63,19 +71,33 @@ impl Cluster {
             Box::pin(async { Ok(Box::new(end?) as _) })
         });
         let state = State {
-            holding: (1..=count).filter(|_| world.plan.upgrades).collect(),
+            stops: (1..=count).map(|node| (node, 1)).collect(),
+            holding: (1..=count).filter(|_| world.plan.has(Feature::Upgrade)).collect(),
             joining: (world.plan.voters + 1..=count).collect(),
             members,
             ..State::default()
         };
-        let machines = (1..=count).map(|node| Arc::new(Machine::new(Arc::clone(&world), node))).collect();
-        let cluster = Self { world, servers: Arc::default(), target, machines, state: Mutex::new(state) };
-        cluster.members().into_iter().for_each(|node| cluster.start_node(node));
-        cluster
+        Self {
+            machines: (1..=count).map(|node| Arc::new(Machine::new(Arc::clone(&world), node))).collect(),
+            supervisors: (1..=count).map(|_| None.into()).collect(),
+            processes: Arc::default(),
+            state: Mutex::new(state),
+            world,
+            target,
+            urls,
+        }
+    }
+
+    pub(super) fn start_members(&self) {
+        self.members().into_iter().for_each(|node| self.start_node(node));
     }
 
     pub(super) fn members(&self) -> Vec<u64> {
         lock(&self.state).members.iter().copied().collect()
+    }
+
+    pub(super) fn members_with_data(&self) -> Vec<u64> {
+        self.members().into_iter().filter(|node| !self.world.plan.is_witness(*node)).collect()
     }
 
     /// The members in random order.
@@ -85,8 +107,9 @@ impl Cluster {
         members
     }
 
+    /// It is not a witness.
     pub(super) fn any_member(&self) -> u64 {
-        self.shuffled_members()[0]
+        fastrand::choice(self.members_with_data()).expect("a member has data")
     }
 
     pub(super) fn last_machine(&self) -> u64 {
@@ -131,10 +154,21 @@ impl Cluster {
             .take(self.world.plan.voters as usize)
             .copied()
             .eq(1..=self.world.plan.voters);
-        let has_grown = state.members.len() as u64 > self.world.plan.voters && !self.world.plan.is_sharded;
-        if !is_initial || has_grown || fastrand::u8(..3) == 0 {
+        let has_grown =
+            state.members.len() as u64 > self.world.plan.voters && !self.world.plan.has(Feature::Sharding);
+        if !is_initial || has_grown || self.urls.restore.is_some() || fastrand::u8(..3) == 0 {
             state.joining.insert(node);
         }
+    }
+
+    /// Gives an initial member the flags of its first start again.
+    pub(super) fn reuse_first_flags(&self, node: u64) {
+        lock(&self.state).joining.remove(&node);
+    }
+
+    /// A witness has no say in the cluster version.
+    pub(super) fn holds_level(&self, node: u64) -> bool {
+        lock(&self.state).holding.contains(&node) && !self.world.plan.is_witness(node)
     }
 
     /// Removes `--hold-level` from a node's next start.
@@ -142,37 +176,57 @@ impl Cluster {
         lock(&self.state).holding.remove(&node);
     }
 
+    /// Lets a node refuse to start with an error that contains `part`, or else ends that permission.
+    pub(super) fn allow_refusal(&self, node: u64, part: Option<&'static str>) {
+        let refusals = &mut lock(&self.state).refusals;
+        refusals.remove(&node);
+        refusals.extend(part.map(|part| (node, part)));
+    }
+
+    pub(super) fn is_stopped(&self, node: u64) -> bool {
+        lock(&self.state).stops[&node] > 0
+    }
+
+    /// Undoes one [`stop_node`](Self::stop_node). The node starts unless another incident keeps it down.
     pub(super) fn start_node(&self, node: u64) {
+        lock(&self.state).stops.entry(node).and_modify(|stops| *stops -= 1);
+        if self.is_stopped(node) {
+            return;
+        }
         self.world.event(format_args!("node {node} starts"));
-        let disk = self.disk(node);
-        let service = Service {
+        let (disk, refusal) = (self.disk(node), lock(&self.state).refusals.get(&node).copied());
+        let unit = Unit {
             world: Arc::clone(&self.world),
-            servers: Arc::clone(&self.servers),
+            processes: Arc::clone(&self.processes),
             machine: Arc::clone(self.machine(node)),
             config: self.config(node, &disk),
             disk,
+            refusal,
         };
-        let earlier = lock(&self.state).running.insert(node, Supervisor::start(service));
-        assert!(earlier.is_none(), "node {node} is already running");
+        let mut supervisor = self.supervisors[node as usize - 1].try_lock().expect("no stop is in progress");
+        *supervisor = Some(Supervisor::start(unit));
     }
 
     pub(super) async fn stop_node(&self, node: u64, how: Stop) {
-        self.world.event(format_args!("node {node} stops: {how:?}"));
-        let supervisor = lock(&self.state).running.remove(&node);
-        supervisor.expect("the node is running").stop(how).await;
+        lock(&self.state).stops.entry(node).and_modify(|stops| *stops += 1);
+        let mut supervisor = self.supervisors[node as usize - 1].lock().await;
+        if let Some(supervisor) = supervisor.take() {
+            self.world.event(format_args!("node {node} stops: {how:?}"));
+            supervisor.stop(how).await;
+        }
     }
 
     fn config(&self, node: u64, disk: &Disk) -> Config {
         let (plan, state) = (&self.world.plan, lock(&self.state));
         let mut config = Config::new(node, disk.path());
-        if plan.is_automatic {
-            (config.peer, config.cluster_name) = (Some(Port::Peer.address(node)), Some("simulated".into()));
-            let automatic = &mut config.automatic;
-            automatic.discover = (1..=self.last_machine()).map(|other| Port::Peer.address(other)).collect();
-            (automatic.bootstrap_expect, automatic.voters) =
-                (Some(plan.voters as u8), Some(plan.voters as u8));
-            (automatic.replace_after, automatic.zone) = (Duration::from_secs(3), (node / 2).to_string());
-        } else if state.joining.contains(&node) {
+        let (is_automatic, is_joining) = (plan.has(Feature::Automatic), state.joining.contains(&node));
+        let restore = self.urls.restore.clone().filter(|_| !is_joining);
+        if is_automatic && restore.is_none() {
+            config.peer = Some(Port::Peer.address(node));
+            config.automatic.discover =
+                (1..=self.last_machine()).map(|other| Port::Peer.address(other)).collect();
+            config.automatic.bootstrap_expect = self.urls.restore.is_none().then_some(plan.voters as u8);
+        } else if is_joining {
             let others = state.members.iter().filter(|member| **member != node);
             config.join = others.map(|member| Port::Peer.address(*member)).collect();
             config.peer = Some(Port::Peer.address(node));
@@ -180,110 +234,35 @@ impl Cluster {
             config.cluster =
                 Some((1..=plan.voters).map(|member| (member, Port::Peer.address(member))).collect());
         }
+        if is_automatic {
+            (config.cluster_name, config.automatic.voters) =
+                (Some("simulated".into()), Some(plan.voters as u8));
+            (config.automatic.replace_after, config.automatic.zone) =
+                (Duration::from_secs(3), (node / 2).to_string());
+        }
+        if let Some((url, point)) = restore {
+            (config.restore, config.restore_to, config.sharded) =
+                (Some(url.into()), point, plan.has(Feature::Sharding));
+        }
+        config.archive.url.clone_from(&self.urls.archive);
+        // Expiry would compare the virtual time with that of real files.
+        config.archive.retention = Duration::ZERO;
+        config.archive.base_interval = Duration::from_secs(1 << (2 + plan.seed % 6));
         config.groups = Some(plan.groups);
         config.resp = Some(Port::Resp.address(node));
         config.http = Some(Port::Http.address(node));
-        config.value_cache = plan.value_cache(node).map_or(0, |_| 1 << 20);
-        config.snapshot_entries = Some(plan.snapshot_entries);
-        config.snapshot_tail = Some(plan.snapshot_tail);
-        config.lease_reads = plan.lease_reads;
-        config.route = if plan.is_sharded { Route::Redirect } else { Route::Forward };
+        if !plan.is_witness(node) {
+            config.value_cache = plan.value_cache(node).map_or(0, |_| 1 << 20);
+            config.snapshot_entries = Some(plan.snapshot_entries);
+            config.snapshot_tail = Some(plan.snapshot_tail);
+        }
+        config.lease_reads = plan.has(Feature::Leases);
+        config.route = if plan.has(Feature::Sharding) { Route::Redirect } else { Route::Forward };
         config.server.upgrade.hold_level = state.holding.contains(&node);
         if plan.evicts {
             config.server.room.max_memory = MAX_MEMORY;
             config.max_memory_policy = EvictionPolicy::VolatileLru;
         }
         config
-    }
-
-    /// Sends a command that replies with JSON.
-    pub(super) async fn call<T: DeserializeOwned>(&self, node: u64, line: &str) -> Result<T, String> {
-        let reply = async { self.target.connect(node as usize, CALL_TIMEOUT).await?.call(line).await };
-        from_json(reply.await.map_err(|error| format!("{error:?}"))?).map_err(|error| error.to_string())
-    }
-
-    /// Repeats an administrative command at random members until it has succeeded in every group.
-    pub(super) async fn administer(&self, line: &str) -> Result<(), String> {
-        self.world.event(format_args!("{line}"));
-        let attempt = async || {
-            let outcomes: Vec<Outcome> = self.call(self.any_member(), line).await?;
-            outcomes
-                .into_iter()
-                .find(|outcome| !outcome.ok)
-                .map_or(Ok(()), |it| Err(format!("{:?}", it.error)))
-        };
-        eventually(line, attempt).await
-    }
-
-    /// Asks `/readyz`.
-    async fn probe(&self, node: u64) -> Result<(), String> {
-        let (request, mut response) =
-            (b"GET /readyz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n", String::new());
-        let exchange = async {
-            let mut connection = self.world.network.connect(node, Port::Http)?;
-            connection.write_all(request).await?;
-            connection.read_to_string(&mut response).await
-        };
-        let result = timeout(CALL_TIMEOUT, exchange).await;
-        match response.split_once("\r\n\r\n") {
-            Some((head, _)) if head.starts_with("HTTP/1.1 200") => Ok(()),
-            Some((_, body)) => Err(format!("node {node}: {body}")),
-            None => Err(format!("node {node}: {result:?}")),
-        }
-    }
-
-    /// Waits until all members pass their readiness probes.
-    pub(super) async fn wait_until_ready(&self) -> Result<(), String> {
-        // A probe is most likely to pass wrongly just when its node hears of a leader.
-        let knows_leaders = |node| {
-            let server = self.servers.running(node);
-            server.is_some_and(|server| {
-                server.cluster.residents().iter().all(|replica| replica.leader().is_some())
-            })
-        };
-        for _ in (0..1_000).take_while(|_| !self.members().into_iter().all(knows_leaders)) {
-            sleep(Duration::from_millis(1)).await;
-        }
-        let attempt = async || {
-            for node in self.members() {
-                self.probe(node).await?;
-                self.check_admitted(node).await;
-            }
-            Ok(())
-        };
-        eventually("readiness", attempt).await
-    }
-
-    /// Unless every group has recorded a ready node's disk, wiping the next one may lose the majority.
-    async fn check_admitted(&self, node: u64) {
-        let Some(server) = self.servers.running(node) else { return };
-        let disk = server.cluster.peers.node().map(|consensus| consensus.identity().storage);
-        for GroupStatus { replica, .. } in server.cluster.statuses().await {
-            if replica.membership.member(NodeId(node)).and_then(|member| member.storage) != disk {
-                let group = replica.group;
-                self.world
-                    .violation(format_args!("node {node} is ready before it may vote in group {group}"));
-            }
-        }
-    }
-}
-
-/// Repeats `attempt` until it succeeds, often at first.
-pub(super) async fn eventually<T>(
-    goal: &str,
-    attempt: impl AsyncFn() -> Result<T, String>,
-) -> Result<T, String> {
-    let started = Instant::now();
-    loop {
-        match attempt().await {
-            Err(why) if started.elapsed() > TIMEOUT => {
-                return Err(format!("no progress toward {goal}: {why}"));
-            }
-            Err(_) => {
-                let delay = started.elapsed() / 4;
-                sleep(delay.clamp(Duration::from_millis(2), Duration::from_millis(300))).await;
-            }
-            done => return done,
-        }
     }
 }

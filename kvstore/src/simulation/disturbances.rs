@@ -2,11 +2,12 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+use paxos::NodeId;
+use paxos_server::admin::Action;
 use paxos_transports::in_process::Faults;
 use tokio::time::{Instant, timeout_at};
 
 use super::{cluster::Cluster, plan::Disturbance, world::pause};
-use crate::admin::Outcome;
 
 /// Alternates between a disturbance and calm, and leaves none behind at `end`.
 pub(super) async fn disturb(cluster: &Cluster, end: Instant) {
@@ -65,7 +66,7 @@ async fn begin(cluster: &Cluster, disturbance: Disturbance, unreliable_clock: u6
         Disturbance::LeaderTransfer => {
             world.event(format_args!("node {node} is asked to make node {other} the leader"));
             // Other faults may prevent the transfer.
-            let _ = cluster.call::<Vec<Outcome>>(node, &format!("KV.LEADER TRANSFER {other}")).await;
+            let _ = cluster.request(node, &Action::Transfer { to: NodeId(other) }.into()).await;
         }
     }
 }

@@ -6,45 +6,89 @@ use std::fs;
 use futures_util::future::join_all;
 use kvstore_blobs::ids;
 use kvstore_engine::ClusterVersion;
-use tokio::time::{Instant, sleep};
+use paxos::NodeId;
+use paxos_server::admin::{Action, Goal};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
 
 use super::{
-    cluster::{Cluster, eventually},
+    archive::Archive,
+    cluster::Cluster,
+    feature::Feature,
     machine::Space,
     network::Port,
+    observed::{MAX_ANSWER_AGE, Program},
+    operator::eventually,
     plan::Incident,
-    supervisor::{MAX_ANSWER_AGE, Stop},
+    poison,
+    supervisor::Stop,
     world::pause,
 };
 
-/// Runs one incident after the other until `end`. Fails if the cluster does not recover from one.
-pub(super) async fn cause_incidents(cluster: &Cluster, end: Instant) -> Result<(), String> {
-    let plan = &cluster.world.plan;
-    let mut is_upgrade_due = plan.upgrades;
-    while Instant::now() < end || is_upgrade_due {
-        if is_upgrade_due && (fastrand::bool() || Instant::now() >= end) {
-            is_upgrade_due = false;
-            pause(0..2_000).await;
-            upgrade(cluster).await?;
-            continue;
-        }
+/// Causes random incidents until `end`, and meanwhile those of the plan's features. Fails if the cluster does not
+/// recover from one.
+pub(super) async fn cause_incidents(
+    cluster: &Cluster,
+    archive: &Archive,
+    end: Instant,
+) -> Result<(), String> {
+    let (plan, risk) = (&cluster.world.plan, Mutex::new(()));
+    let cause = async |incident| {
         if fastrand::u8(..3) > 0 {
             pause(0..2_000).await;
         }
-        match fastrand::choice(&plan.incidents).expect("a plan has an incident") {
-            Incident::Outage => outage(cluster).await,
-            Incident::WipedDisks => wipe_disks(cluster).await?,
-            Incident::DamagedValues => damage_values(cluster).await?,
-            Incident::FullDisks => fill_disks(cluster).await,
-            Incident::Replacement if plan.is_automatic => lose_machine(cluster).await?,
-            Incident::Replacement => replace(cluster).await?,
+        // No cluster survives the loss of any number of copies, so only one incident at a time gives one up.
+        let _only = if risks_a_copy(incident) { Some(risk.lock().await) } else { None };
+        Box::pin(cause(cluster, archive, incident)).await
+    };
+    let at_random = async |is_enabled| {
+        while is_enabled && Instant::now() < end {
+            cause(*fastrand::choice(&plan.incidents).expect("a plan has an incident")).await?;
         }
-    }
+        Ok::<_, String>(())
+    };
+    let once = async |feature, incident| {
+        if plan.has(feature) {
+            pause(0..4_000).await;
+            cause(incident).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(
+        biased;
+        at_random(true),
+        at_random(plan.overlaps),
+        once(Feature::Upgrade, Incident::Upgrade),
+        once(Feature::Skips, Incident::PoisonCommand),
+        once(Feature::Archive, Incident::StoreOutage),
+        once(Feature::Restore, Incident::RepeatedRestore),
+    )?;
     Ok(())
 }
 
-fn any_stop() -> Stop {
-    [Stop::Graceful, Stop::Kill, Stop::PowerFailure][fastrand::usize(..3)]
+const fn risks_a_copy(incident: Incident) -> bool {
+    !matches!(
+        incident,
+        Incident::Outage | Incident::FullDisks | Incident::PoisonCommand | Incident::StoreOutage
+    )
+}
+
+async fn cause(cluster: &Cluster, archive: &Archive, incident: Incident) -> Result<(), String> {
+    match incident {
+        Incident::Outage => outage(cluster).await,
+        Incident::WipedDisks => wipe_disks(cluster).await?,
+        Incident::DamagedValues => damage_values(cluster).await?,
+        Incident::FullDisks => fill_disks(cluster).await,
+        Incident::Replacement if cluster.world.plan.has(Feature::Automatic) => lose_machine(cluster).await?,
+        Incident::Replacement => replace(cluster).await?,
+        Incident::Upgrade => upgrade(cluster).await?,
+        Incident::PoisonCommand => poison::send(cluster).await,
+        Incident::StoreOutage => archive.cause_outage(&cluster.world).await,
+        Incident::RepeatedRestore => restore_again(cluster).await?,
+    }
+    Ok(())
 }
 
 /// One member, all of them, or any number between.
@@ -56,7 +100,7 @@ fn some_members(cluster: &Cluster) -> Vec<u64> {
 
 /// Some nodes stop together, and return one by one.
 async fn outage(cluster: &Cluster) {
-    let (nodes, how) = (some_members(cluster), any_stop());
+    let (nodes, how) = (some_members(cluster), Stop::any());
     join_all(nodes.iter().map(|node| cluster.stop_node(*node, how))).await;
     if nodes.len() == cluster.members().len() {
         cluster.world.reach("all nodes are down");
@@ -71,7 +115,7 @@ async fn outage(cluster: &Cluster) {
 async fn wipe_disks(cluster: &Cluster) -> Result<(), String> {
     cluster.wait_until_ready().await?;
     for node in some_members(cluster) {
-        cluster.stop_node(node, any_stop()).await;
+        cluster.stop_node(node, Stop::any()).await;
         cluster.wipe(node);
         cluster.start_node(node);
         cluster.wait_until_ready().await?;
@@ -80,17 +124,39 @@ async fn wipe_disks(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
+/// The first member loses its disk, and starts with its old `--restore`. It must not serve as a second cluster.
+async fn restore_again(cluster: &Cluster) -> Result<(), String> {
+    cluster.wait_until_ready().await?;
+    if !cluster.members().contains(&1) {
+        return Ok(());
+    }
+    cluster.stop_node(1, Stop::any()).await;
+    cluster.wipe(1);
+    cluster.reuse_first_flags(1);
+    cluster.allow_refusal(1, Some("--join"));
+    cluster.start_node(1);
+    pause(0..3_000).await;
+    cluster.stop_node(1, Stop::any()).await;
+    cluster.wipe(1);
+    cluster.allow_refusal(1, None);
+    cluster.start_node(1);
+    cluster.wait_until_ready().await
+}
+
 /// The values of one node are damaged. Meanwhile another may lose its value store and restart repeatedly, while
 /// the rest are down.
 async fn damage_values(cluster: &Cluster) -> Result<(), String> {
     cluster.wait_until_ready().await?;
     let (world, members) = (&cluster.world, cluster.shuffled_members());
-    let mut tiered = members.iter().copied().filter(|node| world.plan.value_cache(*node).is_some());
+    let mut tiered = members
+        .iter()
+        .copied()
+        .filter(|node| !world.plan.is_witness(*node) && world.plan.value_cache(*node).is_some());
     let Some(damaged) = tiered.next() else { return Ok(()) };
     let emptied = tiered.next().filter(|_| fastrand::u8(..3) > 0);
     let stopped: Vec<u64> =
         members.iter().copied().filter(|node| emptied.is_some() && *node != damaged).collect();
-    join_all(stopped.iter().map(|node| cluster.stop_node(*node, any_stop()))).await;
+    join_all(stopped.iter().map(|node| cluster.stop_node(*node, Stop::any()))).await;
     if emptied.is_some() {
         // From then on, relying on a node that is down counts as a violation.
         sleep(MAX_ANSWER_AGE).await;
@@ -150,15 +216,17 @@ async fn replace(cluster: &Cluster) -> Result<(), String> {
     cluster.wait_until_ready().await?;
     let old = cluster.any_member();
     let chosen = async |node| {
-        let server = cluster.servers.running(node).ok_or(format!("node {node} is not running"))?;
-        Ok::<Vec<_>, String>(server.cluster.statuses().await.iter().map(|it| it.replica.chosen.0).collect())
+        let program = cluster.processes.running(node).ok_or(format!("node {node} is not running"))?;
+        let statuses = join_all(program.groups().iter().map(paxos::Group::status)).await;
+        Ok::<Vec<_>, String>(statuses.iter().map(|it| it.replica.chosen.0).collect())
     };
-    let (before, address) = (chosen(old).await?, Port::Peer.address(new));
+    let change = |node, goal| cluster.administer(Action::Change { node: NodeId(node), goal });
+    let before = eventually("a running member", async || chosen(old).await).await?;
     cluster.start_node(new);
     if fastrand::bool() {
-        cluster.administer(&format!("KV.MEMBER REPLACE {old} {new} {address}")).await?;
+        change(old, Goal::Replaced(NodeId(new), Port::Peer.address(new))).await?;
     } else {
-        cluster.administer(&format!("KV.MEMBER PROMOTE {new}")).await?;
+        change(new, Goal::Voter).await?;
     }
     let reached = chosen(new).await?;
     if reached.iter().zip(&before).any(|(reached, before)| reached < before) {
@@ -166,11 +234,11 @@ async fn replace(cluster: &Cluster) -> Result<(), String> {
             "node {new} became a voter at slots {reached:?}, but {before:?} were chosen before it joined"
         ));
     }
-    cluster.administer(&format!("KV.MEMBER REMOVE {old}")).await?;
+    change(old, Goal::Removed).await?;
     cluster.replace_member(old, new);
     // The removed node keeps rejecting clients for a while.
     pause(0..1_000).await;
-    cluster.stop_node(old, any_stop()).await;
+    cluster.stop_node(old, Stop::any()).await;
     cluster.world.reach("a member is replaced");
     Ok(())
 }
@@ -182,21 +250,19 @@ async fn lose_machine(cluster: &Cluster) -> Result<(), String> {
     let old = cluster.any_member();
     cluster.start_node(new);
     pause(0..10_000).await;
-    cluster.stop_node(old, any_stop()).await;
+    cluster.stop_node(old, Stop::any()).await;
     cluster.replace_member(old, new);
-    let expected: Vec<_> = cluster.members().into_iter().map(paxos::NodeId).collect();
+    let expected: Vec<_> = cluster.members().into_iter().map(NodeId).collect();
     let is_replaced = async || {
-        let server = cluster.servers.running(new).ok_or("the spare is not running")?;
-        match server
-            .cluster
-            .replicas
-            .local()
-            .iter()
-            .find(|it| it.voters() != expected || it.members() != expected)
+        for group in
+            cluster.processes.running(new).as_ref().map(Program::groups).ok_or("the spare is not running")?
         {
-            Some(replica) => Err(format!("{:?}", *replica.membership().borrow())),
-            None => Ok(()),
+            let membership = group.membership().borrow().clone();
+            if !membership.voters().eq(expected.iter().copied()) || membership.member(NodeId(old)).is_some() {
+                return Err(format!("{membership:?}"));
+            }
         }
+        Ok(())
     };
     eventually("an automatic replacement", is_replaced).await?;
     cluster.world.reach("a member is replaced automatically");
@@ -204,9 +270,9 @@ async fn lose_machine(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// A rolling restart without `--hold-level`. The cluster version rises only after the last one.
-async fn upgrade(cluster: &Cluster) -> Result<(), String> {
-    let version = |node| cluster.servers.running(node).map(|server| server.cluster.version.active());
-    for node in cluster.shuffled_members() {
+pub(super) async fn upgrade(cluster: &Cluster) -> Result<(), String> {
+    let version = |node| cluster.processes.store(node).map(|server| server.cluster.version.active());
+    for node in cluster.shuffled_members().into_iter().filter(|node| cluster.holds_level(*node)) {
         cluster.wait_until_ready().await?;
         if cluster.members().into_iter().any(|member| version(member) > Some(ClusterVersion::FIRST)) {
             return Err(format!("the cluster version rose although node {node} holds it"));
@@ -218,7 +284,7 @@ async fn upgrade(cluster: &Cluster) -> Result<(), String> {
     (1..=cluster.last_machine()).for_each(|spare| cluster.upgrade(spare));
     cluster.world.reach("a cluster is upgraded");
     eventually("the newest cluster version", async || {
-        let versions: Vec<_> = cluster.members().into_iter().map(version).collect();
+        let versions: Vec<_> = cluster.members_with_data().into_iter().map(version).collect();
         if versions.iter().all(|it| *it == Some(ClusterVersion::NEWEST)) {
             Ok(())
         } else {

@@ -8,29 +8,27 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{cluster::Cluster, network::Port, pipe::End, plan::Plan, world::World};
+use super::{
+    cluster::{Cluster, Urls},
+    network::Port,
+    pipe::End,
+    plan::Plan,
+    world::World,
+};
 
 const ROUND_TRIP: Duration = Duration::from_millis(70);
 
 /// Three nodes that have measured the round trip, and the leader among them.
 async fn distant_cluster() -> (Cluster, u64) {
     fastrand::seed(1);
-    let plan = Plan {
-        voters: 3,
-        groups: 1,
-        value_caches: [None; 3],
-        snapshot_entries: 10_000,
-        lease_reads: false,
-        evicts: false,
-        upgrades: false,
-        ..Plan::new(0)
-    };
-    let cluster = Cluster::start(Arc::new(World::new(plan)));
+    let plan = Plan { voters: 3, groups: 1, snapshot_entries: 10_000, evicts: false, ..Plan::with(0, &[]) };
+    let cluster = Cluster::new(Arc::new(World::new(plan)), Urls::default());
+    cluster.start_members();
     let delay = ROUND_TRIP / 2..ROUND_TRIP / 2 + Duration::from_nanos(1);
     cluster.world.network.set_faults(Faults { delay, ..Faults::default() });
     cluster.wait_until_ready().await.unwrap();
     sleep(Duration::from_secs(2)).await;
-    let leader = cluster.servers.running(1).unwrap().cluster.leader(0).unwrap().0;
+    let leader = cluster.processes.store(1).unwrap().cluster.leader(0).unwrap().0;
     for _ in 0..4 {
         exchange(&mut connect(&cluster, leader), "SET key 0\r\n", "+OK\r\n").await;
     }

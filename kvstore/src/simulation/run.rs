@@ -2,7 +2,10 @@
 
 use std::{
     cell::RefCell,
-    env, fmt, panic,
+    collections::BTreeMap,
+    env, fmt,
+    future::pending,
+    panic,
     sync::{Arc, Once},
     thread,
     time::Duration,
@@ -17,15 +20,22 @@ use tracing_subscriber::{
 };
 
 use super::{
-    cluster::{Cluster, MAX_MEMORY, eventually},
+    archive::Archive,
+    changes::Consumers,
+    cluster::{Cluster, MAX_MEMORY, Urls},
     disturbances::disturb,
+    feature::Feature,
     incidents::cause_incidents,
+    ledger::Ledger,
+    monitor,
+    operator::eventually,
     plan::{Disturbance, FAULTS_FOR, Plan, Workload},
-    sharding,
-    world::{Record, World},
+    poison, sharding,
+    world::{Record, World, pause},
 };
 use crate::{
     admin::Report,
+    node::RestorePoint,
     planted::{self, Bug},
     resp::Value,
 };
@@ -66,7 +76,7 @@ pub(super) fn run(plan: Plan, bug: Option<Bug>) -> Record {
                     tracing_subscriber::fmt().with_env_filter(EnvFilter::new(filter)).with_ansi(false);
                 tracing::subscriber::set_default(logger.with_timer(VirtualTime(Arc::clone(&world))).finish())
             });
-            if let Err(violation) = Box::pin(exercise(&Cluster::start(Arc::clone(&world)))).await {
+            if let Err(violation) = Box::pin(exercise(&world)).await {
                 world.violation(violation);
             }
             PANICS.take().into_iter().for_each(|panic| world.violation(panic));
@@ -86,29 +96,83 @@ impl FormatTime for VirtualTime {
     }
 }
 
-async fn exercise(cluster: &Cluster) -> Result<(), String> {
+/// Ends at the first violation.
+async fn exercise(world: &Arc<World>) -> Result<(), String> {
+    let (plan, archive) = (&world.plan, Archive::new());
+    let origin =
+        if plan.has(Feature::Restore) { Some(Archive::of_earlier_cluster(plan).await?) } else { None };
+    let urls = Urls {
+        archive: plan.has(Feature::Archive).then(|| archive.url()),
+        restore: origin.as_ref().map(|origin| (origin.url(), RestorePoint::default())),
+    };
+    let (cluster, ledger) =
+        (&Cluster::new(Arc::clone(world), urls), Ledger::new(plan, origin.is_some().into()));
+    let consumers = Consumers::new(&ledger);
+    let follow = async {
+        if plan.has(Feature::ChangeStream) { consumers.follow(cluster).await } else { pending().await }
+    };
+    let violated = async {
+        while world.record().violations.is_empty() {
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let checked = async {
+        tokio::select! {
+            biased;
+            failed = ledger.work(cluster) => drop(failed?),
+            ((), recovered) = async { tokio::join!(biased; start_members(cluster), inject_faults(cluster, &archive)) } => recovered?,
+        }
+        ledger.advance(cluster).await?;
+        if plan.has(Feature::ChangeStream) {
+            consumers.check(cluster, &ledger).await?;
+        }
+        eventually("equal replicas", async || compare_replicas(cluster).await).await?;
+        if plan.has(Feature::Archive) {
+            archive.check(cluster, &ledger).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        () = violated => Ok(()),
+        failed = Box::pin(follow) => failed.map(drop),
+        Err(violation) = Box::pin(monitor::watch(cluster, &archive)) => Err(violation),
+        never = Box::pin(poison::respond(cluster)) => match never {},
+        result = Box::pin(checked) => result,
+    }
+}
+
+/// Some members of a restored cluster are late.
+async fn start_members(cluster: &Cluster) {
+    let start = async |node| {
+        if cluster.world.plan.has(Feature::Restore) && fastrand::bool() {
+            pause(0..if cluster.world.plan.has(Feature::Sharding) { 8_000 } else { 3_000 }).await;
+        }
+        cluster.start_node(node);
+    };
+    join_all(cluster.members().into_iter().map(start)).await;
+}
+
+/// Runs the workloads under faults, and checks them once the cluster has recovered.
+async fn inject_faults(cluster: &Cluster, archive: &Archive) -> Result<(), String> {
     let world = &cluster.world;
-    if world.plan.is_sharded {
-        return Box::pin(sharding::exercise(cluster)).await;
+    if world.plan.has(Feature::Sharding) {
+        return Box::pin(sharding::grow_and_shrink(cluster, archive)).await;
     }
     let checks: Vec<_> = world.plan.workloads.iter().map(|workload| start(cluster, *workload)).collect();
     let end = Instant::now() + FAULTS_FOR;
-    let (recovered, ()) = tokio::join!(cause_incidents(cluster, end), disturb(cluster, end));
-    recovered?;
-    if !world.record().violations.is_empty() {
-        return Ok(());
-    }
+    tokio::join!(biased; Box::pin(cause_incidents(cluster, archive, end)), disturb(cluster, end)).0?;
     cluster.wait_until_ready().await?;
     world.event(format_args!("all nodes are ready"));
     sleep(QUIET_PERIOD).await;
     for summary in join_all(checks).await {
         world.event(format_args!("{}", summary?));
     }
-    for node in cluster.members() {
+    for node in cluster.members_with_data().into_iter().filter(|_| !world.plan.has(Feature::Service)) {
         eventually("a write", async || write(cluster, node).await).await?;
     }
-    eventually("equal replicas", async || compare_replicas(cluster).await).await?;
-    if cluster.servers.all().iter().any(|server| server.services.quota.memory.tracker.evicted_keys() > 0) {
+    if cluster.processes.stores().iter().any(|server| server.services.quota.memory.tracker.evicted_keys() > 0)
+    {
         world.reach("a key is evicted");
     }
     Ok(())
@@ -121,7 +185,8 @@ fn start(cluster: &Cluster, workload: Workload) -> LocalBoxFuture<'_, Result<Str
         Workload::Registers => {
             let registers = Registers::start(target, plan.seed);
             Box::pin(async {
-                let members: Vec<_> = cluster.members().into_iter().map(|node| node as usize).collect();
+                let members: Vec<_> =
+                    cluster.members_with_data().into_iter().map(|node| node as usize).collect();
                 registers.check(&members).await
             })
         }
@@ -145,33 +210,33 @@ fn start(cluster: &Cluster, workload: Workload) -> LocalBoxFuture<'_, Result<Str
 }
 
 async fn write(cluster: &Cluster, node: u64) -> Result<(), String> {
-    let reply =
-        async { cluster.target.connect(node as usize, QUIET_PERIOD).await?.call("INCR progress").await };
-    match reply.await {
-        Ok(Value::Integer(_)) => Ok(()),
+    match cluster.send(node, "INCR progress").await? {
+        Value::Integer(_) => Ok(()),
         other => Err(format!("node {node}: {other:?}")),
     }
 }
 
-/// All members have the same state, raise no alarm, and are within the memory limit.
+/// All members have every group in the same state, raise no alarm, and are within the memory limit.
 async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
-    let mut states = Vec::new();
-    for node in cluster.members() {
-        let report: Report = cluster.call(node, "KV.STATUS").await?;
-        if !report.ready || !report.alarms.is_empty() {
+    let (plan, mut states) = (&cluster.world.plan, BTreeMap::new());
+    for node in cluster.members_with_data() {
+        let report: Report = cluster.status(node).await?;
+        if !report.ready || !report.alarms.is_empty() || report.groups.len() != usize::from(plan.groups) {
             return Err(format!("node {node} reports {report:?}"));
         }
         let used =
-            cluster.servers.running(node).map(|server| server.services.quota.memory.tracker.used_memory());
-        if cluster.world.plan.evicts && used > Some(MAX_MEMORY) {
+            cluster.processes.store(node).map(|server| server.services.quota.memory.tracker.used_memory());
+        if plan.evicts && used > Some(MAX_MEMORY) {
             return Err(format!("node {node} uses {used:?} bytes"));
         }
-        let groups = report.groups.into_iter().map(|group| Some((group.applied, group.digest?)));
-        states.push(groups.collect::<Option<Vec<_>>>());
+        for group in report.groups {
+            let state = (group.applied, group.digest);
+            if *states.entry(group.group).or_insert_with(|| state.clone()) != state {
+                return Err(format!("group {} differs on node {node}", group.group));
+            } else if state.1.is_none() && !plan.has(Feature::Service) {
+                return Err(format!("group {} is busy on node {node}", group.group));
+            }
+        }
     }
-    if states.iter().all(|state| state.is_some() && *state == states[0]) {
-        Ok(())
-    } else {
-        Err(format!("{states:?}"))
-    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! A cluster is sharded, grows, loses a machine, shrinks, and is unsharded again, under faults and transactions.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use kvstore_engine::ClusterVersion;
 use kvstore_testkit::workloads::ListAppend;
@@ -8,36 +8,27 @@ use paxos_server::admin::PlacementReport;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    cluster::{Cluster, eventually},
+    archive::Archive,
+    cluster::Cluster,
     disturbances::disturb,
-    incidents::cause_incidents,
+    feature::Feature,
+    incidents::{cause_incidents, upgrade},
+    operator::eventually,
     plan::{FAULTS_FOR, Workload},
     supervisor::Stop,
 };
-use crate::{admin::Report, resp::Value};
 
 const KEYS: usize = 60;
 const HASH_TAGS: u64 = 8;
-const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ends at the first violation.
-pub(super) async fn exercise(cluster: &Cluster) -> Result<(), String> {
-    let violated = async {
-        while cluster.world.record().violations.is_empty() {
-            sleep(Duration::from_secs(1)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = violated => Ok(()),
-        result = grow_and_shrink(cluster) => result,
-    }
-}
-
-async fn grow_and_shrink(cluster: &Cluster) -> Result<(), String> {
+pub(super) async fn grow_and_shrink(cluster: &Cluster, archive: &Archive) -> Result<(), String> {
     cluster.wait_until_ready().await?;
+    if cluster.world.plan.has(Feature::Upgrade) {
+        upgrade(cluster).await?;
+    }
     for key in 0..KEYS {
-        eventually("a write", async || call(cluster, &format!("SET key-{key} {}", value(key))).await).await?;
+        eventually("a write", async || cluster.send_to_any(&format!("SET key-{key} {}", value(key))).await)
+            .await?;
     }
     let plan = &cluster.world.plan;
     let lists = plan
@@ -53,7 +44,7 @@ async fn grow_and_shrink(cluster: &Cluster) -> Result<(), String> {
     // The first moves begin once the new nodes are stable.
     sleep(Duration::from_millis(fastrand::u64(3_000..8_000))).await;
     let end = Instant::now() + FAULTS_FOR;
-    tokio::join!(cause_incidents(cluster, end), disturb(cluster, end)).0?;
+    tokio::join!(biased; cause_incidents(cluster, archive, end), disturb(cluster, end)).0?;
     settle(cluster).await?;
 
     // A node that has deleted replicas starts without them.
@@ -87,25 +78,12 @@ async fn grow_and_shrink(cluster: &Cluster) -> Result<(), String> {
     cluster.stop_node(restarted, Stop::Kill).await;
     cluster.start_node(restarted);
     cluster.wait_until_ready().await?;
-    check_keys(cluster).await?;
-    eventually("equal replicas", async || compare_replicas(cluster).await).await
+    check_keys(cluster).await
 }
 
 /// Large enough to go to a value store.
 fn value(key: usize) -> String {
     format!("{key:0600}")
-}
-
-/// Tries the members until one does not redirect.
-async fn call(cluster: &Cluster, line: &str) -> Result<Value, String> {
-    let mut replies = Vec::new();
-    for node in cluster.shuffled_members() {
-        match async { cluster.target.connect(node as usize, TIMEOUT).await?.call(line).await }.await {
-            Ok(reply) if !matches!(reply, Value::Error(_)) => return Ok(reply),
-            failed => replies.push(format!("node {node}: {failed:?}")),
-        }
-    }
-    Err(replies.join("; "))
 }
 
 async fn place(cluster: &Cluster, options: &str) -> Result<PlacementReport, String> {
@@ -131,7 +109,7 @@ async fn settle(cluster: &Cluster) -> Result<(), String> {
             return Err(format!("{report:?}"));
         }
         for node in members {
-            let server = cluster.servers.running(node).ok_or("a node is restarting")?;
+            let server = cluster.processes.store(node).ok_or("a node is restarting")?;
             let held: Vec<_> = server.cluster.replicas.local().iter().skip(1).map(|it| it.id().0).collect();
             let assigned = report.groups.iter().filter(|it| it.voters.contains(&node)).map(|it| it.group);
             if !assigned.eq(held.iter().copied()) {
@@ -157,26 +135,10 @@ async fn settle(cluster: &Cluster) -> Result<(), String> {
 /// Every node finds every key, or redirects to a node that has it.
 async fn check_keys(cluster: &Cluster) -> Result<(), String> {
     for key in 0..KEYS {
-        let found = eventually("a read", async || call(cluster, &format!("GET key-{key}")).await).await?;
+        let found =
+            eventually("a read", async || cluster.send_to_any(&format!("GET key-{key}")).await).await?;
         if found.to_text() != value(key) {
             return Err(format!("key {key} is missing: found {found:?}"));
-        }
-    }
-    Ok(())
-}
-
-async fn compare_replicas(cluster: &Cluster) -> Result<(), String> {
-    let mut states = BTreeMap::new();
-    for node in cluster.members() {
-        let report: Report = cluster.call(node, "KV.STATUS").await?;
-        if !report.alarms.is_empty() || report.groups.len() != usize::from(cluster.world.plan.groups) {
-            return Err(format!("node {node} reports {report:?}"));
-        }
-        for group in report.groups {
-            let state = (group.applied, group.digest.ok_or("a replica is busy")?);
-            if *states.entry(group.group).or_insert_with(|| state.clone()) != state {
-                return Err(format!("group {} differs on node {node}", group.group));
-            }
         }
     }
     Ok(())

@@ -1,30 +1,29 @@
-//! Runs the processes of one node, as `kvstore serve` and a service manager do, and watches how they end.
+//! Runs the processes of one node, as `serve` and a service manager do, and watches how they end.
 
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, sleep},
-};
+use paxos_server::{Failure, Node, Server, admin};
+use tokio::{task::JoinHandle, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    feature::Feature,
     lock::lock,
     machine::{Disk, Machine, Process},
+    network::Port,
+    observed::{Processes, Program},
+    service,
     world::World,
 };
 use crate::{
-    node::{Config, Error, Node},
-    server::Server,
+    node::{self, Config},
     values::ValueDirectory,
 };
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// A node that gives up its values may rely on an answer that is this old.
-pub(super) const MAX_ANSWER_AGE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
@@ -33,76 +32,41 @@ pub(super) enum Stop {
     PowerFailure,
 }
 
-/// The servers of all processes so far, oldest first, for checks that need the truth and not a node's report.
-#[derive(Debug, Default)]
-pub(super) struct Servers(Mutex<Vec<Observed>>);
-
-#[derive(Debug)]
-struct Observed {
-    node: u64,
-    server: Arc<Server>,
-    ended: Option<Instant>,
-    has_given_up_values: bool,
-}
-
-impl Servers {
-    pub(super) fn running(&self, node: u64) -> Option<Arc<Server>> {
-        lock(&self.0).iter().find(|it| it.node == node && it.ended.is_none()).map(|it| Arc::clone(&it.server))
-    }
-
-    pub(super) fn all(&self) -> Vec<Arc<Server>> {
-        lock(&self.0).iter().map(|it| Arc::clone(&it.server)).collect()
-    }
-
-    fn end(&self, node: u64, has_given_up_values: bool) {
-        for observed in lock(&self.0).iter_mut().filter(|it| it.node == node && it.ended.is_none()) {
-            (observed.ended, observed.has_given_up_values) = (Some(Instant::now()), has_given_up_values);
-        }
-    }
-
-    /// Whether a node other than `node` is running with the state of `group`, or was a moment ago.
-    fn has_other_copy(&self, node: u64, group: usize) -> bool {
-        lock(&self.0).iter().any(|other| {
-            other.node != node
-                && !other.has_given_up_values
-                && other.ended.is_none_or(|ended| ended.elapsed() <= MAX_ANSWER_AGE)
-                && other
-                    .server
-                    .cluster
-                    .replicas
-                    .get(group)
-                    .is_some_and(|it| it.metrics().applied_index.get() > 0)
-        })
+impl Stop {
+    pub(super) fn any() -> Self {
+        [Self::Graceful, Self::Kill, Self::PowerFailure][fastrand::usize(..3)]
     }
 }
 
 /// What the processes of a node are made from.
 #[derive(Clone, Debug)]
-pub(super) struct Service {
+pub(super) struct Unit {
     pub(super) world: Arc<World>,
-    pub(super) servers: Arc<Servers>,
+    pub(super) processes: Arc<Processes>,
     pub(super) machine: Arc<Machine>,
     pub(super) disk: Arc<Disk>,
     pub(super) config: Config,
+    /// Part of the error with which the node may refuse to start.
+    pub(super) refusal: Option<&'static str>,
 }
 
 #[derive(Debug)]
 pub(super) struct Supervisor {
-    service: Service,
+    unit: Unit,
     current: Arc<Mutex<Option<Process>>>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 impl Supervisor {
-    pub(super) fn start(service: Service) -> Self {
+    pub(super) fn start(unit: Unit) -> Self {
         let (current, stop) = (Arc::default(), CancellationToken::new());
-        let task = tokio::spawn(service.clone().supervise(Arc::clone(&current), stop.clone()));
-        Self { service, current, stop, task }
+        let task = tokio::spawn(unit.clone().supervise(Arc::clone(&current), stop.clone()));
+        Self { unit, current, stop, task }
     }
 
     pub(super) async fn stop(self, how: Stop) {
-        let Self { service, current, stop, task } = self;
+        let Self { unit, current, stop, task } = self;
         if how == Stop::Graceful {
             stop.cancel();
         } else {
@@ -113,14 +77,14 @@ impl Supervisor {
             process.end().await;
         }
         let _ = task.await;
-        service.servers.end(service.config.id, false);
+        unit.processes.end(unit.config.id, false);
         if how == Stop::PowerFailure {
-            service.disk.lose_power();
+            unit.disk.lose_power();
         }
     }
 }
 
-impl Service {
+impl Unit {
     async fn supervise(self, current: Arc<Mutex<Option<Process>>>, stop: CancellationToken) {
         let node = self.config.id;
         while !stop.is_cancelled() {
@@ -128,43 +92,68 @@ impl Service {
             *lock(&current) = Some(process.clone());
             let mut config = self.config.clone();
             config.platform = Arc::new(process.clone());
-            let started = stop.run_until_cancelled(Box::pin(Node::start(config))).await;
-            let is_excused = matches!(started, Some(Err(_))) && process.has_found_disk_full();
-            let outcome = match started {
-                Some(Ok(running)) => self.serve(running, &stop).await,
-                Some(Err(error)) => Err(error),
-                None => Ok(()),
+            let (settings, plan) = (config.for_server(), &self.world.plan);
+            let ending = match (plan.has(Feature::Service), plan.is_witness(node)) {
+                (false, false) => {
+                    let observe =
+                        |serving: &Arc<node::Serving>| Some(Program::Store(Arc::clone(&serving.server)));
+                    self.run(node::server(config), settings, observe, &stop).await
+                }
+                (true, false) => {
+                    let observe = |replica: &_| Some(Program::Service(Clone::clone(replica)));
+                    self.run(service::server(Port::Resp.address(node)), settings, observe, &stop).await
+                }
+                (false, true) => self.run(node::server(config).witness(), settings, |()| None, &stop).await,
+                (true, true) => {
+                    self.run(service::server(String::new()).witness(), settings, |()| None, &stop).await
+                }
             };
             process.end().await;
-            match outcome {
-                Ok(()) => {}
-                Err(error) if error.needs_restart() => self.world.event(format_args!("{error}")),
-                Err(_) if is_excused => {
+            match ending {
+                Ok(admin::Stop::Requested(_)) => {}
+                Ok(admin::Stop::Repair(failure)) => self.world.event(format_args!("{failure}")),
+                Ok(other) => return self.world.violation(format_args!("node {node} exited: {other:?}")),
+                Err(_) if process.has_found_disk_full() => {
                     self.world.event(format_args!("node {node} cannot start on a full disk"));
                     sleep(RESTART_DELAY).await;
                 }
-                Err(error) => return self.world.violation(format_args!("node {node} exited: {error}")),
+                Err(failure) if self.refusal.is_some_and(|part| failure.to_string().contains(part)) => {
+                    return self.world.reach("a node refuses to start");
+                }
+                Err(failure) => {
+                    return self.world.violation(format_args!("node {node} cannot start: {failure}"));
+                }
             }
         }
     }
 
-    async fn serve(&self, running: Node, stop: &CancellationToken) -> Result<(), Error> {
-        let node = self.config.id;
-        let server = Arc::clone(running.server());
-        lock(&self.servers.0).push(Observed { node, server, ended: None, has_given_up_values: false });
-        let outcome = stop.run_until_cancelled(running.stop_requested()).await.unwrap_or(Ok(()));
+    /// Fails if the node does not start.
+    async fn run<R: Clone + Send + Sync + 'static>(
+        &self,
+        server: Server<R>,
+        settings: paxos_server::Config,
+        observe: fn(&R) -> Option<Program>,
+        stop: &CancellationToken,
+    ) -> Result<admin::Stop, Failure> {
+        let (node, requested) = (self.config.id, || admin::Stop::Requested("a signal".into()));
+        let Some(started) = stop.run_until_cancelled(Box::pin(server.start(settings))).await else {
+            return Ok(requested());
+        };
+        let running: Node<R> = started?;
+        let program = observe(running.replica());
+        program.iter().for_each(|program| self.processes.add(node, program.clone()));
+        let ending = stop.run_until_cancelled(running.stop_requested()).await.unwrap_or_else(requested);
         let gives_up_values = ValueDirectory::new(self.disk.path()).needs_repair();
         if gives_up_values {
             self.world.reach("a value store is repaired");
-            if let Some(group) = (0..self.world.plan.groups.into()).find(|group| {
-                running.server().cluster.is_resident(*group) && !self.servers.has_other_copy(node, *group)
-            }) {
+            let mut groups = program.iter().flat_map(Program::groups).map(|group| group.id());
+            if let Some(group) = groups.find(|group| !self.processes.has_other_copy(node, *group)) {
                 self.world
                     .violation(format_args!("node {node} gave up the last running copy of group {group}"));
             }
         }
-        running.shutdown().await;
-        self.servers.end(node, gives_up_values);
-        outcome
+        Box::pin(running.shutdown()).await;
+        self.processes.end(node, gives_up_values);
+        Ok(ending)
     }
 }

@@ -3,6 +3,7 @@
 use std::env;
 
 use super::{
+    feature::Feature::{self, *},
     plan::{Disturbance, Incident, Plan, Workload},
     run::run,
     world::Record,
@@ -20,14 +21,13 @@ const SITUATIONS: &[(&str, Filter)] = &[
     ("the network is partitioned", |plan| plan.disturbances.contains(&Disturbance::Partition)),
     ("a node is rebuilt", |plan| plan.incidents.contains(&Incident::WipedDisks)),
     ("a snapshot chunk is fetched", |plan| plan.incidents.contains(&Incident::WipedDisks)),
-    ("a value is read from disk", |plan| plan.value_cache(1).is_some()),
     ("a value store is repaired", |plan| plan.incidents.contains(&Incident::DamagedValues)),
     ("a write finds the disk full", |plan| plan.incidents.contains(&Incident::FullDisks)),
     ("a member is replaced automatically", |plan| {
-        plan.is_automatic && plan.incidents.contains(&Incident::Replacement)
+        plan.has(Automatic) && plan.incidents.contains(&Incident::Replacement)
     }),
-    ("a member is replaced", |plan| !plan.is_automatic && plan.incidents.contains(&Incident::Replacement)),
-    ("a cluster is upgraded", |plan| plan.upgrades),
+    ("a member is replaced", |plan| !plan.has(Automatic) && plan.incidents.contains(&Incident::Replacement)),
+    ("a consumer is told of a gap", |plan| plan.has(ChangeStream)),
     ("a key is evicted", |plan| plan.evicts),
     ("the lists are checked", |plan| plan.workloads.contains(&Workload::Lists)),
     ("the jobs are checked", |plan| plan.workloads.contains(&Workload::Jobs)),
@@ -39,20 +39,14 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 fn describe(plan: &Plan, Record { events, violations, .. }: &Record) -> String {
-    format!(
-        "seed {seed} failed: {}\n{plan:?}\n{}\nreplay: KVSTORE_SIMULATION_SEED={seed} KVSTORE_SIMULATION_LOG=info cargo \
-         test -p kvstore --all-features --lib {test} -- --nocapture",
-        violations.join("\n"),
-        events.join("\n"),
-        seed = plan.seed,
-        test = if plan.is_sharded { "a_sharded_cluster" } else { "random_runs" },
-    )
+    format!("seed {} failed: {}\n{plan:?}\n{}", plan.seed, violations.join("\n"), events.join("\n"))
 }
 
-/// Runs the seeds of the environment. Without any, runs seeds until every situation has occurred.
+/// Runs the seeds of the environment. Without any, runs seeds until every situation has occurred, and every supported
+/// pair of features has been used together.
 #[test]
 fn random_runs_keep_every_guarantee() {
-    let Some(first) = number("KVSTORE_SIMULATION_SEED") else { return reach_every_situation() };
+    let Some(first) = number("KVSTORE_SIMULATION_SEED") else { return cover_everything() };
     let mut failed = Vec::new();
     for plan in (first..first + number("KVSTORE_SIMULATION_SEEDS").unwrap_or(1)).map(Plan::new) {
         let record = run(plan.clone(), None);
@@ -66,26 +60,40 @@ fn random_runs_keep_every_guarantee() {
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
-fn reach_every_situation() {
-    let (mut missing, mut plans) = (SITUATIONS.to_vec(), (0..).map(Plan::new));
+fn cover_everything() {
+    let (mut situations, mut plans) = (SITUATIONS.to_vec(), (0..).map(Plan::new));
+    let mut pairs: Vec<_> = Feature::supported_pairs().collect();
     for _ in 0..MAX_SEEDS {
         // Of the next plans, the one that promises the most.
-        let promise = |plan: &Plan| missing.iter().filter(|(_, may_occur)| may_occur(plan)).count();
-        let plan = plans.by_ref().take(100).max_by_key(promise).unwrap();
+        let promise = |plan: &Plan| {
+            situations.iter().filter(|(_, may_occur)| may_occur(plan)).count()
+                + pairs.iter().filter(|pair| pair.iter().all(|feature| plan.has(*feature))).count()
+        };
+        let plan = plans.by_ref().take(300).max_by_key(promise).unwrap();
         let record = run(plan.clone(), None);
         assert!(record.violations.is_empty(), "{}", describe(&plan, &record));
-        missing.retain(|(situation, _)| !record.reached.contains(situation));
-        if missing.is_empty() {
+        let is_used =
+            |it: &Feature| plan.has(*it) && it.evidence().is_none_or(|it| record.reached.contains(it));
+        pairs.retain(|pair| !pair.iter().all(is_used));
+        situations.retain(|(situation, _)| !record.reached.contains(situation));
+        if situations.is_empty() && pairs.is_empty() {
             return;
         }
     }
-    panic!("no run got to the situation that {}", missing[0].0);
+    let situations: Vec<_> = situations.iter().map(|(situation, _)| situation).collect();
+    panic!("no run got to the situations {situations:?}, or combined the features {pairs:?}");
+}
+
+/// The plans with exactly these features, from the seed of the environment on.
+fn plans(features: &[Feature], suitable: Filter) -> impl Iterator<Item = Plan> {
+    let seeds = number("KVSTORE_SIMULATION_SEED").unwrap_or(0)..;
+    seeds.map(|seed| Plan::with(seed, features)).filter(suitable)
 }
 
 /// Runs the first three seeds whose plans are `suitable`. One of them must get to the `situation`.
-fn pass(suitable: Filter, situation: &str) {
+fn pass(features: &[Feature], suitable: Filter, situation: &str) {
     let mut is_reached = false;
-    for plan in (0..).map(Plan::new).filter(suitable).take(3) {
+    for plan in plans(features, suitable).take(3) {
         let record = run(plan.clone(), None);
         assert!(record.violations.is_empty(), "{}", describe(&plan, &record));
         is_reached |= record.reached.contains(&situation);
@@ -96,6 +104,7 @@ fn pass(suitable: Filter, situation: &str) {
 #[test]
 fn transactions_stay_isolated_while_all_nodes_restart() {
     pass(
+        &[],
         |plan| plan.incidents == [Incident::Outage] && plan.workloads.contains(&Workload::Lists),
         "all nodes are down",
     );
@@ -109,18 +118,7 @@ fn replicas_with_values_in_memory_and_on_disk_stay_equal_and_within_the_limit_wh
             && plan.incidents == [Incident::Outage]
             && !plan.disturbances.is_empty()
     };
-    pass(suitable, "a key is evicted");
-}
-
-/// Runs the seeds of the environment, or else one.
-#[test]
-fn a_sharded_cluster_grows_and_shrinks_under_faults() {
-    let first = number("KVSTORE_SIMULATION_SEED").unwrap_or(1);
-    for plan in (first..first + number("KVSTORE_SIMULATION_SEEDS").unwrap_or(1)).map(Plan::sharded) {
-        let record = run(plan.clone(), None);
-        assert!(record.violations.is_empty(), "{}", describe(&plan, &record));
-        println!("seed {} passed with trace {:016x}", plan.seed, record.trace_hash);
-    }
+    pass(&[ValuesOnDisk], suitable, "a key is evicted");
 }
 
 #[test]
@@ -129,7 +127,8 @@ fn a_node_that_draws_conclusions_from_the_groups_that_it_lacks_is_found() {
         workloads: Vec::new(),
         disturbances: Vec::new(),
         incidents: vec![Incident::Outage],
-        ..Plan::sharded(1)
+        overlaps: false,
+        ..Plan::with(1, &[Sharding])
     };
     let sound = run(plan.clone(), None);
     assert!(sound.violations.is_empty(), "{}", describe(&plan, &sound));
@@ -140,7 +139,9 @@ fn a_node_that_draws_conclusions_from_the_groups_that_it_lacks_is_found() {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let is_busy = |plan: &Plan| plan.incidents.len() + plan.disturbances.len() + plan.workloads.len() >= 9;
+    let is_busy = |plan: &Plan| {
+        plan.features.len() >= 8 && !plan.has(Sharding) && plan.incidents.len() + plan.disturbances.len() >= 5
+    };
     let plan = (0..10_000).map(Plan::new).find(is_busy).unwrap();
     let [first, second] = [(); 2].map(|()| run(plan.clone(), None));
     assert!(first.violations.is_empty(), "{}", describe(&plan, &first));
@@ -148,9 +149,8 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 /// Tries the seeds whose plans are `suitable` in order, until one fails with the bug's usual `symptom`, or only with the bug.
-fn find(bug: Bug, suitable: Filter, symptom: &str) {
-    let plans = (number("KVSTORE_SIMULATION_SEED").unwrap_or(0)..).map(Plan::new).filter(suitable);
-    for (tried, plan) in plans.take(MAX_SEEDS).enumerate() {
+fn find(bug: Bug, features: &[Feature], suitable: Filter, symptom: &str) {
+    for (tried, plan) in plans(features, suitable).take(MAX_SEEDS).enumerate() {
         let record = run(plan.clone(), Some(bug));
         if let Some(violation) = record.violations.first() {
             let is_caused_by_bug =
@@ -165,13 +165,14 @@ fn find(bug: Bug, suitable: Filter, symptom: &str) {
 #[test]
 fn a_repair_that_gives_up_the_last_copy_is_found() {
     let suitable = |plan: &Plan| plan.incidents == [Incident::DamagedValues] && plan.snapshot_entries < 40;
-    find(Bug::SilentPeerHasCopy, suitable, "gave up the last running copy");
+    find(Bug::SilentPeerHasCopy, &[ValuesOnDisk], suitable, "gave up the last running copy");
 }
 
 #[test]
 fn a_node_that_is_ready_before_it_may_vote_is_found() {
     find(
         Bug::ReadyBeforeAdmission,
+        &[],
         |plan| plan.incidents == [Incident::WipedDisks],
         "ready before it may vote",
     );
@@ -179,11 +180,33 @@ fn a_node_that_is_ready_before_it_may_vote_is_found() {
 
 #[test]
 fn a_promotion_of_a_node_without_the_data_is_found() {
-    find(Bug::EarlyPromotion, |plan| plan.incidents == [Incident::Replacement], "became a voter at slots");
+    find(
+        Bug::EarlyPromotion,
+        &[],
+        |plan| plan.incidents == [Incident::Replacement],
+        "became a voter at slots",
+    );
 }
 
 #[test]
 fn commands_that_escape_a_rejected_multi_are_found() {
     let suitable = |plan: &Plan| plan.incidents == [Incident::Outage] && plan.workloads == [Workload::Lists];
-    find(Bug::RejectedMultiIsForgotten, suitable, "aborted read");
+    find(Bug::RejectedMultiIsForgotten, &[], suitable, "aborted read");
+}
+
+#[test]
+fn a_restored_cluster_that_acknowledges_writes_with_one_voter_is_found() {
+    for features in [&[Restore][..], &[Restore, Sharding]] {
+        find(Bug::RestoreAcceptsWrites, features, |_| true, "acknowledged a write with 1 of its voters");
+    }
+}
+
+#[test]
+fn a_restore_that_starts_a_second_cluster_is_found() {
+    find(
+        Bug::RestoreRunsBesideCluster,
+        &[Restore],
+        |plan| plan.incidents == [Incident::FullDisks],
+        "the counter of",
+    );
 }

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     net::{Acceptor, Client, ClientError, Duplex},
+    planted::{self, Bug},
     platform::{Platform, Startup},
     simulation::{network::Port, world::pause},
     values::ValueStore,
@@ -114,6 +115,9 @@ impl platform::Platform for Process {
     ) -> BoxFuture<'a, io::Result<Answer>> {
         Box::pin(async move {
             let node = self.reach(Port::Peer, address, timeout).await?;
+            if planted::is(Bug::RestoreRunsBesideCluster) && self.machine.node == 1 {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
             let introduction = self.machine.world.network.introduction(node);
             Ok(introduction.ok_or(io::ErrorKind::ConnectionRefused)?.into())
         })

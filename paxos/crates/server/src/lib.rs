@@ -87,6 +87,10 @@ pub struct Manual;
 pub struct ServerManual;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../book/library/extending.md")]
+pub struct ExtendingManual;
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../book/library/sqlite.md")]
 pub struct SqliteManual;
 

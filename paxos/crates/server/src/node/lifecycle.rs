@@ -80,7 +80,7 @@ impl HttpPort {
         limits: Limits,
     ) -> Result<Self> {
         let Port { listeners, plain, tls } =
-            ports.bind(plain, tls, config.certificates.as_ref().map(http::acceptor))?;
+            ports.bind_with_tls(plain, tls, config.certificates.as_ref().map(http::acceptor))?;
         let site = Site::starting(ports.startup.clone());
         let served = Arc::clone(&site);
         ports.serve("HTTP", limits.drain, async move |it| {

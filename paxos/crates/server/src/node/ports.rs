@@ -58,9 +58,14 @@ impl<R> Ports<R> {
         Self { platform, startup: Startup::default(), replica: Arc::default(), servers: Vec::new() }
     }
 
+    /// Binds a plaintext listener. An error names `flag`.
+    pub fn bind(&self, flag: &'static str, address: &str) -> Result<Port> {
+        self.bind_with_tls((flag, Some(&address.to_owned())), (flag, None), None)
+    }
+
     /// Binds the addresses that are given. Each comes with the flag that an error names. The TLS listener needs an
     /// `acceptor`.
-    pub fn bind(
+    pub fn bind_with_tls(
         &self,
         plain: (&'static str, Option<&String>),
         tls: (&'static str, Option<&String>),

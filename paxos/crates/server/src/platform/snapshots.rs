@@ -90,7 +90,6 @@ fn unusable(parent: &Path, why: String) -> SnapshotError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use paxos::{GroupId, snapshot::Metadata};
 
@@ -104,11 +103,11 @@ mod tests {
     fn a_node_refuses_the_snapshots_of_another_store_and_a_copy_opens_with_its_own() {
         for (writer, other) in [(WITH_MINE, Plugins::default()), (Plugins::default(), WITH_MINE)] {
             let parent = tempfile::tempdir().unwrap();
-            let store = open(writer, parent.path(), 2, Arc::default()).unwrap();
+            let store = open(writer, parent.path(), 2, Startup::default()).unwrap();
             store.metadata().unwrap().write_metadata(GroupId(1), Metadata::Skips, b"kept").unwrap();
             drop(store);
 
-            let error = open(other, parent.path(), 2, Arc::default()).err().unwrap().to_string();
+            let error = open(other, parent.path(), 2, Startup::default()).err().unwrap().to_string();
             assert!(error.contains("mine") && error.contains(CHANGE_BACKEND), "{error}");
             let copy = open_copied_snapshots(WITH_MINE, parent.path()).unwrap();
             let read = copy.metadata().unwrap().read_metadata(GroupId(1), Metadata::Skips).unwrap();
@@ -119,7 +118,7 @@ mod tests {
     #[test]
     fn a_copy_needs_the_plugin_that_wrote_it() {
         let parent = tempfile::tempdir().unwrap();
-        drop(open(WITH_MINE, parent.path(), 2, Arc::default()).unwrap());
+        drop(open(WITH_MINE, parent.path(), 2, Startup::default()).unwrap());
         let error = open_copied_snapshots(Plugins::default(), parent.path()).err().unwrap().to_string();
         assert!(error.contains("it belongs to mine"), "{error}");
     }

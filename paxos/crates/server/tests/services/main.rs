@@ -6,6 +6,7 @@ mod embedding;
 mod failures;
 mod leader_tasks;
 mod operations;
+mod other_protocols;
 mod point_in_time;
 mod processes;
 mod remote;
