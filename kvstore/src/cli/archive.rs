@@ -9,7 +9,7 @@ use paxos::{ApplyCommand, sessions::Command};
 use crate::{backup::logged::Call, settings::size};
 
 #[derive(Debug, Args)]
-pub(super) struct VerifyOptions {
+pub(super) struct ReplayOptions {
     /// Keep at most this many bytes of values in memory, and the others in --scratch-dir; 0: all in memory
     #[arg(long, env = "KVSTORE_VALUE_CACHE", value_parser = size::parse, default_value = "0", value_name = "SIZE")]
     value_cache: u64,

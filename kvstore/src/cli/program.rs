@@ -18,7 +18,7 @@ use paxos_server::{
 };
 
 use super::{
-    archive::{Filter, VerifyOptions},
+    archive::{Filter, ReplayOptions},
     bench,
     credentials::{LoginOptions, PASSWORD_VARIABLE},
     demo, export, import, keys, redis_conf,
@@ -96,7 +96,7 @@ impl CommandLine for KvStore {
             "kvstore" => LoginOptions::augment_args(command),
             "serve" => ServeOptions::augment_args(command),
             "demo" => demo::Store::augment_args(command),
-            "verify" => VerifyOptions::augment_args(command),
+            "verify" => ReplayOptions::augment_args(command),
             "log" => Filter::augment_args(command),
             _ => command,
         }

@@ -12,6 +12,9 @@ use super::{
 };
 use crate::resp::Value;
 
+/// More changes than the stream retains. Spaces would separate arguments.
+const BURST: &str = "EVAL for\ti=1,1000\tdo\tredis.call('SET',KEYS[1],'x')end 1 ledger:burst";
+
 /// By group.
 pub(super) struct Consumers(Vec<Cell<Option<Position>>>);
 
@@ -19,7 +22,7 @@ pub(super) struct Consumers(Vec<Cell<Option<Position>>>);
 struct Position {
     epoch: u64,
     sequence: u64,
-    /// The counter's value in the last change. `None` at the start, and after a gap.
+    /// The counter's last value. `None` at the start, and after a gap.
     value: Option<i64>,
 }
 
@@ -30,10 +33,8 @@ impl Consumers {
 
     /// Turns the stream on, and follows it until a consumer sees a violation.
     pub(super) async fn follow(&self, cluster: &Cluster) -> Result<Vec<Infallible>, String> {
-        // The small retention makes gaps likely.
-        let retention = if cluster.world.plan.evicts || fastrand::bool() { "2kb" } else { "1mb" };
         let line = format!(
-            "CONFIG SET change-stream-keys {PATTERN} change-stream-max-value 20 change-stream-max-memory {retention}"
+            "CONFIG SET change-stream-keys {PATTERN} change-stream-max-value 20 change-stream-max-memory 64kb"
         );
         while cluster.send_to_any(&line).await.is_err() {
             pause(100..500).await;
@@ -50,7 +51,10 @@ impl Consumers {
                     Some(position) => read(cluster, &name, position).await?,
                     None => end_of_stream(cluster, group).await.map(|(_, end)| end),
                 });
-                pause(0..if fastrand::u8(..20) == 0 { 4_000 } else { 500 }).await;
+                pause(0..500).await;
+                if fastrand::u8(..30) == 0 {
+                    let _ = cluster.send(cluster.any_member(), BURST).await;
+                }
             }
         }))
         .await
@@ -79,7 +83,7 @@ async fn end_of_stream(cluster: &Cluster, group: usize) -> Option<(String, Posit
 
 /// Returns the next position, or `None` after a gap.
 async fn read(cluster: &Cluster, name: &str, mut position: Position) -> Result<Option<Position>, String> {
-    let line = format!("XREAD COUNT 20 STREAMS {name} {}-{}", position.epoch, position.sequence);
+    let line = format!("XREAD COUNT 500 STREAMS {name} {}-{}", position.epoch, position.sequence);
     let reply = match cluster.send_to_any(&line).await {
         Ok(reply) => reply,
         Err(errors) if errors.contains("\"GAP") => {
@@ -95,12 +99,12 @@ async fn read(cluster: &Cluster, name: &str, mut position: Position) -> Result<O
             .find(|it| it[0].to_text() == "value")
             .and_then(|it| it[1].to_text().parse().ok());
         if (next.epoch, next.sequence) != (position.epoch, position.sequence + 1)
-            || position.value.is_some_and(|value| next.value != Some(value + 1))
+            || position.value.zip(next.value).is_some_and(|(last, next)| next != last + 1)
         {
             return Err(format!("in {name}, {change:?} follows {position:?}"));
         }
         cluster.world.reach("a consumer receives a change");
-        position = next;
+        position = Position { value: next.value.or(position.value), ..next };
     }
     Ok(Some(position))
 }

@@ -8,6 +8,7 @@ use std::{
 
 use kvstore_engine::eviction::EvictionPolicy;
 use kvstore_testkit::workloads::Target;
+use tokio::time::Instant;
 
 use super::{
     feature::Feature,
@@ -54,6 +55,8 @@ struct State {
     disks: BTreeMap<u64, Arc<Disk>>,
     /// How many incidents keep each node down. A node that has never started has one.
     stops: BTreeMap<u64, u32>,
+    /// When each node that is down has finished stopping.
+    down_since: BTreeMap<u64, Instant>,
     /// The nodes that start with `--join` or `--discover` only.
     joining: BTreeSet<u64>,
     /// The nodes that start with `--hold-level`.
@@ -72,6 +75,7 @@ impl Cluster {
         });
         let state = State {
             stops: (1..=count).map(|node| (node, 1)).collect(),
+            down_since: (1..=count).map(|node| (node, Instant::now())).collect(),
             holding: (1..=count).filter(|_| world.plan.has(Feature::Upgrade)).collect(),
             joining: (world.plan.voters + 1..=count).collect(),
             members,
@@ -183,16 +187,17 @@ impl Cluster {
         refusals.extend(part.map(|part| (node, part)));
     }
 
-    pub(super) fn is_stopped(&self, node: u64) -> bool {
-        lock(&self.state).stops[&node] > 0
+    pub(super) fn down_since(&self, node: u64) -> Option<Instant> {
+        lock(&self.state).down_since.get(&node).copied()
     }
 
     /// Undoes one [`stop_node`](Self::stop_node). The node starts unless another incident keeps it down.
     pub(super) fn start_node(&self, node: u64) {
         lock(&self.state).stops.entry(node).and_modify(|stops| *stops -= 1);
-        if self.is_stopped(node) {
+        if lock(&self.state).stops[&node] > 0 {
             return;
         }
+        lock(&self.state).down_since.remove(&node);
         self.world.event(format_args!("node {node} starts"));
         let (disk, refusal) = (self.disk(node), lock(&self.state).refusals.get(&node).copied());
         let unit = Unit {
@@ -213,6 +218,7 @@ impl Cluster {
         if let Some(supervisor) = supervisor.take() {
             self.world.event(format_args!("node {node} stops: {how:?}"));
             supervisor.stop(how).await;
+            lock(&self.state).down_since.insert(node, Instant::now());
         }
     }
 

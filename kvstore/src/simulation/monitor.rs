@@ -1,6 +1,6 @@
 //! Polls `/status`, as monitoring does, and compares its verdict with the truth.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::Group;
@@ -17,11 +17,10 @@ const DETECTION: Duration = Duration::from_secs(3);
 
 /// Returns a violation.
 pub(super) async fn watch(cluster: &Cluster, archive: &Archive) -> Result<Infallible, String> {
-    let mut last_up = BTreeMap::new();
     loop {
         pause(200..1_000).await;
         let began = Instant::now();
-        let before = tolerated(cluster, &mut last_up, began);
+        let before = tolerated(cluster, began);
         let asked = cluster.members_with_data().into_iter().map(|node| cluster.status::<Json>(node));
         let statuses: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         statuses.iter().for_each(|status| archive.note(status));
@@ -29,7 +28,7 @@ pub(super) async fn watch(cluster: &Cluster, archive: &Archive) -> Result<Infall
         let reports: Vec<_> = statuses.iter().filter_map(|status| Report::deserialize(status).ok()).collect();
         let program = with_plugins(paxos::plugins::Plugins::default());
         let Verdict { text, .. } = Verdict::of(program, &reports.iter().collect::<Vec<_>>());
-        let most = before.max(tolerated(cluster, &mut last_up, began));
+        let most = before.max(tolerated(cluster, began));
         if claimed(&text) > most {
             return Err(format!("at most {most} failures are tolerated, but the status is: {text}"));
         }
@@ -44,12 +43,12 @@ fn claimed(verdict: &str) -> usize {
 }
 
 /// How many of its voters every group can lose, if those that were up shortly before `at` still are.
-fn tolerated(cluster: &Cluster, last_up: &mut BTreeMap<u64, Instant>, at: Instant) -> usize {
-    let up = (1..=cluster.last_machine()).filter(|node| !cluster.is_stopped(*node));
-    last_up.extend(up.map(|node| (node, Instant::now())));
+fn tolerated(cluster: &Cluster, at: Instant) -> usize {
     let spare = |replica: &Group| {
         let voters: Vec<_> = replica.membership().borrow().voters().collect();
-        let up = voters.iter().filter(|voter| last_up.get(&voter.0).is_some_and(|up| *up + DETECTION >= at));
+        let up = voters
+            .iter()
+            .filter(|voter| cluster.down_since(voter.0).is_none_or(|since| since + DETECTION >= at));
         up.count().saturating_sub(voters.len() / 2 + 1)
     };
     let newest = |group| {

@@ -95,7 +95,7 @@ impl Cluster {
         }
         let attempt = async || {
             for node in self.members() {
-                self.http(node, "GET /readyz", "").await?;
+                self.http(node, "GET /readyz?verbose", "").await?;
                 self.check_admitted(node).await;
             }
             Ok(())

@@ -1,6 +1,11 @@
 //! Adapts the shared flags to a program, parses them, and turns the outcome into an exit status.
 
-use std::{ffi::OsString, process::ExitCode, time::Duration};
+use std::{
+    ffi::OsString,
+    panic::{self, AssertUnwindSafe},
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::{Arg, ArgMatches, Command, builder::StyledStr, error::ErrorKind};
 use paxos_backends::Backend;
@@ -18,7 +23,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs the body of `main`, prints its error, and flushes the output.
 pub(crate) fn main(program: Program, run: impl FnOnce() -> Result) -> ExitCode {
     terminal::report_panics(program.name);
-    let mut outcome = run();
+    let mut outcome = panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        terminal::errors().flush(FLUSH_TIMEOUT);
+        panic::resume_unwind(panic)
+    });
     if let Some(error) = terminal::finish(FLUSH_TIMEOUT) {
         outcome = outcome.and(Err(Failure::error(format!("cannot write the result: {error}"))));
     }

@@ -167,14 +167,19 @@ impl Round<'_> {
         Err(RequestError::Rejected(failed.group, failed.error.unwrap_or_default()))
     }
 
-    /// Asks the cluster to add this node as a learner to every group whose membership it does not know yet. A
+    /// Asks the cluster to add this node as a learner to every group that does not list it yet. A
     /// node that was removed from a group does not rejoin it by itself.
     async fn join(&self) {
         let (mut removed_from, mut logged) = (BTreeSet::new(), String::new());
+        // A node may receive a membership without being in it, once another group has added it.
+        let is_unlisted = |group: &&Group| {
+            let membership = group.membership().borrow().clone();
+            membership.member(group.node()).is_none() && !membership.removed.contains(&group.node())
+        };
         loop {
-            let unknown = self.groups.iter().filter(|group| group.membership().borrow().version == 0);
+            let unlisted = self.groups.iter().filter(is_unlisted);
             let wanted: Vec<u32> =
-                unknown.map(|group| group.id().0).filter(|id| !removed_from.contains(id)).collect();
+                unlisted.map(|group| group.id().0).filter(|id| !removed_from.contains(id)).collect();
             if wanted.is_empty() {
                 return;
             }
