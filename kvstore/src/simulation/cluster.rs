@@ -122,7 +122,8 @@ impl Cluster {
 
     /// A machine that has never run a node.
     pub(super) fn spare(&self) -> Option<u64> {
-        (1..=self.last_machine()).find(|node| !lock(&self.state).disks.contains_key(node))
+        (self.world.plan.voters + 1..=self.last_machine())
+            .find(|node| !lock(&self.state).disks.contains_key(node))
     }
 
     pub(super) fn replace_member(&self, old: u64, new: u64) {
@@ -243,8 +244,10 @@ impl Cluster {
         if is_automatic {
             (config.cluster_name, config.automatic.voters) =
                 (Some("simulated".into()), Some(plan.voters as u8));
+            // With unequal zones, placement would not aim at equal loads.
+            let zone = if plan.has(Feature::Sharding) { node } else { node / 2 };
             (config.automatic.replace_after, config.automatic.zone) =
-                (Duration::from_secs(3), (node / 2).to_string());
+                (Duration::from_secs(3), zone.to_string());
         }
         if let Some((url, point)) = restore {
             (config.restore, config.restore_to, config.sharded) =

@@ -249,7 +249,8 @@ async fn lose_machine(cluster: &Cluster) -> Result<(), String> {
     cluster.wait_until_ready().await?;
     let old = cluster.any_member();
     cluster.start_node(new);
-    pause(0..10_000).await;
+    // Given time, the spare would take the place of a witness, which never takes that of a node with data.
+    pause(0..if cluster.world.plan.has(Feature::Witness) { 1_000 } else { 10_000 }).await;
     cluster.stop_node(old, Stop::any()).await;
     cluster.replace_member(old, new);
     let expected: Vec<_> = cluster.members().into_iter().map(NodeId).collect();

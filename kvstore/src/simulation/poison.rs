@@ -39,7 +39,7 @@ pub(super) async fn send(cluster: &Cluster) {
 pub(super) async fn respond(cluster: &Cluster) -> Infallible {
     loop {
         pause(100..600).await;
-        for node in cluster.members_with_data() {
+        for node in 1..=cluster.last_machine() {
             for group in cluster.processes.running(node).iter().flat_map(Program::groups) {
                 let poison = group.poison().borrow().clone();
                 if let Some(poison) = poison {

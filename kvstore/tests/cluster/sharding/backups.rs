@@ -65,7 +65,7 @@ fn a_backup_is_collected_from_running_or_stopped_nodes_and_restored_by_all_initi
             nodes.iter().map(|node| format!("--data-dir {}", cluster.data_dir(*node).display()));
         run(&format!("backup save {offline} {}", directories.collect::<Vec<_>>().join(" ")))
     };
-    assert!(save(&[1]).unwrap_err().contains("no directory has these groups"));
+    assert!(save(&[1]).unwrap_err().contains("no directory has group"));
     assert!(!Path::new(offline).exists());
     assert!(save(&[1, 2, 3, 4]).unwrap().contains("150 keys"));
     restore(offline, &["--value-cache", "1mb"]);

@@ -1,12 +1,12 @@
 //! Derives the health of a cluster from its nodes' reports.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
 use super::{
     placement_report::NO_MAJORITY,
-    report::{GroupReport, Report},
+    report::{GroupReport, MemberReport, Report},
     witnesses,
 };
 use crate::program::Program;
@@ -50,10 +50,11 @@ impl Verdict {
                 groups.entry(group.group).or_default().push((report.node_id, group));
             }
         }
-        let worst = groups
-            .values()
-            .filter_map(|replicas| assess_group(program, reports, replicas))
-            .max_by_key(|(health, _)| *health);
+        let voters: Vec<_> = groups.values().filter_map(|replicas| Voters::of(reports, replicas)).collect();
+        // The cluster tolerates no more failures than any of its groups.
+        let spare = voters.iter().map(Voters::spare).min().unwrap_or_default();
+        let assessed = voters.iter().map(|group| (group.assess(program, spare), Reverse(group.spare())));
+        let worst = assessed.max_by_key(|((health, _), spare)| (*health, *spare)).map(|(worst, _)| worst);
         if let Some(text) = groups.values().find_map(|replicas| lost_majority(program, reports, replicas)) {
             return Self { health: Health::Down, text };
         }
@@ -111,85 +112,106 @@ fn lost_majority(program: Program, reports: &[&Report], replicas: &[(u64, &Group
     ))
 }
 
-/// The health of one group, given each answering node's ID and report.
-fn assess_group(
-    program: Program,
-    reports: &[&Report],
-    replicas: &[(u64, &GroupReport)],
-) -> Option<(Health, String)> {
-    let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
-    let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
-    let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
-    let (mut down, mut unreachable) = (Vec::new(), Vec::new());
-    for voter in &voters {
-        let mut members = replicas.iter().flat_map(|(_, group)| &group.members);
-        match replicas.iter().find(|(node, _)| node == voter) {
-            Some((_, group)) if !group.halted => {}
-            // The voter's client port did not answer, but its peers still get its heartbeats.
-            None if members.any(|member| member.id == *voter && member.alive == Some(true)) => {
-                unreachable.extend(Some(*voter).filter(|voter| !is_witness(*voter)));
+/// The voters of one group, and which of them cannot help.
+struct Voters<'a> {
+    /// Each answering node's ID and report.
+    replicas: &'a [(u64, &'a GroupReport)],
+    newest: &'a GroupReport,
+    all: usize,
+    down: Vec<u64>,
+    unreachable: Vec<u64>,
+    behind: Vec<u64>,
+}
+
+impl<'a> Voters<'a> {
+    fn of(reports: &[&Report], replicas: &'a [(u64, &'a GroupReport)]) -> Option<Self> {
+        let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
+        let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
+        let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
+        let (mut down, mut unreachable) = (Vec::new(), Vec::new());
+        for voter in &voters {
+            let mut members = replicas.iter().flat_map(|(_, group)| &group.members);
+            match replicas.iter().find(|(node, _)| node == voter) {
+                Some((_, group)) if !group.halted => {}
+                // The voter's client port did not answer, but its peers still get its heartbeats.
+                None if members.any(|member| member.id == *voter && member.alive == Some(true)) => {
+                    unreachable.extend(Some(*voter).filter(|voter| !is_witness(*voter)));
+                }
+                _ => down.push(*voter),
             }
-            _ => down.push(*voter),
+        }
+        // A voter without the data, or without a vote, cannot stand in for one that fails.
+        let is_behind = |group: &GroupReport| !group.in_sync && !group.halted;
+        let behind: Vec<u64> = replicas
+            .iter()
+            .filter(|(node, group)| voters.contains(node) && is_behind(group))
+            .map(|(node, _)| *node)
+            .chain(
+                voters
+                    .iter()
+                    .copied()
+                    .filter(|voter| !down.contains(voter) && witnesses::is_behind(reports, *voter)),
+            )
+            .collect();
+        Some(Self { replicas, newest, all: voters.len(), down, unreachable, behind })
+    }
+
+    /// How many more of them may fail.
+    const fn spare(&self) -> usize {
+        self.all.saturating_sub(self.down.len() + self.behind.len() + self.all / 2 + 1)
+    }
+
+    /// `spare` is that of the whole cluster.
+    fn assess(&self, program: Program, spare: usize) -> (Health, String) {
+        let Self { replicas, newest, all, down, unreachable, behind } = self;
+        let (all, needed, up) = (*all, all / 2 + 1, all - down.len());
+        let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
+        let tolerance = match spare {
+            0 => "no failure is tolerated".to_owned(),
+            1 => "1 failure is tolerated".to_owned(),
+            spare => format!("{spare} failures are tolerated"),
+        };
+        if all == 0 {
+            (Health::Warning, "the nodes know no voters yet: they are joining a cluster".into())
+        } else if up < needed {
+            let advice = format!(
+                "or, if they are permanently lost, bootstrap a new cluster from a survivor: {program} backup save \
+                      FILE --data-dir DIR, then {program} serve --restore FILE"
+            );
+            (Health::Down, format!("{status}, {needed} are needed: start {}; {advice}", list(down, "or")))
+        } else if replicas.iter().all(|(_, group)| group.leader.is_none()) {
+            let lags = replicas.iter().all(|(_, group)| group.lag > 0);
+            let advice = if lags && !down.is_empty() && newest.members.iter().any(MemberReport::is_witness) {
+                &format!(
+                    "no running node has the latest data; unless one catches up from the witness, start {}",
+                    list(down, "or")
+                )
+            } else {
+                "an election takes a moment; if this persists, check that the nodes can reach each other"
+            };
+            (Health::Down, format!("group {} has no leader: {advice}", newest.group))
+        } else if !down.is_empty() {
+            let tolerance = if spare == 0 { "one more failure stops writes" } else { &tolerance };
+            let wait = if behind.is_empty() {
+                String::new()
+            } else {
+                format!(", and wait for {}", list(behind, "and"))
+            };
+            (
+                Health::Warning,
+                format!("degraded, {status} and {tolerance}: start {}{wait}", list(down, "and")),
+            )
+        } else if !unreachable.is_empty() {
+            let nodes = list(unreachable, "and");
+            let advice = format!("check --advertise-{}, firewalls and the password", program.admin_flag);
+            (Health::Warning, format!("{status}, but clients cannot reach {nodes} from here: {advice}"))
+        } else if let Some((node, group)) = replicas.iter().find(|(_, group)| !group.in_sync) {
+            let why = group.out_of_sync.as_deref().unwrap_or("it is catching up");
+            (Health::Warning, format!("{status}, but node {node} is behind: {why}; meanwhile {tolerance}"))
+        } else {
+            (Health::Good, format!("{status}, {tolerance}"))
         }
     }
-    let (all, needed, up) = (voters.len(), voters.len() / 2 + 1, voters.len() - down.len());
-    let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
-    // A voter without the data, or without a vote, cannot stand in for one that fails.
-    let is_behind = |group: &GroupReport| !group.in_sync && !group.halted;
-    let behind: Vec<u64> = replicas
-        .iter()
-        .filter(|(node, group)| voters.contains(node) && is_behind(group))
-        .map(|(node, _)| *node)
-        .chain(
-            voters
-                .iter()
-                .copied()
-                .filter(|voter| !down.contains(voter) && witnesses::is_behind(reports, *voter)),
-        )
-        .collect();
-    let spare = up.saturating_sub(behind.len() + needed);
-    let tolerance = match spare {
-        0 => "no failure is tolerated".to_owned(),
-        1 => "1 failure is tolerated".to_owned(),
-        spare => format!("{spare} failures are tolerated"),
-    };
-    Some(if all == 0 {
-        (Health::Warning, "the nodes know no voters yet: they are joining a cluster".into())
-    } else if up < needed {
-        let advice = format!(
-            "or, if they are permanently lost, bootstrap a new cluster from a survivor: {program} backup save \
-                      FILE --data-dir DIR, then {program} serve --restore FILE"
-        );
-        (Health::Down, format!("{status}, {needed} are needed: start {}; {advice}", list(&down, "or")))
-    } else if replicas.iter().all(|(_, group)| group.leader.is_none()) {
-        let lags = replicas.iter().all(|(_, group)| group.lag > 0);
-        let advice = if lags && !down.is_empty() && voters.iter().copied().any(is_witness) {
-            &format!(
-                "no running node has the latest data; unless one catches up from the witness, start {}",
-                list(&down, "or")
-            )
-        } else {
-            "an election takes a moment; if this persists, check that the nodes can reach each other"
-        };
-        (Health::Down, format!("group {} has no leader: {advice}", newest.group))
-    } else if !down.is_empty() {
-        let tolerance = if spare == 0 { "one more failure stops writes" } else { &tolerance };
-        let wait = if behind.is_empty() {
-            String::new()
-        } else {
-            format!(", and wait for {}", list(&behind, "and"))
-        };
-        (Health::Warning, format!("degraded, {status} and {tolerance}: start {}{wait}", list(&down, "and")))
-    } else if !unreachable.is_empty() {
-        let nodes = list(&unreachable, "and");
-        let advice = format!("check --advertise-{}, firewalls and the password", program.admin_flag);
-        (Health::Warning, format!("{status}, but clients cannot reach {nodes} from here: {advice}"))
-    } else if let Some((node, group)) = replicas.iter().find(|(_, group)| !group.in_sync) {
-        let why = group.out_of_sync.as_deref().unwrap_or("it is catching up");
-        (Health::Warning, format!("{status}, but node {node} is behind: {why}; meanwhile {tolerance}"))
-    } else {
-        (Health::Good, format!("{status}, {tolerance}"))
-    })
 }
 
 /// Formats a list such as "node 2", "node 2 or 3" or "nodes 1, 2 and 3".
@@ -246,6 +268,17 @@ mod tests {
         );
         assert!(verdict(&all).text.contains("node 2 is furthest ahead"));
         assert!(!verdict(&all).shorten(&alarm).contains("start it empty"));
+    }
+
+    #[test]
+    fn the_cluster_tolerates_no_more_failures_than_its_weakest_group() {
+        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
+        for (node, own) in (1..=2).zip(&mut all) {
+            own.groups[0].group = 1;
+            own.groups.extend(report(node, 2, Some(1)).groups);
+        }
+        all[2].groups[0].group = 1;
+        check(&all, Health::Good, "2 of 2 voters are up, no failure is tolerated");
     }
 
     #[test]

@@ -251,7 +251,11 @@ fn open_directory<R: Clone + Send + Sync + 'static>(
     application: &mut dyn Application<Replica = R>,
 ) -> Result<(Stores, bool)> {
     // The source is opened first: without it, an earlier attempt's copy may be the only one.
-    let source = (manifest.restore_phase() == Phase::Loading).then(|| setup.open_source()).transpose()?;
+    let open = || {
+        startup.begin("restoring the backup", 0);
+        setup.open_source()
+    };
+    let source = (manifest.restore_phase() == Phase::Loading).then(open).transpose()?;
     if source.is_some() {
         let discarded = claim.discard_unfinished_restore(layout);
         discarded.map_err(|error| StartError::DirectoryIo("write to", claim.root.clone(), error))?;
