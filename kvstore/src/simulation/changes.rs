@@ -1,4 +1,4 @@
-//! Consumers of the change stream. Each receives every change of one counter in order, or is told of a gap.
+//! Consumers of the change stream. Each receives every change of one counter in order, or gets a gap.
 
 use std::{cell::Cell, convert::Infallible};
 
@@ -87,7 +87,7 @@ async fn read(cluster: &Cluster, name: &str, mut position: Position) -> Result<O
     let reply = match cluster.send_to_any(&line).await {
         Ok(reply) => reply,
         Err(errors) if errors.contains("\"GAP") => {
-            cluster.world.reach("a consumer is told of a gap");
+            cluster.world.reach("a consumer gets a gap");
             return Ok(None);
         }
         Err(_) => return Ok(Some(position)),

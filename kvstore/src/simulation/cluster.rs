@@ -42,7 +42,7 @@ pub(super) struct Cluster {
     state: Mutex<State>,
 }
 
-/// The archives that the nodes are told about.
+/// The archives in the flags of the nodes.
 #[derive(Debug, Default)]
 pub(super) struct Urls {
     pub(super) archive: Option<String>,

@@ -78,7 +78,7 @@ impl Ledger {
 }
 
 impl Counter {
-    /// The last value that a client was told.
+    /// The last value that a client received.
     pub(super) fn acknowledged(&self) -> i64 {
         self.increments.borrow().last().map_or(self.initial, |last| last.value)
     }

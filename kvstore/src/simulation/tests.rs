@@ -27,7 +27,7 @@ const SITUATIONS: &[(&str, Filter)] = &[
         plan.has(Automatic) && plan.incidents.contains(&Incident::Replacement)
     }),
     ("a member is replaced", |plan| !plan.has(Automatic) && plan.incidents.contains(&Incident::Replacement)),
-    ("a consumer is told of a gap", |plan| plan.has(ChangeStream)),
+    ("a consumer gets a gap", |plan| plan.has(ChangeStream)),
     ("a key is evicted", |plan| plan.evicts),
     ("the lists are checked", |plan| plan.workloads.contains(&Workload::Lists)),
     ("the jobs are checked", |plan| plan.workloads.contains(&Workload::Jobs)),

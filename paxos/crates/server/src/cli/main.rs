@@ -14,7 +14,7 @@ use super::{
     },
     backup::{self, BackupCommand},
     command_line::CommandLine,
-    config,
+    config_file,
     credentials::{CertificateOptions, certificates},
     demo::{self, DemoOptions},
     parsing,
@@ -45,7 +45,7 @@ enum Action {
     Backup(Box<BackupCommand>),
     /// Write, check and show configuration files
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(config_file::ConfigCommand),
     /// Create a CA and certificates for testing TLS
     #[cfg(feature = "tls")]
     Certs(certs::CertsOptions),
@@ -97,7 +97,7 @@ pub fn command(own: &impl CommandLine) -> Command {
 pub fn main(own: impl CommandLine, arguments: impl IntoIterator<Item = impl Into<OsString>>) -> ExitCode {
     parsing::main(own.program(), || {
         let command = command(&own);
-        let settings = config::resolve(&own, &command, arguments.into_iter().map(Into::into).collect())?;
+        let settings = config_file::resolve(&own, &command, arguments.into_iter().map(Into::into).collect())?;
         parsing::parse(command.clone(), settings.arguments, |matches| {
             run(own, command, &matches, &settings.warnings)
         })
@@ -128,7 +128,7 @@ fn run(mut own: impl CommandLine, command: Command, matches: &ArgMatches, warnin
             ArchiveCommand::Log => log::run(program, &parse(flags)?, own.search(flags)?),
         },
         Action::Backup(action) => block_on(backup::run(&action, program, &*own.backups(flags))),
-        Action::Config(action) => config::run(own, &action, &command),
+        Action::Config(action) => config_file::run(own, &action, &command),
         #[cfg(feature = "tls")]
         Action::Certs(options) => {
             let (listeners, clients) = own.tls_advice();

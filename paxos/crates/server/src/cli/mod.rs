@@ -13,7 +13,7 @@ mod bootstrap;
 #[cfg(feature = "tls")]
 mod certs;
 mod command_line;
-mod config;
+mod config_file;
 mod credentials;
 mod demo;
 mod leader;

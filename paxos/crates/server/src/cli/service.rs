@@ -271,7 +271,7 @@ impl Demo for ServiceDemo {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{config, main::command, node_options::NodeOptions, parsing},
+        super::{config_file, main::command, node_options::NodeOptions, parsing},
         *,
     };
 
@@ -283,8 +283,8 @@ mod tests {
     fn read_text(bytes: &[u8]) -> Result<Vec<String>, String> {
         let (file, own) = (tempfile::NamedTempFile::new().unwrap(), standard());
         std::fs::write(&file, bytes).unwrap();
-        let read =
-            config::read(&own, file.path(), config::serve(&command(&own))).map_err(|it| it.to_string())?;
+        let read = config_file::read(&own, file.path(), config_file::serve(&command(&own)))
+            .map_err(|it| it.to_string())?;
         Ok(read.into_values().flatten().map(|argument| argument.into_string().unwrap()).collect())
     }
 
