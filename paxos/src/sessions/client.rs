@@ -429,7 +429,8 @@ impl<P: Proposer> Inner<P> {
             ProposeError::Overloaded { retry_after } => *retry_after,
             _ => Duration::from_millis(5 << attempt.min(5)),
         };
-        sleep_until(deadline.min(Instant::now() + wait)).await;
+        // A remote node may ask for any duration.
+        sleep_until(Instant::now().checked_add(wait).map_or(deadline, |at| at.min(deadline))).await;
     }
 }
 
