@@ -113,12 +113,12 @@ impl Header {
 
     /// The number of keys in all groups.
     pub fn keys(&self) -> u64 {
-        self.groups.iter().map(|group| group.keys).sum()
+        self.groups.iter().map(|group| group.keys).fold(0, u64::saturating_add)
     }
 
     /// The total size of keys and values in all groups.
     pub fn bytes(&self) -> u64 {
-        self.groups.iter().map(|group| group.bytes).sum()
+        self.groups.iter().map(|group| group.bytes).fold(0, u64::saturating_add)
     }
 }
 
@@ -500,6 +500,16 @@ mod tests {
         }
         assert!(read(&[&file[..], b"x"].concat()).unwrap_err().to_string().contains("after the trailer"));
         assert!(matches!(read(b"REDIS0011"), Err(FileError::Foreign)));
+    }
+
+    #[test]
+    fn a_header_whose_totals_overflow_is_rejected() {
+        let groups = [u64::MAX, 1].map(|keys| GroupHeader { keys, bytes: keys, ..GroupHeader::default() });
+        let header = Header { id: "a backup".into(), groups: groups.into(), ..Header::default() };
+        assert_eq!(header.bytes(), u64::MAX);
+        let mut file = Vec::new();
+        Writer::new(&mut file, &header).unwrap().end().unwrap();
+        assert!(matches!(read(&file), Err(FileError::Damaged { .. })));
     }
 
     #[test]
