@@ -186,7 +186,7 @@ impl Map {
                 }
             }
         }
-        self.revision += u64::from(!is_measurement);
+        self.revision = self.revision.wrapping_add(u64::from(!is_measurement));
         Ok(())
     }
 

@@ -146,6 +146,12 @@ fn a_late_record_of_a_move_changes_nothing() {
 }
 
 #[test]
+fn a_decoded_map_with_the_highest_revision_still_accepts_records() {
+    let mut map = Map::from_bytes(&Map { revision: u64::MAX, ..Map::default() }.to_bytes()).unwrap();
+    assert_eq!((map.apply(Record::Disable), map.revision), (Ok(()), 0));
+}
+
+#[test]
 fn stored_records_of_format_1_still_yield_the_map_that_was_stored_with_them() {
     let (records, stored): (Vec<Record>, Map) =
         ciborium::from_reader(&include_bytes!("format-1.cbor")[..]).unwrap();
