@@ -59,6 +59,8 @@ mod routing;
 mod server;
 mod typed;
 
+#[cfg(fuzzing)]
+pub use self::protocol::fuzz;
 pub(crate) use self::server::{Accepted, is_client};
 pub use self::{
     config::{ClientConfig, ServerConfig},

@@ -174,3 +174,19 @@ convert!(Failure => ReadError {
     Failure::Unreachable(why) => Self::Unreachable(why),
     Failure::Unknown => Self::Unreachable("the connection broke before the answer arrived".into()),
 });
+
+/// Decodes `bytes` as each kind of message, and panics unless whatever decodes round-trips.
+#[cfg(fuzzing)]
+pub fn fuzz(bytes: &[u8]) {
+    fn round_trip<T: Serialize + serde::de::DeserializeOwned + std::fmt::Debug>(bytes: &[u8]) {
+        let Ok(message) = ciborium::from_reader::<T, _>(bytes) else { return };
+        let mut encoded = Vec::new();
+        ciborium::into_writer(&message, &mut encoded).expect("a vector accepts any write");
+        let again: T = ciborium::from_reader(&encoded[..]).expect("a message can be read back");
+        assert_eq!(format!("{again:?}"), format!("{message:?}"));
+    }
+    round_trip::<Hello>(bytes);
+    round_trip::<Result<Welcome, String>>(bytes);
+    round_trip::<Request>(bytes);
+    round_trip::<Response>(bytes);
+}
