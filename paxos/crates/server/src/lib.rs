@@ -58,6 +58,10 @@ pub use axum;
 pub use clap;
 pub use paxos_backends::Backend;
 
+#[cfg(all(fuzzing, feature = "archive"))]
+pub use self::archive::fuzz as fuzz_archive;
+#[cfg(fuzzing)]
+pub use self::backup::file::fuzz_backup;
 pub use self::{
     admin::Admin,
     archive::{ArchiveAccess, ArchiveConfig},

@@ -12,6 +12,8 @@ mod catalog;
 mod config;
 mod entries;
 mod error;
+#[cfg(all(fuzzing, feature = "archive"))]
+pub mod fuzz;
 mod history;
 mod object;
 mod runtime;

@@ -272,6 +272,12 @@ fn read_parts(
     Ok(whole)
 }
 
+/// Verifies `file` as a backup of the program `fuzz`.
+#[cfg(fuzzing)]
+pub fn fuzz_backup(file: &[u8]) {
+    let _ = verify(Program::new("fuzz"), file);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

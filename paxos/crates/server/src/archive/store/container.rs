@@ -207,6 +207,14 @@ impl<R: Read> Read for Decoder<R> {
     }
 }
 
+/// Reads an unencrypted object to its end or its first error.
+#[cfg(fuzzing)]
+pub fn fuzz_container(name: &str, stored: &[u8]) {
+    if let Ok(mut decoder) = Decoder::new(stored, name.into(), name, &[]) {
+        let _ = io::copy(&mut decoder, &mut io::sink());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,5 +7,7 @@ mod location;
 mod objects;
 mod transfer;
 
+#[cfg(fuzzing)]
+pub use self::container::fuzz_container;
 pub(crate) use self::objects::Store;
 pub(super) use self::objects::{Reader, Writer};
