@@ -24,7 +24,7 @@ pub(super) async fn send(cluster: &Cluster) {
     cluster.world.event(format_args!("node {node} proposes a poison command"));
     match cluster.processes.running(node) {
         Some(Program::Service(replica)) => {
-            drop(timeout(TIMEOUT, replica.handle().call(&Command::Poison)).await)
+            drop(timeout(TIMEOUT, replica.handle().call(&Command::Poison)).await);
         }
         Some(store) => {
             if let Some(group) = fastrand::choice(store.groups()) {

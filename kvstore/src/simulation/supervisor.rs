@@ -135,7 +135,7 @@ impl Unit {
         observe: fn(&R) -> Option<Program>,
         stop: &CancellationToken,
     ) -> Result<admin::Stop, Failure> {
-        let (node, requested) = (self.config.id, || admin::Stop::Requested("a signal".into()));
+        let (node, requested) = (self.config.id, || admin::Stop::Requested("a signal"));
         let Some(started) = stop.run_until_cancelled(Box::pin(server.start(settings))).await else {
             return Ok(requested());
         };

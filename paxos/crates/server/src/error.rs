@@ -1,11 +1,6 @@
 //! Why a node cannot start. The messages say what to do, and name settings by the flags of `serve`.
 
-use std::{
-    fmt::Display,
-    io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fmt::Display, io, path::PathBuf, time::Duration};
 
 use paxos::{NodeError, SnapshotError, StorageError, TransportError};
 
@@ -14,6 +9,7 @@ use crate::{
     failure::{CHANGE_BACKEND, Exit, Failure},
     net::is_url,
     program::Program,
+    restore::Location,
 };
 
 pub(crate) const MAX_GROUPS: u16 = 1024;
@@ -138,6 +134,8 @@ pub enum StartError {
     Backup(PathBuf, String),
     #[error("cannot restore {0}: {1}")]
     Restore(PathBuf, String),
+    #[error("cannot load {0}: {1}")]
+    Import(PathBuf, String),
     #[error(
         "node {0} at {1} belongs to a cluster that was not restored from this backup; start this node with \
          the same file or point as node {0}, or restart node {0} with this one and an empty --data-dir"
@@ -149,9 +147,15 @@ pub enum StartError {
 
 impl StartError {
     /// With a URL, the fault may be in the point or the store, so the message does not blame the backup.
-    pub fn restoring(name: &Path, error: impl Display) -> Self {
-        let why = format!("{error:#}");
-        if is_url(name) { Self::Restore(name.into(), why) } else { Self::Backup(name.into(), why) }
+    pub(crate) fn restoring(source: &Location, error: impl Display) -> Self {
+        let (name, why) = (source.name.clone(), format!("{error:#}"));
+        if source.is_import {
+            Self::Import(name, why)
+        } else if is_url(&name) {
+            Self::Restore(name, why)
+        } else {
+            Self::Backup(name, why)
+        }
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) use self::{
     backup::{BackupUpload, open_backup},
     catalog::{Catalog, Plan, Range, Target},
     entries::Entries,
-    error::{Error, Result},
+    error::Error,
     history::{Base, History, Manifest},
     object::Object,
     segment::{Digest, Entry},

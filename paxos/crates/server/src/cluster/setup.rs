@@ -53,7 +53,7 @@ impl Setup {
         let location = self.source.as_ref().ok_or_else(interrupted)?;
         tracing::info!(to = %location.point, "restoring {}", location.name.display());
         let source = location.open(self.program);
-        Ok((location, source.map_err(|error| StartError::restoring(&location.name, error))?))
+        Ok((location, source.map_err(|error| StartError::restoring(location, error))?))
     }
 
     /// The id of what is restored. Reads a file, but makes no request for a URL.
@@ -99,6 +99,6 @@ impl Setup {
             GroupCountError::check(groups)?;
             Ok(BackupIdentity { id: id.unwrap_or_else(|| source.url_id()), groups })
         };
-        read().map_err(|error| StartError::restoring(&source.name, error))
+        read().map_err(|error| StartError::restoring(source, error))
     }
 }

@@ -148,6 +148,13 @@ impl Config {
         self.tls_peers.unwrap_or(if self.certificates.is_some() { PeerTls::Require } else { PeerTls::Off })
     }
 
+    pub(crate) fn check_transport(&self, program: Program) -> Result<()> {
+        if self.peer_tls() != PeerTls::Off {
+            require_tcp(program, "TLS between nodes (which --tls-peers off disables)")?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn security(&self, program: Program) -> Result<Security> {
         match self.peer_tls() {
             PeerTls::Off if self.tls_peer_name.is_some() => {
@@ -155,7 +162,6 @@ impl Config {
             }
             PeerTls::Off => Ok(Security::default()),
             mode => {
-                require_tcp(program, "TLS between nodes (which --tls-peers off disables)")?;
                 let certificates = self.own_certificate(program, "TLS between nodes")?;
                 certificates.security(self.tls_peer_name.clone(), mode == PeerTls::Require).map_err(|error| {
                     Failure::usage(format!(

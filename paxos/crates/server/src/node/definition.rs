@@ -63,6 +63,7 @@ impl<R: Clone + Send + Sync + 'static> Definition<R> {
         if layout.groups.is_some_and(|groups| !(1..=MAX_GROUPS).contains(&groups)) {
             return Err(ConfigError::Number("--groups", MAX_GROUPS.into()).into());
         }
+        config.check_transport(program)?;
         let warnings = self.application.check()?;
         config.check(program, !self.extras.routes.is_empty())?;
         if self.application.protocol().is_none() {

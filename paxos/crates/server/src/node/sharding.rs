@@ -81,7 +81,7 @@ impl<H: ShardHost> Restoring<H> {
         let load = move || {
             let (location, source) = setup.open_source()?;
             host.load(group, source.start(&Startup::default()))
-                .map_err(|error| StartError::restoring(&location.name, error))
+                .map_err(|error| StartError::restoring(location, error))
         };
         let restored = self.setup.prober.platform.blocking(load).await??;
         tracing::info!(%group, "restored a group");

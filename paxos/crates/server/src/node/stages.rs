@@ -19,7 +19,7 @@ use crate::{
     failure::Result,
     manifest::Manifest,
     platform::Startup,
-    restore::{Phase, Source, Unread},
+    restore::{Location, Phase, Source, Unread},
 };
 
 /// A node whose data directory is locked, and whose stores are open.
@@ -37,7 +37,7 @@ pub struct Opening<'a> {
     pub snapshots: &'a dyn SnapshotStore,
     /// For reporting what takes long.
     pub startup: &'a Startup,
-    pub(super) source: Option<(&'a Path, Unread)>,
+    pub(super) source: Option<(&'a Location, Unread)>,
     pub(super) is_stored: bool,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Opening<'a> {
         manifest: &Manifest,
         snapshots: &'a dyn SnapshotStore,
         startup: &'a Startup,
-        source: Option<(&'a Path, Unread)>,
+        source: Option<(&'a Location, Unread)>,
     ) -> Self {
         let (groups, is_sharded) = (manifest.groups, manifest.is_sharded());
         let member = Member::voter(NodeId(manifest.node), manifest.peer.clone());
@@ -59,8 +59,8 @@ impl<'a> Opening<'a> {
     ///
     /// Keep the result for [`Origin::Import`], or else call [`mark_stored`](Self::mark_stored).
     pub fn restore<T>(&mut self, load: impl FnOnce(Source) -> Result<T>) -> Result<Option<T>> {
-        let Some((name, source)) = self.source.take() else { return Ok(None) };
-        Ok(Some(load(source.start(self.startup)).map_err(|error| StartError::restoring(name, error))?))
+        let Some((location, source)) = self.source.take() else { return Ok(None) };
+        Ok(Some(load(source.start(self.startup)).map_err(|error| StartError::restoring(location, error))?))
     }
 
     /// Records that the restored state is durable, as a snapshot of each group with [`member`](Self::member) as the

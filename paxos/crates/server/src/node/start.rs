@@ -19,7 +19,7 @@ use super::{
 use crate::{
     admin::{Http, LocalNode, Protocol, Shared},
     archive::{self, Archiver},
-    cluster::{Launch, Setup},
+    cluster::{Launch, Setup, check_data_directory},
     config::Config,
     error::StartError,
     failure::{Failure, Result},
@@ -73,6 +73,10 @@ impl Start<'_> {
         let (config, own_protocol) = (self.config, application.protocol());
         // Nothing is created in a directory that is not this program's.
         is_adopted(&setup, self.layout)?;
+        // Nor is one created for a node that has no cluster to start or to join.
+        if !self.layout.log.is_empty() && !config.node.data_dir.exists() {
+            check_data_directory(&setup)?;
+        }
         let claim = Arc::new(Claim::new(self.layout, &config.node)?);
         let http = Http::new(setup.program, config.password.clone(), config.certificates.clone());
         let http = Http { platform: Arc::clone(&setup.prober.platform), ..http };
@@ -267,7 +271,6 @@ fn open_directory<R: Clone + Send + Sync + 'static>(
     };
     let stores = consensus::open(setup, &log, manifest.owner(), startup)?;
     startup.begin("opening its state", 0);
-    let source = source.map(|(location, source)| (&*location.name, source));
     let mut opening = Opening::new(&claim.root, manifest, &*stores.snapshots, startup, source);
     application.open(&mut opening)?;
     if opening.source.is_some() {

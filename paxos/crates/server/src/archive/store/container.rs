@@ -19,7 +19,7 @@ use ring::{
 };
 
 use super::keys::Key;
-use crate::archive::{Error, Result};
+use crate::archive::error::{Error, Result};
 
 pub(super) const MAGIC: &[u8; 8] = b"pxarchiv";
 pub(super) const NOT_ENCRYPTED: &str = "is not encrypted; omit --archive-key-file, or use another URL";

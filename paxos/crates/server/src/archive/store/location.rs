@@ -4,7 +4,7 @@ use std::{error::Error as _, fmt, iter, path::PathBuf, sync::Arc, time::Duration
 
 use object_store::{ObjectStore, path::Path};
 
-use crate::archive::{Error, Result, runtime::Pending};
+use crate::archive::{Error, error::Result, runtime::Pending};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// An upload gets another second for this many bytes.

@@ -18,7 +18,7 @@ use super::{
     location::Location,
     transfer::{Upload, download},
 };
-use crate::archive::{ArchiveAccess, Error, Result, object::Listed};
+use crate::archive::{ArchiveAccess, Error, error::Result, object::Listed};
 
 /// The number of objects that S3 lists or deletes per request.
 const PAGE: usize = 1_000;

@@ -13,7 +13,7 @@ use object_store::{GetResultPayload, MultipartUpload, ObjectStoreExt as _, PutPa
 use tokio::sync::Mutex;
 
 use super::location::Location;
-use crate::archive::{Result, runtime::Pending};
+use crate::archive::{error::Result, runtime::Pending};
 
 /// More than a full segment, which therefore takes one request.
 const PART_BYTES: usize = 10 << 20;
