@@ -1,8 +1,8 @@
 //! What a node needs from its machine: the wall clock, threads, sockets and stores.
 //!
 //! A node reaches them only through a [`Platform`], so that a simulation can replace them with
-//! [`Config::platform`](crate::Config::platform). Monotonic time comes from `tokio::time`, which a simulation pauses,
-//! and randomness from `fastrand`, which it seeds.
+//! [`Config::platform`](field@crate::Config::platform). Monotonic time comes from `tokio::time`, which a simulation
+//! pauses, and randomness from `fastrand`, which it seeds.
 
 mod interface;
 mod loading;
