@@ -14,8 +14,8 @@ use super::{cluster::Cluster, observed::Program, service::Command, supervisor::S
 
 /// In the payload of both programs' commands.
 const MARK: &[u8] = b"poison";
-/// It looks like an entry from a later release.
-const ENTRY: Bytes = Bytes::from_static(b"\x02\xffpoison");
+/// A command without a session, which looks like an entry from a later release.
+const ENTRY: Bytes = Bytes::from_static(b"\x03\x02\xffpoison");
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The command may be chosen late, or never.

@@ -1,6 +1,6 @@
 //! The searches that run as tests.
 
-use std::env;
+use std::{cmp::Reverse, env};
 
 use super::{
     feature::Feature::{self, *},
@@ -69,19 +69,22 @@ fn cover_everything() {
             situations.iter().filter(|(_, may_occur)| may_occur(plan)).count()
                 + pairs.iter().filter(|pair| pair.iter().all(|feature| plan.has(*feature))).count()
         };
-        let plan = plans.by_ref().take(300).max_by_key(promise).unwrap();
+        // Of equals, a short run.
+        let rank = |plan: &Plan| (promise(plan), !plan.has(Sharding), Reverse(plan.workloads.len()));
+        let plan = plans.by_ref().take(300).max_by_key(rank).unwrap();
         let record = run(plan.clone(), None);
         assert!(record.violations.is_empty(), "{}", describe(&plan, &record));
         let is_used =
             |it: &Feature| plan.has(*it) && it.evidence().is_none_or(|it| record.reached.contains(it));
         pairs.retain(|pair| !pair.iter().all(is_used));
         situations.retain(|(situation, _)| !record.reached.contains(situation));
+        let missing: Vec<_> = situations.iter().map(|(situation, _)| situation).collect();
+        println!("after seed {}, these are missing: {missing:?} {pairs:?}", plan.seed);
         if situations.is_empty() && pairs.is_empty() {
             return;
         }
     }
-    let situations: Vec<_> = situations.iter().map(|(situation, _)| situation).collect();
-    panic!("no run got to the situations {situations:?}, or combined the features {pairs:?}");
+    panic!("{MAX_SEEDS} runs did not get to every situation and every pair of features");
 }
 
 /// The plans with exactly these features, from the seed of the environment on.

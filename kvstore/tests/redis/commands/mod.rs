@@ -126,8 +126,11 @@ fn sentinel_and_wait_report_the_replicas(cluster: &Cluster) {
     assert_eq!(replicas, 1);
     let (disk, replicas): (i64, i64) = cmd("WAITAOF").arg(1).arg(2).arg(0).query(&mut client).unwrap();
     assert_eq!((disk, replicas), (1, 2));
-    let others: Vec<BTreeMap<String, String>> =
-        cmd("SENTINEL").arg("REPLICAS").arg("mymaster").query(&mut client).unwrap();
+    let others = kvstore_testkit::eventually("the other nodes' client addresses are known", || {
+        let others: Vec<BTreeMap<String, String>> =
+            cmd("SENTINEL").arg("REPLICAS").arg("mymaster").query(&mut client).unwrap();
+        if others.len() == 2 { Ok(others) } else { Err(others) }
+    });
     let ports: BTreeSet<_> = others.iter().map(|fields| fields["port"].parse().unwrap()).collect();
     assert_eq!(ports.len(), 2);
     assert!(ports.iter().all(|port| *port != master.1 && cluster.resp.contains(port)), "{others:?}");

@@ -106,6 +106,7 @@ impl Archiver {
             let (this, stop) = (Arc::clone(self), stop.clone());
             running.spawn(async move {
                 tokio::select! {
+                    biased;
                     _ = async { tokio::join!(source.observe(), source.catch_up()) } => {}
                     () = Box::pin(this.run(&source, &stop)) => {}
                 }
@@ -148,6 +149,7 @@ impl Archiver {
             let deposed = stop.child_token();
             let mut log = pin!(log::run(source, &history, &deposed));
             tokio::select! {
+                biased;
                 () = &mut log => return,
                 never = bases::run(source, &history) => match never {},
                 _ = leader.wait_for(is_other) => deposed.cancel(),
