@@ -51,10 +51,13 @@ pub(in crate::coordinator) async fn update_limit(memory: &Memory, cluster: &Clus
 
 async fn propose(memory: &Memory, cluster: &Cluster, replica: &Replica) {
     let _updating = replica.updating_limit.lock().await;
-    if has_outdated_settings(memory, cluster).await {
+    // A node that has not applied a `CONFIG SET` yet would undo the limit that another node has derived from it. So
+    // the revision is read before the limit, and compared after it.
+    let revision = memory.tuning.revision();
+    let Some(operands) = due(memory, cluster, replica) else { return };
+    if has_settings_after(cluster, revision).await {
         return;
     }
-    let Some(operands) = due(memory, cluster, replica) else { return };
     let operands: Vec<_> = operands.iter().map(u64::to_string).collect();
     let proposal =
         Proposal::encode(Header::default(), op::LIMIT_MEMORY.code, operands.iter().map(String::as_bytes));
@@ -63,11 +66,12 @@ async fn propose(memory: &Memory, cluster: &Cluster, replica: &Replica) {
     }
 }
 
-/// A node that has not applied a `CONFIG SET` yet would undo the limit that another node has derived from it.
-async fn has_outdated_settings(memory: &Memory, cluster: &Cluster) -> bool {
+/// Whether the first group has stored newer settings. False if it cannot be read in time, so that it does not hold up
+/// the other groups.
+async fn has_settings_after(cluster: &Cluster, revision: u64) -> bool {
     let Some(first) = cluster.replicas.first() else { return false };
     let stored = timeout(INTERVAL, first.inspect(LOCAL, |machine| machine.store().settings().revision()));
-    matches!(stored.await, Ok(Ok(revision)) if revision > memory.tuning.revision())
+    matches!(stored.await, Ok(Ok(stored)) if stored > revision)
 }
 
 /// Makes the replicas report their memory, and updates the limits of the groups that this node leads. Never returns.
