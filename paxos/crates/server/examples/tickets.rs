@@ -35,9 +35,11 @@ async fn accept(listeners: ListenerSet, clients: Clients<Replica<Tickets>>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            Ok((client, _)) = listeners.accept(), if connections.len() < MAX_CONNECTIONS => {
-                connections.spawn(answer(client, clients.clone()));
-            }
+            accepted = listeners.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((client, _)) => drop(connections.spawn(answer(client, clients.clone()))),
+                // The process may be out of file descriptors.
+                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            },
             Some(_) = connections.join_next() => {}
             () = clients.draining() => break,
         }
