@@ -14,9 +14,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effect {
-    /// It may.
+    /// The request may be repeated.
     Idempotent,
-    /// It may only if it has certainly not been executed.
+    /// The request may be repeated only if it has certainly not been executed.
     Write,
 }
 

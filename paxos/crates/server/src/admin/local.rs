@@ -44,7 +44,7 @@ const WARNING_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Stop {
-    /// Somebody has asked for it, as the text says.
+    /// A signal or a client has requested it. The text names which.
     Requested(&'static str),
     /// It cannot continue.
     Failed(Failure),

@@ -66,10 +66,10 @@ pub struct PlacementChange {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// No node would.
+    /// The request is invalid on every node.
     #[error("{0}")]
     Invalid(String),
-    /// Another node may be able to.
+    /// This node cannot execute it now, but another one may.
     #[error("{0}")]
     Unavailable(String),
 }

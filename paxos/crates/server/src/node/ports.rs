@@ -63,8 +63,8 @@ impl<R> Ports<R> {
         self.bind_with_tls((flag, Some(&address.to_owned())), (flag, None), None)
     }
 
-    /// Binds the addresses that are given. Each comes with the flag that an error names. The TLS listener needs an
-    /// `acceptor`.
+    /// Binds the addresses that are given. Each comes with the flag that an error names. Without an `acceptor`,
+    /// the TLS address is ignored.
     pub fn bind_with_tls(
         &self,
         plain: (&'static str, Option<&String>),
