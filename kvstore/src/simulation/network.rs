@@ -199,8 +199,8 @@ impl Transport for Traced {
             return Ok(());
         }
         self.inner.send(to, message)?;
-        // The length of a heartbeat can differ by a byte between two runs of a seed. No delay depends on it.
-        self.network.trace.add(self.node.0, "frame", &to.0.to_le_bytes());
+        let bytes = message.to_frames().len() as u64;
+        self.network.trace.add(self.node.0, "frame", [to.0, bytes].map(u64::to_le_bytes).as_flattened());
         Ok(())
     }
 

@@ -68,8 +68,11 @@ pub(super) fn run(plan: Plan, bug: Option<Bug>) -> Record {
         fastrand::seed(!seed);
         planted::plant(bug);
         // Without an IO driver, any use of a real socket panics.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime").block_on(async {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        // Tokio chooses at random which branch of a `select!` it polls first, and which receiver of a `watch` it wakes first.
+        #[cfg(tokio_unstable)]
+        runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+        runtime.enable_time().start_paused(true).build().expect("a runtime").block_on(async {
             let world = Arc::new(World::new(plan));
             let _logging = env::var("KVSTORE_SIMULATION_LOG").map(|filter| {
                 let logger =

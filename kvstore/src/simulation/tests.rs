@@ -141,6 +141,7 @@ fn a_node_that_draws_conclusions_from_the_groups_that_it_lacks_is_found() {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "tokio takes a seed only with RUSTFLAGS='--cfg tokio_unstable'")]
 fn the_same_seed_gives_the_same_trace() {
     let is_busy = |plan: &Plan| {
         plan.features.len() >= 8 && !plan.has(Sharding) && plan.incidents.len() + plan.disturbances.len() >= 5
