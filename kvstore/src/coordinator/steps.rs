@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{
     error::RequestError,
-    quota::{Quota, update_limit},
+    quota::{Quota, settle_limits, update_limit},
     request::{Caller, Failure, Request},
 };
 use crate::{
@@ -269,6 +269,11 @@ impl Coordinator {
     /// Brings the memory limit of a group up to date. Call this before proposing writes to it.
     pub(super) fn update_limit(&self, replica: &Replica) -> impl Future<Output = ()> {
         update_limit(&self.quota.memory, &self.cluster, replica)
+    }
+
+    /// Returns once no group enforces a memory limit that this node has derived from earlier settings.
+    pub(crate) async fn settle_limits(&self) {
+        settle_limits(&self.quota.memory, &self.cluster).await;
     }
 
     /// Runs a closure on a group's state at a linearizable point. The read is submitted at the call, so

@@ -129,7 +129,7 @@ impl Config {
             return Err(error.into());
         }
         // A node that misses the request finds the change with its next poll.
-        let _ = tokio::join!(self.refresh(), cluster.calls.call_all(&[RELOAD_SETTINGS_REQUEST]));
+        let _ = tokio::join!(self.follow_change(), cluster.calls.call_all(&[RELOAD_SETTINGS_REQUEST]));
         Ok(true)
     }
 
@@ -173,6 +173,12 @@ impl Config {
         }
     }
 
+    /// Puts a change into effect before `CONFIG SET` or `CONFIG RESET` replies.
+    pub(crate) async fn follow_change(&self) {
+        self.refresh().await;
+        self.coordinator.settle_limits().await;
+    }
+
     /// Applies every change that has been acknowledged on any node, if a majority is reachable.
     pub(crate) async fn refresh(&self) {
         if self.reload(Read::Linearizable).await {
@@ -197,7 +203,6 @@ impl Config {
                     self.apply(&mut state, setting, stored.get(setting.name));
                 }
             }
-            self.tuning.set_revision(stored.revision());
             state.stored = stored;
         }
         true

@@ -1,9 +1,6 @@
 //! The current values of the settings that can change while the node runs.
 
-use std::sync::atomic::{
-    AtomicBool, AtomicU64,
-    Ordering::{Acquire, Relaxed, Release},
-};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kvstore_engine::eviction::{EvictionPolicy, EvictionSettings};
 
@@ -45,8 +42,6 @@ pub(crate) struct Tuning {
     /// How many clients fit the limit on open files, if that is known.
     pub(crate) client_capacity: Option<u64>,
     is_loaded: AtomicBool,
-    /// Of the stored settings that have been applied.
-    revision: AtomicU64,
 }
 
 impl Tuning {
@@ -57,15 +52,6 @@ impl Tuning {
 
     pub(crate) fn mark_loaded(&self) {
         self.is_loaded.store(true, Relaxed);
-    }
-
-    pub(crate) fn revision(&self) -> u64 {
-        self.revision.load(Acquire)
-    }
-
-    /// Call it after the values have been set.
-    pub(crate) fn set_revision(&self, revision: u64) {
-        self.revision.store(revision, Release);
     }
 
     pub(crate) fn keyspace_events(&self) -> KeyspaceEvents {

@@ -43,35 +43,30 @@ fn tightest(memory: &Memory, cluster: &Cluster, replica: &Replica) -> Option<Mem
 /// Updates the limit of a group, if necessary. After a failure, the previous limit stays in effect.
 pub(in crate::coordinator) async fn update_limit(memory: &Memory, cluster: &Cluster, replica: &Replica) {
     if due(memory, cluster, replica).is_some() {
-        // A write that waits for this has a timeout of its own to come.
-        let limit = cluster.settings.request_timeout / 2;
-        let _ = Box::pin(timeout(limit, propose(memory, cluster, replica))).await;
+        Box::pin(propose_in_time(memory, cluster, replica)).await;
     }
+}
+
+/// Updates the limits of all groups after a change of the settings. An update that this node derived from the old
+/// settings may be in flight, and would undo that of another node, so this waits for it and corrects it.
+pub(in crate::coordinator) async fn settle_limits(memory: &Memory, cluster: &Cluster) {
+    join_all(cluster.replicas.local().iter().map(|replica| propose_in_time(memory, cluster, replica))).await;
+}
+
+/// The command that waits for this has a timeout of its own.
+async fn propose_in_time(memory: &Memory, cluster: &Cluster, replica: &Replica) {
+    let _ = timeout(cluster.settings.request_timeout / 2, propose(memory, cluster, replica)).await;
 }
 
 async fn propose(memory: &Memory, cluster: &Cluster, replica: &Replica) {
     let _updating = replica.updating_limit.lock().await;
-    // A node that has not applied a `CONFIG SET` yet would undo the limit that another node has derived from it. So
-    // the revision is read before the limit, and compared after it.
-    let revision = memory.tuning.revision();
     let Some(operands) = due(memory, cluster, replica) else { return };
-    if has_settings_after(cluster, revision).await {
-        return;
-    }
     let operands: Vec<_> = operands.iter().map(u64::to_string).collect();
     let proposal =
         Proposal::encode(Header::default(), op::LIMIT_MEMORY.code, operands.iter().map(String::as_bytes));
     if let Err(error) = replica.write(proposal).await {
         tracing::debug!(group = %replica.id(), ?error, "could not update the memory limit yet");
     }
-}
-
-/// Whether the first group has stored newer settings. False if it cannot be read in time, so that it does not hold up
-/// the other groups.
-async fn has_settings_after(cluster: &Cluster, revision: u64) -> bool {
-    let Some(first) = cluster.replicas.first() else { return false };
-    let stored = timeout(INTERVAL, first.inspect(LOCAL, |machine| machine.store().settings().revision()));
-    matches!(stored.await, Ok(Ok(stored)) if stored > revision)
 }
 
 /// Makes the replicas report their memory, and updates the limits of the groups that this node leads. Never returns.

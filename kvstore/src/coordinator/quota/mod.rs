@@ -9,7 +9,7 @@ mod memory;
 mod monitor;
 mod state;
 
-pub(super) use self::groups::update_limit;
+pub(super) use self::groups::{settle_limits, update_limit};
 pub(crate) use self::{
     accesses::{HISTORY_REQUEST, export_accesses, receive_accesses},
     monitor::monitor_quota,

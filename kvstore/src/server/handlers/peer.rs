@@ -55,7 +55,7 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
         OUT_OF_SYNC_REQUEST => write::simple(reply, &groups_out_of_sync(env.cluster).await),
         FUNCTIONS_REQUEST => offer_functions(&env.cluster.replicas, args.get(1), reply).await,
-        RELOAD_SETTINGS_REQUEST => services.config.refresh().await,
+        RELOAD_SETTINGS_REQUEST => services.config.follow_change().await,
         RELOAD_USERS_REQUEST => _ = services.auth.refresh().await,
         USER_REQUEST => write::bulk(reply, services.auth.describe_user(args.get(1)).await?.as_bytes()),
         info::RESET_STATS_REQUEST => info::reset_stats(env),
