@@ -160,7 +160,9 @@ fn due_identity(base: &Base) -> Option<GroupIdentity> {
     base.proposed_identity.filter(|_| base.log.members().identity().is_none())
 }
 
-/// The first round for a member whose earlier ballots are unknown.
+/// The first round for a member whose earlier ballots are unknown. Those of its previous disk began at that disk's
+/// first round, which no ballot here may have reached.
 fn next_first_round(base: &Base) -> u64 {
-    base.log.highest_ballot().round.saturating_add(ROUND_GAP)
+    let first_rounds = base.log.members().members.iter().map(|member| member.first_round);
+    first_rounds.fold(base.log.highest_ballot().round, u64::max).saturating_add(ROUND_GAP)
 }

@@ -117,6 +117,18 @@ fn a_node_with_a_new_disk_reuses_no_ballot_of_the_old_one() {
 }
 
 #[test]
+fn each_disk_of_a_node_gets_its_own_rounds_under_one_leader() {
+    let mut rig = with_pinning(1, 3);
+    let [first, second] = [(); 2].map(|()| {
+        rig.lose_disk(3);
+        rig.restart(3);
+        rig.pass(3_000);
+        rig.status(1).membership.member(NodeId(3)).expect("node 3 is a member").first_round
+    });
+    assert!(second >= first + (1 << 20), "{first} {second}");
+}
+
+#[test]
 fn a_node_with_an_empty_disk_cannot_win_under_the_initial_membership() {
     let mut rig = with_pinning(1, 3);
     rig.propose(1, b"a");
