@@ -19,7 +19,7 @@ use kvstore_engine::ClusterVersion;
 use paxos::{Incarnation, Node, NodeId};
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::announcement::Announcement;
@@ -173,6 +173,10 @@ impl Calls {
     /// Sends a request to all callees and returns their replies, skipping any callee that goes down. If a
     /// live callee does not reply in time, the error is its ID.
     pub(crate) async fn call_all(&self, request: &[&[u8]]) -> Result<Vec<(Callee, Bytes)>, NodeId> {
+        // A node that has just started would take the others for down.
+        while self.node().is_some_and(|node| node.peers().iter().any(|peer| peer.alive.is_none())) {
+            sleep(POLL_INTERVAL).await;
+        }
         let call = |callee: Callee| async move {
             match self.call(callee.node, request).await {
                 Ok(reply) => Some(Ok((callee, reply))),

@@ -46,6 +46,14 @@ impl Peers {
         peers.filter(|peer| peer.alive == Some(false)).map(|peer| peer.node).collect()
     }
 
+    /// Whether every peer with data has an [announcement](Self::announcement), or is known to be down.
+    pub(crate) fn are_known(&self) -> bool {
+        let mut peers = self.node().into_iter().flat_map(|node| node.peers());
+        peers.all(|peer| {
+            peer.is_witness || peer.alive == Some(false) || self.announcement(peer.node).is_some()
+        })
+    }
+
     /// `None` if the node is not known to be alive.
     pub(crate) fn announcement(&self, node: NodeId) -> Option<Announcement> {
         self.announced.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()

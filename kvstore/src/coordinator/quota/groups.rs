@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 fn due(memory: &Memory, cluster: &Cluster, replica: &Replica) -> Option<Vec<u64>> {
     let local = replica.memory.get()?;
     let operands = match tightest(memory, cluster, replica) {
-        None => local.is_limited().then(Vec::new)?,
+        None => (local.is_limited() && memory.is_informed()).then(Vec::new)?,
         Some(MemoryUsage { used, configured, limit }) => {
             local.next_limit(configured, limit, memory.policy(), used)?.into()
         }

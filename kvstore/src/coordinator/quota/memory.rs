@@ -48,6 +48,8 @@ pub(crate) struct Memory {
     configuring: Mutex<()>,
     /// The lowest `--max-memory` of any voter; `u64::MAX` if none has one.
     lowest_peer_limit: AtomicU64,
+    /// Whether that covers all voters that are up.
+    knows_peer_limits: AtomicBool,
     /// The lowest [`pressure_limit`](Self::pressure_limit) of any voter; `u64::MAX` if none has one.
     lowest_pressure_limit: AtomicU64,
     /// 0 if there is none.
@@ -82,6 +84,7 @@ impl Memory {
             started: Instant::now(),
             configuring: Mutex::default(),
             lowest_peer_limit: u64::MAX.into(),
+            knows_peer_limits: AtomicBool::default(),
             lowest_pressure_limit: u64::MAX.into(),
             cgroup_limit: cgroup_limit.unwrap_or_default().into(),
             unmeasured_bytes: AtomicU64::default(),
@@ -118,7 +121,9 @@ impl Memory {
                 .min()
                 .unwrap_or(u64::MAX)
         };
+        let are_known = cluster.peers.are_known();
         self.lowest_peer_limit.store(lowest(|voter| voter.memory_limit), Relaxed);
+        self.knows_peer_limits.store(are_known, Relaxed);
         self.set_pressure_limit(cluster, lowest(|voter| voter.pressure_limit));
         let is_blocked = matches!(cluster.version.check(op::EVICT.since), Err(VersionError::Blocked(_)));
         self.is_eviction_blocked.store(is_blocked, Relaxed);
@@ -228,6 +233,11 @@ impl Memory {
             self.lowest_peer_limit.load(Relaxed)
         };
         Some(own.min(peers)).filter(|limit| *limit < u64::MAX)
+    }
+
+    /// False while this node, having just started, may lack a limit only because it has not heard the others.
+    pub(super) fn is_informed(&self) -> bool {
+        self.knows_peer_limits.load(Relaxed) || self.is_limit_overridden.load(Relaxed)
     }
 
     pub(crate) fn policy(&self) -> EvictionPolicy {
