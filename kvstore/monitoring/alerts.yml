@@ -287,6 +287,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot maintain the archive of group {{ $labels.group }}"
           action: "`kvstore status` gives the reason."
+      - alert: KvstoreChangeConsumerGap
+        expr: max by (job, group, consumer_group) (kvstore_change_consumer_gap{job=~"kvstore.*"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The consumer group {{ $labels.consumer_group }} has missed changes of group {{ $labels.group }}"
+          action: "Copy the keys again, and recreate it. Raise change-stream-max-memory to bridge longer outages."
       - alert: KvstoreArchiveGap
         expr: >
           increase(paxos_archive_gaps_total{job=~"kvstore.*"}[1h]) > 0

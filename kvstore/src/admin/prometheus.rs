@@ -1,14 +1,24 @@
 //! The server's metrics in Prometheus' text format.
 
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use kvstore_engine::changes::{ConsumerLag, consumer_lags};
 use paxos::metrics::{Exposition, Kind};
+use tokio::time::timeout;
 
 use super::status::is_stopping;
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, LOCAL, Replica},
     output,
     services::{Services, metrics::Metrics},
     settings::cgroup,
 };
+
+/// For a state machine that is running a long command.
+const MAX_WAIT: Duration = Duration::from_millis(500);
+/// Of each change stream.
+const MAX_CONSUMER_GROUPS: usize = 100;
 
 pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Exposition) {
     let Services { metrics, clients, pubsub, tracking, .. } = services;
@@ -105,6 +115,7 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
     to.family("kvstore_cluster", Kind::Gauge, "Always 1; the label is the name of the cluster");
     to.value(&[("cluster", &cluster.settings.cluster)], 1);
     placement(to, cluster);
+    consumer_groups(to, cluster).await;
     services.quota.expose(to);
     if let Some(store) = cluster.value_store() {
         store.expose(to);
@@ -112,6 +123,29 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
     cluster.directory.tls().expose(to);
     to.family("kvstore_cgroup_memory_limit_bytes", Kind::Gauge, "Memory limit of the container; 0 if none");
     to.value(&[], cgroup::memory_limit().unwrap_or_default());
+}
+
+async fn consumer_groups(to: &mut Exposition, cluster: &Cluster) {
+    let replicas = cluster.replicas.local();
+    let read = |replica: &Arc<Replica>| {
+        timeout(
+            MAX_WAIT,
+            replica.inspect(LOCAL, |machine| consumer_lags(machine.store(), MAX_CONSUMER_GROUPS)),
+        )
+    };
+    let lags = join_all(replicas.iter().map(read)).await;
+    let mut gauge = |name, help, value: fn(&ConsumerLag) -> u64| {
+        to.family(name, Kind::Gauge, help);
+        for (replica, lags) in replicas.iter().zip(&lags) {
+            for lag in lags.iter().flatten().flatten() {
+                to.value(&[("group", &replica.id()), ("consumer_group", &lag.name)], value(lag));
+            }
+        }
+    };
+    gauge("kvstore_change_consumer_lag", "Changes that a consumer group has not received", |it| it.changes);
+    gauge("kvstore_change_consumer_gap", "1 if the change stream no longer has what it needs", |it| {
+        it.has_gap.into()
+    });
 }
 
 fn placement(to: &mut Exposition, cluster: &Cluster) {

@@ -2,13 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    process::Command,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
     time::Instant,
 };
 
 use kvstore_testkit::{
-    Cluster, HOST, TIMEOUT, eventually, run,
+    Cluster, HOST, TIMEOUT, eventually, http, missing, run,
     wire::{Client, command},
 };
 use redis::{Connection, FromRedisValue, RedisResult, cmd};
@@ -233,4 +234,110 @@ fn a_full_cache_keeps_its_stream_and_reports_every_eviction() {
         let keys = scan(&mut client);
         if keys.len() < 27 && keys.keys().eq(copy.keys()) { Ok(()) } else { Err((keys.len(), copy.len())) }
     });
+}
+
+#[test]
+fn a_consumer_group_at_0_gets_a_gap_and_its_lag_counts_what_was_trimmed() {
+    let (cluster, mut client) = recording(1, &[]);
+    ask::<()>(&mut client, "CONFIG SET change-stream-max-memory 64kb");
+    for line in ["CREATE $ first 0", "CREATE $ second 0-0 MKSTREAM", "CREATE $ third $", "SETID $ third 0"] {
+        ask::<()>(&mut client, &format!("XGROUP {}", line.replacen('$', STREAM, 1)));
+    }
+    let mut writes = redis::pipe();
+    (0..3_000).for_each(|key| _ = writes.set(key, 1));
+    writes.exec(&mut client).unwrap();
+    let metrics = http::metrics(cluster.http[0]).unwrap();
+    let groups: Vec<BTreeMap<String, redis::Value>> = ask(&mut client, &format!("XINFO GROUPS {STREAM}"));
+    for (name, group) in ["first", "second", "third"].into_iter().zip(groups) {
+        assert_eq!(group["lag"], redis::Value::Int(3_000));
+        assert!(metrics.contains(&format!("consumer_lag{{group=\"0\",consumer_group=\"{name}\"}} 3000")));
+        assert!(metrics.contains(&format!("consumer_gap{{group=\"0\",consumer_group=\"{name}\"}} 1")));
+        assert!(error(&mut client, &format!("XREADGROUP GROUP {name} c STREAMS {STREAM} >")).contains("GAP"));
+    }
+    ask::<()>(&mut client, &format!("XGROUP CREATE {STREAM} late 0"));
+    let read: Vec<(String, Entries)> =
+        ask(&mut client, &format!("XREADGROUP GROUP late c STREAMS {STREAM} >"));
+    assert_eq!(read[0].1.len(), ask::<usize>(&mut client, &format!("XLEN {STREAM}")));
+}
+
+#[test]
+fn a_consumer_that_starts_while_the_stream_is_off_creates_no_key() {
+    let cluster = Cluster::start(1, &[]);
+    let (client, create) = (&mut cluster.connect(1), format!("XGROUP CREATE {STREAM} group $ MKSTREAM"));
+    ask::<()>(client, "CONFIG SET change-stream-max-value 1");
+    for line in [&create, &format!("XADD {STREAM} * init 1")] {
+        assert!(error(client, line).contains("the change stream is off"), "{line}");
+    }
+    assert!(
+        redis::pipe()
+            .atomic()
+            .add_command(redis::Cmd::new().arg(command(&create)).clone())
+            .exec(client)
+            .is_err()
+    );
+    ask::<()>(client, "CONFIG SET change-stream-keys *");
+    ask::<()>(client, &create);
+    assert!(error(client, &create).contains("BUSYGROUP"));
+}
+
+/// Follows in a thread, and waits until the copy is complete before and after some changes.
+const CHECK_COPY: &str = "
+import sys, threading
+connect = lambda: getattr(redis, sys.argv[1])(host=sys.argv[2], port=int(sys.argv[3]))
+writer, copy, expected = connect(), {}, {}
+def change(numbers, value):
+    for key in (b'user:%d' % number for number in numbers):
+        writer.set(key, value) if value else writer.delete(key)
+        store(expected, key, value)
+def wait():
+    while copy != expected:
+        assert follower.is_alive(), 'the consumer has ended'
+        time.sleep(0.05)
+change(range(300), b'first')
+follower = threading.Thread(target=follow, args=(connect(), copy), daemon=True)
+follower.start()
+wait()
+change(range(0, 300, 3), None)
+change(range(250, 350), b'longer than the values that are included')
+wait()
+";
+
+#[test]
+fn the_manuals_consumer_copies_and_follows_in_every_mode() {
+    let has_redis = |python: &&str| {
+        Command::new(python).args(["-c", "import redis"]).output().is_ok_and(|it| it.status.success())
+    };
+    let Some(python) = ["python3", "/usr/bin/python3"].into_iter().find(has_redis) else {
+        return missing("redis-py", "install python3-redis");
+    };
+    let page = include_str!("../../../paxos/book/kvstore/changes.md");
+    let consumer = page.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
+    for (mode, clients) in [
+        (&[][..], &["Redis"][..]),
+        (&["--cluster-mode=yes"], &["Redis", "RedisCluster"]),
+        (&["--route=redirect", "--sharded"], &["RedisCluster"]),
+    ] {
+        let (cluster, mut client) = recording(3, &[&["--groups=6"], mode].concat());
+        eventually("leaders on several nodes", || {
+            let leaders: Vec<_> = cluster.status(1).unwrap()["groups"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|it| it["is_leader"] == true)
+                .collect();
+            (leaders.contains(&true) && leaders.contains(&false)).then_some(()).ok_or(leaders)
+        });
+        for class in clients {
+            ask::<()>(&mut client, "FLUSHALL");
+            let (limit, script) = (TIMEOUT.as_secs().to_string(), [consumer, CHECK_COPY].concat());
+            let arguments =
+                [&limit, python, "-c", &script, class, &HOST.to_string(), &cluster.resp[0].to_string()];
+            let output = Command::new("timeout").args(arguments).output().unwrap();
+            assert!(
+                output.status.success(),
+                "{mode:?}, {class}: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+        }
+    }
 }

@@ -112,7 +112,7 @@ pub mod changes {
     pub use crate::{
         spec::changes::{is_stream_name, stream_name},
         store::changes::ChangeSettings,
-        types::changes::{is_outdated, position, restart},
+        types::changes::{ConsumerLag, consumer_lags, is_outdated, position, restart, start},
     };
 }
 

@@ -46,6 +46,10 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
                 Run::Select(blocking::select)
             } else if command.name == op::TOUCH.command.name {
                 Run::Select(touch)
+            } else if command.name == op::XGROUP.command.name {
+                Run::Select(changes::xgroup)
+            } else if command.name == op::XADD.command.name {
+                Run::Select(changes::xadd)
             } else {
                 Run::Group(operation)
             };

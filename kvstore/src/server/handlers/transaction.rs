@@ -102,6 +102,11 @@ pub(in crate::server) fn queue(
 ) -> HandlerResult {
     let mut add = || {
         spec.subcommand(args)?;
+        if super::changes::needs_position(args) {
+            return Err(invalid!(
+                "in a transaction, XGROUP on the change stream takes neither the ID 0 nor MKSTREAM"
+            ));
+        }
         // The coordinator sees only the flags of the operation, not those of a subcommand such as
         // `FUNCTION LOAD`.
         let may_add_data = spec.resolved(args).flags.has(Flags::DENYOOM);

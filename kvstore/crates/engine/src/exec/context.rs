@@ -95,6 +95,11 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Whether every replica executes this, and must get the same reply.
+    pub(crate) const fn is_replicated(&self) -> bool {
+        self.is_replicated
+    }
+
     /// Makes a query record its events. The only events of a query are the commands that its scripts call.
     pub(crate) fn recording(self, events: Option<&'a mut EventBuffer>) -> Self {
         Self { events, ..self }

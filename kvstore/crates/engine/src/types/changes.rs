@@ -199,16 +199,58 @@ pub fn position(store: &Store) -> Option<(String, String)> {
     Some((String::from_utf8_lossy(record.key()).into(), last.to_string()))
 }
 
+/// The ID before the oldest change that a group's stream retains, unless the stream is off or has another `name`.
+pub fn start(store: &Store, name: &[u8]) -> Option<String> {
+    let pins = Pins::default();
+    let stream =
+        Stream::of(store.changes.stream.as_ref().filter(|it| it.record.key() == name)?.record.tables(&pins));
+    Some(Id::new(stream.metadata().last.millis(), trimmed(stream)).to_string())
+}
+
+/// How far a consumer group is behind.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ConsumerLag {
+    /// The consumer group.
+    pub name: String,
+    /// The changes that it has not received.
+    pub changes: u64,
+    /// Whether it gets `-GAP`.
+    pub has_gap: bool,
+}
+
+/// The first `max` consumer groups of a group's stream.
+pub fn consumer_lags(store: &Store, max: usize) -> Vec<ConsumerLag> {
+    let (Some(changes), pins) = (&store.changes.stream, Pins::default()) else { return Vec::new() };
+    let stream = Stream::of(changes.record.tables(&pins));
+    let describe = |(name, group): (&[u8], Group)| ConsumerLag {
+        name: name.escape_ascii().to_string(),
+        changes: lag(stream, &group),
+        has_gap: check_group(stream, &group).is_err(),
+    };
+    stream.groups().take(max).map(describe).collect()
+}
+
+/// The changes that `group` has not received, including those that are no longer retained.
+pub(crate) fn lag(stream: Stream<'_>, group: &Group) -> u64 {
+    let Metadata { last, added, .. } = stream.metadata();
+    added.saturating_sub(if group.last.millis() == last.millis() { group.last.number() } else { 0 })
+}
+
+fn trimmed(stream: Stream<'_>) -> u64 {
+    stream.metadata().added - stream.entries().len() as u64
+}
+
 /// Fails unless the stream has every change after `position`. `0-0` asks for whatever is retained.
 pub(crate) fn check_position(stream: Stream<'_>, position: Id) -> Outcome {
-    let Metadata { last, added, .. } = stream.metadata();
+    let last = stream.metadata().last;
     if position == Id::MIN {
         Ok(())
     } else if position.millis() != last.millis() {
         Err(gap(&format!(
             "{position} is not a position in this change stream: the stream was off, or the cluster was restored"
         )))
-    } else if position.number() < added - stream.entries().len() as u64 {
+    } else if position.number() < trimmed(stream) {
         Err(gap(&format!("the changes after {position} are no longer retained")))
     } else {
         Ok(())

@@ -2,7 +2,7 @@
 
 use super::shared::{charge_entries, check_length, no_group, write_entry, write_id};
 use crate::commands::prelude::*;
-use crate::types::{Consumer, Group, Id, ReadProgress, Stream};
+use crate::types::{Consumer, Group, Id, ReadProgress, Stream, changes};
 
 operations! {
     group = "stream";
@@ -48,10 +48,15 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
     let given = operands.required()?;
     let Some(key) = operands.next() else { return reply_help(reply, HELP) };
     let stream = ctx.stream(key)?.ok_or(CommandError::NoSuchKey)?;
+    // Within a log entry, the lag must stay that of cluster version 5.
+    let counts_trimmed = ctx.store().changes.named(key).is_some() && !ctx.is_replicated();
+    let progress = ReadProgress::of(stream, ctx.behavior());
+    let lag =
+        |group: &Group| if counts_trimmed { Some(changes::lag(stream, group)) } else { progress.lag(group) };
     match name {
-        "stream" => return describe_stream(ctx, stream, parse_full_option(given, operands)?, reply),
+        "stream" => return describe_stream(ctx, stream, &lag, parse_full_option(given, operands)?, reply),
         "groups" => {
-            let (progress, groups) = (ReadProgress::of(stream, ctx.behavior()), stream.groups());
+            let groups = stream.groups();
             ctx.try_charge(cost::STREAM_INFO_ITEM, groups.len())?;
             write::array(reply, groups.len());
             for (name, group) in groups {
@@ -61,7 +66,7 @@ fn xinfo(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) ->
                 write_count(reply, "pending", stream.pending_count(group.owner) as u64);
                 write_named_id(reply, "last-delivered-id", group.last);
                 write_count(reply, "entries-read", group.read);
-                write_count(reply, "lag", progress.lag(&group));
+                write_count(reply, "lag", lag(&group));
             }
         }
         _ => {
@@ -111,6 +116,7 @@ fn parse_full_option(given: &[u8], mut options: Operands<'_>) -> Outcome<Option<
 fn describe_stream(
     ctx: &Context<'_>,
     stream: Stream<'_>,
+    lag: &dyn Fn(&Group) -> Option<u64>,
     max: Option<usize>,
     reply: &mut BytesMut,
 ) -> Outcome {
@@ -132,10 +138,9 @@ fn describe_stream(
         entries.scan(shown, |entry| write_entry(reply, entry)).for_each(drop);
         write::bulk(reply, b"groups");
         write::array(reply, stream.groups().len());
-        let progress = ReadProgress::of(stream, ctx.behavior());
-        return stream
-            .groups()
-            .try_for_each(|(name, group)| describe_group(ctx, stream, progress, name, &group, max, reply));
+        return stream.groups().try_for_each(|(name, group)| {
+            describe_group(ctx, stream, lag(&group), name, &group, max, reply)
+        });
     }
     write_count(reply, "groups", stream.groups().len() as u64);
     for (name, entry) in
@@ -153,7 +158,7 @@ fn describe_stream(
 fn describe_group(
     ctx: &Context<'_>,
     stream: Stream<'_>,
-    progress: ReadProgress,
+    lag: Option<u64>,
     name: &[u8],
     group: &Group,
     max: usize,
@@ -165,7 +170,7 @@ fn describe_group(
     write_name(reply, name);
     write_named_id(reply, "last-delivered-id", group.last);
     write_count(reply, "entries-read", group.read);
-    write_count(reply, "lag", progress.lag(group));
+    write_count(reply, "lag", lag);
     write_count(reply, "pel-count", pending as u64);
     write::bulk(reply, b"pending");
     write::array(reply, pending.min(max));
