@@ -16,6 +16,7 @@ use super::{
     scratch::Scratch,
     server,
     sink::Sink,
+    staging::Staging,
     target::{Batch, Target},
     url::Url,
     verify::{self, Leniency},
@@ -39,6 +40,9 @@ pub(in crate::cli) struct ImportOptions {
     /// does this at the cutover
     #[arg(long, conflicts_with = "dry_run")]
     verify: bool,
+    /// Import only the keys and function libraries that the cluster lacks, instead of replacing those that it has
+    #[arg(long, conflicts_with_all = ["dry_run", "verify", "follow"])]
+    keep_existing: bool,
     /// Skip the comparison at the cutover of --follow, so that writes are paused only briefly
     #[arg(long, requires = "follow", conflicts_with = "verify")]
     no_verify: bool,
@@ -113,18 +117,25 @@ async fn read_once(input: Input, options: &ImportOptions) -> Result {
     } else if options.verify {
         compare(input, &options.client).await
     } else {
-        import(input, &options.client).await
+        import(input, &options.client, options.keep_existing.then(Staging::new)).await
     }
 }
 
-async fn import(input: Input, client: &ClientOptions) -> Result {
+async fn import(input: Input, client: &ClientOptions, mut staging: Option<Staging>) -> Result {
     let (name, mut target, (sink, mut batches)) = (input.to_string(), Target::new(client), batches());
     let reader = input.spawn(sink);
     while let Some(batch) = batches.recv().await {
-        // On failure the reader is not awaited: it may be blocked on a silent source.
-        target.store(batch).await?;
+        let batches = match &mut staging {
+            Some(staging) => staging.convert(batch)?.into(),
+            None => vec![batch],
+        };
+        for batch in batches.into_iter().filter(|batch| !batch.keys.is_empty()) {
+            // On failure the reader is not awaited: it may be blocked on a silent source.
+            target.store(batch).await?;
+        }
     }
     let (mut report, outcome) = reader.await.map_err(Failure::error)?;
+    (report.imported, report.kept) = (report.imported.saturating_sub(target.kept), target.kept);
     if report.imported > 0
         && let Ok(Some(info)) = target.try_info().await
         && info.memory().is_some_and(|memory| memory.policy.evicts() && memory.excess(0) > 0)

@@ -23,6 +23,7 @@ mod scan;
 mod scratch;
 mod server;
 mod sink;
+mod staging;
 mod target;
 mod url;
 mod verify;

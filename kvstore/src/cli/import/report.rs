@@ -15,6 +15,8 @@ const MAX_EXAMPLES: usize = 3;
 pub(super) struct Report {
     pub(super) imported: u64,
     pub(super) expired: u64,
+    /// Not imported, because the cluster has them.
+    pub(super) kept: u64,
     pub(super) libraries: u64,
     /// The source was an append-only file.
     pub(super) is_replayed: bool,
@@ -75,6 +77,9 @@ impl Report {
 
     pub(super) fn print(&self, action: &str) {
         print_line!("{action} {}; {} had expired", keys(self.imported), self.expired);
+        if self.kept > 0 {
+            print_line!("kept {} that the cluster already had", keys(self.kept));
+        }
         if self.libraries > 0 {
             print_line!(
                 "{action} {} function {}",

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    iter,
     time::{Duration, Instant},
 };
 
@@ -35,6 +34,8 @@ pub(super) struct KeyCommands {
     pub(super) has_ttl: bool,
     /// The hash slot of the key.
     pub(super) slot: u16,
+    /// The first command does nothing if the key exists, and its reply shows that.
+    pub(super) is_conditional: bool,
 }
 
 /// Why a batch was not stored completely.
@@ -70,12 +71,14 @@ pub(super) struct Target<'a> {
     next_endpoint: usize,
     /// The address in the last `MOVED` reply.
     redirect: Option<String>,
+    /// The conditional keys that already existed.
+    pub(super) kept: u64,
 }
 
 impl<'a> Target<'a> {
     pub(super) fn new(options: &'a ClientOptions) -> Self {
         let call_timeout = options.timeout.min(MAX_ATTEMPT_TIMEOUT);
-        Self { options, client: None, call_timeout, next_endpoint: 0, redirect: None }
+        Self { options, client: None, call_timeout, next_endpoint: 0, redirect: None, kept: 0 }
     }
 
     /// For commands that read whole values, and may need all of `--timeout`.
@@ -175,14 +178,21 @@ impl<'a> Target<'a> {
             return Err(StoreError::from_reply(error));
         }
         let bytes = batch.keys.iter().map(|key| &key.bytes[..]).collect::<Vec<_>>().concat();
-        let mut key_of_reply =
-            batch.keys.iter().enumerate().flat_map(|(index, key)| iter::repeat_n(index, key.count));
-        let (mut moved, mut first_error) = (BTreeMap::new(), None);
+        let replies = |(index, key): (usize, &KeyCommands)| {
+            let is_conditional = key.is_conditional;
+            (0..key.count).map(move |reply| (index, is_conditional && reply == 0))
+        };
+        let mut key_of_reply = batch.keys.iter().enumerate().flat_map(replies);
+        let (mut moved, mut first_error, mut kept) = (BTreeMap::new(), None, 0);
         let exchange = client.exchange(&bytes, key_of_reply.clone().count(), |reply| {
             match (key_of_reply.next(), reply) {
-                (Some(index), Value::Error(error)) if ErrorCode::of(&error) == ErrorCode::Moved => {
+                (Some((index, _)), Value::Error(error)) if ErrorCode::of(&error) == ErrorCode::Moved => {
                     moved.insert(index, error);
                 }
+                (Some((_, true)), Value::Null | Value::Integer(0)) => kept += 1,
+                // The library exists; or the temporary key has expired, or was renamed by an earlier attempt.
+                (Some((_, true)), Value::Error(error))
+                    if error.ends_with("already exists") || error.ends_with("no such key") => {}
                 (_, Value::Error(error)) => _ = first_error.get_or_insert(error),
                 _ => {}
             }
@@ -191,6 +201,7 @@ impl<'a> Target<'a> {
         if let Some(error) = first_error {
             return Err(StoreError::from_reply(error));
         }
+        self.kept += kept;
         let mut indexes = 0..;
         batch.keys.retain(|_| indexes.next().is_some_and(|index| moved.contains_key(&index)));
         let Some(error) = moved.into_values().next() else {

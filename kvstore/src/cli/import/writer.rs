@@ -80,14 +80,26 @@ impl<F: FnMut(Batch) -> Result<()> + Send> Consumer for Writer<F> {
         }
         self.push(
             *database,
-            KeyCommands { bytes, count, has_ttl: deadline.is_some(), slot: hash_slot(key) },
+            KeyCommands {
+                bytes,
+                count,
+                has_ttl: deadline.is_some(),
+                slot: hash_slot(key),
+                is_conditional: false,
+            },
         )?;
         report.imported += 1;
         Ok(())
     }
 
     fn library(&mut self, source: &[u8]) -> Result<()> {
-        let commands = KeyCommands { bytes: export::load_library(source), count: 1, has_ttl: false, slot: 0 };
+        let commands = KeyCommands {
+            bytes: export::load_library(source),
+            count: 1,
+            has_ttl: false,
+            slot: 0,
+            is_conditional: false,
+        };
         self.push(self.batch.database, commands)
     }
 
