@@ -120,6 +120,9 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     /// See [`Service::VERSION`].
     const VERSION: u32 = 1;
 
+    /// See [`Service::FEED_BYTES`].
+    const FEED_BYTES: usize = 0;
+
     /// See [`Service::version_of`].
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;

@@ -60,6 +60,7 @@ impl<S: SqlService> Service for SqlMachine<S> {
     type Answer = S::Answer;
 
     const VERSION: u32 = S::VERSION;
+    const FEED_BYTES: usize = S::FEED_BYTES;
 
     fn version_of(command: &S::Command) -> u32 {
         S::version_of(command)

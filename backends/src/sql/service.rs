@@ -30,6 +30,9 @@ pub trait SqlService: 'static {
     /// See [`Service::VERSION`](paxos::typed::Service::VERSION).
     const VERSION: u32 = 1;
 
+    /// See [`Service::FEED_BYTES`](paxos::typed::Service::FEED_BYTES).
+    const FEED_BYTES: usize = 0;
+
     /// See [`Service::version_of`](paxos::typed::Service::version_of).
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;

@@ -28,7 +28,7 @@ pub trait Endpoint: Send + Sync + 'static {
 /// In a node, get one from [`Replica::handle`](super::Replica::handle), and in another process from
 /// `paxos_transports::client::connect`. Clones are cheap, and any number of requests may run concurrently.
 pub struct Handle<S> {
-    endpoint: Arc<dyn Endpoint>,
+    pub(super) endpoint: Arc<dyn Endpoint>,
     service: PhantomData<fn(S)>,
 }
 

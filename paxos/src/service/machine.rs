@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! snapshot or checkpoint = ["PSVC" version u32, time u64,] that of the sessions        little-endian
+//!                        | "PSVF" version u32, time u64, length u64, the feed's history in CBOR, that of the sessions
 //! ```
 //!
 //! At version 0 the prefix is omitted, and the machine is indistinguishable from its sessions. Nodes that run only
@@ -11,8 +12,9 @@ use std::{
     borrow::Cow,
     boxed::Box,
     fmt, format,
-    io::{self, Read as _, Write},
+    io::{self, BufReader, Read as _, Write},
     marker::PhantomData,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
     vec::Vec,
 };
@@ -20,23 +22,28 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::envelope::{self, Envelope};
+use super::{
+    envelope::{self, Envelope},
+    history::{History, OwnQueries, Page, QUERY},
+};
 use crate::{
     forward_state_machine,
     poison::scope,
     sessions::{Command, Sessions},
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, Persistent, Provenance, SnapshotSource,
-        StateMachine,
+        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+        SnapshotSource, StateMachine,
     },
     typed::{
         Service, Typed, TypedStateMachine,
         context::{self, Context},
+        decode_command,
     },
-    types::Slot,
+    types::{ProposalId, Slot},
 };
 
 const MAGIC: [u8; 4] = *b"PSVC";
+const MAGIC_WITH_HISTORY: [u8; 4] = *b"PSVF";
 
 /// The end of the year 9999, which every platform's `SystemTime` can hold.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
@@ -45,11 +52,23 @@ const MAX_TIME_MS: u64 = 253_402_300_799_999;
 ///
 /// It also opens the log and the snapshots of a group that has so far run `S` in [`Sessions`].
 pub struct Machine<S> {
-    sessions: Box<dyn StateMachine>,
+    sessions: Box<dyn AnySessions>,
     state: State,
+    /// Not part of the digest, because replicas may retain different parts of it.
+    history: History,
     pub(super) version: watch::Sender<u32>,
     pub(super) applied: watch::Sender<Slot>,
     service: PhantomData<fn(S)>,
+}
+
+trait AnySessions: StateMachine {
+    fn take_executed(&mut self) -> Vec<(ApplyCommand, Option<Bytes>)>;
+}
+
+impl<M: StateMachine> AnySessions for Sessions<M> {
+    fn take_executed(&mut self) -> Vec<(ApplyCommand, Option<Bytes>)> {
+        self.executed.as_mut().map(core::mem::take).unwrap_or_default()
+    }
 }
 
 /// The replicated state in addition to that of the sessions. At version 0 it is the default.
@@ -76,8 +95,10 @@ impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
 }
 
 impl<S: Service> Machine<S> {
-    pub(super) fn of(sessions: Sessions<impl StateMachine>) -> Self {
+    pub(super) fn of(mut sessions: Sessions<impl StateMachine>) -> Self {
+        sessions.executed = (S::FEED_BYTES > 0).then(Vec::new);
         Self {
+            history: History::default(),
             applied: watch::Sender::new(sessions.applied()),
             sessions: Box::new(sessions),
             state: State::default(),
@@ -133,20 +154,54 @@ impl<S: Service> Machine<S> {
     }
 
     /// Reads the prefix of a snapshot or checkpoint. Also returns the rest.
-    fn read_state(from: &mut dyn io::Read) -> Result<(State, impl io::Read), MachineError> {
+    fn read_state(from: &mut dyn io::Read) -> Result<(State, Option<Page>, impl io::Read), MachineError> {
         let mut read = |bytes: &mut [u8]| {
             from.read_exact(bytes).map_err(|error| MachineError(format!("cannot read the snapshot: {error}")))
         };
         let (mut magic, mut version, mut time) = ([0; 4], [0; 4], [0; 8]);
         read(&mut magic)?;
-        if magic != MAGIC {
-            return Ok((State::default(), io::Cursor::new(magic.to_vec()).chain(from)));
+        if ![MAGIC, MAGIC_WITH_HISTORY].contains(&magic) {
+            return Ok((State::default(), None, io::Cursor::new(magic.to_vec()).chain(from)));
         }
         read(&mut version)?;
         read(&mut time)?;
         let version = Self::supported(u32::from_le_bytes(version))?;
         let state = State { version, time_ms: u64::from_le_bytes(time).min(MAX_TIME_MS) };
-        Ok((state, io::Cursor::new(Vec::new()).chain(from)))
+        let (mut length, mut history) = ([0; 8], None);
+        if magic == MAGIC_WITH_HISTORY {
+            read(&mut length)?;
+            let page = ciborium::from_reader(BufReader::new((&mut *from).take(u64::from_le_bytes(length))));
+            history =
+                Some(page.map_err(|error| {
+                    MachineError(format!("cannot read the feed in the snapshot: {error}"))
+                })?);
+        }
+        Ok((state, history.filter(|_| S::FEED_BYTES > 0), io::Cursor::new(Vec::new()).chain(from)))
+    }
+
+    /// Omits the history until all members run this version, because an older one may be unable to read it.
+    fn freeze(&self, sessions: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
+        let history = (S::FEED_BYTES > 0 && self.state.version == S::VERSION).then(|| self.history.clone());
+        Box::new(Frozen(self.state, (history, sessions)))
+    }
+
+    fn record(&mut self, executed: Vec<(ApplyCommand, Option<Bytes>)>) {
+        // The others are internal to the machine, like a migration, or were answered with an error and had no effect.
+        for (command, reply) in
+            executed.iter().filter(|(it, _)| decode_command::<S::Command>(&it.payload).is_ok())
+        {
+            let ProposalId { node, incarnation, sequence } = command.id;
+            let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
+            self.history.add(command, id, reply.as_deref(), S::FEED_BYTES);
+        }
+    }
+
+    fn own_queries(reader: Arc<dyn ParallelReader>) -> Arc<dyn ParallelReader> {
+        if S::FEED_BYTES > 0 { Arc::new(OwnQueries(reader)) } else { reader }
+    }
+
+    fn feed_query(&self, query: &[u8]) -> Option<Bytes> {
+        if S::FEED_BYTES > 0 { self.history.query(query) } else { None }
     }
 
     fn install(&mut self, state: State) {
@@ -170,7 +225,7 @@ fn unwrapped(command: &ApplyCommand) -> ApplyCommand {
 }
 
 impl<S: Service> StateMachine for Machine<S> {
-    forward_state_machine!(self.sessions, except apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest);
+    forward_state_machine!(self.sessions, except apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader);
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         // The state changes only with the sessions, because a run that has failed may be applied again.
@@ -183,11 +238,36 @@ impl<S: Service> StateMachine for Machine<S> {
         let commands: Vec<_> = chosen.commands.iter().map(unwrapped).collect();
         let apply = || self.sessions.apply(Chosen { upto: chosen.upto, commands: &commands }, replies);
         let skipped = scope::skipped().iter().map(unwrapped).collect();
-        scope::with_skipped(skipped, || context::with_run(contexts, apply))?;
+        let (applied, executed) = (
+            scope::with_skipped(skipped, || context::with_run(contexts, apply)),
+            self.sessions.take_executed(),
+        );
+        applied?;
+        self.record(executed);
         if !commands.is_empty() {
             self.install(state);
         }
         Ok(())
+    }
+
+    fn query(&self, query: Bytes) -> Bytes {
+        self.feed_query(&query).unwrap_or_else(|| self.sessions.query(query))
+    }
+
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        self.feed_query(&query).map_or_else(|| self.sessions.try_query(query), Ok)
+    }
+
+    fn query_may_be_slow(&self, query: &[u8]) -> bool {
+        !query.starts_with(QUERY) && self.sessions.query_may_be_slow(query)
+    }
+
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        self.sessions.reader().map(Self::own_queries)
+    }
+
+    fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        self.sessions.freeze_reader().map(Self::own_queries)
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
@@ -195,12 +275,13 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(Box::new(Frozen(self.state, self.sessions.snapshot()?)))
+        Ok(self.freeze(self.sessions.snapshot()?))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, mut rest) = Self::read_state(from)?;
+        let (state, history, mut rest) = Self::read_state(from)?;
         self.sessions.restore(upto, &mut rest)?;
+        self.history = History::at(upto, history);
         self.install(state);
         Ok(())
     }
@@ -230,7 +311,8 @@ impl<S: Service> Persistent for Machine<S> {
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(Box::new(Frozen(self.state, self.database()?.checkpoint()?)))
+        let sessions = self.database()?.checkpoint()?;
+        Ok(self.freeze(sessions))
     }
 
     fn checkpoint_bytes(&mut self) -> u64 {
@@ -238,10 +320,11 @@ impl<S: Service> Persistent for Machine<S> {
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, mut rest) = Self::read_state(from)?;
+        let (state, history, mut rest) = Self::read_state(from)?;
         self.database()?.reopen(upto, &mut rest)?;
         // The sessions ignore a checkpoint that is ahead of the database.
         if self.sessions.applied() == upto {
+            self.history = History::at(upto, history);
             self.install(state);
         }
         Ok(())
@@ -271,11 +354,18 @@ const fn mix(mut bits: u64) -> u64 {
 /// The state, and the sessions' snapshot or digest at the same slot.
 struct Frozen<T>(State, T);
 
-impl SnapshotSource for Frozen<Box<dyn SnapshotSource>> {
+impl SnapshotSource for Frozen<(Option<History>, Box<dyn SnapshotSource>)> {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        let Self(State { version, time_ms }, sessions) = *self;
+        let Self(State { version, time_ms }, (history, sessions)) = *self;
         if version > 0 {
-            to.write_all(&[&MAGIC[..], &version.to_le_bytes(), &time_ms.to_le_bytes()].concat())?;
+            let magic = if history.is_some() { MAGIC_WITH_HISTORY } else { MAGIC };
+            to.write_all(&[&magic[..], &version.to_le_bytes(), &time_ms.to_le_bytes()].concat())?;
+        }
+        if let Some(history) = history {
+            let mut bytes = Vec::new();
+            ciborium::into_writer(&history.into_page(), &mut bytes).map_err(io::Error::other)?;
+            to.write_all(&(bytes.len() as u64).to_le_bytes())?;
+            to.write_all(&bytes)?;
         }
         sessions.write_to(to)
     }

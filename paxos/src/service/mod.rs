@@ -4,6 +4,7 @@
 //! | type | role |
 //! |---|---|
 //! | [`Handle`] | Sends commands and queries. It is the same type in a node, in another process and in tests. |
+//! | [`Feed`] | Follows the executed commands through a `Handle`. |
 //! | [`Machine`] | The service's state, ready to be replicated. |
 //! | [`Replica`] | Runs a `Machine` on one [`Node`](crate::Node). |
 //!
@@ -48,8 +49,10 @@
 mod clock;
 mod envelope;
 mod error;
+mod feed;
 mod gate;
 mod handle;
+mod history;
 mod machine;
 mod replica;
 #[cfg(all(test, feature = "testing"))]
@@ -60,7 +63,9 @@ mod versions;
 pub use self::envelope::payload;
 pub use self::{
     error::Error,
+    feed::{Change, Feed, FeedError},
     handle::{Endpoint, Handle},
+    history::Position,
     machine::Machine,
     replica::{Origin, Replica},
 };

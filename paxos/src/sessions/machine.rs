@@ -37,6 +37,8 @@ pub struct Sessions<M> {
     commands: Vec<ApplyCommand>,
     inner_replies: Vec<Bytes>,
     answers: Answers,
+    /// If present, gets the commands that the inner machine executes. One that a database already held has no reply.
+    pub(crate) executed: Option<Vec<(ApplyCommand, Option<Bytes>)>>,
 }
 
 impl<M: StateMachine> Sessions<M> {
@@ -64,6 +66,7 @@ impl<M: StateMachine> Sessions<M> {
             commands: Vec::new(),
             inner_replies: Vec::new(),
             answers: Answers::default(),
+            executed: None,
         }
     }
 
@@ -166,6 +169,9 @@ impl<M: StateMachine> Sessions<M> {
     ) -> Result<(), MachineError> {
         for command in commands {
             self.decide(command);
+        }
+        if let Some(executed) = &mut self.executed {
+            executed.extend(self.commands.iter().map(|command| (command.clone(), None)));
         }
         // The parts of a `Router` may be at different slots: some still need the commands.
         let applied = self.machine.applied();
@@ -285,6 +291,9 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
             self.decide(command);
         }
         self.run_machine(chosen.upto)?;
+        if let Some(executed) = &mut self.executed {
+            executed.extend(self.commands.iter().cloned().zip(self.inner_replies.iter().cloned().map(Some)));
+        }
         self.finish_run(chosen.upto, replies);
         Ok(())
     }

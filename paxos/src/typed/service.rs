@@ -36,6 +36,10 @@ pub trait Service: 'static {
     /// one. A [`Replica`](crate::service::Replica) announces it to the other nodes.
     const VERSION: u32 = 1;
 
+    /// How many bytes of recent commands and replies each replica retains for a [`Feed`](crate::service::Feed). They
+    /// are part of its snapshots. Raise [`VERSION`](Self::VERSION) in the release that first sets this.
+    const FEED_BYTES: usize = 0;
+
     /// The first [version](Self::VERSION) that can apply `command`. The command is rejected until all members
     /// run that version.
     ///
@@ -55,6 +59,7 @@ impl<M: TypedStateMachine> Service for M {
     type Answer = M::Answer;
 
     const VERSION: u32 = <M as TypedStateMachine>::VERSION;
+    const FEED_BYTES: usize = <M as TypedStateMachine>::FEED_BYTES;
 
     fn version_of(command: &Self::Command) -> u32 {
         <M as TypedStateMachine>::version_of(command)

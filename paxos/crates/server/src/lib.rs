@@ -73,7 +73,7 @@ pub use self::{
     program::Program,
     restore::RestorePoint,
     server::Server,
-    shards::{GROUP, Shards},
+    shards::{GROUP, ShardFeed, Shards},
 };
 
 /// Runs the examples in the README as doctests.

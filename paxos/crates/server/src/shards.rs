@@ -1,16 +1,20 @@
 //! Routes requests to the shards of a service.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     ClusterId, GroupId, Read,
-    service::{Endpoint, Error, Handle},
+    service::{Change, Endpoint, Error, Feed, FeedError, Handle, Position},
     typed::Service,
 };
 use paxos_transports::client::{Client, ClientConfig};
-use tokio::{sync::OnceCell, time::timeout};
+use tokio::{
+    sync::{OnceCell, mpsc},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use crate::{
     failure::{Failure, Result},
@@ -22,6 +26,8 @@ pub const GROUP: GroupId = GroupId(1);
 
 /// The group that holds the placement map.
 pub(crate) const HOME: GroupId = GroupId(0);
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The handles of a [sharded](crate::Server::sharded) service. Clones are cheap.
 ///
@@ -45,6 +51,53 @@ impl<S: Service> Shards<S> {
     /// All shards, for a request to each of them or for a mapping of your own. Index 0 is group 1.
     pub fn all(&self) -> &[Handle<S>] {
         &self.0
+    }
+
+    /// The [feeds](Feed) of all shards, each after the position that `after` returns for its index. Needs a tokio
+    /// runtime.
+    pub fn feed(&self, mut after: impl FnMut(usize) -> Position) -> ShardFeed<S>
+    where
+        S::Command: Send,
+        S::Reply: Send,
+    {
+        // Tasks, because a future that is not polled while it connects would hold up the shard's other users.
+        let ((sender, changes), mut tasks) = (mpsc::channel(self.0.len()), JoinSet::new());
+        for (index, handle) in self.0.iter().enumerate() {
+            let (mut feed, sender) = (Feed::new(handle, after(index)), sender.clone());
+            tasks.spawn(async move {
+                loop {
+                    let change = feed.next().await;
+                    let has_failed = change.is_err();
+                    let _ = sender.send((index, change)).await;
+                    if has_failed {
+                        sleep(RETRY_DELAY).await;
+                    }
+                }
+            });
+        }
+        ShardFeed { changes, tasks }
+    }
+}
+
+type Outcome<S> = (usize, Result<Change<S>, FeedError>);
+
+/// The changes of all [`Shards`]. Those of one shard are in order; there is none between shards.
+pub struct ShardFeed<S: Service> {
+    changes: mpsc::Receiver<Outcome<S>>,
+    tasks: JoinSet<()>,
+}
+
+impl<S: Service> ShardFeed<S> {
+    /// Waits for the next change or error, and returns it with the index of its shard. After an error, that shard is
+    /// tried again a second later, and the others continue. Cancel safe.
+    pub async fn next(&mut self) -> Outcome<S> {
+        self.changes.recv().await.expect("there is a shard, and its task never ends")
+    }
+}
+
+impl<S: Service> fmt::Debug for ShardFeed<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardFeed").field("shards", &self.tasks.len()).finish()
     }
 }
 
