@@ -8,6 +8,8 @@ use alloc::{
     vec::Vec,
 };
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use crate::{
     core::batch,
     poison::{self, Cause, Progress, Skips, scope},
@@ -47,6 +49,15 @@ pub enum ReplayError {
     /// The machine rejected the snapshot or a command.
     #[error(transparent)]
     Machine(#[from] MachineError),
+    /// The machine has panicked, or has failed where the node's did too. To get the state before that, remove the
+    /// slot and all later ones from the [index](RecoveredGroup::index), and replay into another machine.
+    #[error("the state machine fails at slot {slot}: {why}")]
+    Poison {
+        /// The slot that cannot be applied.
+        slot: Slot,
+        /// The machine's error.
+        why: String,
+    },
     /// No intact snapshot covers the trimmed part of the log.
     #[error("the log is trimmed up to slot {trimmed}, and no intact snapshot covers that slot")]
     NoBeginning {
@@ -110,7 +121,17 @@ pub async fn replay(
                     break 'log;
                 }
                 let skipped = commands.extract_if(.., |command| skips.is_skipped(command)).collect();
-                apply(machine, Chosen { upto: slot, commands: &commands }, skipped)?;
+                let run =
+                    AssertUnwindSafe(|| apply(machine, Chosen { upto: slot, commands: &commands }, skipped));
+                match catch_unwind(run) {
+                    Err(_) => return Err(ReplayError::Poison { slot, why: "it has panicked".into() }),
+                    Ok(Err(error))
+                        if progress.suspect.is_some_and(|it| (it.first..=it.last).contains(&slot)) =>
+                    {
+                        return Err(ReplayError::Poison { slot, why: error.to_string() });
+                    }
+                    Ok(applied) => applied?,
+                }
             }
             upto = slot;
         }
@@ -138,21 +159,19 @@ fn poison_at(slot: Slot, commands: &[ApplyCommand], progress: &Progress, skips: 
     if let Some(skip) = skips.promised_at(slot) {
         return Some(alloc::format!("the skip of command {} in slot {slot} is undecided", skip.command));
     }
-    let place = progress.repeated_failure()?;
+    // A single crash may have had another cause, and a panic can be caught. A stall might never end.
+    let place = progress.repeated_failure().or(progress.suspect.filter(|it| it.cause == Cause::Stall))?;
     // An error may have been a local fault, and so must a failure at a slot that was applied before.
     if place.cause == Cause::Error || slot <= progress.applied {
         return None;
     }
     let is_suspect = |command: &ApplyCommand| place.covers(slot, command.id) && !skips.is_skipped(command);
-    commands
-        .iter()
-        .any(is_suspect)
-        .then(|| alloc::format!("{} repeatedly while applying {place}", place.cause))
+    commands.iter().any(is_suspect).then(|| alloc::format!("{} while applying {place}", place.cause))
 }
 
 /// Brings the machine to the checkpoint or snapshot from which the log continues, and returns its header.
-fn start(
-    snapshots: &impl SnapshotStore,
+pub(crate) fn start(
+    snapshots: &dyn SnapshotStore,
     group: GroupId,
     trimmed: Slot,
     machine: &mut impl StateMachine,

@@ -13,6 +13,7 @@ pub(crate) fn merged_header(parts: &[Header], groups: usize) -> Result<Header, S
         return Err("its nodes belong to different clusters".into());
     }
     header.groups = parts.iter().flat_map(|part| part.groups.clone()).collect();
+    header.caveats = parts.iter().flat_map(|part| part.caveats.clone()).collect();
     header.groups.sort_by_key(|it| it.group);
     if header.groups.iter().map(|it| it.group as usize).eq(0..groups) {
         Ok(header)

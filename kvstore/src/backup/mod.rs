@@ -21,7 +21,9 @@ pub(crate) use self::{
     merge::{merge, merged_header},
     offline::save_directories,
     replay::{replay_machines, replay_states},
-    states::{describe, read_states_through, restore_machine, save_snapshots, write},
+    states::{
+        Selection, begin_history, describe, read_states_through, restore_machine, save_snapshots, write,
+    },
 };
 #[doc(hidden)]
 pub use crate::compat::backup::*;

@@ -7,14 +7,14 @@ use std::{
 
 use anyhow::Context as _;
 use kvstore_engine::{
-    ClusterVersion, Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits,
+    ClusterVersion, Keyspace, Machine, ReplyBudget, Shards, Store, ValueCache, events::Feed, session_limits,
 };
 use paxos::{GroupId, Slot, StateMachine, sessions::Sessions};
 use paxos_server::backup::Archive;
 
 use super::{
     format::{Header, Reader},
-    states::{describe, read_states_through, write},
+    states::{Selection, describe, hidden_database, read_states_through, write},
 };
 use crate::platform::Startup;
 
@@ -36,36 +36,42 @@ pub(crate) fn replay_machines(
     }
 }
 
-/// Replays an archive, and returns the states that a backup taken at that point would restore to `shards`. If `only`
-/// names a group, the keys of the others may be missing. Blocks.
+/// Replays an archive, and returns the states that a backup taken at that point would restore to `shards`. Blocks.
 pub(crate) fn replay_states(
     restore: &Archive,
     cache: Option<&ValueCache>,
     shards: Shards,
-    only: Option<usize>,
+    selection: Selection,
     startup: &Startup,
 ) -> anyhow::Result<Vec<Store>> {
-    anyhow::ensure!(
-        only.is_none() || restore.groups() == shards.groups(),
-        "a sharded restore from an archive keeps its {} groups; omit --groups",
-        restore.groups()
-    );
-    // The first group has the settings and the libraries.
-    let is_selected = |GroupId(group)| only.is_none_or(|only| group == 0 || group as usize == only);
+    let (archived, wanted) =
+        (Shards::new(restore.groups().try_into()?), selection.only.map(|only| shards.slots(only)));
+    let is_selected = |GroupId(group)| {
+        let slots = archived.slots(group as usize);
+        // The first group has the settings and the libraries.
+        group == 0
+            || wanted.as_ref().is_none_or(|wanted| slots.start < wanted.end && wanted.start < slots.end)
+    };
     let mut groups = vec![(Slot::ZERO, Store::for_restore(shards, 0, 0)); restore.groups()];
     for (GroupId(group), machine) in restore.replay(replay_machines(cache.cloned()), is_selected, startup)? {
         let group = groups.get_mut(group as usize).context("the archive's groups are not consecutive")?;
         *group = (machine.applied(), machine.machine().store().clone());
     }
     if groups.len() != shards.groups()
+        || selection.omits_ttls
         || groups.iter().any(|(_, old)| old.version() != ClusterVersion::NEWEST)
     {
-        return through_backup(groups, cache, shards, startup);
+        return through_backup(groups, cache, shards, selection, startup);
+    }
+    let is_hidden =
+        |(database, keys): &(u8, &Keyspace)| selection.only.is_some() && *database > 0 && !keys.is_empty();
+    if let Some((database, _)) = groups.iter().flat_map(|(_, old)| old.databases()).find(is_hidden) {
+        return Err(hidden_database(database).into());
     }
     // The keys keep their groups and their encoding, so they need not be copied.
     let mut keys = vec![Store::default(); groups.len()];
     groups.iter_mut().zip(&mut keys).for_each(|((_, old), keys)| old.swap_keys(keys));
-    let mut states = through_backup(groups, None, shards, startup)?;
+    let mut states = through_backup(groups, None, shards, selection, startup)?;
     states.iter_mut().zip(&mut keys).for_each(|(new, keys)| new.swap_keys(keys));
     Ok(states)
 }
@@ -76,6 +82,7 @@ fn through_backup(
     groups: Vec<(Slot, Store)>,
     cache: Option<&ValueCache>,
     shards: Shards,
+    selection: Selection,
     startup: &Startup,
 ) -> anyhow::Result<Vec<Store>> {
     let mut header = Header::default();
@@ -85,8 +92,8 @@ fn through_backup(
     thread::scope(|scope| {
         let writer =
             thread::Builder::new().spawn_scoped(scope, || write(BufWriter::new(to), &header, groups))?;
-        let read =
-            Reader::open(BufReader::new(from)).map(|backup| read_states_through(cache, backup, shards, None));
+        let read = Reader::open(BufReader::new(from))
+            .map(|backup| read_states_through(cache, backup, shards, selection));
         match writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
             // A broken pipe only means that the reader has failed.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),

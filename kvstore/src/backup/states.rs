@@ -6,7 +6,7 @@
 use std::{
     io::{self, Read, Write},
     thread,
-    time::UNIX_EPOCH,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bytes::BytesMut;
@@ -23,7 +23,11 @@ use super::{
     export::string_parts,
     format::{FileError, GroupHeader, Header, Reader, Record, Writer},
 };
-use crate::{rdb::part, settings::Setting};
+use crate::{
+    rdb::part,
+    resp::{self, Limits, Parser, is},
+    settings::Setting,
+};
 
 /// The slot of a restored group's first snapshot.
 const FIRST_SLOT: Slot = Slot(1);
@@ -32,18 +36,32 @@ const FIRST_SLOT: Slot = Slot(1);
 /// releases can still read backups taken at earlier cluster versions.
 const MAX_WHOLE_STRING_BYTES: usize = 16 << 20;
 
+/// A restored cluster skips this many revisions, or more if that brings it to `REVISIONS_PER_MILLISECOND` since
+/// `REVISION_EPOCH`. They stay below 10^14 until 2057, so Lua prints them exactly.
+const MIN_REVISION_GAP: u64 = 1 << 32;
+const REVISIONS_PER_MILLISECOND: u64 = 100;
+/// The start of 2026.
+const REVISION_EPOCH: Duration = Duration::from_hours(490_896);
+
+/// What is read from a backup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Selection {
+    /// The only group whose keys are needed, in a sharded cluster.
+    pub(crate) only: Option<usize>,
+    pub(crate) omits_ttls: bool,
+}
+
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
 pub fn read_states(backup: Reader<impl Read>, shards: Shards) -> Result<Vec<Store>, FileError> {
-    read_states_through(None, backup, shards, None)?
+    read_states_through(None, backup, shards, Selection::default())?
 }
 
 /// Like [`read_states`], but values that do not fit `cache` go to its store. The outer error is that store's.
-/// If `only` names a group, the keys of the others are skipped.
 pub(crate) fn read_states_through(
     cache: Option<&ValueCache>,
     backup: Reader<impl Read>,
     shards: Shards,
-    only: Option<usize>,
+    selection: Selection,
 ) -> io::Result<Result<Vec<Store>, FileError>> {
     let groups = &backup.header().groups;
     let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
@@ -58,13 +76,13 @@ pub(crate) fn read_states_through(
     if let Some(cache) = cache {
         states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
     }
-    read_records(backup, shards, only, states)
+    read_records(backup, shards, selection, states)
 }
 
 fn read_records(
     mut backup: Reader<impl Read>,
     shards: Shards,
-    only: Option<usize>,
+    Selection { only, omits_ttls }: Selection,
     mut states: Vec<Store>,
 ) -> io::Result<Result<Vec<Store>, FileError>> {
     loop {
@@ -73,12 +91,17 @@ fn read_records(
             Ok(None) => return Ok(add_functions(&backup, states)),
             Err(error) => return Ok(Err(error)),
         };
+        if only.is_some() && record.database > 0 {
+            return Ok(Err(hidden_database(record.database).into()));
+        }
         let group = shards.group_of(record.key);
         if only.is_some_and(|only| only != group) {
             continue;
         }
         let state = &mut states[group];
         let Record { kind, database, revision, deadline, key, value, is_more } = record;
+        let fields = (omits_ttls && kind == Kind::Hash).then(|| without_field_ttls(value)).flatten();
+        let (value, deadline) = (fields.as_deref().unwrap_or(value), deadline.filter(|_| !omits_ttls));
         let record = BackupRecord {
             kind,
             is_continuation: is_more,
@@ -92,6 +115,34 @@ fn read_records(
             return Ok(Err(FileError::Newer(unsupported)));
         }
     }
+}
+
+pub(super) fn hidden_database(database: u8) -> io::Error {
+    io::Error::other(format!(
+        "it has keys in database {database}, and a sharded cluster has only database 0; restore it without --sharded, \
+         move or delete those keys, and then shard the cluster"
+    ))
+}
+
+/// The commands that build a hash, except for the expiry times. `None` if they are malformed.
+fn without_field_ttls(commands: &[u8]) -> Option<BytesMut> {
+    let (mut buffer, mut parser, mut kept) = (commands.to_vec(), Parser::new(Limits::NONE), BytesMut::new());
+    parser.parse(&mut buffer).ok()?;
+    for args in (0..parser.len()).map(|index| parser.command(index, &buffer)) {
+        if !is(args.get(0), "HPEXPIREAT") {
+            resp::write::command(&mut kept, &args.from(0).collect::<Vec<_>>());
+        }
+    }
+    Some(kept)
+}
+
+/// Keeps the revisions and the change streams' positions of the old cluster from being used again. `now` is the Unix time.
+pub(crate) fn begin_history(states: &mut [Store], now: Duration) {
+    let by_clock = now.saturating_sub(REVISION_EPOCH).as_millis() as u64 * REVISIONS_PER_MILLISECOND;
+    for state in &mut *states {
+        state.skip_to_revision(by_clock.max(state.revision().saturating_add(MIN_REVISION_GAP)));
+    }
+    changes::restart(states, now.as_millis() as u64);
 }
 
 fn add_functions(backup: &Reader<impl Read>, mut states: Vec<Store>) -> Result<Vec<Store>, FileError> {
@@ -111,11 +162,11 @@ pub fn save_initial_snapshots(
     voter: &Member,
     mut states: Vec<Store>,
 ) -> Result<(), SnapshotError> {
-    changes::restart(&mut states, UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    begin_history(&mut states, UNIX_EPOCH.elapsed().unwrap_or_default());
     save_snapshots(store, voter, states)
 }
 
-/// Like [`save_initial_snapshots`], for states whose change streams have been restarted.
+/// Like [`save_initial_snapshots`], for states whose [history has begun](begin_history).
 pub(crate) fn save_snapshots(
     store: &dyn SnapshotStore,
     voter: &Member,

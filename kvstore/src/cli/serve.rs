@@ -130,6 +130,9 @@ struct ValueOptions {
     // Its help and its parser depend on the plug-ins: see `program`.
     #[arg(long, env = "KVSTORE_VALUE_STORAGE", value_name = "ENGINE")]
     value_storage: Option<ValueStorage>,
+    /// Restore the keys and hash fields without their TTLs, to inspect those that have expired since
+    #[arg(long, env = "KVSTORE_RESTORE_WITHOUT_TTLS", requires = "restore")]
+    restore_without_ttls: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -166,6 +169,7 @@ impl ServeOptions {
         Ok(Config {
             value_cache: storage.value_cache,
             value_storage: storage.value_storage,
+            restore_without_ttls: storage.restore_without_ttls,
             groups: replication.groups,
             sharded: replication.sharded,
             resp: listener(&self.resp),

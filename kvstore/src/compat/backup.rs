@@ -99,7 +99,7 @@ pub mod running {
                     Arc::new(Replica::new(index, group.clone(), Duration::ZERO, Arc::new(System::default())))
                 })
                 .collect();
-            match backups.0.begin(&replicas, Header::new(cluster, node)).await {
+            match backups.0.begin(&replicas, Header::new(cluster, node), false).await {
                 Ok((facts, stream)) => Ok(Self { facts, stream }),
                 Err(BackupError::Busy) => Err(NotBegun::Busy),
                 Err(BackupError::Read(error)) => Err(error.into()),

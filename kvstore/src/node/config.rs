@@ -52,6 +52,8 @@ pub struct Config {
     pub restore_to: paxos_server::RestorePoint,
     /// Which of its histories is restored, if it has several.
     pub restore_history: Option<String>,
+    /// Whether the restored keys and hash fields lose their TTLs.
+    pub restore_without_ttls: bool,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
     pub cluster_name: Option<String>,
     /// The number of groups. The default is that of the existing cluster or the backup, or else 1.
@@ -150,6 +152,7 @@ impl Config {
             restore: node.restore,
             restore_to: node.restore_to,
             restore_history: node.restore_history,
+            restore_without_ttls: false,
             cluster_name: node.cluster_name,
             groups: None,
             sharded: false,

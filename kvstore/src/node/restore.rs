@@ -5,7 +5,7 @@ use std::{slice, time::Duration};
 
 use anyhow::{Context as _, bail};
 use kvstore_engine::{
-    Machine, Shards, Store, ValueCache, changes,
+    Machine, Shards, Store, ValueCache,
     eviction::{EvictionPolicy, EvictionSettings, UsageTracker},
 };
 use paxos::{Slot, sessions::Sessions};
@@ -13,7 +13,7 @@ use paxos_server::{Failure, backup::Source, node::Opening};
 
 use super::{config::Config, error::Cause, values::with_scratch_cache};
 use crate::{
-    backup::{self, Reader},
+    backup::{self, Reader, Selection},
     platform::Startup,
     program::Result,
     settings::size::Size,
@@ -28,7 +28,7 @@ pub(super) fn load(config: &Config, opening: &mut Opening<'_>) -> Result<()> {
         startup.begin("saving the restored keys", 0);
         let keys: u64 = states.iter().map(|state| state.totals().keys).sum();
         prevent_eviction(config, &mut states);
-        changes::restart(&mut states, config.platform.unix_time().as_millis() as u64);
+        backup::begin_history(&mut states, config.platform.unix_time());
         backup::save_snapshots(snapshots, &member, states).map_err(Failure::error)?;
         tracing::info!(keys, "restored the backup");
         Ok(())
@@ -51,7 +51,7 @@ pub(super) fn load_group(
     (policy, free_bytes): (EvictionPolicy, u64),
 ) -> Result<()> {
     with_states(config, source, shards, Some(group), &Startup::default(), |mut states| {
-        changes::restart(&mut states, config.platform.unix_time().as_millis() as u64);
+        backup::begin_history(&mut states, config.platform.unix_time());
         let state = states.into_iter().nth(group).context("the cluster has no such group")?;
         let (keys, needed) = (state.totals().keys, used_memory(slice::from_ref(&state), policy));
         if policy.evicts() && needed > free_bytes {
@@ -76,8 +76,9 @@ fn with_states(
     startup: &Startup,
     keep: impl FnOnce(Vec<Store>) -> Result<()>,
 ) -> Result<()> {
+    let selection = Selection { only, omits_ttls: config.restore_without_ttls };
     let read = |cache: Option<&ValueCache>| match source {
-        Source::Archive(archive) => backup::replay_states(&archive, cache, shards, only, startup),
+        Source::Archive(archive) => backup::replay_states(&archive, cache, shards, selection, startup),
         Source::Backup(from) => {
             let reader = Reader::open(from)?;
             tracing::info!(
@@ -85,7 +86,7 @@ fn with_states(
                 taken_at = reader.header().taken_at,
                 "reading the backup"
             );
-            let states = backup::read_states_through(cache, reader, shards, only);
+            let states = backup::read_states_through(cache, reader, shards, selection);
             Ok(states.with_context(|| {
                 format!("cannot write to the data directory {}", config.data_dir.display())
             })??)

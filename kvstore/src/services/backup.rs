@@ -10,12 +10,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use paxos::{ReadError, StateMachine as _, node::Read};
+use paxos::{
+    ReadError, StateMachine as _,
+    node::{PoisonState, Read},
+};
+use paxos_server::backup::poison_caveat;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::{
     backup::{self, Header},
-    cluster::Replica,
+    cluster::{LOCAL, Replica},
 };
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -48,17 +52,22 @@ pub(crate) enum BackupError {
 pub(crate) struct BackupStream(mpsc::Receiver<io::Result<Bytes>>);
 
 impl Backups {
-    /// Starts a backup of `replicas`, and returns its completed header.
+    /// Starts a backup of `replicas`, and returns its completed header. With `may_rescue`, one that is paused before
+    /// a poison command contributes the state that it has.
     pub(crate) async fn begin(
         &self,
         replicas: &[Arc<Replica>],
         mut header: Header,
+        may_rescue: bool,
     ) -> Result<(Header, BackupStream), BackupError> {
         let permit = Arc::clone(&self.0).try_acquire_owned().map_err(|_| BackupError::Busy)?;
         let mut groups = Vec::with_capacity(replicas.len());
         for replica in replicas {
-            let state =
-                replica.inspect(Read::Linearizable, |machine| (machine.applied(), machine.store().clone()));
+            let poison = replica.group().poison().borrow().clone();
+            let paused = poison.filter(|poison| may_rescue && poison.state == PoisonState::Paused);
+            let read = if paused.is_some() { LOCAL } else { Read::Linearizable };
+            header.caveats.extend(paused.map(|poison| poison_caveat(replica.id(), &poison)));
+            let state = replica.inspect(read, |machine| (machine.applied(), machine.store().clone()));
             groups.push(state.await?);
         }
         let indexes: Vec<_> = replicas.iter().map(|replica| replica.index as u32).collect();

@@ -1,10 +1,18 @@
 //! Archives in a real directory: the one from which a run is restored, and the one that it writes.
 
-use std::{cell::RefCell, collections::BTreeMap, fs, path::PathBuf, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use paxos::GroupId;
 use serde_json::Value as Json;
 use tempfile::TempDir;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     cluster::{Cluster, Urls},
@@ -23,11 +31,16 @@ pub(super) struct Archive {
     directory: TempDir,
     /// The slots that a node has reported as restorable.
     reported: RefCell<BTreeMap<GroupId, Vec<u64>>>,
+    trusted_from: Cell<Instant>,
 }
 
 impl Archive {
     pub(super) fn new() -> Self {
-        Self { directory: tempfile::tempdir().expect("a temporary directory"), reported: RefCell::default() }
+        Self {
+            directory: tempfile::tempdir().expect("a temporary directory"),
+            reported: RefCell::default(),
+            trusted_from: Instant::now().into(),
+        }
     }
 
     /// The archive of a cluster that has incremented each counter once.
@@ -49,8 +62,29 @@ impl Archive {
         format!("file://{}", self.root().display())
     }
 
+    pub(super) async fn cause_fault(&self, cluster: &Cluster) {
+        match fastrand::u8(..4) {
+            0 => self.cause_outage(&cluster.world).await,
+            1 => reject_requests(cluster, &cluster.members(), fastrand::u64(10..90)).await,
+            2 => reject_requests(cluster, &cluster.shuffled_members()[fastrand::usize(..3)..], 100).await,
+            _ => self.lose_objects(&cluster.world),
+        }
+    }
+
+    /// Earlier points may be gone, and a leader has a minute to notice.
+    fn lose_objects(&self, world: &World) {
+        let percent = [5, 30, 100][fastrand::usize(..3)];
+        world.event(format_args!("the object store loses {percent}% of its objects"));
+        for file in files(&self.root()).into_iter().filter(|_| fastrand::u8(..100) < percent) {
+            fs::remove_file(file).expect("a writable directory");
+            world.reach("the object store loses an object");
+        }
+        self.reported.take();
+        self.trusted_from.set(Instant::now() + Duration::from_mins(1));
+    }
+
     /// A file takes the place of the directory for a while, so every request fails.
-    pub(super) async fn cause_outage(&self, world: &World) {
+    async fn cause_outage(&self, world: &World) {
         let (root, away) = (self.root(), self.directory.path().join("away"));
         world.event(format_args!("the object store is down"));
         let moved = fs::create_dir_all(&root).and_then(|()| fs::rename(&root, &away));
@@ -62,6 +96,9 @@ impl Archive {
 
     /// Notes what a node's status calls restorable.
     pub(super) fn note(&self, status: &Json) {
+        if Instant::now() < self.trusted_from.get() {
+            return;
+        }
         for group in status["archive"]["groups"].as_array().into_iter().flatten() {
             if let (Some(id), Some(slot @ 1..)) = (group["group"].as_u64(), group["slot"].as_u64()) {
                 let reported = &mut *self.reported.borrow_mut();
@@ -75,6 +112,7 @@ impl Archive {
 
     /// Waits until all that has been applied so far is reported as restorable.
     async fn wait_until_current(&self, cluster: &Cluster) -> Result<(), String> {
+        sleep_until(self.trusted_from.get()).await;
         for group in cluster.world.plan.group_ids() {
             let applied = cluster.processes.applied(group);
             let attempt = async || {
@@ -128,6 +166,25 @@ impl Archive {
         };
         on_single_node(&world.plan, Urls { archive: None, restore: Some((self.url(), point)) }, read).await
     }
+}
+
+/// The object store rejects this share of the requests of `nodes` for a while.
+async fn reject_requests(cluster: &Cluster, nodes: &[u64], percent: u64) {
+    cluster
+        .world
+        .event(format_args!("the object store rejects {percent}% of the requests of nodes {nodes:?}"));
+    let machines: Vec<_> = nodes.iter().map(|node| cluster.machine(*node)).collect();
+    machines.iter().for_each(|machine| machine.rejected_percent.store(percent, Relaxed));
+    pause(0..15_000).await;
+    machines.iter().for_each(|machine| machine.rejected_percent.store(0, Relaxed));
+    cluster.world.event(format_args!("the object store accepts all requests"));
+}
+
+/// All files below `path`, in order.
+fn files(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else { return Vec::from_iter(path.is_file().then(|| path.into())) };
+    let entries: BTreeSet<_> = entries.flatten().map(|entry| entry.path()).collect();
+    entries.iter().flat_map(|entry| files(entry)).collect()
 }
 
 /// Runs `task` against another cluster of the same program, which has one node and no faults.

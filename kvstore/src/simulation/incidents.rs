@@ -62,7 +62,7 @@ pub(super) async fn cause_incidents(
         at_random(plan.overlaps),
         once(Feature::Upgrade, Incident::Upgrade),
         once(Feature::Skips, Incident::PoisonCommand),
-        once(Feature::Archive, Incident::StoreOutage),
+        once(Feature::Archive, Incident::StoreFault),
         once(Feature::Restore, Incident::RepeatedRestore),
     )?;
     Ok(())
@@ -71,7 +71,7 @@ pub(super) async fn cause_incidents(
 const fn risks_a_copy(incident: Incident) -> bool {
     !matches!(
         incident,
-        Incident::Outage | Incident::FullDisks | Incident::PoisonCommand | Incident::StoreOutage
+        Incident::Outage | Incident::FullDisks | Incident::PoisonCommand | Incident::StoreFault
     )
 }
 
@@ -85,7 +85,7 @@ async fn cause(cluster: &Cluster, archive: &Archive, incident: Incident) -> Resu
         Incident::Replacement => replace(cluster).await?,
         Incident::Upgrade => upgrade(cluster).await?,
         Incident::PoisonCommand => poison::send(cluster).await,
-        Incident::StoreOutage => archive.cause_outage(&cluster.world).await,
+        Incident::StoreFault => archive.cause_fault(cluster).await,
         Incident::RepeatedRestore => restore_again(cluster).await?,
     }
     Ok(())

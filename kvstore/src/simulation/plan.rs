@@ -33,7 +33,7 @@ pub(super) enum Incident {
     Replacement,
     Upgrade,
     PoisonCommand,
-    StoreOutage,
+    StoreFault,
     RepeatedRestore,
 }
 

@@ -69,6 +69,12 @@ fn an_operator_skips_a_command_that_aborts_every_node() {
     assert_eq!((probe("/livez"), probe("/readyz")), (200, 503));
     assert!(Client::of_node(cluster.resp[0]).say(&format!("KV.SKIP {slot}")).contains("NOAUTH"));
     assert_eq!(kvstore(&cluster, &["skip", "1"]).0, Some(3));
+    let (code, saved) =
+        kvstore(&cluster, &["backup", "save", cluster.directory.path().join("paused").to_str().unwrap()]);
+    assert!(
+        code == Some(0) && saved.contains(&format!("before the poison command in slot {slot}")),
+        "{saved}"
+    );
 
     assert_eq!(
         kvstore(&cluster, &["skip", slot]),
@@ -138,4 +144,27 @@ fn the_archive_follows_a_forced_skip_that_overrules_its_uploader() {
         ["EXISTS order", "EXISTS later"].map(|line| client(&restored, 1).say(line).contains('1')),
         [false, true]
     );
+}
+
+#[test]
+fn paused_nodes_archive_the_writes_before_the_command() {
+    if !has_tool("prlimit") {
+        return;
+    }
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", archive.path().display());
+    let mut cluster = Cluster::new(3, &["--archive", &url]);
+    cluster.wrapper = vec!["prlimit", "--core=0", "--data=671859200"];
+    (1..=3).for_each(|node| cluster.start_node(node));
+    eventually("a base", || run(&["archive", "verify", &url]).status.success().then_some(()).ok_or(()));
+    eventually("a write", || redis::cmd("SET").arg("last").arg(1).exec(&mut cluster.connect(1)));
+    let mut sender = Client::of_node(cluster.resp[0]);
+    sender.send(&[command(&format!("EVAL {POISON} 0"))]);
+    eventually("all nodes pause", || {
+        cluster.restart_exited();
+        (1..=3).all(|node| cluster.log(node).contains("paused before")).then_some(()).ok_or(())
+    });
+    eventually("the upload", || {
+        run(&["archive", "log", &url, "--key", "last"]).status.success().then_some(()).ok_or(())
+    });
 }

@@ -1,11 +1,11 @@
 //! What a subscription asks of its group's driver, and how that can fail.
 
-use std::{string::String, vec::Vec};
+use std::{boxed::Box, string::String, sync::Weak, vec::Vec};
 
 use tokio::sync::oneshot;
 
 use crate::{
-    snapshot::Origins,
+    snapshot::{Origins, SnapshotStore},
     types::{Entry, Slot},
 };
 
@@ -51,4 +51,13 @@ impl Wanted {
             Self::Entries(reply) => reply.is_closed(),
         }
     }
+}
+
+/// What is left of a group whose state machine has failed: its stores, up to the slot before the failure.
+pub(super) struct Remains {
+    pub(super) last: Slot,
+    pub(super) trimmed: Slot,
+    pub(super) snapshots: Option<Weak<dyn SnapshotStore>>,
+    /// Takes the place of the driver. It drops a request that it cannot answer.
+    pub(super) serve: Box<dyn Fn(Slot, Wanted) + Send + Sync>,
 }

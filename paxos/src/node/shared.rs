@@ -18,6 +18,7 @@ use super::{
     event::Event,
     exchange::Exchange,
     inbox::InboxCapacity,
+    log_request::Remains,
     request::{ReadReply, UserRequest},
 };
 use crate::{
@@ -52,6 +53,8 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GroupMetrics>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
+    /// Set before `stopped`, if the state machine has failed.
+    pub(super) remains: OnceLock<Remains>,
     /// Turns true after `stopped` and the final `last_status` are set.
     pub(super) has_ended: watch::Sender<bool>,
     /// A recent status, for when the group cannot be asked.

@@ -633,6 +633,7 @@ impl Node {
             metrics,
             comparison: watch::Sender::new(None),
             stopped: OnceLock::new(),
+            remains: OnceLock::new(),
             has_ended: watch::Sender::new(false),
             last_status: Mutex::new(status),
             read_timeout: config.read_timeout,

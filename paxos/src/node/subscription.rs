@@ -1,6 +1,6 @@
 //! Following the commands that a group applies.
 
-use std::{boxed::Box, collections::BTreeSet, vec::Vec};
+use std::{boxed::Box, collections::BTreeSet, string::ToString, sync::Weak, vec::Vec};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -14,8 +14,9 @@ use crate::{
     core::batch,
     host::unwind::lock,
     poison::Skip,
-    snapshot::Origins,
-    state_machine::ApplyCommand,
+    replay::{self, ReplayError},
+    snapshot::{Origins, SnapshotHeader},
+    state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
     types::{Entry, EntryKind, Slot},
 };
 
@@ -59,6 +60,7 @@ impl Group {
     /// its log: a subscriber that falls too far behind gets [`Truncated`](SubscribeError::Truncated). It can
     /// start at any slot after this node's newest snapshot. Unless the node has restarted since, it can also
     /// start in the [retained tail](crate::core::Config::keep_entries), apart from about its first 1,024 slots.
+    /// If the state machine has failed, it still returns the entries before the failure.
     ///
     /// ```
     /// # async fn example(group: paxos::Group, mut done: paxos::Slot) -> Result<(), paxos::node::SubscribeError> {
@@ -105,6 +107,32 @@ impl Group {
         has_leader.then(|| lock(&self.0.last_status).replica.known.max(applied))
     }
 
+    /// After the state machine has [failed](super::PoisonState::Failed), brings `machine`, which is opened as for a
+    /// restart, to the slot before the failure. Blocks while it loads and applies.
+    #[doc(hidden)]
+    pub async fn replay_before_failure(&self, machine: &mut impl StateMachine) -> Result<(), ReplayError> {
+        let failed = |why: &dyn ToString| ReplayError::Machine(MachineError(why.to_string()));
+        let remains = self.0.remains.get().ok_or_else(|| failed(&"the state machine has not failed"))?;
+        let store =
+            remains.snapshots.as_ref().and_then(Weak::upgrade).ok_or_else(|| failed(&self.stopped()))?;
+        let SnapshotHeader { upto, origins, .. } =
+            replay::start(&*store, self.id(), remains.trimmed, machine)?;
+        let position = Some(Position { slot: upto, origins, checksum: 0 });
+        let (mut subscription, mut done) =
+            (Subscription { group: self.clone(), from: upto.next(), position }, upto);
+        while done < remains.last {
+            for AppliedEntry { slot, commands, skipped } in
+                subscription.next().await.map_err(|why| failed(&why))?
+            {
+                done = slot;
+                if slot > machine.applied() {
+                    replay::apply(machine, Chosen { upto: slot, commands: &commands }, skipped)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn ask_log<T>(&self, slot: Slot, wanted: fn(Reply<T>) -> Wanted) -> Result<T, SubscribeError> {
         // A witness cannot know whether a command will be skipped.
         if self.0.is_witness {
@@ -114,7 +142,20 @@ impl Group {
         }
         let (reply, answer) = oneshot::channel();
         self.0.notify(Event::Subscriber(Box::new((slot, wanted(reply)))));
-        answer.await.unwrap_or_else(|_| Err(SubscribeError::Stopped(self.0.stop_reason())))
+        if let Ok(answer) = answer.await {
+            return answer;
+        }
+        let (reply, answer) = oneshot::channel();
+        self.0
+            .remains
+            .get()
+            .map(|remains| (remains.serve)(slot, wanted(reply)))
+            .ok_or_else(|| self.stopped())?;
+        answer.await.unwrap_or_else(|_| Err(self.stopped()))
+    }
+
+    fn stopped(&self) -> SubscribeError {
+        SubscribeError::Stopped(self.0.stop_reason())
     }
 }
 

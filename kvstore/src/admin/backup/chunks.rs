@@ -1,11 +1,16 @@
 //! Reads a backup that a node has begun.
 
-use std::fmt::Display;
+use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
 use paxos_server::Failure;
 
-use crate::{net::Client, program::Result, resp::Value};
+use crate::{
+    backup::Header,
+    net::{CallError, Client, from_json},
+    program::Result,
+    resp::Value,
+};
 
 /// `None` at the end of the backup.
 pub(super) async fn next_chunk(client: &mut Client) -> Result<Option<Bytes>> {
@@ -22,4 +27,18 @@ pub(super) fn interrupted(why: impl Display) -> Failure {
 
 pub(super) fn cannot_write(error: impl Display) -> Failure {
     Failure::error(format!("cannot write the backup: {error}"))
+}
+
+/// Sends `KV.BACKUP` with the subcommand `how`, for these `groups` or else for all.
+pub(super) async fn begin_part(
+    endpoint: &str,
+    how: &str,
+    groups: &[u32],
+    timeout: Duration,
+) -> Result<(Header, Client), CallError> {
+    let words: Vec<_> =
+        ["KV.BACKUP".into(), how.into()].into_iter().chain(groups.iter().map(u32::to_string)).collect();
+    let mut client = Client::connect(endpoint, timeout).await?;
+    let header = client.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).await?;
+    Ok((from_json(header)?, client))
 }

@@ -5,12 +5,13 @@ use std::{io::Write, time::Duration};
 use paxos_server::{Exit, Failure, terminal::with_progress};
 
 use super::{
-    chunks::{cannot_write, next_chunk},
+    chunks::{begin_part, cannot_write, next_chunk},
     sharded,
 };
 use crate::{
+    admin::protocol::fetch_report,
     backup::{Header, IS_SHARDED},
-    net::{CallError, Client, ErrorCode, explain, from_json, redact},
+    net::{CallError, Client, ErrorCode, explain, redact},
     program::Result,
 };
 
@@ -36,13 +37,8 @@ enum Begun<'a> {
 async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
     let (mut exit, mut failures) = (Exit::Error, Vec::new());
     for endpoint in endpoints {
-        let begun = async {
-            let mut client = Client::connect(endpoint, timeout).await?;
-            let header = from_json(client.call(&[b"KV.BACKUP", b"BEGIN"]).await?)?;
-            Ok::<_, CallError>(Begun::Whole(header, Box::new(client)))
-        };
-        let error = match begun.await {
-            Ok(begun) => return Ok(begun),
+        let error = match begin_part(endpoint, "BEGIN", &[], timeout).await {
+            Ok((header, client)) => return Ok(Begun::Whole(header, Box::new(client))),
             Err(error) if error.to_string().contains(IS_SHARDED) => return Ok(Begun::Sharded(endpoint)),
             Err(error) => error,
         };
@@ -50,6 +46,15 @@ async fn begin(endpoints: &[String], timeout: Duration) -> Result<Begun<'_>> {
             exit = Exit::NoQuorum;
         }
         failures.push(format!("{}: {}", redact(endpoint), explain(&error)));
+    }
+    // The state before a poison command is the last resort, because some node may have got past it.
+    for endpoint in endpoints {
+        let status = fetch_report(endpoint, None, timeout).await;
+        if status.is_ok_and(|status| status.report.groups.iter().any(|group| group.halted))
+            && let Ok((header, client)) = begin_part(endpoint, "RESCUE", &[], timeout).await
+        {
+            return Ok(Begun::Whole(header, Box::new(client)));
+        }
     }
     let advice = "if a majority is permanently lost, run: kvstore backup save FILE --data-dir DIR";
     Err(Failure::new(exit, format!("no endpoint can provide a backup ({}); {advice}", failures.join("; "))))

@@ -12,11 +12,11 @@ use bytes::{Buf as _, Bytes};
 use paxos_server::{Exit, Failure, admin::PlacementReport, terminal::with_progress};
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 
-use super::chunks::{cannot_write, interrupted, next_chunk};
+use super::chunks::{begin_part, cannot_write, interrupted, next_chunk};
 use crate::{
     admin::protocol::fetch_report,
     backup::{Header, merge, merged_header},
-    net::{CallError, Client, explain, from_json, redact, with_host},
+    net::{Client, explain, redact, with_host},
     program::Result,
     services::backup::ChunkWriter,
 };
@@ -77,7 +77,9 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
                     continue 'attempts;
                 }
             };
-            match begin_part(&endpoint, &groups, timeout).await {
+            // By then, each voter of a group that has a poison command has been tried.
+            let how = if attempt < ATTEMPTS - 2 { "BEGIN" } else { "RESCUE" };
+            match begin_part(&endpoint, how, &groups, timeout).await {
                 Ok(part) => parts.push(part),
                 Err(error) => {
                     why = format!("{}: {}", redact(&endpoint), explain(&error));
@@ -90,18 +92,6 @@ async fn begin(seed: &str, timeout: Duration) -> Result<(usize, Vec<(Header, Cli
     }
     let advice = "if a group's majority is permanently lost, run: kvstore backup save FILE --data-dir DIR --data-dir ...";
     Err(Failure::new(Exit::NoQuorum, format!("some groups cannot be backed up ({why}); {advice}")))
-}
-
-async fn begin_part(
-    endpoint: &str,
-    groups: &[u32],
-    timeout: Duration,
-) -> Result<(Header, Client), CallError> {
-    let words: Vec<_> =
-        ["KV.BACKUP".into(), "BEGIN".into()].into_iter().chain(groups.iter().map(u32::to_string)).collect();
-    let mut client = Client::connect(endpoint, timeout).await?;
-    let header = client.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).await?;
-    Ok((from_json(header)?, client))
 }
 
 /// Each node with its groups. The `seed` is in front, with the first group. Nodes that have `failed` are a last resort.

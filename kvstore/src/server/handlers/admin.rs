@@ -43,7 +43,8 @@ pub(super) const ROWS: &[Row] = &[
         -2,
         Flags::ADMIN.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
         run_async!(backup),
-        "Streams a backup: BEGIN [group ...] returns its header, and NEXT the next chunk, which is empty at the end",
+        "Streams a backup: BEGIN [group ...] returns its header, and NEXT the next chunk, which is empty at the end. \
+         RESCUE is like BEGIN, but accepts the state before a poison command",
     ),
     Row::new(
         "kv.leader",
@@ -303,14 +304,15 @@ async fn backup(cx: &mut Context<'_>) -> HandlerResult {
         write::bulk(cx.reply, &chunk.unwrap_or_default());
         return Ok(());
     }
-    if !is(cx.args.get(1), "BEGIN") {
-        return Err(invalid!("unknown subcommand. Try BEGIN or NEXT."));
+    let may_rescue = is(cx.args.get(1), "RESCUE");
+    if !may_rescue && !is(cx.args.get(1), "BEGIN") {
+        return Err(invalid!("unknown subcommand. Try BEGIN, RESCUE or NEXT."));
     }
     // Cancels this connection's previous backup, which releases its memory.
     cx.local.backup = None;
     let cluster = cx.env.cluster;
     let header = Header::new(&cluster.settings.cluster, cluster.settings.node.0);
-    let begun = cx.env.services.backups.begin(&backup_replicas(cluster, cx.args)?, header).await;
+    let begun = cx.env.services.backups.begin(&backup_replicas(cluster, cx.args)?, header, may_rescue).await;
     cx.session.handle.is_reading_backup.store(begun.is_ok(), Relaxed);
     let (header, stream) = begun.map_err(|error| match error {
         BackupError::Read(error) => cx.env.coordinator.explain(&Failure::Read(error)),

@@ -269,7 +269,7 @@ mod tests {
         assert!(group.propose(Bytes::from_static(b"a command")).await.is_err());
         for (path, problem) in [("/livez", "group 0 has halted: "), ("/readyz?verbose", "it has halted: ")] {
             let response = fetch(address, path).await;
-            let is_explained = response.contains(problem) && response.contains("out of order");
+            let is_explained = response.contains(problem) && !response.contains("out of order");
             assert!(response.starts_with("HTTP/1.1 503") && is_explained, "{response}");
         }
 

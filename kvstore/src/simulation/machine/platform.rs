@@ -4,6 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     path::Path,
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -59,6 +60,18 @@ impl platform::Platform for Process {
 
     fn allows_threads(&self) -> bool {
         false
+    }
+
+    fn admit_store_request(&self) -> io::Result<()> {
+        let (why, situation) = match self.machine.rejected_percent.load(Relaxed) {
+            100 => ("AccessDenied", "the object store denies a request"),
+            percent @ 1.. if fastrand::u64(..100) < percent => {
+                ("SlowDown", "the object store throttles a request")
+            }
+            _ => return Ok(()),
+        };
+        self.machine.world.reach(situation);
+        Err(io::Error::other(why))
     }
 
     fn adapt(&self, config: &mut paxos::node::Config) {

@@ -27,11 +27,19 @@ pub(in crate::simulation) struct Machine {
     pub(in crate::simulation) skew_millis: AtomicI64,
     /// The most that a disk access takes in addition to the usual.
     pub(in crate::simulation) disk_delay_millis: AtomicU64,
+    /// The share of its requests that the object store rejects.
+    pub(in crate::simulation) rejected_percent: AtomicU64,
 }
 
 impl Machine {
     pub(in crate::simulation) fn new(world: Arc<World>, node: u64) -> Self {
-        Self { world, node, skew_millis: AtomicI64::new(0), disk_delay_millis: AtomicU64::new(0) }
+        Self {
+            world,
+            node,
+            skew_millis: AtomicI64::new(0),
+            disk_delay_millis: AtomicU64::new(0),
+            rejected_percent: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn unix_time(&self) -> Duration {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kvstore_testkit::{Cluster, eventually, has_tool, manual, program};
+use kvstore_testkit::{Cluster, HOST, eventually, has_tool, manual, program, run};
 use serde_json::Value;
 
 use super::archive::{Archive, ask};
@@ -153,4 +153,82 @@ fn the_log_finds_keys_in_transactions_and_scripts_and_hides_passwords() {
     assert!(
         archive.run(&["log", "--command", "get"]).unwrap_err().contains("not a command that changes data")
     );
+}
+
+#[test]
+fn revisions_do_not_repeat_after_a_restore() {
+    let archive = Archive::new();
+    let write = |cluster: &Cluster| {
+        ask::<()>(cluster, "SET key value");
+        ask::<u64>(cluster, "KV.REV key")
+    };
+    let old = archive.cluster(1, &[]);
+    let (kept, point) = (write(&old), archive.catch_up(&old));
+    let mut last = write(&old);
+    for _ in 0..2 {
+        let new = archive.restore(&point, &[]).unwrap();
+        assert_eq!(ask::<u64>(&new, "KV.REV key"), kept);
+        assert!(write(&new) > last);
+        last = write(&new);
+    }
+    assert!(last < 10_u64.pow(14), "Lua would round {last}");
+}
+
+#[test]
+fn expired_keys_are_inspected_and_only_deleted_ones_are_brought_back() {
+    let archive = Archive::new();
+    let old = archive.cluster(1, &["--groups", "3"]);
+    for line in [
+        "SET string old",
+        "SET changed old",
+        "RPUSH list a b",
+        "RPUSH }other a",
+        "XADD stream 1-1 f v",
+        "XGROUP CREATE stream group 0",
+        "HSET hash brief 1 lasting 2",
+        "EXPIRE list 3600",
+    ] {
+        ask::<()>(&old, line);
+    }
+    let expire = "redis.call('SET','{hash}','v','PX',1)redis.call('HPEXPIRE','hash',1,'FIELDS',1,'brief')";
+    redis::cmd("EVAL").arg(expire).arg(1).arg("hash").exec(&mut old.connect(1)).unwrap();
+    for line in ["DEL string", "DEL list", "DEL stream", "SET changed new", "RPUSH }other b"] {
+        ask::<()>(&old, line);
+    }
+    archive.catch_up(&old);
+    let script = archive.run(&["log", "--command", "eval", "--since", "1h", "-o", "json"]).unwrap();
+    let script: Value = serde_json::from_str(&script).unwrap();
+    let inspected = archive
+        .restore(&format!("{}:{}", script["group"], script["slot"]), &["--restore-without-ttls"])
+        .unwrap();
+    assert_eq!([ask::<i64>(&inspected, "TTL {hash}"), ask(&inspected, "HLEN hash")], [-1, 2]);
+
+    let (copy, file) =
+        (archive.restore(&archive.before(&["--command", "del"]), &[]).unwrap(), archive.path("copy"));
+    let kvstore = |words: &[&str], cluster: &Cluster| {
+        let output =
+            run(&[words, &[file.to_str().unwrap(), "--endpoints", &format!("{HOST}:{}", cluster.resp[0])]]
+                .concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    kvstore(&["backup", "save"], &copy);
+    let said = kvstore(&["import", "--keep-existing"], &old);
+    assert!(said.contains("imported 3 keys") && said.contains("kept 3 keys"), "{said}");
+    assert_eq!([ask::<String>(&old, "GET string"), ask(&old, "GET changed")], ["old", "new"]);
+    assert_eq!([ask::<u32>(&old, "LLEN list"), ask(&old, "LLEN }other"), ask(&old, "DBSIZE")], [2, 2, 6]);
+    assert!(ask::<i64>(&old, "TTL list") > 0 && ask::<bool>(&old, "XGROUP DESTROY stream group"));
+}
+
+#[test]
+fn a_sharded_restore_refuses_keys_outside_database_0() {
+    let archive = Archive::new();
+    let old = archive.cluster(1, &["--groups=2"]);
+    // In group 0, which the first member loads before it starts.
+    redis::pipe().cmd("SELECT").arg(3).set("b", 1).exec(&mut old.connect(1)).unwrap();
+    let point = archive.catch_up(&old);
+    for groups in ["--groups=2", "--groups=4"] {
+        let refusal = archive.restore(&point, &["--route=redirect", "--sharded", groups]).err().unwrap();
+        assert!(refusal.contains("keys in database 3"), "{refusal}");
+    }
 }

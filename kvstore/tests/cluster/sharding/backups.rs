@@ -111,3 +111,17 @@ fn an_archive_follows_the_groups_and_is_restored_to_a_time_at_which_most_of_them
     drop(cluster);
     restore(&url, &["--restore-to", &point]);
 }
+
+#[test]
+fn an_archive_is_restored_with_another_number_of_groups_into_a_cluster_that_keeps_its_url() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = format!("file://{}/archive", directory.path().display());
+    let mut cluster = Cluster::start(1, &["--groups", "3", "--archive", &url]);
+    fill(&cluster, KEYS);
+    let mut client = Follower::new(&cluster, 1);
+    load_function(&mut client);
+    assert_eq!(client.say("CONFIG SET timeout 4321"), "+OK");
+    eventually("all bases", || run(&format!("archive verify {url}")));
+    assert!(cluster.terminate(1).success());
+    restore(&url, &["--groups", "7", "--archive", &url]);
+}

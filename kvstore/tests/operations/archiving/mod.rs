@@ -1,6 +1,8 @@
 //! Writing an archive: failovers, outages of the store, retention and encryption.
 
 mod s3;
+mod stores;
+mod truth;
 
 use std::{
     fs,
@@ -112,7 +114,7 @@ fn replays(url: &str, point: &str, number: u32) -> bool {
 }
 
 #[test]
-fn a_new_leader_uploads_what_the_old_one_could_not_and_an_idle_cluster_makes_no_requests() {
+fn a_new_leader_uploads_what_the_old_one_could_not_and_an_idle_cluster_does_not_poll_every_interval() {
     let s3 = S3::start();
     let mut cluster = Cluster::start(3, &s3.with(&["--archive", URL, FAST, TRIMMED[0], TRIMMED[1]]));
     let old = cluster.leader();
@@ -146,6 +148,9 @@ fn a_long_outage_raises_an_alarm_bounds_the_log_and_leaves_a_recorded_gap() {
     write(&cluster, 1, 0..100);
     wait_for_alarm(&cluster, 1, "cannot be archived");
     assert!(http::metrics(cluster.http[0]).unwrap().contains("paxos_archive_alarm{group=\"0\"} 1"));
+    assert_eq!(run(&["status", &endpoint(&cluster)]).status.code(), Some(1));
+    let probe = http::get(cluster.http[0], "/readyz?verbose").unwrap().body;
+    assert!(probe.contains("alarms: 1") && !probe.contains("bucket") && !probe.contains("403"), "{probe}");
     eventually("a trimmed log", || {
         let first = cluster.status(1).unwrap()["groups"][0]["first_slot"].as_u64();
         (first > Some(70)).then_some(()).ok_or(first)

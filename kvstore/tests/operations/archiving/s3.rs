@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     fmt::Write as _,
     net::TcpListener,
     sync::{Arc, Mutex, MutexGuard},
@@ -10,11 +11,13 @@ use std::{
 
 use axum::{
     Router,
+    body::Body,
     extract::{DefaultBodyLimit, Query, State},
     http::{HeaderMap, Method, StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use tempfile::NamedTempFile;
 use tokio::runtime::{Builder, Runtime};
 
@@ -22,6 +25,8 @@ pub(super) const URL: &str = "s3://bucket/prefix";
 pub(super) const SECRET: &str = "test-secret";
 
 type Parameters = BTreeMap<String, String>;
+
+type Refusal = dyn FnMut(&str, &str) -> Option<(u16, &'static str)> + Send;
 
 #[derive(Default)]
 pub(super) struct Bucket {
@@ -32,12 +37,18 @@ pub(super) struct Bucket {
     pub(super) overwritten: Vec<String>,
     pub(super) fails: bool,
     pub(super) hangs: bool,
+    /// Replaces answers with a status and an error code. It gets the method, and the key or the listed prefix.
+    pub(super) refusal: Option<Box<Refusal>>,
+    /// Every download ends after this many bytes.
+    pub(super) cuts_after: Option<usize>,
+    /// The access key ID, if it is not the usual one.
+    pub(super) key_id: Option<&'static str>,
 }
 
 pub(super) struct S3 {
     bucket: Arc<Mutex<Bucket>>,
     endpoint: String,
-    secret: NamedTempFile,
+    pub(super) secret: NamedTempFile,
     _runtime: Runtime,
 }
 
@@ -79,15 +90,42 @@ async fn answer(
     }
     let mut bucket = bucket.lock().unwrap();
     bucket.requests += 1;
-    if bucket.fails || !headers["authorization"].to_str().unwrap().contains("Credential=test-id/") {
+    let credential = format!("Credential={}/", bucket.key_id.unwrap_or("test-id"));
+    if bucket.fails || !headers["authorization"].to_str().unwrap().contains(&credential) {
         return StatusCode::FORBIDDEN.into_response();
     }
     let key = uri.path().trim_start_matches("/bucket").trim_start_matches('/');
-    let headers = [("etag", "tag"), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
-    bucket
-        .execute(&method, key, &query, body)
-        .map(|body| (headers, body))
-        .ok_or(StatusCode::NOT_FOUND)
+    let refused =
+        bucket.refusal.as_mut().and_then(|it| it(method.as_str(), query.get("prefix").map_or(key, |it| it)));
+    // Like Google Cloud Storage.
+    if let Some((status, code)) = refused.or(query.contains_key("delete").then_some((400, "NotImplemented")))
+    {
+        return (StatusCode::from_u16(status).unwrap(), format!("<Error><Code>{code}</Code></Error>"))
+            .into_response();
+    }
+    let Some(body) = bucket.execute(&method, key, &query, body) else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let position = bucket.objects.keys().position(|name| name == key).unwrap_or_default();
+    let modified = format!("Thu, 01 Jan 2026 {:02}:{:02}:00 GMT", position / 60 % 24, position % 60);
+    let common = [("etag", "tag".into()), ("last-modified", modified)];
+    let Some(limit) = bucket.cuts_after.filter(|_| method == Method::GET && !key.is_empty()) else {
+        return (common, body).into_response();
+    };
+    let start = headers
+        .get("range")
+        .map_or(0, |it| it.to_str().unwrap()[6..].split('-').next().unwrap().parse().unwrap());
+    let (length, range) =
+        ((body.len() - start).to_string(), format!("bytes {start}-{}/{}", body.len() - 1, body.len()));
+    let status = if headers.contains_key("range") { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
+    let part = stream::iter([Ok::<_, Infallible>(body.slice(start..body.len().min(start + limit)))]);
+    let flushed = stream::once(tokio::time::sleep(Duration::from_millis(5))).map(|()| Ok(Bytes::new()));
+    (
+        status,
+        common,
+        [("content-length", length), ("content-range", range)],
+        Body::from_stream(part.chain(flushed)),
+    )
         .into_response()
 }
 
@@ -103,6 +141,7 @@ impl Bucket {
                 let parts: Vec<_> = self.parts.remove(key)?.into_values().collect();
                 self.put(key, parts.concat().into());
             }
+            ("DELETE", false) => _ = self.objects.remove(key),
             _ => return None,
         }
         Some("<Result><UploadId>1</UploadId><ETag>tag</ETag></Result>".into())

@@ -84,6 +84,10 @@ pub enum ConfigError {
     ClusterExists(u64, String),
     #[error("the restore into the data directory {0} was interrupted; pass --restore again")]
     RestoreInterrupted(PathBuf),
+    #[error(
+        "with {0}, the member with the lowest id loads the data, which a witness cannot; give the witness a higher id"
+    )]
+    WitnessRestores(&'static str),
 }
 
 #[derive(Debug, thiserror::Error)]

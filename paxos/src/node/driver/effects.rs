@@ -12,6 +12,7 @@ use crate::{
         environment::Environment,
         event::Event,
         load::{Load, Range},
+        log_request::Remains,
         outbox::Outbox,
         request::Caller,
         shared::Shared,
@@ -55,6 +56,10 @@ impl Executor {
 
     pub(super) const fn during<'a>(&'a mut self, iteration: &'a mut Iteration) -> Effects<'a> {
         Effects { executor: self, iteration }
+    }
+
+    pub(super) fn remains(&self, replica: &Replica, last: Slot) -> Remains {
+        self.subscribers.remains(replica, last, &self.shared, &self.environment)
     }
 
     pub(super) fn serve_subscribers(&mut self, replica: &Replica, applied: Slot) {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     core::PersistId,
-    host::{self, Budget, End, Host, Read, Request, unwind::lock},
+    host::{self, Budget, End, Host, Read, Request, poison::PoisonState, unwind::lock},
     node::{
         admission::Weight,
         environment::Environment,
@@ -146,6 +146,12 @@ impl Driver {
     ) -> impl Future<Output = ()> + Send + use<> {
         let Self { mut host, mut executor, ended, .. } = self;
         let shared = executor.shared.clone();
+        let failure = shared.guard.poison().borrow().clone().filter(|it| it.state == PoisonState::Failed);
+        if let (Some(failure), End::Halted(_)) = (failure, end) {
+            // Another replica may have applied and answered the earlier slots of the run that has failed.
+            let last = host.applied().max(failure.slot.previous());
+            let _ = shared.remains.set(executor.remains(host.replica(), last));
+        }
         let _ = shared.stopped.set(end.reason().into());
         shared.inbox.close();
         shared.leader.send_replace(None);

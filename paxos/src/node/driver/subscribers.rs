@@ -10,9 +10,10 @@ use crate::{
     core::{Replica, Tail},
     host::{self, Loaded},
     node::{
+        environment::Environment,
         event::Event,
         load::{Load, Range},
-        log_request::{SubscribeError, Wanted},
+        log_request::{Remains, SubscribeError, Wanted},
         shared::Shared,
         storage::{self, Job},
     },
@@ -72,19 +73,12 @@ impl Subscribers {
         }
         // A state machine on disk is ahead of a replica that has just started.
         let applied = applied.min(emitted);
-        let truncated = || {
-            let mark = self.marks.range(trimmed..).next().map_or(emitted, |(slot, _)| *slot);
-            SubscribeError::Truncated { first: mark.next() }
-        };
+        let (marks, truncated) = (&self.marks, || truncated(&self.marks, trimmed, emitted));
         for (slot, wanted) in self.waiting.extract_if(.., |(slot, _)| *slot <= applied) {
             match wanted {
                 Wanted::Applied(reply) => _ = reply.send(Ok(applied)),
                 Wanted::Mark(reply) if slot == emitted => _ = reply.send(Ok((slot, origins.clone()))),
-                Wanted::Mark(reply) => {
-                    let mark = self.marks.range(..=slot).next_back().filter(|(slot, _)| **slot >= trimmed);
-                    let _ = reply
-                        .send(mark.map(|(slot, origins)| (*slot, origins.clone())).ok_or_else(truncated));
-                }
+                Wanted::Mark(reply) => _ = reply.send(mark(marks, trimmed, slot).ok_or_else(truncated)),
                 Wanted::Entries(reply) if slot <= trimmed => _ = reply.send(Err(truncated())),
                 Wanted::Entries(reply) => match replica.tail(slot, applied, MAX_READ_BYTES) {
                     Tail::Cached(entries) => _ = reply.send(Ok(entries)),
@@ -93,6 +87,42 @@ impl Subscribers {
             }
         }
     }
+
+    /// Keeps the slots up to `last` readable after the driver has ended.
+    pub(super) fn remains(
+        &self,
+        replica: &Replica,
+        last: Slot,
+        group: &Arc<Shared>,
+        node: &Arc<Environment>,
+    ) -> Remains {
+        let (marks, trimmed, last) = (self.marks.clone(), replica.trimmed(), last.min(replica.origins().0));
+        let snapshots = node.snapshots.as_ref().map(Arc::downgrade);
+        let (group, node) = (Arc::downgrade(group), Arc::downgrade(node));
+        let serve = move |slot, wanted| {
+            let Some((group, node)) = group.upgrade().zip(node.upgrade()).filter(|_| slot <= last) else {
+                return;
+            };
+            let truncated = || truncated(&marks, trimmed, last);
+            match wanted {
+                Wanted::Applied(reply) => _ = reply.send(Ok(last)),
+                Wanted::Mark(reply) => _ = reply.send(mark(&marks, trimmed, slot).ok_or_else(truncated)),
+                Wanted::Entries(reply) if slot <= trimmed => _ = reply.send(Err(truncated())),
+                Wanted::Entries(reply) => node.storage.send(Job::Load(load(group, slot, last, reply))),
+            }
+        };
+        Remains { last, trimmed, snapshots, serve: Box::new(serve) }
+    }
+}
+
+/// The last mark up to `slot` from which the log is complete.
+fn mark(marks: &BTreeMap<Slot, Origins>, trimmed: Slot, slot: Slot) -> Option<(Slot, Origins)> {
+    let mark = marks.range(..=slot).next_back().filter(|(slot, _)| **slot >= trimmed);
+    mark.map(|(slot, origins)| (*slot, origins.clone()))
+}
+
+fn truncated(marks: &BTreeMap<Slot, Origins>, trimmed: Slot, last: Slot) -> SubscribeError {
+    SubscribeError::Truncated { first: marks.range(trimmed..).next().map_or(last, |(slot, _)| *slot).next() }
 }
 
 fn load(

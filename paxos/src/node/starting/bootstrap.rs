@@ -22,6 +22,9 @@ use crate::{
     types::{Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Member, Membership, WriteOp},
 };
 
+/// A second is about the gap that a new member leaves between rounds, and rounds stay exact in JSON.
+const ROUNDS_PER_MILLISECOND: u64 = 1 << 10;
+
 impl Node {
     /// Starts a new group from the state that `machine` already holds: the database of a service that was not
     /// replicated so far, a backup, or state loaded into memory.
@@ -37,8 +40,9 @@ impl Node {
     /// group, and are reported as [strangers](Self::strangers). Snapshots of the group that are left in the store
     /// are deleted.
     ///
-    /// Slot numbers continue from the machine's last slot, but ballots start over. A machine that stores
-    /// ballots as fencing tokens must not compare those of the old group with those of the new one.
+    /// Slot numbers continue from the machine's last slot. Ballots start at a round that is derived from the wall
+    /// clock, so that as fencing tokens they exceed those of the old group. That holds unless the clock is behind
+    /// that of an earlier bootstrap, or the old group has added more than one member per second since then.
     ///
     /// # Errors
     ///
@@ -93,7 +97,9 @@ impl Node {
             .await?;
 
         // The group exists once this write is durable.
-        let hard_state = HardState { chosen: upto, membership: upto, ..HardState::default() };
+        let round = (self.liveness().wall_clock().as_millis() as u64).saturating_mul(ROUNDS_PER_MILLISECOND);
+        let promised = Ballot { round, ..Ballot::ZERO };
+        let hard_state = HardState { promised, chosen: upto, membership: upto, ..HardState::default() };
         let recovered = Arc::new(RecoveredGroup { hard_state, trimmed: upto, ..RecoveredGroup::default() });
         lock(&self.recovered).insert(group, recovered.clone());
         let ops = vec![WriteOp::HardState { group, state: hard_state }, WriteOp::Trim { group, upto }];

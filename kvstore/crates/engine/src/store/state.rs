@@ -176,6 +176,12 @@ impl Store {
         other.set_clock_and_revision(clock, revision);
     }
 
+    /// Continues at a later revision.
+    #[doc(hidden)]
+    pub fn skip_to_revision(&mut self, revision: u64) {
+        self.set_clock_and_revision(self.clock(), revision.max(self.revision()));
+    }
+
     /// Adds the users of a backup.
     pub fn restore_users(&mut self, users: BTreeMap<String, String>) {
         if !users.is_empty() {

@@ -146,7 +146,7 @@ impl LocalNode {
         let (groups, mut alarms) = groups_and_alarms(&context).await;
         alarms.extend(node.certificates.iter().flat_map(Certificates::alarms));
         alarms.extend(node.archiver.get().and_then(|archiver| archiver.alarm()));
-        let obstacle = self.obstacle().or_else(|| view.obstacle());
+        let obstacle = self.obstacle(view);
         let (stopping, seen) = (self.is_stopping(), node.observations.borrow().clone());
         let ready = !stopping && obstacle.is_none() && groups.iter().all(|group| group.in_sync);
         alarms.extend(obstacle);
@@ -237,14 +237,17 @@ impl LocalNode {
         own.or_else(|| Some(self.0.observations.borrow().endpoints.get(&node)?.1.clone()))
     }
 
-    fn obstacle(&self) -> Option<String> {
+    /// Why the node is not ready, apart from the state of its replicas.
+    pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
         if self.0.restore.phase() == Phase::Copying {
             let program = self.0.program;
             return Some(format!(
                 "the restored groups have not all been loaded and copied yet; see '{program} placement show'"
             ));
         }
-        (!self.0.is_serving.load(Relaxed)).then(|| self.0.startup.stage().to_string())
+        (!self.0.is_serving.load(Relaxed))
+            .then(|| self.0.startup.stage().to_string())
+            .or_else(|| view.obstacle())
     }
 
     fn context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {

@@ -2,12 +2,12 @@
 
 use std::{io::Write, path::Path, sync::Arc, time::Duration};
 
-use axum::http::Method;
+use axum::{body::Body, http::Method};
 use paxos::{ClusterId, GroupId, NodeId, service::Handle, typed::Service};
 use paxos_transports::client;
 
 use super::{
-    client::{Client, exit_status},
+    client::{Client, exit_status, reports},
     failover::{Effect, with_failover},
     http::Http,
     membership::Goal,
@@ -249,13 +249,23 @@ impl Admin {
         shard: Option<GroupId>,
         to: W,
     ) -> Result<(BackupHeader, W)> {
-        let path = self.http.group_path("backup", shard);
-        let begin =
-            |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
-        let body = with_failover(&self.http, endpoints, self.timeout, Effect::Idempotent, begin).await;
+        let mut body = self.begin_backup("backup", endpoints, shard).await;
+        // The state before a poison command is the last resort, because some node may have got past it.
+        if body.is_err()
+            && reports(&self.client().ask_cluster().await).flat_map(|it| &it.groups).any(|it| it.halted)
+        {
+            body = self.begin_backup("rescue", endpoints, shard).await;
+        }
         stream::receive(body.map_err(|it| self.no_backup(&it))?, to).await.map_err(|why| {
             Failure::error(format!("the backup was interrupted: {why}; see the node's log, and try again"))
         })
+    }
+
+    async fn begin_backup(&self, route: &str, endpoints: &[String], shard: Option<GroupId>) -> Result<Body> {
+        let path = self.http.group_path(route, shard);
+        let begin =
+            |endpoint, _, timeout| self.http.open(Method::POST, endpoint, &path, String::new(), timeout);
+        with_failover(&self.http, endpoints, self.timeout, Effect::Idempotent, begin).await
     }
 
     fn no_backup(&self, cause: &Failure) -> Failure {

@@ -118,7 +118,7 @@ impl Catalog {
     }
 
     /// The last slot that any object mentions.
-    fn end(&self) -> Slot {
+    pub(super) fn end(&self) -> Slot {
         let newest =
             [&self.bases, &self.segments, &self.recorded_gaps].into_iter().filter_map(|list| list.last());
         newest.map(|object| object.last).max().unwrap_or_default()

@@ -31,7 +31,7 @@ pub struct ArchiveAccess {
     pub region: Option<String>,
     /// The access key ID.
     pub access_key_id: Option<String>,
-    /// A file with the secret access key.
+    /// A file with the secret access key, or in the format of `~/.aws/credentials`. It is read for every request.
     pub secret_key_file: Option<PathBuf>,
     /// A file with one encryption key of 64 hexadecimal digits per line. The first key encrypts.
     pub key_file: Option<PathBuf>,

@@ -13,6 +13,11 @@ pub enum Error {
     Config(String),
     #[error("cannot access {0}: {1}")]
     Store(String, String),
+    /// The store is unreachable, overloaded or failing, which usually passes.
+    #[error("cannot access {0}: {1}")]
+    Unavailable(String, String),
+    #[error("the object {0} is in cold storage; retrieve it, and exempt the archive from lifecycle rules")]
+    Cold(String),
     #[error("the object {0} is missing")]
     Missing(String),
     #[error("the object {0} is damaged: {1}")]
@@ -26,7 +31,12 @@ pub enum Error {
 impl Error {
     /// Whether the object itself is unusable, so that trying again cannot help.
     pub const fn is_loss(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Damaged(..))
+        matches!(self, Self::Missing(_) | Self::Cold(_) | Self::Damaged(..))
+    }
+
+    /// Whether the request has failed, which says nothing about the archive.
+    pub const fn is_of_store(&self) -> bool {
+        matches!(self, Self::Store(..) | Self::Unavailable(..))
     }
 
     /// Unwraps the error of an object's reader. Any other error comes from the parser of its content.

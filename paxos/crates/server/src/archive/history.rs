@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use paxos::{GroupId, Slot};
+use paxos::{ClusterId, GroupId, Slot};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -55,9 +55,22 @@ fn manifest_name(id: &str) -> String {
 }
 
 impl History {
-    /// Oldest first.
-    pub(crate) fn all(store: &Store) -> Result<Vec<Self>> {
-        let ids = store.directories()?.into_iter().filter(|name| is_id(name));
+    /// The history called `id`, or else the only one.
+    pub(crate) fn select(store: &Store, program: Program, id: Option<&str>) -> Result<Self> {
+        Self::only(store, program, &Self::candidates(store, id, None)?)
+    }
+
+    /// The history called `id`, or else all but those that the cluster `except` has written, oldest first.
+    pub(crate) fn candidates(
+        store: &Store,
+        id: Option<&str>,
+        except: Option<ClusterId>,
+    ) -> Result<Vec<Self>> {
+        if let Some(id) = id {
+            return Ok(vec![Self::open(store, id)?]);
+        }
+        let is_other = |id: &String| except.is_none_or(|cluster| !id.starts_with(&format!("{cluster}-")));
+        let ids = store.directories()?.into_iter().filter(|name| is_id(name) && is_other(name));
         // Deleting a history may leave its empty directories.
         let opened = ids.map(|id| Self::open(store, &id)).filter(|it| !matches!(it, Err(Error::Missing(_))));
         let mut all = opened.collect::<Result<Vec<_>>>()?;
@@ -65,13 +78,8 @@ impl History {
         Ok(all)
     }
 
-    /// The history called `id`, or else the only one.
-    pub(crate) fn select(store: &Store, program: Program, id: Option<&str>) -> Result<Self> {
-        let found = match id {
-            Some(id) => vec![Self::open(store, id)?],
-            None => Self::all(store)?,
-        };
-        let why = match &*found {
+    pub(crate) fn only(store: &Store, program: Program, found: &[Self]) -> Result<Self> {
+        let why = match found {
             [only] if only.manifest.program == program.name => return Ok(only.clone()),
             [only] => format!("belongs to the program {:?}", only.manifest.program),
             [] => "holds no archive".into(),
@@ -83,12 +91,17 @@ impl History {
         Err(Error::Unrestorable(format!("{} {why}", store.url(""))))
     }
 
+    /// See [`Store::retrying`].
+    pub(crate) fn retrying(self) -> Self {
+        Self { store: self.store.retrying(), ..self }
+    }
+
     pub(crate) fn describe(&self) -> String {
         format!("{} (cluster {}, since {})", self.id, self.manifest.cluster, utc(self.manifest.created_at))
     }
 
     /// Falls back to the copy of the manifest in a base.
-    pub(crate) fn open(store: &Store, id: &str) -> Result<Self> {
+    fn open(store: &Store, id: &str) -> Result<Self> {
         let lost = match Self::from_manifest(store, id) {
             Err(error) if error.is_loss() => error,
             opened => return opened,
@@ -165,7 +178,7 @@ impl History {
     /// An overruled uploader gets no further entries, so the last segment is from one that knew all decisions.
     fn latest_skips(&self, catalog: &Catalog) -> Result<Skips> {
         for segment in catalog.segments.iter().rev() {
-            match self.read(segment, |mut from| read_header::<segment::Header>(&mut from)) {
+            match self.segment_header(segment) {
                 Err(error) if error.is_loss() => {}
                 // A listing needs no key.
                 Err(Error::Key(..)) => break,
@@ -198,7 +211,7 @@ impl History {
         let (mut until, mut middle) = (0, high.saturating_sub(1));
         while low < high {
             let segment = segments[middle];
-            let chosen = match self.read(segment, |mut from| read_header::<segment::Header>(&mut from)) {
+            let chosen = match self.segment_header(segment) {
                 Err(error) if error.is_loss() => None,
                 header => header?.chosen.remove(&catalog.group),
             };
@@ -225,6 +238,18 @@ impl History {
 
     pub(super) fn segment(&self, segment: &Object) -> Result<Segment> {
         self.read(segment, |from| Segment::read(from, segment.first))
+    }
+
+    pub(super) fn segment_header(&self, segment: &Object) -> Result<segment::Header> {
+        self.read(segment, |mut from| read_header(&mut from))
+    }
+
+    /// Whether a restore could download the object.
+    pub(super) fn is_readable(&self, object: &Object) -> Result<bool> {
+        match self.store.probe(&self.name(object)) {
+            Err(error) if error.is_loss() => Ok(false),
+            probed => probed.map(|()| true),
+        }
     }
 
     /// Returns the stored size.

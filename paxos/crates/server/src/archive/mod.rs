@@ -18,6 +18,7 @@ mod history;
 mod object;
 mod runtime;
 mod segment;
+mod shortfall;
 #[cfg_attr(not(feature = "archive"), path = "no_store.rs")]
 mod store;
 mod upload;
@@ -31,6 +32,7 @@ pub(crate) use self::{
     history::{Base, History, Manifest},
     object::Object,
     segment::{Digest, Entry},
+    shortfall::Shortfall,
     store::Store,
     upload::{ArchiveReport, Archiver},
 };

@@ -3,6 +3,7 @@
 use std::{
     convert::Infallible,
     io::{self, Read, Write},
+    sync::Arc,
 };
 
 use super::{
@@ -10,6 +11,7 @@ use super::{
     error::{Error, Result},
     object::Listed,
 };
+use crate::platform::Platform;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Store(Infallible);
@@ -22,6 +24,14 @@ impl Store {
     pub(crate) fn open(_: &str, _: &ArchiveAccess) -> Result<Self> {
         let advice = "build it with the cargo feature 'archive' of kvstore or paxos-server";
         Err(Error::Config(format!("archives and backup URLs are not built into this program; {advice}")))
+    }
+
+    pub(crate) fn retrying(self) -> Self {
+        self
+    }
+
+    pub(crate) fn on(self, _: Arc<dyn Platform>) -> Self {
+        self
     }
 
     pub(crate) fn url(&self, _: &str) -> String {
@@ -41,6 +51,10 @@ impl Store {
     }
 
     pub(super) fn modified(&self, _: &str) -> Result<u64> {
+        match self.0 {}
+    }
+
+    pub(super) fn probe(&self, _: &str) -> Result<()> {
         match self.0 {}
     }
 

@@ -79,6 +79,11 @@ pub(super) struct Header {
     /// The commit indexes of the cluster's groups, some time after the last entry. They tell an idle group from
     /// one whose last entries are missing.
     pub(super) chosen: BTreeMap<GroupId, Slot>,
+    /// When `chosen` was collected, and the uploader's interval in milliseconds. Both are 0 from release 0.2.2.
+    #[serde(default)]
+    pub(super) chosen_at: u64,
+    #[serde(default)]
+    pub(super) interval: u64,
 }
 
 pub(super) fn write_header(to: &mut impl Write, header: &impl Serialize) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use paxos::{GroupId, StateMachine};
+use paxos::{GroupId, StateMachine, node::Poison};
 
 use super::salvage::Directory;
 use crate::failure::Result;
@@ -61,4 +61,13 @@ pub struct Summary {
     pub json: String,
     /// What it may lack, or include in excess.
     pub caveats: Vec<String>,
+}
+
+/// The caveat of a backup that has the state of `group` before a poison command.
+pub fn poison_caveat(group: GroupId, poison: &Poison) -> String {
+    format!(
+        "group {group}: this is the state before the poison command in slot {}; if another node has got past that, \
+         its later writes are missing",
+        poison.slot
+    )
 }

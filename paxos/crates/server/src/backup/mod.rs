@@ -9,7 +9,7 @@ mod salvage;
 pub(crate) mod stream;
 
 pub use self::{
-    format::{BackupFormat, OpenMachine, Summary},
+    format::{BackupFormat, OpenMachine, Summary, poison_caveat},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},
 };
 pub use crate::restore::{Archive, Source};

@@ -164,12 +164,7 @@ impl Salvage {
         for (index, copy) in self.copies.iter_mut().enumerate() {
             let log = copy.recovered.groups.get(&group);
             let promised = log.map(|log| log.hard_state.promised).unwrap_or_default();
-            let replayed = async {
-                let mut machine =
-                    open(index).map_err(failed("opening the state in", copy.directory.path()))?;
-                Ok((copy.replay(group, &mut machine).await?, machine))
-            };
-            match replayed.await {
+            match copy.replay_until_poison(group, || open(index)).await {
                 // A node that has only just joined has an empty replica.
                 Ok((replayed, _)) if replayed.upto == Slot::ZERO => {}
                 Ok((replayed, machine)) => found.push((promised, replayed, (index, keep(machine)))),
@@ -225,6 +220,33 @@ impl fmt::Debug for Salvage {
 }
 
 impl NodeCopy {
+    /// A machine that has failed is unusable, so another one replays the slots before the failure. Later replays end
+    /// there too.
+    async fn replay_until_poison<M: StateMachine>(
+        &mut self,
+        group: GroupId,
+        mut open: impl FnMut() -> io::Result<M>,
+    ) -> Result<(Replayed, M), DirectoryError> {
+        let mut omitted = None;
+        loop {
+            let mut machine = open().map_err(failed("opening the state in", self.directory.path()))?;
+            match (self.replay(group, &mut machine).await, omitted) {
+                (
+                    Err(DirectoryError::Group { cause: cause @ ReplayError::Poison { slot, .. }, .. }),
+                    None,
+                ) => {
+                    let rest = self.recovered.groups.get_mut(&group).map(|log| log.index.split_off(&slot));
+                    omitted =
+                        Some((rest.and_then(|it| it.into_keys().last()).unwrap_or(slot), cause.to_string()));
+                }
+                (replayed, None) => return Ok((replayed?, machine)),
+                (replayed, Some((last, why))) => {
+                    return Ok((Replayed { last, gap: Some(why), ..replayed? }, machine));
+                }
+            }
+        }
+    }
+
     async fn replay(
         &mut self,
         group: GroupId,

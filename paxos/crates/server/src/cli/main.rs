@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     failure::{Failure, Result},
-    terminal::block_on,
+    terminal::{block_on, eprint_line},
 };
 
 /// The subcommands that connect to no node, and so work without a valid login.
@@ -121,7 +121,10 @@ fn run(mut own: impl CommandLine, command: Command, matches: &ArgMatches, warnin
     }
     match parse(matches)? {
         Action::Admin(action) => action.run(protocol(), certificates.as_ref()),
-        Action::Placement(action) => block_on(action.run(protocol())),
+        Action::Placement(action) => {
+            parsing::unit_warnings(flags).iter().for_each(|warning| eprint_line!("warning: {warning}"));
+            block_on(action.run(protocol()))
+        }
         Action::Archive(action) => match *action {
             ArchiveCommand::List(source) => list::list(&source),
             ArchiveCommand::Verify => block_on(verify::run(program, &parse(flags)?, own.backups(flags))),

@@ -11,6 +11,7 @@ use clap::{Arg, ArgMatches, Command, builder::StyledStr, error::ErrorKind};
 use paxos_backends::Backend;
 
 use crate::{
+    config::{is_bare, is_doubtful_retention},
     failure::{Exit, Failure, Result},
     program::Program,
     terminal,
@@ -36,6 +37,24 @@ pub(crate) fn main(program: Program, run: impl FnOnce() -> Result) -> ExitCode {
     });
     terminal::errors().flush(FLUSH_TIMEOUT);
     exit.into()
+}
+
+/// A warning for each duration whose unit the user may have mistaken.
+pub(super) fn unit_warnings(flags: &ArgMatches) -> Vec<String> {
+    let warning = |id: &str| {
+        flags.try_get_one::<Duration>(id).ok()??;
+        let (text, flag) = (flags.get_raw(id)?.next()?.to_str()?, id.replace('_', "-"));
+        if flag == "archive-retention" && is_doubtful_retention(text) {
+            return Some(format!(
+                "--{flag} {text} is ambiguous, so nothing is deleted; write a unit, as in 7d or 30min"
+            ));
+        }
+        let is_unclear =
+            is_bare(text) && flag != "timeout" && text.contains(|digit| ('1'..='9').contains(&digit));
+        is_unclear
+            .then(|| format!("--{flag} {text} means {text} seconds; write a unit, as in 500ms, 30s or 7d"))
+    };
+    flags.ids().filter_map(|id| warning(id.as_str())).collect()
 }
 
 /// Calls `run` with the parsed arguments, unless they ask for help or are invalid.

@@ -9,7 +9,8 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use super::{
-    command_line::CommandLine, credentials::certificates, node_options::NodeOptions, restart, systemd,
+    command_line::CommandLine, credentials::certificates, node_options::NodeOptions, parsing::unit_warnings,
+    restart, systemd,
 };
 use crate::{
     admin::Stop,
@@ -52,7 +53,7 @@ pub(super) fn command(own: &impl CommandLine) -> Command {
 /// Runs one node until it is stopped.
 pub(super) fn run(own: impl CommandLine, flags: &ArgMatches, warnings: &[String]) -> Result {
     let (node, process) = parse(flags)?;
-    process.start_logging(warnings)?;
+    process.start_logging(&[warnings, &unit_warnings(flags)].concat())?;
     let program = own.program();
     let (server, config) = own.server(node.config(program)?, flags)?;
     if node.witness {
@@ -71,6 +72,7 @@ pub(super) fn run(own: impl CommandLine, flags: &ArgMatches, warnings: &[String]
 pub(super) fn check(mut own: impl CommandLine, flags: &ArgMatches, has_id: bool) -> Result<()> {
     let (options, process) = parse(flags)?;
     process.log_filter()?;
+    unit_warnings(flags).iter().for_each(|warning| eprint_line!("note: {warning}"));
     own.log_in(certificates(flags)?, flags)?;
     let mut node = options.config(own.program())?;
     if !has_id {

@@ -192,7 +192,12 @@ pub(super) async fn run(
         let clear = if watch && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         print(format_args!("{clear}{text}"));
         if !watch {
-            let exit = if has_leaders(&answers) { Exit::Ok } else { Exit::NoQuorum };
+            let nodes: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
+            let exit = match (has_leaders(&answers), has_archive_alarm(&nodes)) {
+                (false, _) => Exit::NoQuorum,
+                (true, true) => Exit::Error,
+                (true, false) => Exit::Ok,
+            };
             return failure.map_or(Ok(exit), |failure| Err(Failure::error(failure)));
         }
         if reader_is_gone() {
@@ -205,28 +210,41 @@ pub(super) async fn run(
     }
 }
 
+fn has_archive_alarm(nodes: &[&FullReport]) -> bool {
+    let mut groups = nodes.iter().filter_map(|node| node.archive.as_ref()).flat_map(|it| &it.groups);
+    groups.any(|group| group.alarm.is_some()) || leader_without_archive(nodes).is_some()
+}
+
+/// A node that leads a group, but does not archive to the same URL as the first node that does.
+fn leader_without_archive(nodes: &[&FullReport]) -> Option<u64> {
+    let url = &nodes.iter().find_map(|node| node.archive.as_ref())?.url;
+    let mut leaders = nodes.iter().filter(|node| node.report.groups.iter().any(|group| group.is_leader));
+    leaders.find(|node| node.archive.as_ref().is_none_or(|it| it.url != *url)).map(|node| node.report.node_id)
+}
+
 /// The newest restorable time of a cluster, in one line. `None` if no node archives.
 fn archive_summary(nodes: &[&FullReport]) -> Option<String> {
     let archives = || nodes.iter().filter_map(|node| node.archive.as_ref());
     let url = &archives().next()?.url;
-    if let Some(node) = nodes.iter().find(|node| {
-        node.report.groups.iter().any(|group| group.is_leader)
-            && node.archive.as_ref().is_none_or(|it| it.url != *url)
-    }) {
-        return Some(format!("alarm: node {} leads, but does not archive to {url}", node.report.node_id));
+    if let Some(node) = leader_without_archive(nodes) {
+        return Some(format!("alarm: node {node} leads, but does not archive to {url}"));
     }
     let mut led: Vec<_> = archives().flat_map(|archive| &archive.groups).filter(|it| it.slot > 0).collect();
     led.sort_by_key(|it| it.slot);
     let led: BTreeMap<_, _> = led.into_iter().map(|it| (it.group, it)).collect();
-    if let Some(unknown) =
-        nodes.iter().flat_map(|it| &it.report.groups).find(|it| !led.contains_key(&it.group))
-    {
-        return Some(format!("archive: no restorable time is known for group {} in {url}", unknown.group));
+    // The nodes that have answered may lack some groups.
+    let all: Vec<_> = match archives().find_map(|archive| archive.covers) {
+        Some([first, last]) => (first..=last.min(u16::MAX.into())).collect(),
+        None => nodes.iter().flat_map(|it| &it.report.groups).map(|it| it.group).collect(),
+    };
+    if let Some(unknown) = all.iter().find(|group| !led.contains_key(group)) {
+        return Some(format!("archive: no restorable time is known for group {unknown} in {url}"));
     }
     // A group that is up to date does not limit the others.
     let behind = led.values().filter(|it| it.lag_ms > 0).map(|it| it.time).min();
     let time = behind.or(led.values().map(|it| it.time).max())?;
     let lag = match led.values().map(|it| it.lag_ms).max()? {
+        0 if has_archive_alarm(nodes) => "when last checked; see the alarm".into(),
         0 => "up to date".into(),
         lag => format!("{:.1} s behind", lag as f64 / 1e3),
     };

@@ -14,6 +14,8 @@ use crate::{
 /// How often the first member of a restored cluster looks for members that have not joined.
 const MISSING_MEMBER_INTERVAL: Duration = Duration::from_secs(10);
 
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
 /// Placement keeps no more voters in the first group.
 const MAX_SHARDED_VOTERS: u8 = 5;
 
@@ -33,6 +35,7 @@ pub(super) async fn finish_restore(
         }
         if status.phase() == Phase::AwaitingMajority {
             wait_for_majority(requests, local, groups).await;
+            record(requests, Phase::AwaitingMajority);
             status.enter(manifest.clone().after(Phase::AwaitingMajority).restore_phase());
         }
         if status.phase() == Phase::Copying {
@@ -41,6 +44,7 @@ pub(super) async fn finish_restore(
                 if map.wait_for(|map| is_copied(&sharding, map, manifest.members.len())).await.is_err() {
                     return;
                 }
+                record(requests, Phase::Copying);
             }
             status.enter(Phase::Complete);
         }
@@ -51,10 +55,19 @@ pub(super) async fn finish_restore(
 async fn become_voter(requests: &Requests, groups: &[Group]) {
     // The seed may be lost just after it has promoted this node.
     let is_voter = |now: &Membership| now.voters().any(|voter| voter.0 == requests.manifest.node);
+    let promotion = async {
+        requests.retry(Goal::Voter, "this node is not a voter yet").await;
+        // While only the leader knows of the promotion, the group cannot survive the loss of its disk.
+        for group in groups {
+            while group.read_barrier().await.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    };
     tokio::select! {
         biased;
         () = wait_until(groups, is_voter) => {}
-        () = requests.retry(Goal::Voter, "this node is not a voter yet") => {}
+        () = promotion => {}
     }
     tracing::info!("this node has caught up and is now a voter");
 }
@@ -63,9 +76,12 @@ async fn wait_for_majority(Requests { setup, manifest, .. }: &Requests, local: &
     let limit = if local.is_sharded() { Some(MAX_SHARDED_VOTERS) } else { setup.config.automatic.voters };
     let intended = manifest.members.len().min(limit.map_or(usize::MAX, usize::from));
     wait_until(groups, |now| now.voters().count() > intended / 2).await;
-    let finish = |stored: Manifest| stored.after(Phase::AwaitingMajority);
-    if let Err(error) = Manifest::update(setup.program, &setup.config.data_dir, finish) {
-        tracing::warn!(%error, "cannot record that the restore is complete");
+}
+
+/// After a failure, the next start repeats the `finished` phase.
+fn record(Requests { setup, .. }: &Requests, finished: Phase) {
+    if let Err(error) = Manifest::update(setup.program, &setup.config.data_dir, |it| it.after(finished)) {
+        tracing::warn!(%error, "cannot record the progress of the restore");
     }
 }
 

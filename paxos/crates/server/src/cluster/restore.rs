@@ -35,6 +35,9 @@ pub(super) async fn new_manifest(
         let manifest = manifest.sharded_if(introduction.is_sharded);
         return Ok(Manifest { cluster, groups: introduction.groups, join, backup, ..manifest });
     }
+    if setup.is_witness {
+        return Err(ConfigError::WitnessRestores(file.flag()).into());
+    }
     let BackupIdentity { id, groups } = setup.plan_restore(file).await?;
     let backup = Some(Record::loading(id, manifest.members.len()));
     let manifest = Manifest {

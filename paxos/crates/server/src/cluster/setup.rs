@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use paxos::ClusterId;
 
 use crate::{
     archive::Store,
@@ -47,12 +48,12 @@ impl Setup {
         }
     }
 
-    /// Opens what this node has to load, and names it. Blocks.
-    pub(crate) fn open_source(&self) -> Result<(&Location, Unread), StartError> {
+    /// Opens what this node of `cluster` has to load, and names it. Blocks.
+    pub(crate) fn open_source(&self, cluster: ClusterId) -> Result<(&Location, Unread), StartError> {
         let interrupted = || ConfigError::RestoreInterrupted(self.config.data_dir.clone());
         let location = self.source.as_ref().ok_or_else(interrupted)?;
         tracing::info!(to = %location.point, "restoring {}", location.name.display());
-        let source = location.open(self.program);
+        let source = location.open(self.program, Some(cluster));
         Ok((location, source.map_err(|error| StartError::restoring(location, error))?))
     }
 
@@ -88,7 +89,7 @@ impl Setup {
                 let file = source.name.file_name().context("it has no name")?;
                 return Ok(BackupIdentity { id: format!("import of {}", file.display()), groups: 1 });
             }
-            let (id, groups) = match source.open(self.program)?.source {
+            let (id, groups) = match source.open(self.program, None)?.source {
                 Source::Backup(mut from) => {
                     let summary = self.backups.describe(&mut from)?;
                     (Some(summary.id).filter(|_| !is_url(&source.name)), summary.groups)

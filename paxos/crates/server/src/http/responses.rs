@@ -22,25 +22,40 @@ use crate::{
 /// How long to wait for another node's report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The probes need no login, and the text of an error or a panic may hold anything.
+const SEE_STATUS: &str = "see /status or the log";
+
 /// 503 if a group has halted, which a restart usually fixes. It depends on no other node and never waits.
-pub(crate) fn livez(halted: impl IntoIterator<Item = (GroupId, String)>) -> (StatusCode, String) {
+pub(crate) fn livez(halted: impl IntoIterator<Item = GroupId>) -> (StatusCode, String) {
     let mut text = String::new();
-    for (group, reason) in halted {
-        let _ = writeln!(text, "group {group} has halted: {reason}");
+    for group in halted {
+        let _ = writeln!(text, "group {group} has halted: {SEE_STATUS}");
     }
     if text.is_empty() { (StatusCode::OK, "ok\n".into()) } else { (StatusCode::SERVICE_UNAVAILABLE, text) }
 }
 
 /// 200 if every group has a leader and keeps up, otherwise 503. `?verbose` adds the reasons.
-pub(crate) fn readyz(report: &Report, query: Option<String>) -> (StatusCode, String) {
+pub(crate) fn readyz(
+    report: &Report,
+    obstacle: Option<String>,
+    query: Option<String>,
+) -> (StatusCode, String) {
     let mut text = String::from(if report.ready { "ready\n" } else { "not ready\n" });
     if query.is_some_and(|query| query.split('&').any(|part| part.split('=').next() == Some("verbose"))) {
         for group in &report.groups {
             let leader = group.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
             let _ = writeln!(text, "group {}: leader {leader}, {} slots to apply", group.group, group.lag);
         }
-        for problem in report.problems() {
+        let alarms = report.alarms.iter().filter(|alarm| Some(*alarm) != obstacle.as_ref()).count();
+        let mut public = Report { alarms: Vec::from_iter(obstacle), ..report.clone() };
+        for group in public.groups.iter_mut().filter(|group| group.halted) {
+            group.out_of_sync = Some(format!("it has halted: {SEE_STATUS}"));
+        }
+        for problem in public.problems() {
             let _ = writeln!(text, "obstacle: {problem}");
+        }
+        if alarms > 0 {
+            let _ = writeln!(text, "alarms: {alarms}; {SEE_STATUS}");
         }
     }
     (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)

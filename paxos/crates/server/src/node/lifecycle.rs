@@ -21,16 +21,16 @@ use super::{
     ports::{Frontend, Port, Ports},
     routes::{self, Instance},
     sharding,
-    start::{CONNECTIONS_PER_SHARD, Registration, Start, Started},
+    start::{self, CONNECTIONS_PER_SHARD, Registration, Start, Started},
 };
 use crate::{
-    admin::{Admin, Http, Report, Stop},
+    admin::{Admin, Report, Stop},
     archive::Archiver,
     cluster::MembershipTask,
     config::Config,
     failure::{Exit, Failure, Result},
     http::{self, Limits, PoolEvent, Site},
-    net::{Certificates, reachable},
+    net::Certificates,
     platform::raise_open_files,
     tasks::Tasks,
 };
@@ -88,15 +88,6 @@ impl HttpPort {
         });
         Ok(Self { site, addresses: [plain, tls] })
     }
-
-    fn url(&self, peer: &str) -> Option<String> {
-        let [plain, tls] = self.addresses;
-        Some(format!(
-            "{}://{}",
-            if tls.is_some() { "https" } else { "http" },
-            reachable(tls.or(plain)?, peer)
-        ))
-    }
 }
 
 impl<R: Clone + Send + Sync + 'static> Node<R> {
@@ -129,7 +120,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         let operators = HttpPort::open(ports, config, flags, Limits::OPERATORS)?;
 
         let start = Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses };
-        let Started { replica, running, consensus, local, launch, protocol, url, claim } =
+        let Started { replica, running, consensus, local, launch, protocol, http, url, claim } =
             Box::pin(start.run(setup, application)).await?;
         let (exposed, manifest, setup) = (replica.clone(), launch.manifest.clone(), launch.setup.clone());
         let instance = Arc::new(Instance {
@@ -142,14 +133,12 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             is_witness: setup.is_witness,
         });
         routes::attach(&operators.site, &instance);
-        let http = Http::new(setup.program, config.password.clone(), config.certificates.clone());
-        let http = Http { platform: Arc::clone(&setup.prober.platform), ..http };
         let mut clients = std::mem::take(&mut ports.servers);
         let node = Self {
             archiving: start_archiving(&instance),
             replica,
             admin: Admin::over(http, vec![url.clone()]),
-            url: service.as_ref().and_then(|port| port.url(&manifest.peer)),
+            url: service.as_ref().and_then(|port| start::url(port.addresses, None, &manifest.peer)),
             operators: clients.pop().expect("the operators' port is the last one"),
             clients,
             background: Tasks::default(),

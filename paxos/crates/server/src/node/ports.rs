@@ -6,7 +6,7 @@ use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    error::StartError,
+    error::{ConfigError, StartError},
     failure::Result,
     net::{Acceptor, ListenerSet},
     platform::{Platform, Startup},
@@ -63,14 +63,17 @@ impl<R> Ports<R> {
         self.bind_with_tls((flag, Some(&address.to_owned())), (flag, None), None)
     }
 
-    /// Binds the addresses that are given. Each comes with the flag that an error names. Without an `acceptor`,
-    /// the TLS address is ignored.
+    /// Binds the addresses that are given. Each comes with the flag that an error names. A TLS address needs an
+    /// `acceptor`.
     pub fn bind_with_tls(
         &self,
         plain: (&'static str, Option<&String>),
         tls: (&'static str, Option<&String>),
         acceptor: Option<Acceptor>,
     ) -> Result<Port> {
+        if tls.1.is_some() && acceptor.is_none() {
+            return Err(ConfigError::Requires(tls.0, "--tls-cert and --tls-key").into());
+        }
         let mut listeners = ListenerSet::default();
         let mut bind = |(flag, address): (_, Option<&String>), acceptor| {
             let Some(address) = address else { return Ok(None) };
@@ -80,8 +83,7 @@ impl<R> Ports<R> {
             listeners.push(listener);
             Ok::<_, StartError>(Some(local))
         };
-        let plain = bind(plain, None)?;
-        let tls = if acceptor.is_some() { bind(tls, acceptor)? } else { None };
+        let (plain, tls) = (bind(plain, None)?, bind(tls, acceptor)?);
         Ok(Port { listeners, plain, tls })
     }
 

@@ -51,9 +51,9 @@ impl Instance {
     }
 
     /// Empty during a shutdown, when halting is expected.
-    pub(super) fn halted(&self) -> Vec<(GroupId, String)> {
+    pub(super) fn halted(&self) -> Vec<GroupId> {
         let groups = self.running.groups().into_iter().filter(|_| !self.local.is_stopping());
-        groups.filter_map(|group| Some((group.id(), group.halted()?))).collect()
+        groups.filter(|group| group.halted().is_some()).map(|group| group.id()).collect()
     }
 
     async fn metrics(&self) -> Response {
@@ -128,10 +128,7 @@ fn metrics() -> Router<Arc<Instance>> {
 fn probes(node: &Arc<Instance>) -> Router {
     Router::new()
         .route("/livez", get(async |State(node): Node| http::livez(node.halted())))
-        .route(
-            "/readyz",
-            get(async |State(node): Node, RawQuery(query)| http::readyz(&node.status().await.report, query)),
-        )
+        .route("/readyz", get(readiness))
         .with_state(Arc::clone(node))
 }
 
@@ -158,6 +155,10 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
             .into_response();
     }
     next.run(request).await
+}
+
+async fn readiness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode, String) {
+    http::readyz(&node.status().await.report, node.local.obstacle(&*node.running), query)
 }
 
 async fn status(State(node): Node) -> Json<FullReport> {

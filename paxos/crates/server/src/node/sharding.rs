@@ -77,9 +77,9 @@ impl<H: ShardHost> Restoring<H> {
         let _loading = self.loading.lock().await;
         // An interrupted attempt may have left files.
         self.host.delete(group).await?;
-        let (host, setup) = (Arc::clone(&self.host), self.setup.clone());
+        let (host, setup, cluster) = (Arc::clone(&self.host), self.setup.clone(), self.local.0.owner.cluster);
         let load = move || {
-            let (location, source) = setup.open_source()?;
+            let (location, source) = setup.open_source(cluster)?;
             host.load(group, source.start(&Startup::default()))
                 .map_err(|error| StartError::restoring(location, error))
         };

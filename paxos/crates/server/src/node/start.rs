@@ -50,6 +50,8 @@ pub(super) struct Started<R> {
     pub(super) local: Registration,
     pub(super) launch: Launch,
     pub(super) protocol: Arc<dyn Protocol>,
+    /// Reaches the operators' ports.
+    pub(super) http: Http,
     /// That of the operators' port.
     pub(super) url: String,
     pub(super) claim: Arc<Claim>,
@@ -99,14 +101,14 @@ impl Start<'_> {
             launch.save()?;
         }
 
-        let http = (own_protocol.is_none() && !launch.setup.is_witness).then_some(http);
-        let local = Registration(self.local(&launch, &consensus, http, endpoint));
+        let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
+        let local = Registration(self.local(&launch, &consensus, peers, endpoint));
         let starting = self.starting(&launch, &consensus, &local.0, clients);
         let (replica, running) = application.start(&starting).await?;
         launch.finish_loading()?;
         local.0.0.restore.enter(launch.manifest.restore_phase());
         self.add_archiver(&launch, &consensus, &local.0)?;
-        Ok(Started { replica, running, consensus, local, launch, protocol, url, claim })
+        Ok(Started { replica, running, consensus, local, launch, protocol, http, url, claim })
     }
 
     async fn find_cluster(&self, setup: Setup, protocol: &dyn Protocol) -> Result<Launch> {
@@ -127,9 +129,7 @@ impl Start<'_> {
 
     /// The advertised URL of the operators' port.
     fn url(&self, peer: &str) -> String {
-        let [plain, tls] = self.http;
-        let address = self.config.advertise_http.clone().or_else(|| Some(reachable(tls.or(plain)?, peer)));
-        format!("{}://{}", if tls.is_some() { "https" } else { "http" }, address.unwrap_or_default())
+        url(self.http, self.config.advertise_http.as_deref(), peer).unwrap_or_default()
     }
 
     /// Only a service on TCP also accepts handles in other processes.
@@ -246,6 +246,16 @@ impl Start<'_> {
     }
 }
 
+/// The URL of an HTTP port with these plaintext and TLS addresses, on a node with this `peer` address.
+pub(super) fn url(
+    [plain, tls]: [Option<SocketAddr>; 2],
+    advertised: Option<&str>,
+    peer: &str,
+) -> Option<String> {
+    let address = advertised.map(str::to_owned).or_else(|| Some(reachable(tls.or(plain)?, peer)))?;
+    Some(format!("{}://{address}", if tls.is_some() { "https" } else { "http" }))
+}
+
 /// Blocks.
 fn open_directory<R: Clone + Send + Sync + 'static>(
     setup: &Setup,
@@ -257,7 +267,7 @@ fn open_directory<R: Clone + Send + Sync + 'static>(
     // The source is opened first: without it, an earlier attempt's copy may be the only one.
     let open = || {
         startup.begin("restoring the backup", 0);
-        setup.open_source()
+        setup.open_source(manifest.cluster)
     };
     let source = (manifest.restore_phase() == Phase::Loading).then(open).transpose()?;
     if source.is_some() {

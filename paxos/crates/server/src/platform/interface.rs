@@ -63,6 +63,11 @@ pub trait Platform: Debug + Send + Sync + RefUnwindSafe {
         true
     }
 
+    /// Called before each request with which the node maintains its archive. An error fails the request.
+    fn admit_store_request(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Adapts the configuration of the consensus node, such as its use of threads.
     fn adapt(&self, _: &mut paxos::node::Config) {}
 

@@ -9,12 +9,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use paxos::{GroupId, StateMachine};
 
 use super::{
-    point::{Point, Position, RestorePoint, format_time},
+    point::{Point, Position, RestorePoint},
     replay::{Machines, OpenedBy, Replay, Replayed, Scrutiny},
+    time::format_time,
 };
 use crate::{
     archive,
-    archive::{Catalog, Entry, History, Plan, Target},
+    archive::{Catalog, Entry, History, Plan, Shortfall, Target},
     failure::Failure,
     platform::{Progress, Startup},
 };
@@ -27,6 +28,8 @@ pub struct Archive {
     groups: Vec<(Catalog, Option<Position>)>,
     /// The time for the others, if the point is one.
     time: Option<u64>,
+    /// What the latest point lacks, if it is that.
+    pub(crate) shortfalls: Vec<Shortfall>,
     pub(crate) scrutiny: Scrutiny,
 }
 
@@ -34,8 +37,10 @@ impl Archive {
     pub(crate) fn plan(history: History, point: &RestorePoint) -> Result<Self> {
         let positions = positions(&point.0, &history.manifest.groups)?;
         let time = if let Point::Time(time) = point.0 { Some(time) } else { None };
-        let mut groups = Vec::new();
-        for catalog in history.catalogs()? {
+        let (catalogs, mut groups) = (history.catalogs()?, Vec::new());
+        let shortfalls =
+            if point.0 == Point::Latest { Shortfall::all(&history, &catalogs)? } else { Vec::new() };
+        for catalog in catalogs {
             let position = positions.get(&catalog.group).copied();
             if position.is_some() || positions.is_empty() {
                 catalog.plan(target(position, time))?;
@@ -43,7 +48,7 @@ impl Archive {
             groups.push((catalog, position));
         }
         groups.sort_by_key(|(_, position)| position.is_none());
-        Ok(Self { history, groups, time, scrutiny: Scrutiny::Restore })
+        Ok(Self { history, groups, time, shortfalls, scrutiny: Scrutiny::Restore })
     }
 
     /// The number of groups that it has.
@@ -91,6 +96,10 @@ impl Archive {
                 digest = replayed.digest.map(|digest| format!("{digest:016x}")),
                 "replayed the archive"
             );
+            replayed.caveat().inspect(|caveat| tracing::warn!("{caveat}"));
+            for shortfall in self.shortfalls.iter().filter(|it| it.group == group) {
+                tracing::warn!("the restore may lack acknowledged writes: {shortfall}");
+            }
             restored.extend(is_selected(group).then_some((opened, replayed)));
         }
         restored.sort_by_key(|(_, replayed)| replayed.group);
@@ -118,20 +127,12 @@ impl Archive {
         let next = replay.follow(&self.history, &plan, position.map(|it| it.slot), &mut progress)?;
         drop(progress);
         let next_time = next.as_ref().map(|next| next.time);
-        match (position, next) {
-            (Some(Position { commands: count @ 1.., .. }), next) => {
-                replay.push(first_commands(next.context("the next slot is not in the archive")?, count)?)?;
-            }
-            (None, Some(next)) if next.is_late => tracing::warn!(
-                group = %catalog.group,
-                "slot {} is left out, but may be older than the requested time, because it was archived after a \
-                 restart; see 'archive log'",
-                next.slot
-            ),
-            _ => {}
+        let is_next_late = position.is_none() && next.as_ref().is_some_and(|next| next.is_late);
+        if let Some(Position { commands: count @ 1.., .. }) = position {
+            replay.push(first_commands(next.context("the next slot is not in the archive")?, count)?)?;
         }
         let (opened, replayed) = replay.finish()?;
-        Ok((opened, replayed, next_time))
+        Ok((opened, Replayed { is_next_late, ..replayed }, next_time))
     }
 
     /// Loads the newest intact base from which the log leads to `target`.

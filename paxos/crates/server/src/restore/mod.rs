@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `phase` | how far a node's restore has got |
 //! | `source` | what `--restore` names |
-//! | `point` | where the replay of an archive stops |
+//! | `point`, `time` | where the replay of an archive stops |
 //! | `archive` | brings all groups to a point |
 //! | `replay` | applies one group's base and entries, and compares digests |
 
@@ -13,11 +13,13 @@ mod phase;
 mod point;
 mod replay;
 mod source;
+mod time;
 
 pub use self::{archive::Archive, point::RestorePoint, source::Source};
 pub(crate) use self::{
     phase::{Phase, Record, Status},
-    point::{Position, format_time, parse_time},
+    point::Position,
     replay::{Machines, OpenedBy, Replay, Replayed, Scrutiny},
     source::{Location, Unread},
+    time::{format_time, parse_any_time},
 };

@@ -38,25 +38,28 @@ pub(crate) struct Record {
     /// Cleared by the first member after [`Phase::AwaitingMajority`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_only_copy: bool,
+    /// Set after [`Phase::Copying`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_copied: bool,
 }
 
 impl Record {
     /// For the first of `members`.
     pub(crate) const fn loading(id: String, members: usize) -> Self {
-        Self { id, done: false, is_only_copy: members > 1 }
+        Self { id, done: false, is_only_copy: members > 1, is_copied: false }
     }
 
     pub(crate) const fn catching_up(id: String) -> Self {
-        Self { id, done: false, is_only_copy: false }
+        Self { id, done: false, is_only_copy: false, is_copied: false }
     }
 
-    /// The phase in which a node starts. Those that are not stored are passed through again.
+    /// The phase in which a node starts. The end of `CatchingUp` is not stored, so it is passed through again.
     pub(crate) const fn phase(&self, is_first_member: bool, is_sharded: bool) -> Phase {
         match (self.done, self.is_only_copy) {
             (false, _) if is_first_member => Phase::Loading,
             (false, _) => Phase::CatchingUp,
             (true, true) => Phase::AwaitingMajority,
-            (true, false) if is_sharded => Phase::Copying,
+            (true, false) if is_sharded && !self.is_copied => Phase::Copying,
             (true, false) => Phase::Complete,
         }
     }
@@ -66,7 +69,8 @@ impl Record {
         match phase {
             Phase::Loading => self.done = true,
             Phase::AwaitingMajority => (self.done, self.is_only_copy) = (true, false),
-            Phase::CatchingUp | Phase::Copying | Phase::Complete => {}
+            Phase::Copying => self.is_copied = true,
+            Phase::CatchingUp | Phase::Complete => {}
         }
     }
 }
@@ -124,7 +128,7 @@ mod tests {
             (|members| Record::loading(String::new(), members), || Record::catching_up(String::new()));
         let (loads, follows) = ([Loading, AwaitingMajority, Copying], [CatchingUp, AwaitingMajority]);
         assert_eq!(restarts(first(3), true, false, &loads), [Loading, AwaitingMajority, Complete, Complete]);
-        assert_eq!(restarts(first(3), true, true, &loads), [Loading, AwaitingMajority, Copying, Copying]);
+        assert_eq!(restarts(first(3), true, true, &loads), [Loading, AwaitingMajority, Copying, Complete]);
         assert_eq!(restarts(first(1), true, false, &[Loading]), [Loading, Complete]);
         assert_eq!(restarts(other(), false, false, &follows), [CatchingUp, CatchingUp, Complete]);
         assert_eq!(restarts(other(), false, true, &follows), [CatchingUp, CatchingUp, Copying]);

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use paxos::{GroupId, Slot};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+use super::time::{format_time, parse_relative_time, parse_time};
 use crate::failure::Failure;
 
 /// A point in an archive, parsed from the same text as `--restore-to`. The default is the latest one.
@@ -55,16 +55,22 @@ impl FromStr for RestorePoint {
         let text = text.trim();
         let point = if text.eq_ignore_ascii_case("latest") {
             Point::Latest
-        } else if text.contains('-') {
-            Point::Time(parse_time(text).map_err(Failure::usage)?)
+        } else if let Some(point) =
+            parse_position(text).map(Point::Position).or_else(|| parse_positions(text))
+        {
+            point
+        } else if let Some(time) = parse_relative_time(text) {
+            let time = format_time(time);
+            return Err(Failure::usage(format!(
+                "write {time}, which means the same on every node and at every start"
+            )));
         } else {
-            let point = parse_position(text).map(Point::Position).or_else(|| parse_positions(text));
-            point.ok_or_else(|| {
+            Point::Time(parse_time(text).ok_or_else(|| {
                 Failure::usage(
-                    "write latest, a time such as 2026-12-20T03:15:23Z, a slot, or GROUP:SLOT,... with each group \
-                     at most once",
+                    "write latest, a time with its zone such as 2026-12-20T03:15:23Z, a slot, or GROUP:SLOT,... with \
+                     each group at most once",
                 )
-            })?
+            })?)
         };
         Ok(Self(point))
     }
@@ -89,26 +95,6 @@ fn parse_positions(text: &str) -> Option<Point> {
 /// Rejects leading zeros, because `03:15` is more likely a time of day than a slot of group 3.
 fn number<T: FromStr>(text: &str) -> Option<T> {
     text.parse().ok().filter(|_| text == "0" || !text.starts_with('0'))
-}
-
-/// Parses RFC 3339, or a time as the subcommands print it, into Unix milliseconds. The zone is required, because
-/// a wrong guess would restore another hour's data.
-pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
-    let text = text.trim().to_uppercase().replace("UTC", "Z");
-    let text = if text.contains('T') { text } else { text.replacen(' ', "T", 1) };
-    let time = OffsetDateTime::parse(&text.replace(' ', ""), &Rfc3339).ok();
-    time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()).ok_or_else(|| {
-        "write a date, a time and a zone, as in 2026-12-20T03:15:23Z or 2026-12-20T04:15:23.5+01:00".into()
-    })
-}
-
-/// The inverse of [`parse_time`].
-pub(crate) fn format_time(milliseconds: u64) -> String {
-    let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(milliseconds) * 1_000_000) else {
-        return "an invalid time".into();
-    };
-    let (hour, minute, second, milli) = time.to_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", time.date())
 }
 
 /// Manifests store a hash of this text, so it must not change.
@@ -160,7 +146,7 @@ mod tests {
     fn an_ambiguous_point_is_rejected() {
         let times =
             ["2026-12-20", "2026-12-20 03:15:23", "2026-02-30T00:00:00Z", "12/20/2026", "03:15", "3:15:23"];
-        for text in times.into_iter().chain(["", "-1", "1,234", "1.5", "0:1,0:2", "0:1,2", "5+"]) {
+        for text in times.into_iter().chain(["", "-1", "1,234", "1.5", "0:1,0:2", "0:1,2", "5+", "1h ago"]) {
             assert!(text.parse::<RestorePoint>().unwrap_err().text.starts_with("write "), "{text}");
         }
     }

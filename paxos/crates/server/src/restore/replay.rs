@@ -70,6 +70,21 @@ pub(crate) struct Replayed {
     /// How many recorded digests were compared and found equal.
     pub matched: u64,
     pub digest: Option<u64>,
+    /// The next slot was left out because of its time, which is only an upper bound.
+    pub is_next_late: bool,
+}
+
+impl Replayed {
+    pub(crate) fn caveat(&self) -> Option<String> {
+        self.is_next_late.then(|| {
+            format!(
+                "slot {} of group {} is left out, but may be older than the requested time, because its uploader had \
+                 restarted or fallen behind; see 'archive log'",
+                self.slot.next(),
+                self.group
+            )
+        })
+    }
 }
 
 /// After an error, it must be dropped.
@@ -111,6 +126,7 @@ impl<M: Machines> Replay<M> {
                 commands: 0,
                 matched: 0,
                 digest: None,
+                is_next_late: false,
             },
             run: Vec::new(),
             run_bytes: 0,

@@ -7,12 +7,12 @@ use std::{
     path::PathBuf,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use paxos::ClusterId;
 
 use super::{archive::Archive, point::RestorePoint};
 use crate::{
-    archive::{ArchiveAccess, History, Store, open_backup},
+    archive::{self, ArchiveAccess, History, Store, open_backup},
     net::is_url,
     platform::Startup,
     program::Program,
@@ -64,8 +64,9 @@ impl Location {
         if self.is_import { "--import" } else { "--restore" }
     }
 
-    /// Fails if the listing of an archive does not cover the point. Blocks.
-    pub(crate) fn open(&self, program: Program) -> Result<Unread> {
+    /// Fails if the listing of an archive does not cover the point. The cluster that is being `restored` may already
+    /// archive to the same URL. Blocks.
+    pub(crate) fn open(&self, program: Program, restored: Option<ClusterId>) -> Result<Unread> {
         let backup = |from, bytes| Unread { source: Source::Backup(from), bytes };
         if self.is_import {
             self.name.metadata()?;
@@ -80,15 +81,28 @@ impl Location {
             let bytes = file.metadata()?.len();
             return Ok(backup(Box::new(BufReader::with_capacity(256 << 10, file)), bytes));
         }
-        let store = Store::open(&self.name.to_string_lossy(), &self.access)?;
-        if let Some(from) = open_backup(&store)? {
+        let url = self.name.to_string_lossy();
+        let store = Store::open(&url, &self.access)?.retrying();
+        let selects_point = self.point != RestorePoint::default() || self.history.is_some();
+        // Credentials for an archive may not cover the object at its prefix, and those for a backup may not list.
+        let histories = History::candidates(&store, self.history.as_deref(), restored);
+        if histories.as_ref().is_ok_and(|found| !found.is_empty()) {
             ensure!(
-                self.point == RestorePoint::default() && self.history.is_none(),
-                "it is a single backup, not an archive; omit --restore-to and --restore-history"
+                selects_point || url.ends_with('/') || !matches!(open_backup(&store), Ok(Some(_))),
+                "it names both an archive and a backup; for the archive write {url}/, and for the backup copy it to \
+                 another name"
             );
-            return Ok(backup(from, 0));
+        } else if !matches!(histories, Err(archive::Error::Unavailable(..))) {
+            match open_backup(&store) {
+                Ok(Some(_)) if selects_point => {
+                    bail!("it is a single backup, not an archive; omit --restore-to and --restore-history")
+                }
+                Ok(Some(from)) if histories.is_ok() || !url.ends_with('/') => return Ok(backup(from, 0)),
+                Err(error) if !url.ends_with('/') => return Err(error.into()),
+                _ => {}
+            }
         }
-        let history = History::select(&store, program, self.history.as_deref())?;
+        let history = History::only(&store, program, &histories?)?;
         Ok(Unread { source: Source::Archive(Box::new(Archive::plan(history, &self.point)?)), bytes: 0 })
     }
 

@@ -84,6 +84,9 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
 
     async fn start(self: Box<Self>, starting: &Starting) -> Result<(R, Arc<dyn Running>)> {
         let Self { state, data, opened, .. } = *self;
+        let (open, root, is_sharded) = (state.open_machine(), data.clone(), state.shards() > 0);
+        let reopen =
+            move |group| Ok(open(&if is_sharded { root.shard(group) } else { root.clone() })?.into_machine());
         let (replica, replicas) = if let State::Sharded { count, open, connect } = state {
             let clients = starting
                 .clients
@@ -103,7 +106,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
             (replica, Replicas::Single(serving))
         };
-        Ok((replica, Arc::new(RunningService::new(starting, replicas))))
+        Ok((replica, Arc::new(RunningService::new(starting, replicas, Arc::new(reopen)))))
     }
 }
 

@@ -6,6 +6,7 @@ mod backups;
 pub(crate) mod directory;
 mod host;
 mod replay;
+mod rescue;
 mod running;
 pub(crate) mod state;
 

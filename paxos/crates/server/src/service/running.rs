@@ -21,10 +21,14 @@ use paxos::{
 use paxos_transports::client;
 use tokio::sync::Semaphore;
 
-use super::{host::Host, state::Serving};
+use super::{
+    host::Host,
+    rescue::{self, Reopen},
+    state::Serving,
+};
 use crate::{
     admin::{FullReport, LocalNode, View},
-    backup::{file::BackupHeader, stream},
+    backup::{file::BackupHeader, poison_caveat, stream},
     failure::Result,
     http_error::HttpError,
     net::{CERTIFICATE_METRICS, Certificates},
@@ -45,12 +49,17 @@ pub(super) struct RunningService {
     clients: Option<client::Server>,
     /// Each backup may hold a copy of the state.
     backups: Arc<Semaphore>,
+    reopen: Reopen,
 }
 
 impl RunningService {
-    pub(super) fn new(Starting { local, groups, clients, .. }: &Starting, replicas: Replicas) -> Self {
+    pub(super) fn new(
+        Starting { local, groups, clients, .. }: &Starting,
+        replicas: Replicas,
+        reopen: Reopen,
+    ) -> Self {
         let (local, clients) = (local.clone(), clients.clone());
-        Self { local, replicas, groups: *groups, clients, backups: Arc::new(Semaphore::new(1)) }
+        Self { local, replicas, groups: *groups, clients, backups: Arc::new(Semaphore::new(1)), reopen }
     }
 
     /// The replicas of the service's own state that vote, without those that are arriving or leaving.
@@ -172,7 +181,16 @@ impl Running for RunningService {
     }
 
     fn routes(self: Arc<Self>, standard: Router) -> Router {
-        let own = Router::new().route("/backup", post(save_backup)).route("/sql/{operation}", post(operate));
+        let own = Router::new()
+            .route(
+                "/backup",
+                post(async |State(service), RawQuery(query)| save_backup(service, query, false).await),
+            )
+            .route(
+                "/rescue",
+                post(async |State(service), RawQuery(query)| save_backup(service, query, true).await),
+            )
+            .route("/sql/{operation}", post(operate));
         let Some(http) = self.local.0.http.clone() else { return standard };
         standard.merge(administration(&http, own.with_state(self)))
     }
@@ -191,9 +209,11 @@ async fn operate(
     service.select(query.as_deref())?.operate(&operation).await
 }
 
+/// With `may_rescue`, a replica that is stuck at a poison command sends its state before that.
 async fn save_backup(
-    State(service): State<Arc<RunningService>>,
-    RawQuery(query): RawQuery,
+    service: Arc<RunningService>,
+    query: Option<String>,
+    may_rescue: bool,
 ) -> Result<Body, HttpError> {
     let (replica, node) = (service.select(query.as_deref())?, &*service.local.0);
     if let Some(alarm) = replica.alarm() {
@@ -201,11 +221,15 @@ async fn save_backup(
     }
     let permit = Arc::clone(&service.backups).try_acquire_owned();
     let permit = permit.map_err(|_| unavailable("another backup is running"))?;
-    let (slot, state) = replica.freeze().await?;
-    let origin = (node.cluster.clone(), node.owner.node);
-    Ok(stream::send(
-        BackupHeader::new(node.program, origin, service.groups, replica.group().id(), slot),
-        state,
-        permit,
-    ))
+    let poison = replica.group().poison().borrow().clone().filter(|_| may_rescue);
+    let (slot, state) = match &poison {
+        Some(poison) => {
+            rescue::freeze(replica.group(), poison, &service.reopen).await.map_err(unavailable)?
+        }
+        None => replica.freeze().await?,
+    };
+    let (origin, group) = ((node.cluster.clone(), node.owner.node), replica.group().id());
+    let mut header = BackupHeader::new(node.program, origin, service.groups, group, slot);
+    header.caveats.extend(poison.map(|poison| poison_caveat(group, &poison)));
+    Ok(stream::send(header, state, permit))
 }

@@ -4,6 +4,7 @@ mod automatic;
 mod command_line;
 mod embedding;
 mod failures;
+mod feeds;
 mod leader_tasks;
 mod operations;
 mod other_protocols;

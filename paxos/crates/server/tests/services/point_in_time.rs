@@ -69,6 +69,30 @@ fn a_delete_is_undone_across_a_skipped_command_an_upgrade_and_a_migration() {
 }
 
 #[test]
+fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
+    let mut cluster = Cluster::new("ledger");
+    let url = bootstrap(&mut cluster);
+    assert_eq!(cluster.admin("add 5"), "5");
+    cluster.expect(&cluster.remote("panic"), 1, "unknown");
+    eventually("--restore-to", || cluster.run(&format!("archive log {url} --contains Add")).1);
+    let probe = cluster.curl(&cluster.http(1), "/livez", &[]);
+    assert!(probe.contains("has halted") && !probe.contains("panic"), "{probe}");
+    cluster.expect(&cluster.remote("backup save halted"), 0, "before the poison command");
+    cluster.kill(3);
+    cluster.expect("backup save offline --data-dir 3", 0, "the rest is omitted");
+    eventually("paused", || {
+        (1..=3).for_each(|node| cluster.start(node, ""));
+        let listed = eventually("Panic", || cluster.run(&cluster.remote("skip")).1);
+        if listed.matches("paused").count() >= 3 { listed } else { String::new() }
+    });
+    cluster.expect(&cluster.remote("backup save paused"), 0, "before the poison command");
+    for source in [&url, "halted", "offline", "paused"] {
+        cluster.bootstrap(&format!("--restore {source}"));
+        assert_eq!(cluster.admin("add 1"), "6", "{source}");
+    }
+}
+
+#[test]
 fn a_service_in_memory_is_restored_from_an_archive_and_from_a_backup_at_a_url() {
     if !has_tool("curl") {
         return;

@@ -4,15 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use object_store::{
     ClientConfigKey, ObjectStore, RetryConfig,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey as Key},
+    aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum},
     local::LocalFileSystem,
     path::Path,
 };
 
-use super::location::Location;
-use crate::{archive::ArchiveAccess, net::Secret};
+use super::{credentials::KeyFile, location::Location};
+use crate::archive::ArchiveAccess;
 
 const EXPECTED: &str = "write s3://bucket/prefix or file:///absolute/directory";
+const AMAZON: &str = ".amazonaws.com";
 
 pub(super) fn connect(url: &str, access: &ArchiveAccess) -> Result<Location, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
@@ -25,30 +26,43 @@ pub(super) fn connect(url: &str, access: &ArchiveAccess) -> Result<Location, Str
         Path::from_url_path(path).map_err(|error| format!("{url} is invalid ({error}); {EXPECTED}"))?;
     let is_bucket =
         !host.is_empty() && host.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it));
-    let client: Arc<dyn ObjectStore> = match scheme {
+    let (client, s3): (Arc<dyn ObjectStore>, _) = match scheme {
         "file" if host.is_empty() && !path.as_ref().is_empty() => {
-            Arc::new(LocalFileSystem::new().with_fsync(true))
+            (Arc::new(LocalFileSystem::new().with_fsync(true)), None)
         }
         "s3" if is_bucket => {
             // `reqwest` uses the process's provider. This fails if the program has already chosen one.
             #[allow(deprecated, reason = "the alternative is aws-lc")]
             let _ = rustls::crypto::ring::default_provider().install_default();
             let builder = configure(AmazonS3Builder::from_env(), access)?.with_bucket_name(host);
-            Arc::new(builder.build().map_err(|error| format!("cannot use {url}: {error}"))?)
+            let client = builder.clone().build().map_err(|error| format!("cannot use {url}: {error}"))?;
+            (Arc::new(client), Some(Arc::new(builder)))
+        }
+        "gs" => {
+            let how = "pass --archive-endpoint https://storage.googleapis.com and an HMAC key";
+            return Err(format!("{url} is supported through its S3 interface: {how}, and {EXPECTED}"));
         }
         _ => return Err(format!("{url} is not a supported URL; {EXPECTED}")),
     };
-    Ok(Location { client, path, url: url.trim_end_matches('/').into() })
+    let url = url.trim_end_matches('/').into();
+    Ok(Location { client, path, url, s3, retry_for: Duration::ZERO, platform: None })
+}
+
+/// Whether the service is in this DNS domain.
+pub(super) fn is_at(s3: &AmazonS3Builder, domain: &str) -> bool {
+    let url = endpoint(s3).and_then(|endpoint| reqwest::Url::parse(&endpoint).ok());
+    url.as_ref().map_or(Some(AMAZON), |url| url.host_str()).is_some_and(|host| host.ends_with(domain))
+}
+
+fn endpoint(s3: &AmazonS3Builder) -> Option<String> {
+    s3.get_config_value(&Key::S3Endpoint).or_else(|| s3.get_config_value(&Key::Endpoint))
 }
 
 fn configure(mut s3: AmazonS3Builder, access: &ArchiveAccess) -> Result<AmazonS3Builder, String> {
-    let secret = access.secret_key_file.as_deref().map(Secret::from_file).transpose();
-    let secret = secret.map_err(|error| format!("--archive-secret-key-file {error}"))?.map(|secret| secret.0);
     for (key, value) in [
         (Key::S3Endpoint, &access.endpoint),
         (Key::Region, &access.region),
         (Key::AccessKeyId, &access.access_key_id),
-        (Key::SecretAccessKey, &secret),
     ] {
         s3 = value.iter().fold(s3, |s3, value| s3.with_config(key, value));
     }
@@ -59,7 +73,9 @@ fn configure(mut s3: AmazonS3Builder, access: &ArchiveAccess) -> Result<AmazonS3
             "the region, access key ID and session token must not contain spaces or line breaks".into()
         );
     }
-    if let Some(endpoint) = get(Key::S3Endpoint).or_else(|| get(Key::Endpoint)) {
+    let open = |file| KeyFile::open(file, get(Key::AccessKeyId), get(Key::Token));
+    let key_file = access.secret_key_file.as_deref().map(open).transpose()?;
+    if let Some(endpoint) = endpoint(&s3) {
         let url = reqwest::Url::parse(&endpoint).ok().filter(|_| endpoint.parse::<hyper::Uri>().is_ok());
         if endpoint.contains('@') || !url.is_some_and(|url| matches!(url.scheme(), "http" | "https")) {
             return Err("the S3 endpoint is invalid; write http://host:port or https://host".into());
@@ -72,13 +88,20 @@ fn configure(mut s3: AmazonS3Builder, access: &ArchiveAccess) -> Result<AmazonS3
             &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
             &[Key::MetadataEndpoint],
         ];
-        if !sources.iter().any(|keys| keys.iter().all(|key| get(*key).is_some())) {
+        if key_file.is_none() && !sources.iter().any(|keys| keys.iter().all(|key| get(*key).is_some())) {
             return Err(format!(
                 "there are no credentials for {endpoint}; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass \
                  --archive-access-key-id and --archive-secret-key-file"
             ));
         }
         s3 = s3.with_allow_http(endpoint.starts_with("http://"));
+    }
+    if let Some(file) = key_file {
+        s3 = s3.with_credentials(Arc::new(file));
+    }
+    // Object Lock requires a checksum. Some other services reject one.
+    if is_at(&s3, AMAZON) && s3.get_config_value(&Key::Checksum).is_none() {
+        s3 = s3.with_checksum_algorithm(Checksum::SHA256);
     }
     // Both limits cover the whole download of a base. `Location` limits each step instead.
     let retry =
@@ -106,6 +129,21 @@ mod tests {
         for (endpoint, why) in [("http://127.0.0.1:1", "no credentials"), ("127.0.0.1:1", "invalid")] {
             let access = ArchiveAccess { endpoint: Some(endpoint.into()), ..ArchiveAccess::default() };
             assert!(configure(AmazonS3Builder::new(), &access).unwrap_err().contains(why));
+        }
+    }
+
+    /// No client is built.
+    #[test]
+    fn only_amazon_gets_checksums_by_default() {
+        for (endpoint, is_sent) in [
+            (None, true),
+            (Some("https://s3.eu-west-1.amazonaws.com"), true),
+            (Some("http://127.0.0.1:1"), false),
+        ] {
+            let (endpoint, access_key_id) = (endpoint.map(Into::into), Some("test".into()));
+            let access = ArchiveAccess { endpoint, access_key_id, ..ArchiveAccess::default() };
+            let s3 = configure(AmazonS3Builder::new(), &access).unwrap();
+            assert_eq!(s3.get_config_value(&Key::Checksum).is_some(), is_sent, "{access:?}");
         }
     }
 }

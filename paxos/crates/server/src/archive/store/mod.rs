@@ -2,6 +2,7 @@
 
 mod connect;
 mod container;
+mod credentials;
 mod keys;
 mod location;
 mod objects;

@@ -6,10 +6,11 @@ use std::{
     os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::{ObjectMeta, ObjectStoreExt as _};
+use object_store::{ObjectMeta, ObjectStoreExt as _, aws::AmazonS3ConfigKey};
 
 use super::{
     connect::connect,
@@ -18,12 +19,19 @@ use super::{
     location::Location,
     transfer::{Upload, download},
 };
-use crate::archive::{ArchiveAccess, Error, error::Result, object::Listed};
+use crate::{
+    archive::{ArchiveAccess, Error, error::Result, object::Listed},
+    platform::Platform,
+};
 
 /// The number of objects that S3 lists or deletes per request.
 const PAGE: usize = 1_000;
 /// All backups are encoded under this name, so that they can be renamed.
 const BACKUP: &str = "backup";
+/// The longest outage that a restore waits for.
+const MAX_OUTAGE: Duration = Duration::from_mins(15);
+/// The objects that are deleted with one time limit if each takes a request.
+const SINGLE_DELETES: usize = 100;
 
 /// The objects under a URL. Their names are relative to it, so an archive can be moved.
 #[derive(Clone, Debug)]
@@ -41,6 +49,18 @@ impl Store {
         Ok(Self { root: connect(url, access).map_err(Error::Config)?, keys: keys.unwrap_or_default().into() })
     }
 
+    /// Makes reads wait through an outage or throttling, which they log.
+    pub(crate) fn retrying(mut self) -> Self {
+        self.root.retry_for = MAX_OUTAGE;
+        self
+    }
+
+    /// Lets `platform` fail requests.
+    pub(crate) fn on(mut self, platform: Arc<dyn Platform>) -> Self {
+        self.root.platform = Some(platform);
+        self
+    }
+
     /// The URL of an object, or of the store if `name` is empty.
     pub(crate) fn url(&self, name: &str) -> String {
         self.root.join(name).url
@@ -52,7 +72,8 @@ impl Store {
 
     /// The names of the top-level directories.
     pub(crate) fn directories(&self) -> Result<Vec<String>> {
-        let listed = self.root.call(async |root| root.client.list_with_delimiter(Some(&root.path)).await)?;
+        let list = || self.root.call(async |root| root.client.list_with_delimiter(Some(&root.path)).await);
+        let listed = self.root.read(list)?;
         Ok(listed.common_prefixes.iter().filter_map(|path| Some(path.filename()?.to_owned())).collect())
     }
 
@@ -64,26 +85,35 @@ impl Store {
         parse: impl Fn(Listed<'_>) -> Option<T>,
     ) -> Result<Vec<T>> {
         let (directory, mut all) = (self.root.join(directory), Vec::new());
-        let after = directory.join(after).path;
-        let mut rest =
-            directory.call(async move |it| Ok(it.client.list_with_offset(Some(&it.path), &after)))?;
+        let (mut after, mut listing) = (directory.join(after).path, None);
         loop {
-            let page: Vec<ObjectMeta>;
-            (page, rest) =
-                directory.call(async move |_| Ok((rest.by_ref().take(PAGE).try_collect().await?, rest)))?;
+            // Only S3 is retried, and it lists in order, so a new listing can start after the last page.
+            let (page, rest): (Vec<ObjectMeta>, _) = directory.read(|| {
+                let (listing, after) = (listing.take(), after.clone());
+                directory.call(async move |it| {
+                    let mut rest =
+                        listing.unwrap_or_else(|| it.client.list_with_offset(Some(&it.path), &after));
+                    Ok((rest.by_ref().take(PAGE).try_collect().await?, rest))
+                })
+            })?;
             all.extend(
                 page.iter().filter_map(|it| parse(Listed { name: it.location.filename()?, bytes: it.size })),
             );
-            if page.len() < PAGE {
-                return Ok(all);
-            }
+            let Some(last) = page.get(PAGE - 1) else { return Ok(all) };
+            (after, listing) = (last.location.clone(), Some(rest));
         }
     }
 
     /// When an object was written, by the store's clock.
     pub(crate) fn modified(&self, name: &str) -> Result<u64> {
-        let object = self.root.join(name).call(async |it| it.client.head(&it.path).await)?;
+        let at = self.root.join(name);
+        let object = at.read(|| at.call(async |it| it.client.head(&it.path).await))?;
         Ok(object.last_modified.timestamp_millis().try_into().unwrap_or_default())
+    }
+
+    /// Begins a download, and abandons it. A listing also shows objects that are in cold storage.
+    pub(crate) fn probe(&self, name: &str) -> Result<()> {
+        download(self.root.join(name)).map(drop)
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Reader> {
@@ -118,24 +148,32 @@ impl Store {
     /// Without a key, the object is an ordinary backup file, which has its own checksums.
     pub(crate) fn create_backup(&self, name: &str) -> Result<Writer> {
         Writer::new(self.root.join(name), |upload| match self.keys.first() {
-            None => Ok(Sink::Plain(upload)),
+            None => Ok(Sink::Plain(Box::new(upload))),
             key => Sink::encoded(upload, BACKUP, key),
         })
     }
 
     /// An object that is already gone is not an error.
     pub(crate) fn delete(&self, names: &[String]) -> Result<()> {
-        names.chunks(PAGE).try_for_each(|names| {
-            let paths: Vec<_> = names.iter().map(|name| Ok(self.root.join(name).path)).collect();
-            self.root.call(async move |root| {
-                let results: Vec<_> = root.client.delete_stream(stream::iter(paths).boxed()).collect().await;
-                let mut errors = results.into_iter().filter_map(Result::err);
-                errors
-                    .find(|error| !matches!(error, object_store::Error::NotFound { .. }))
-                    .map_or(Ok(()), Err)
-            })
-        })
+        let in_bulk = names.chunks(PAGE).try_for_each(|names| delete(&self.root, names));
+        let (Err(Error::Store(..)), Some(s3)) = (&in_bulk, &self.root.s3) else { return in_bulk };
+        // Google Cloud Storage, for one, has no bulk deletion.
+        let Ok(client) = (**s3).clone().with_config(AmazonS3ConfigKey::DisableBulkDelete, "true").build()
+        else {
+            return in_bulk;
+        };
+        let root = Location { client: Arc::new(client), ..self.root.clone() };
+        names.chunks(SINGLE_DELETES).try_for_each(|names| delete(&root, names))
     }
+}
+
+fn delete(root: &Location, names: &[String]) -> Result<()> {
+    let paths: Vec<_> = names.iter().map(|name| Ok(root.join(name).path)).collect();
+    root.call(async move |root| {
+        let results: Vec<_> = root.client.delete_stream(stream::iter(paths).boxed()).collect().await;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.find(|error| !matches!(error, object_store::Error::NotFound { .. })).map_or(Ok(()), Err)
+    })
 }
 
 /// An object that appears only on [`finish`](Self::finish).
@@ -147,7 +185,7 @@ pub(crate) struct Writer {
 }
 
 enum Sink {
-    Plain(Upload),
+    Plain(Box<Upload>),
     Encoded(Box<Encoder<Upload>>),
 }
 

@@ -9,16 +9,20 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{TryStreamExt as _, stream::BoxStream};
-use object_store::{GetResultPayload, MultipartUpload, ObjectStoreExt as _, PutPayloadMut};
+use object_store::{
+    GetOptions, GetRange, GetResultPayload, MultipartUpload, ObjectMeta, ObjectStoreExt as _, PutPayloadMut,
+};
 use tokio::sync::Mutex;
 
-use super::location::Location;
+use super::{connect::is_at, location::Location};
 use crate::archive::{error::Result, runtime::Pending};
 
 /// More than a full segment, which therefore takes one request.
 const PART_BYTES: usize = 10 << 20;
 /// S3 allows 10,000 parts, so their size doubles after this many.
 const PARTS_PER_SIZE: usize = 2_000;
+/// Cloudflare R2 requires equal parts. These allow 312 GiB.
+const R2_PART_BYTES: usize = 32 << 20;
 const MAX_PARTS_IN_FLIGHT: usize = 2;
 
 type Multipart = Arc<Mutex<Box<dyn MultipartUpload>>>;
@@ -29,6 +33,7 @@ pub(super) struct Upload {
     buffer: PutPayloadMut,
     multipart: Option<Multipart>,
     in_flight: VecDeque<Pending<Result<()>>>,
+    has_equal_parts: bool,
     parts: usize,
     bytes: u64,
 }
@@ -39,7 +44,21 @@ fn new_buffer() -> PutPayloadMut {
 
 impl Upload {
     pub(super) fn new(to: Location) -> Self {
-        Self { to, buffer: new_buffer(), multipart: None, in_flight: VecDeque::new(), parts: 0, bytes: 0 }
+        let has_equal_parts = to.s3.as_ref().is_some_and(|s3| is_at(s3, ".r2.cloudflarestorage.com"));
+        Self {
+            to,
+            buffer: new_buffer(),
+            multipart: None,
+            in_flight: VecDeque::new(),
+            has_equal_parts,
+            parts: 0,
+            bytes: 0,
+        }
+    }
+
+    /// The size of the part that is being filled.
+    fn part_bytes(&self) -> usize {
+        if self.has_equal_parts { R2_PART_BYTES } else { PART_BYTES << (self.parts / PARTS_PER_SIZE).min(5) }
     }
 
     fn send_part(&mut self) -> Result<()> {
@@ -81,12 +100,10 @@ impl Upload {
 
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part_bytes = |parts: usize| PART_BYTES << (parts / PARTS_PER_SIZE).min(5);
-        if self.buffer.content_length() == part_bytes(self.parts) && !bytes.is_empty() {
+        if self.buffer.content_length() == self.part_bytes() && !bytes.is_empty() {
             self.send_part()?;
         }
-        // Some stores require parts of equal size.
-        let count = bytes.len().min(part_bytes(self.parts) - self.buffer.content_length());
+        let count = bytes.len().min(self.part_bytes() - self.buffer.content_length());
         self.buffer.extend_from_slice(&bytes[..count]);
         self.bytes += count as u64;
         Ok(count)
@@ -107,27 +124,53 @@ impl Drop for Upload {
 }
 
 pub(super) fn download(from: Location) -> Result<Box<dyn Read + Send>> {
-    Ok(match from.call(async |from| from.client.get(&from.path).await)?.payload {
+    let found = from.read(|| from.call(async |from| from.client.get(&from.path).await))?;
+    Ok(match found.payload {
         GetResultPayload::File(file, _) => Box::new(file),
         GetResultPayload::Stream(stream) => {
-            Box::new(Download { from, stream: Arc::new(Mutex::new(stream)), chunk: Some(Bytes::new()) })
+            let (chunk, stream, object) = (Bytes::new(), Some(stream), found.meta);
+            Box::new(Download { from, object, stream, chunk, received: 0 })
         }
     })
 }
 
 struct Download {
     from: Location,
-    stream: Arc<Mutex<BoxStream<'static, object_store::Result<Bytes>>>>,
-    /// `None` at the end.
-    chunk: Option<Bytes>,
+    object: ObjectMeta,
+    /// `None` after a failure.
+    stream: Option<BoxStream<'static, object_store::Result<Bytes>>>,
+    chunk: Bytes,
+    received: u64,
+}
+
+impl Download {
+    /// After a failure, requests the rest of the same object.
+    fn next_chunk(&mut self) -> Result<Option<Bytes>> {
+        let (stream, range) = (self.stream.take(), Some(GetRange::Offset(self.received)));
+        let rest = stream.ok_or_else(|| GetOptions {
+            range,
+            if_match: self.object.e_tag.clone(),
+            ..GetOptions::default()
+        });
+        let (chunk, stream) = self.from.call(async move |from| {
+            let mut stream = match rest {
+                Ok(stream) => stream,
+                Err(options) => from.client.get_opts(&from.path, options).await?.into_stream(),
+            };
+            Ok((stream.try_next().await?, stream))
+        })?;
+        self.stream = Some(stream);
+        Ok(chunk)
+    }
 }
 
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.as_ref().is_some_and(Bytes::is_empty) {
-            let stream = Arc::clone(&self.stream);
-            self.chunk = self.from.call(async move |_| stream.lock().await.try_next().await)?;
+        while self.chunk.is_empty() && self.received < self.object.size {
+            let Some(chunk) = self.from.clone().read(|| self.next_chunk())? else { break };
+            self.received += chunk.len() as u64;
+            self.chunk = chunk;
         }
-        self.chunk.as_mut().map_or(Ok(0), |chunk| chunk.reader().read(buffer))
+        (&mut self.chunk).reader().read(buffer)
     }
 }

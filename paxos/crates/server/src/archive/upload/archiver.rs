@@ -20,7 +20,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    bases,
+    audit, bases,
     clock::Clock,
     log,
     progress::Progress,
@@ -35,8 +35,6 @@ use crate::{
 
 /// How long a node that stops, or no longer leads, may take to upload what it has applied.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// A lag that exceeds the interval by this much raises an alarm.
-const MAX_DELAY: Duration = Duration::from_secs(10);
 const MAX_THREADS: usize = 64;
 const MAX_BASES: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,6 +58,7 @@ impl Archiver {
         node: &Arc<Node>,
         platform: Arc<dyn Platform>,
     ) -> Arc<Self> {
+        let store = store.on(Arc::clone(&platform));
         let shared = Arc::new(Shared {
             config: config.clone(),
             clock: Clock { platform, node: Arc::downgrade(node) },
@@ -98,16 +97,26 @@ impl Archiver {
         let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
         let mut sources = self.sources();
         for group in groups.into_iter().filter(|group| self.manifest.groups.contains(&group.id())) {
-            if sources.contains_key(&group.id()) || group.halted().is_some() {
+            if sources.contains_key(&group.id()) {
                 continue;
             }
             let source = Arc::new(Source::new(Arc::clone(&self.shared), group));
+            if source.has_ended() {
+                continue;
+            }
             sources.insert(source.group.id(), Arc::clone(&source));
             let (this, stop) = (Arc::clone(self), stop.clone());
             running.spawn(async move {
+                let ended = async {
+                    source.group.wait_halted().await;
+                    while !source.has_ended() {
+                        sleep(SCAN_INTERVAL).await;
+                    }
+                };
                 tokio::select! {
                     biased;
-                    _ = async { tokio::join!(source.observe(), source.catch_up()) } => {}
+                    () = ended => {}
+                    never = source.observe() => match never {},
                     () = Box::pin(this.run(&source, &stop)) => {}
                 }
                 this.sources().remove(&source.group.id());
@@ -140,12 +149,21 @@ impl Archiver {
             |leader: &Option<Ballot>| leader.is_some_and(|ballot| ballot.node == source.group.node());
         // Without a successor, as after the loss of a majority, this node keeps uploading what it has.
         let is_other = |leader: &Option<Ballot>| leader.is_some() && !is_own(leader);
-        while stop.run_until_cancelled(leader.wait_for(is_own)).await.is_some_and(|it| it.is_ok()) {
-            let Some(history) = self.history() else {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            };
-            source.progress.send_replace(Progress::leading(Instant::now()));
+        let history = loop {
+            match self.history() {
+                Some(history) => break history,
+                None if stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() => return,
+                None => {}
+            }
+        };
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                _ = leader.wait_for(is_own) => {}
+                never = Box::pin(audit::run(source, &history)) => match never {},
+            }
+            source.progress.send_modify(|progress| progress.lead(Instant::now()));
             let deposed = stop.child_token();
             let mut log = pin!(log::run(source, &history, &deposed));
             tokio::select! {
@@ -156,13 +174,24 @@ impl Archiver {
             }
             // The successor may be stopping too.
             let _ = timeout(FLUSH_TIMEOUT, log).await;
-            source.progress.send_replace(Progress::default());
+            source.progress.send_modify(Progress::follow);
         }
     }
 
     pub(crate) fn report(&self) -> ArchiveReport {
         let groups = self.group_reports();
-        ArchiveReport { url: self.store.url(""), history: self.history().map(|history| history.id), groups }
+        let covers = self
+            .manifest
+            .groups
+            .first()
+            .zip(self.manifest.groups.last())
+            .map(|(first, last)| [first.0, last.0]);
+        ArchiveReport {
+            url: self.store.url(""),
+            history: self.history().map(|history| history.id),
+            covers,
+            groups,
+        }
     }
 
     /// One alarm for all groups, since they usually fail together.
@@ -195,12 +224,12 @@ impl Archiver {
             }
         };
         gauge("paxos_archive_restorable_index", "The newest restorable slot", |it| {
-            (it.slot > 0).then_some(it.slot)
+            (it.slot > 0 || it.alarm.is_some()).then_some(it.slot)
         });
         gauge(
             "paxos_archive_restorable_timestamp_seconds",
             "The Unix time of the newest restorable slot",
-            |it| (it.slot > 0).then_some(it.time / 1_000),
+            |it| (it.slot > 0 || it.alarm.is_some()).then_some(it.time / 1_000),
         );
         gauge("paxos_archive_lag_seconds", "The age of the oldest write that cannot be restored yet", |it| {
             Some(it.lag_ms.div_ceil(1_000))
@@ -211,15 +240,22 @@ impl Archiver {
 
 fn group_report(source: &Source) -> Option<GroupArchiveReport> {
     let progress = source.progress.borrow().clone();
+    let group = source.group.id().0;
+    if let Some(error) = progress.audit_error {
+        let slot = progress.audited.unwrap_or_default();
+        let (lag_ms, alarm) =
+            (source.age(slot.next()).as_millis() as u64, Some(format!("may not be archived: {error}")));
+        return Some(GroupArchiveReport { group, slot: 0, time: 0, lag_ms, alarm });
+    }
     let (led, end) = (progress.leads_since?.elapsed(), progress.restorable.unwrap_or_default());
     let lag_ms = match progress.restorable {
         None => (led.as_millis() as u64).max(1),
         Some(_) if source.group.metrics().applied_index.get() <= end.slot.0 => 0,
-        Some(_) => source.shared.clock.now().saturating_sub(source.point(end.slot.next()).time).max(1),
+        Some(_) => (source.age(end.slot.next()).as_millis() as u64).max(1),
     };
     let alarm = if let Some(error) = progress.log_error.as_ref().or(progress.base_error.as_ref()) {
         Some(format!("cannot be archived: {error}"))
-    } else if Duration::from_millis(lag_ms) > source.shared.config.interval + MAX_DELAY {
+    } else if Duration::from_millis(lag_ms) > source.shared.max_lag() {
         let awaits_base = progress.uploaded.is_some() && !progress.has_base();
         let why = if awaits_base { "a base snapshot is being uploaded" } else { "the store is slow" };
         Some(format!(
@@ -229,7 +265,7 @@ fn group_report(source: &Source) -> Option<GroupArchiveReport> {
     } else {
         progress.retention_error.map(|error| format!("keeps its expired archive objects: {error}"))
     };
-    Some(GroupArchiveReport { group: source.group.id().0, slot: end.slot.0, time: end.time, lag_ms, alarm })
+    Some(GroupArchiveReport { group, slot: end.slot.0, time: end.time, lag_ms, alarm })
 }
 
 impl fmt::Debug for Archiver {

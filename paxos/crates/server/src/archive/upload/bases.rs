@@ -3,15 +3,16 @@
 use std::{
     convert::Infallible,
     io::{self, BufWriter, Write},
+    mem,
     sync::Arc,
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use paxos::Slot;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -22,10 +23,14 @@ use crate::archive::{Catalog, Error, History, Object, history::BaseHeader, objec
 /// restore.
 const LOG_PER_BASE: u64 = 4;
 const MIN_LOG_BYTES: u64 = 1 << 30;
-/// How often an active group looks for missing and expired objects.
-const CHECK_INTERVAL: Duration = Duration::from_hours(1);
+/// How often the leader checks that the store still has what the newest point needs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(40);
+/// The segments that one request lists. The more requests a listing takes, the more checks make do with a probe.
+const SEGMENTS_PER_CHECK: usize = 1_000;
+/// How often the retention is applied without a new base.
+const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
-const MAX_RETRY_DELAY: Duration = Duration::from_mins(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(source: &Source, history: &History) -> Infallible {
     let (listed, listings) =
@@ -55,16 +60,29 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
     source.call(history, |history| history.create()).await?;
     let bases = source.list(history, Kind::Base, Slot::ZERO).await?;
     let skips = Skips(source.group.skipped());
-    let bases = source.call(history, move |history| history.without_overruled(&bases, &skips)).await?;
+    let mut bases = source.call(history, move |history| history.without_overruled(&bases, &skips)).await?;
+    while !are_readable(source, history, bases.last().copied()).await? {
+        bases.pop();
+    }
     let newest = bases.last().copied();
-    let segments =
+    let mut segments =
         source.list(history, Kind::Segment, newest.map_or(Slot::MAX, |base| base.last.next())).await?;
+    if !are_readable(source, history, segments.first().copied()).await? {
+        segments.clear();
+    }
+    // Lifecycle rules and bulk deletions reach these first.
+    let (oldest, checks) = ([newest, segments.first().copied()], segments.len().div_ceil(SEGMENTS_PER_CHECK));
     let listed_bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
     let mut catalog = Catalog::new(source.group.id(), bases, segments, Vec::new());
     let end = catalog.ranges().pop().map(|range| Point { slot: range.last, time: range.to });
     source.progress.send_modify(|progress| progress.confirm(end, before.uploaded.unwrap_or_default().slot));
+    if before.restorable.is_some_and(|had| had.slot > end.unwrap_or_default().slot) {
+        let error =
+            anyhow!("objects that a restore needs are gone or unreadable; uploading a new base snapshot");
+        source.fail(|progress| &mut progress.base_error, &error);
+    }
     catalog.segments = Vec::new();
-    listed.send_replace(catalog);
+    listed.send_if_modified(|known| mem::replace(known, catalog).bases != known.bases);
 
     let is_due = |now: &Progress| {
         let Some((base, end)) = newest.zip(now.restorable).filter(|_| now.has_base()) else { return true };
@@ -77,10 +95,26 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
         return upload(source, history).await.context("cannot upload a base snapshot");
     }
     source.progress.send_modify(|progress| progress.base_error = None);
-    // Not a timer: the condition is evaluated after each upload, so an idle group makes no requests.
-    let next = Instant::now() + CHECK_INTERVAL;
-    progress.wait_for(|now| is_due(now) || Instant::now() >= next).await?;
+    for check in 1.. {
+        let is_time = timeout(CHECK_INTERVAL, progress.wait_for(is_due)).await.is_ok() || check >= checks;
+        if is_time || !are_readable(source, history, oldest.into_iter().flatten()).await? {
+            break;
+        }
+    }
     Ok(())
+}
+
+async fn are_readable(
+    source: &Source,
+    history: &History,
+    objects: impl IntoIterator<Item = Object>,
+) -> Result<bool> {
+    for object in objects {
+        if !source.call(history, move |history| history.is_readable(&object)).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 async fn upload(source: &Source, history: &History) -> Result<()> {
@@ -133,11 +167,11 @@ impl<W: Write> Write for Cancellable<W> {
     }
 }
 
-/// Applies the retention after each listing of the bases.
+/// Applies the retention whenever the bases have changed.
 async fn expire(source: &Source, history: &History, mut listings: watch::Receiver<Catalog>) {
     let (retention, mut oldest) =
         (u64::try_from(source.shared.config.retention.as_millis()).unwrap_or(u64::MAX), None);
-    while retention > 0 && listings.changed().await.is_ok() {
+    while retention > 0 && !matches!(timeout(EXPIRY_INTERVAL, listings.changed()).await, Ok(Err(_))) {
         let (bases, now) = (listings.borrow().clone(), source.shared.clock.now());
         let delete = move |history: History| {
             let needed = oldest_needed(&history, &bases, now, retention)?;

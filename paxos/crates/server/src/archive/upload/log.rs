@@ -61,7 +61,7 @@ async fn upload(source: &Source, history: &History, stop: &CancellationToken) ->
     let collect = async move {
         // The permit limits the segments in memory to this one and the one that is being uploaded.
         while let Ok(permit) = sender.reserve().await {
-            stop.run_until_cancelled(source.group.wait_applied(cursor.done.slot.next())).await.transpose()?;
+            stop.run_until_cancelled(source.wait_applied(cursor.done.slot.next())).await;
             if source.applied().await? <= cursor.done.slot {
                 break;
             }
@@ -74,18 +74,67 @@ async fn upload(source: &Source, history: &History, stop: &CancellationToken) ->
         Ok(())
     };
     let send = async {
-        while let Some((object, header, content)) = segments.recv().await {
-            let write =
-                move |history: History| history.write(&object, &header, |to| to.write_all(&content.bytes));
-            let bytes = source.call(history, write).await?;
-            source.shared.counters.bytes.add(bytes);
-            source.shared.counters.segments.increment();
+        while let Some(segment) = segments.recv().await {
+            let object = segment.0;
+            let bytes = write(source, history, segment).await?;
             source.progress.send_modify(|progress| progress.add_segment(end_of(&object), bytes));
         }
         anyhow::Ok(())
     };
     // What has been collected is uploaded even if the next entry cannot be read.
     tokio::try_join!(async { Ok(collect.await) }, send)?.0
+}
+
+/// Returns the stored size.
+async fn write(
+    source: &Source,
+    history: &History,
+    (object, header, content): (Object, Header, Builder),
+) -> Result<u64> {
+    let write = move |history: History| history.write(&object, &header, |to| to.write_all(&content.bytes));
+    let bytes = source.call(history, write).await?;
+    source.shared.counters.bytes.add(bytes);
+    source.shared.counters.segments.increment();
+    Ok(bytes)
+}
+
+/// Uploads the entries after `done` up to `last`, which the leader lacked, unless this node lacks them too.
+pub(super) async fn fill(source: &Source, history: &History, done: Slot, last: Slot) -> Result<()> {
+    let group = &source.group;
+    source.wait_applied(last).await;
+    let tail = source.list(history, Kind::Segment, done).await?.into_iter().find(|it| it.last == done);
+    let (done, subscription) = if let Some(tail) = tail {
+        continue_after(source, history, tail).await?
+    } else {
+        let Some(base) = source.list(history, Kind::Base, done).await?.pop() else { return Ok(()) };
+        check_key(source, history, base).await?;
+        (source.point(done), group.subscribe(done.next()))
+    };
+    let Some(mut cursor) = Cursor::open(source, done, subscription).await? else { return Ok(()) };
+    while cursor.done.slot < last {
+        write(source, history, cursor.collect(source, &CancellationToken::new()).await?).await?;
+    }
+    tracing::info!(group = %group.id(), first = %done.slot.next(), %last, "filled a gap in the archive");
+    Ok(())
+}
+
+/// Subscribes to the entries after `tail`, or to its own if it is lost.
+async fn continue_after(source: &Source, history: &History, tail: Object) -> Result<(Point, Subscription)> {
+    let group = &source.group;
+    ensure_applied(source, tail.last).await?;
+    Ok(match source.call(history, move |it| anyhow::Ok(it.segment(&tail))).await? {
+        Err(error) if error.is_loss() => {
+            tracing::warn!(group = %group.id(), "{error}; archiving its entries again");
+            (source.point(tail.first.previous()), group.subscribe(tail.first))
+        }
+        segment => (end_of(&tail), group.resume(segment?.header.position).await?.context(DIVERGED)?),
+    })
+}
+
+/// Fails if this node has the wrong key for `base`.
+async fn check_key(source: &Source, history: &History, base: Object) -> Result<()> {
+    let check = move |it: History| it.base(&base).err().filter(|error| !error.is_loss()).map_or(Ok(()), Err);
+    source.call(history, check).await
 }
 
 const fn end_of(object: &Object) -> Point {
@@ -98,15 +147,7 @@ async fn find_start(source: &Source, history: &History) -> Result<Cursor> {
     source.call(history, |history| history.create()).await?;
     let mut end = None;
     if let Some(tail) = last_segment(source, history).await? {
-        ensure_applied(source, tail.last).await?;
-        let (done, subscription) = match source.call(history, move |it| anyhow::Ok(it.segment(&tail))).await?
-        {
-            Err(error) if error.is_loss() => {
-                tracing::warn!(group = %group.id(), "{error}; archiving its entries again");
-                (source.point(tail.first.previous()), group.subscribe(tail.first))
-            }
-            segment => (end_of(&tail), group.resume(segment?.header.position).await?.context(DIVERGED)?),
-        };
+        let (done, subscription) = continue_after(source, history, tail).await?;
         if let Some(cursor) = Cursor::open(source, done, subscription).await? {
             return Ok(cursor);
         }
@@ -115,10 +156,7 @@ async fn find_start(source: &Source, history: &History) -> Result<Cursor> {
     let base = source.list(history, Kind::Base, end.unwrap_or_default()).await?.pop();
     if let Some(base) = base {
         ensure_applied(source, base.last).await?;
-        // Fails if this node has the wrong key.
-        let check =
-            move |it: History| it.base(&base).err().filter(|error| !error.is_loss()).map_or(Ok(()), Err);
-        source.call(history, check).await?;
+        check_key(source, history, base).await?;
     }
     let (base, applied) = (base.map(|base| base.last), source.applied().await?);
     // A new archive starts a little early, since the previous leader may be completing the first base.
@@ -135,7 +173,7 @@ async fn find_start(source: &Source, history: &History) -> Result<Cursor> {
 }
 
 /// Searches backwards from the applied slot, because listing a week of segments takes minutes.
-async fn last_segment(source: &Source, history: &History) -> Result<Option<Object>> {
+pub(super) async fn last_segment(source: &Source, history: &History) -> Result<Option<Object>> {
     let (applied, mut distance) = (source.applied().await?, NEAR_SLOTS);
     loop {
         let from = Slot(applied.0.saturating_sub(distance));
@@ -160,8 +198,8 @@ async fn record_gap(source: &Source, history: &History, gap: Object) -> Result<(
     source.shared.counters.gaps.increment();
     tracing::error!(
         group = %gap.group, first = %gap.first, last = %gap.last,
-        "alarm: the archive has a gap, because the log was trimmed before it could be uploaded; continuing from a new \
-         base snapshot. A higher --archive-log-bytes bridges longer outages"
+        "alarm: the archive has a gap, because this node lacks entries that were not uploaded; continuing from a new \
+         base snapshot. Any node that still has them fills it. A higher --archive-log-bytes bridges longer outages"
     );
     Ok(())
 }
@@ -195,8 +233,7 @@ impl Cursor {
         stop: &CancellationToken,
     ) -> Result<(Object, Header, Builder)> {
         let (first, shared, mut content) = (self.done.slot.next(), &source.shared, Builder::default());
-        let age = Duration::from_millis(shared.clock.now().saturating_sub(source.point(first).time));
-        let deadline = Instant::now() + shared.config.interval.saturating_sub(age);
+        let deadline = Instant::now() + shared.config.interval.saturating_sub(source.age(first));
         let full = MIN_SEGMENT_BYTES.max(SEGMENT_BYTES / shared.groups);
         let mut is_current = self.fetch(source, source.applied().await?, &mut content, full).await?;
         while content.bytes.len() < full && Instant::now() < deadline && !stop.is_cancelled() {
@@ -214,7 +251,8 @@ impl Cursor {
         {
             header.digests.insert(slot, digest);
         }
-        header.chosen = shared.chosen().await;
+        (header.chosen, header.chosen_at) = (shared.chosen().await, shared.clock.now());
+        header.interval = shared.config.interval.as_millis() as u64;
         header.skips = Skips(source.group.skipped());
         header.position = self.subscription.position();
         Ok((source.object(Kind::Segment, first, self.done), header, content))

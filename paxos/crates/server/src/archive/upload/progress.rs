@@ -1,4 +1,4 @@
-//! What the leader of a group knows about its archive.
+//! What a replica knows about its archive.
 
 use paxos::Slot;
 use tokio::time::Instant;
@@ -20,11 +20,18 @@ pub(super) struct Progress {
     pub(super) log_error: Option<String>,
     pub(super) base_error: Option<String>,
     pub(super) retention_error: Option<String>,
+    /// While another node leads, the slot up to which this one has seen the archive, and why it has not seen more.
+    pub(super) audited: Option<Slot>,
+    pub(super) audit_error: Option<String>,
 }
 
 impl Progress {
-    pub(super) fn leading(since: Instant) -> Self {
-        Self { leads_since: Some(since), ..Self::default() }
+    pub(super) fn lead(&mut self, since: Instant) {
+        *self = Self { leads_since: Some(since), audited: self.audited, ..Self::default() };
+    }
+
+    pub(super) fn follow(&mut self) {
+        *self = Self { audited: self.audited.max(self.uploaded.map(|end| end.slot)), ..Self::default() };
     }
 
     /// Whether new segments extend what can be restored.

@@ -7,7 +7,10 @@ pub(crate) struct ArchiveReport {
     pub url: String,
     /// `None` until the cluster has been bootstrapped.
     pub history: Option<String>,
-    /// The groups that this node leads.
+    /// The first and the last group that the cluster archives. `None` from release 0.2.2.
+    #[serde(default)]
+    pub covers: Option<[u32; 2]>,
+    /// The groups that this node leads, and those for which it raises an alarm as a follower.
     pub groups: Vec<GroupArchiveReport>,
 }
 

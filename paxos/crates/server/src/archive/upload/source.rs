@@ -2,16 +2,18 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
+    future::pending,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;
-use paxos::{Group, GroupId, Slot, metrics::Counter};
+use paxos::{Group, GroupId, Slot, metrics::Counter, node::PoisonState};
 use tokio::{
     sync::{Semaphore, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -25,6 +27,10 @@ use crate::archive::{ArchiveConfig, History, Object, object::Kind};
 /// The precision of an entry's time.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// An entry that is not applied this soon after it is known to be chosen is late.
+const PROMPT_INTERVAL: Duration = Duration::from_millis(500);
+/// A lag that exceeds the interval by this much raises an alarm.
+const MAX_DELAY: Duration = Duration::from_secs(10);
 
 const REMOTE_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -46,6 +52,11 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// The age from which an entry that cannot be restored raises an alarm.
+    pub(super) const fn max_lag(&self) -> Duration {
+        self.config.interval.saturating_add(MAX_DELAY)
+    }
+
     /// The known commit index of each group. It shows a restore that an idle group has missed nothing.
     pub(super) async fn chosen(&self) -> BTreeMap<GroupId, Slot> {
         let local = self.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
@@ -105,24 +116,79 @@ impl Source {
         point
     }
 
-    /// Keeps the timeline until the group stops.
-    pub(super) async fn observe(&self) {
-        let mut seen = Slot::ZERO;
-        while let Ok(applied) = self.group.wait_applied(seen.next()).await {
-            seen = self.point(applied).slot;
-            sleep(SAMPLE_INTERVAL).await;
+    /// The age of `slot`, which must have been applied.
+    pub(super) fn age(&self, slot: Slot) -> Duration {
+        Duration::from_millis(self.shared.clock.now().saturating_sub(self.point(slot).time))
+    }
+
+    /// Never returns if the group stops first.
+    pub(super) async fn wait_applied(&self, slot: Slot) -> Slot {
+        match self.group.wait_applied(slot).await {
+            Ok(applied) => applied,
+            Err(_) => pending().await,
         }
     }
 
-    /// Marks what the node replays or fetches after its start as late.
-    pub(super) async fn catch_up(&self) {
-        while self.group.halted().is_none() {
+    /// Whether there is nothing more to archive from this replica. One whose state machine has failed still provides
+    /// the entries before the failure, while the node has it.
+    pub(super) fn has_ended(&self) -> bool {
+        if self.group.halted().is_none() {
+            return false;
+        }
+        let has_failed = |group: &Group| {
+            group.poison().borrow().as_ref().is_some_and(|it| it.state == PoisonState::Failed)
+        };
+        let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        !has_failed(&self.group)
+            || !groups.iter().any(|group| group.id() == self.group.id() && has_failed(group))
+    }
+
+    /// Keeps the timeline.
+    pub(super) async fn observe(&self) -> Infallible {
+        let note = async {
+            let mut seen = Slot::ZERO;
+            loop {
+                seen = self.point(self.wait_applied(seen.next()).await).slot;
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        let mark = async {
+            loop {
+                let caught_up = self.catch_up().await;
+                self.timeline().caught_up(caught_up);
+                let prompt = self.keep_up(caught_up).await;
+                self.timeline().fell_behind(prompt);
+            }
+        };
+        let (never, _): (Infallible, Infallible) = tokio::join!(note, mark);
+        never
+    }
+
+    /// Returns a slot that includes all that was chosen before the call.
+    async fn catch_up(&self) -> Slot {
+        loop {
             let _ = self.group.leader().wait_for(Option::is_some).await;
             if let Ok(slot) = self.group.read_barrier().await {
-                return self.timeline().caught_up(slot);
+                return slot;
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Returns the last slot that was applied promptly, once later ones may not be: the process was paused, has lost
+    /// its leader, or is slow.
+    async fn keep_up(&self, mut prompt: Slot) -> Slot {
+        let leader = self.group.leader();
+        let (first, applied) = (*leader.borrow(), || Slot(self.group.metrics().applied_index.get()));
+        while let Some(chosen) = self.group.known_chosen() {
+            let began = Instant::now();
+            sleep(PROMPT_INTERVAL).await;
+            if began.elapsed() > 2 * PROMPT_INTERVAL || applied() < chosen || *leader.borrow() != first {
+                break;
+            }
+            prompt = prompt.max(chosen);
+        }
+        prompt
     }
 
     pub(super) fn object(&self, kind: Kind, first: Slot, end: Point) -> Object {

@@ -8,6 +8,7 @@ use paxos::Slot;
 const MAX_RECENT: usize = 4_096;
 /// 18 hours of continuous writes, in 1 MiB.
 const MAX_OLD: usize = 65_536;
+const MAX_LATE: usize = 1_024;
 
 /// `slot` had been applied by `time`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,8 +23,13 @@ pub(super) struct Timeline {
     /// The last point of each second, which keeps restores to whole seconds exact.
     old: VecDeque<Point>,
     recent: VecDeque<Point>,
-    /// Later slots were noted promptly. `None` until the node has caught up.
-    late_upto: Option<Slot>,
+    /// The last slot whose point has been dropped from `old`.
+    forgotten: Slot,
+    /// The slots after the first of each pair, up to the second, may have been noted late.
+    late: VecDeque<(Slot, Slot)>,
+    is_prompt: bool,
+    /// Unless `is_prompt`, the slots after this one are late too.
+    prompt_upto: Slot,
 }
 
 impl Timeline {
@@ -36,7 +42,7 @@ impl Timeline {
         {
             self.old.pop_back_if(|last| last.time.div_ceil(1_000) == aged.time.div_ceil(1_000));
             if self.old.len() == MAX_OLD {
-                self.late_upto = self.late_upto.max(self.old.pop_front().map(|dropped| dropped.slot));
+                self.forgotten = self.old.pop_front().unwrap_or_default().slot;
             }
             self.old.push_back(aged);
         }
@@ -44,7 +50,16 @@ impl Timeline {
     }
 
     pub(super) fn caught_up(&mut self, slot: Slot) {
-        self.late_upto = self.late_upto.max(Some(slot));
+        if self.late.len() == MAX_LATE {
+            self.forgotten = self.forgotten.max(self.late.pop_front().unwrap_or_default().1);
+        }
+        self.late.push_back((self.prompt_upto, slot));
+        self.is_prompt = true;
+    }
+
+    /// The slots after `slot` are late, until the node has [caught up](Self::caught_up) again.
+    pub(super) const fn fell_behind(&mut self, slot: Slot) {
+        (self.is_prompt, self.prompt_upto) = (false, slot);
     }
 
     /// `None` if `slot` has not been noted yet.
@@ -55,7 +70,10 @@ impl Timeline {
     }
 
     pub(super) fn is_late(&self, slot: Slot) -> bool {
-        self.late_upto.is_none_or(|late| slot <= late)
+        let range = self.late.get(self.late.partition_point(|(_, last)| *last < slot));
+        slot <= self.forgotten
+            || range.is_some_and(|(prompt, _)| *prompt < slot)
+            || !self.is_prompt && slot > self.prompt_upto
     }
 }
 
@@ -75,5 +93,16 @@ mod tests {
             assert_eq!(time > actual.next_multiple_of(1_000), timeline.is_late(slot));
         }
         assert_eq!(timeline.time_of(Slot(slots + 1)), None);
+    }
+
+    #[test]
+    fn only_the_slots_of_a_node_that_was_behind_are_late() {
+        let mut timeline = Timeline::default();
+        timeline.caught_up(Slot(2));
+        timeline.fell_behind(Slot(4));
+        timeline.caught_up(Slot(6));
+        timeline.fell_behind(Slot(8));
+        let late: Vec<_> = (1..=10).filter(|slot| timeline.is_late(Slot(*slot))).collect();
+        assert_eq!(late, [1, 2, 5, 6, 9, 10]);
     }
 }

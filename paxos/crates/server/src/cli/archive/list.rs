@@ -12,10 +12,7 @@ use crate::{
 
 pub(crate) fn list(source: &SourceOptions) -> Result {
     let store = Store::open(&source.url, &source.access.access())?;
-    let histories = match &source.history {
-        Some(id) => vec![History::open(&store, id)?],
-        None => History::all(&store)?,
-    };
+    let histories = History::candidates(&store, source.history.as_deref(), None)?;
     if histories.is_empty() {
         return Err(Failure::new(Exit::NotFound, format!("{} holds no archive", source.url)));
     }

@@ -13,7 +13,7 @@ use crate::{
     cli::options::OutputFormat,
     failure::{Exit, Failure, Result},
     program::Program,
-    restore::{Position, RestorePoint, format_time, parse_time},
+    restore::{Position, RestorePoint, format_time, parse_any_time},
     terminal::{eprint_line, has_failed, print_json, print_line},
 };
 
@@ -21,11 +21,11 @@ use crate::{
 pub(crate) struct LogOptions {
     #[command(flatten)]
     source: SourceOptions,
-    /// Omit commands before this time, such as 2026-12-20T03:15:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    /// Omit commands before this time, such as 2026-12-20T03:15:00Z, or 1h for an hour ago
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_any_time)]
     since: Option<u64>,
     /// Omit commands after this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_any_time)]
     until: Option<u64>,
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 use crate::{
     archive::{ArchiveAccess, ArchiveConfig, History, Store},
     cli::options::OutputFormat,
-    config::duration,
+    config::{duration, retention},
     failure::Result,
     program::Program,
 };
@@ -24,7 +24,7 @@ pub(crate) struct ArchiveOptions {
     #[arg(long, env = "PROGRAM_ARCHIVE_BASE_INTERVAL", value_parser = duration, default_value = "24h")]
     archive_base_interval: Duration,
     /// How far back restores must be possible; 0: delete nothing
-    #[arg(long, env = "PROGRAM_ARCHIVE_RETENTION", value_parser = duration, default_value = "7d")]
+    #[arg(long, env = "PROGRAM_ARCHIVE_RETENTION", value_parser = retention, default_value = "7d")]
     archive_retention: Duration,
     /// How many bytes of log the node retains for outages of the store [default: 512 MiB, at most 1/16 of the disk]
     #[arg(long, env = "PROGRAM_ARCHIVE_LOG_BYTES")]
@@ -58,7 +58,8 @@ pub(crate) struct AccessOptions {
     /// The S3 access key ID [default: AWS_ACCESS_KEY_ID, or the role of the pod, task or instance]
     #[arg(id = "archive-access-key-id", long, env = "PROGRAM_ARCHIVE_ACCESS_KEY_ID", value_name = "ID")]
     access_key_id: Option<String>,
-    /// A file with the S3 secret access key [default: the key in AWS_SECRET_ACCESS_KEY]
+    /// A file with the S3 secret access key, or in the format of ~/.aws/credentials. It is read again for every request
+    /// [default: the key in AWS_SECRET_ACCESS_KEY]
     #[arg(
         id = "archive-secret-key-file",
         long,
@@ -94,11 +95,9 @@ pub(crate) struct SourceOptions {
 }
 
 impl SourceOptions {
+    /// The first requests are not retried, so that a wrong endpoint fails at once.
     pub(crate) fn open(&self, program: Program) -> Result<History> {
-        Ok(History::select(
-            &Store::open(&self.url, &self.access.access())?,
-            program,
-            self.history.as_deref(),
-        )?)
+        let store = Store::open(&self.url, &self.access.access())?;
+        Ok(History::select(&store, program, self.history.as_deref())?.retrying())
     }
 }

@@ -1,6 +1,13 @@
 //! `archive verify`: replays an archive in a temporary directory, and compares the digests.
 
-use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::PathBuf, sync::Arc};
+use std::{
+    fs::Permissions,
+    os::unix::fs::PermissionsExt as _,
+    path::PathBuf,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
@@ -10,7 +17,7 @@ use tokio::task::spawn_blocking;
 use super::options::SourceOptions;
 use crate::{
     archive,
-    archive::{Catalog, History, Object, Target},
+    archive::{Catalog, History, Object, Shortfall, Target},
     backup::BackupFormat,
     cli::options::OutputFormat,
     failure::{Exit, Failure, Result},
@@ -19,6 +26,9 @@ use crate::{
     restore::{Archive, Machines, OpenedBy, Replay, Replayed, RestorePoint, Scrutiny, format_time},
     terminal::{Table, print, print_json, print_line, unless_interrupted},
 };
+
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VerifyOptions {
@@ -35,7 +45,7 @@ pub(crate) struct VerifyOptions {
 #[derive(Default)]
 struct Findings {
     replayed: Vec<Replayed>,
-    /// The gaps that the cluster itself has reported.
+    /// The gaps that the cluster itself has reported, and what a restore would warn about.
     notes: Vec<String>,
     errors: Vec<String>,
 }
@@ -66,17 +76,37 @@ impl Findings {
     fn of(history: History, to: Option<&RestorePoint>, machines: &mut impl Machines) -> anyhow::Result<Self> {
         let mut findings = Self::default();
         if let Some(point) = to {
-            let mut restore = Archive::plan(history, point)?;
+            let mut restore = Archive::plan(history.clone(), point)?;
             restore.scrutiny = Scrutiny::Verify;
             findings
                 .replayed
                 .extend(restore.run(machines, &Startup::default(), |_| true)?.iter().map(|(_, it)| it));
+            findings.notes.extend(findings.replayed.iter().filter_map(Replayed::caveat));
+            findings.add_shortfalls(&history, &restore.shortfalls)?;
         } else {
-            for catalog in history.catalogs()? {
-                findings.check_group(&history, &catalog, machines)?;
+            let catalogs = history.catalogs()?;
+            let shortfalls = Shortfall::all(&history, &catalogs)?;
+            for catalog in &catalogs {
+                findings.check_group(&history, catalog, machines)?;
             }
+            findings.add_shortfalls(&history, &shortfalls)?;
         }
         Ok(findings)
+    }
+
+    /// Gives the uploads of a running cluster time to arrive.
+    fn add_shortfalls(&mut self, history: &History, shortfalls: &[Shortfall]) -> anyhow::Result<()> {
+        let deadline = Instant::now() + UPLOAD_TIMEOUT;
+        for shortfall in shortfalls {
+            while shortfall.is_overdue && Instant::now() < deadline && shortfall.persists(history)? {
+                thread::sleep(POLL_INTERVAL);
+            }
+            if shortfall.persists(history)? {
+                if shortfall.is_overdue { &mut self.errors } else { &mut self.notes }
+                    .push(shortfall.to_string());
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the store is unreachable, which says nothing about the archive.
@@ -101,7 +131,7 @@ impl Findings {
         for base in &catalog.bases {
             match self.check_base(history, catalog, base, machines) {
                 Ok(replayed) => self.replayed.push(replayed),
-                Err(error) if matches!(error.downcast_ref(), Some(archive::Error::Store(..))) => {
+                Err(error) if error.downcast_ref().is_some_and(archive::Error::is_of_store) => {
                     return Err(error);
                 }
                 Err(error) => self.errors.push(format!("group {group}, from slot {}: {error:#}", base.last)),

@@ -1,0 +1,47 @@
+//! The state before a poison command, for a backup.
+
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
+
+use anyhow::{Result, bail};
+use paxos::{
+    Group, GroupId, SnapshotSource, StateMachine,
+    node::{Poison, PoisonState},
+};
+use tokio::{runtime::Handle, task::spawn_blocking};
+
+use super::state::Frozen;
+
+/// Opens a group's state machine on its own files. Blocks.
+pub(super) type Reopen = Arc<dyn Fn(GroupId) -> io::Result<Box<dyn StateMachine>> + Send + Sync>;
+
+pub(super) async fn freeze(group: &Group, poison: &Poison, reopen: &Reopen) -> Result<Frozen> {
+    match poison.state {
+        PoisonState::Paused => {
+            group.inspect_any(|machine| Ok((machine.applied(), machine.snapshot()?))).await?
+        }
+        // The node has dropped its machine, so this does what a restart would.
+        PoisonState::Failed => {
+            let (group, reopen) = (group.clone(), Arc::clone(reopen));
+            let replay = move || {
+                let mut machine = reopen(group.id())?;
+                Handle::current().block_on(group.replay_before_failure(&mut machine))?;
+                Ok((machine.applied(), Box::new(WithMachine(machine.snapshot()?, machine)) as _))
+            };
+            spawn_blocking(replay).await?
+        }
+        _ => bail!("its state machine is stalled; stop the node, and back up its --data-dir"),
+    }
+}
+
+/// Keeps a database open while its snapshot is written.
+struct WithMachine(Box<dyn SnapshotSource>, Box<dyn StateMachine>);
+
+impl SnapshotSource for WithMachine {
+    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
+        let Self(snapshot, _machine) = *self;
+        snapshot.write_to(to)
+    }
+}
