@@ -42,7 +42,7 @@ pub(crate) enum Failure {
     Write(WriteError),
     /// A read between two writes was not executed, because this replica did not execute the write before it.
     Skipped,
-    /// A write was not executed, because too few nodes of a restored cluster would have stored it.
+    /// A command was not executed, because too few nodes of a restored cluster have the data.
     Restoring,
 }
 

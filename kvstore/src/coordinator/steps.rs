@@ -363,7 +363,7 @@ impl Coordinator {
                 _ => self.no_leader(NOT_EXECUTED),
             },
             Failure::Restoring => self.unavailable(format!(
-                "the cluster is being restored, and accepts writes once a majority of its initial members has the \
+                "the cluster is being restored, and serves clients once a majority of its initial members has the \
                  data{NOT_EXECUTED}"
             )),
             Failure::Skipped => self.unavailable(format!(

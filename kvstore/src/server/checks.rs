@@ -5,7 +5,7 @@ use kvstore_engine::Flags;
 use super::context::Env;
 use crate::{
     cluster::Availability,
-    coordinator::{RequestError, invalid},
+    coordinator::{Failure, RequestError, invalid},
     resp::{Args, MAX_EXCERPT_BYTES, excerpt, is},
     services::{
         catalog::{CommandSpec, Traits},
@@ -39,6 +39,10 @@ pub(super) fn check(
              context",
             spec.full_name(args)
         ));
+    }
+    // The restored data may be older than that of a cluster which still runs, and which this node cannot reach.
+    if env.cluster.is_restoring() && (spec.flags.has(Flags::READONLY) || spec.traits.has(Traits::SCRIPT)) {
+        return Err(env.coordinator.explain(&Failure::Restoring));
     }
     check_availability(env, session, spec)
 }

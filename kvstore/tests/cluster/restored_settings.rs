@@ -65,10 +65,11 @@ fn a_member_with_too_low_a_limit_is_neither_promoted_nor_ready_after_a_restore()
         Some(new.log(2)).filter(|log| !log.contains("remains a learner")).map_or(Ok(()), Err)
     });
     let readiness = || http::get(new.http[1], "/readyz").unwrap().status;
-    assert_eq!((readiness(), keys(&new)), (503, KEYS));
+    assert_eq!(readiness(), 503);
     cmd("CONFIG").arg(&["SET", "maxmemory", "1mb"]).exec(&mut new.connect(1)).unwrap();
     eventually("the node is ready", || (readiness() == 200).then_some(()).ok_or_else(|| new.log(2)));
     assert_eq!(new.status(2).unwrap()["groups"][0]["standing"], "voter");
+    assert_eq!(keys(&new), KEYS);
 }
 
 #[test]

@@ -219,7 +219,7 @@ fn backed_up_under_load(storage: &str) {
 }
 
 #[test]
-fn a_restored_cluster_accepts_neither_writes_nor_new_nodes_before_a_majority_has_the_data() {
+fn a_restored_cluster_accepts_no_reads_writes_or_new_nodes_before_a_majority_has_the_data() {
     let source = Cluster::start(1, &[]);
     let file = source.directory.path().join("backup");
     save(&source, 1, &file);
@@ -228,12 +228,13 @@ fn a_restored_cluster_accepts_neither_writes_nor_new_nodes_before_a_majority_has
         |cluster: &Cluster, node| redis::cmd("INCR").arg("writes").query::<u64>(&mut cluster.connect(node));
     for node in 1..=2 {
         cluster.start_node(node);
-        cluster.wait_until_it_reads(node);
         eventually("the node votes", || {
-            let status = cluster.status(node).unwrap();
+            let status = cluster.status(node).unwrap_or_default();
             if status["groups"][0]["standing"] == "voter" { Ok(()) } else { Err(status) }
         });
         let error = write(&cluster, node).unwrap_err().to_string();
+        assert!(error.contains("is being restored"), "{error}");
+        let error = redis::cmd("GET").arg("writes").exec(&mut cluster.connect(node)).unwrap_err().to_string();
         assert!(error.contains("is being restored"), "{error}");
     }
     let flags = std::mem::take(&mut cluster.flags);

@@ -66,7 +66,7 @@ impl View for Operators {
 
 #[async_trait]
 impl Running for Operators {
-    /// A restore is administered over the Redis port, so the coordinator rejects writes meanwhile.
+    /// A restore is administered over the Redis port, which rejects reads and writes meanwhile.
     async fn prepare(&self, _: &LocalNode) -> Result<()> {
         Ok(())
     }

@@ -184,8 +184,8 @@ impl LocalNode {
         }
     }
 
-    /// Whether a restored group may still have fewer voters than a majority of the intended ones. No client's write
-    /// may be accepted until this is false, which it then stays.
+    /// Whether a restored group may still have fewer voters than a majority of the intended ones. No client's read
+    /// or write may be served until this is false, which it then stays.
     #[inline]
     pub fn is_restoring(&self) -> bool {
         !self.0.restore.is_complete()

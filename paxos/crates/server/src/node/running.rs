@@ -22,8 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub trait Running: View + 'static {
     /// Returns when clients may be served. An error stops the node.
     ///
-    /// The default waits until a restore is complete. Any other implementation must reject writes while the node
-    /// [is restoring](LocalNode::is_restoring).
+    /// The default waits until a restore is complete. Any other implementation must reject reads and writes while
+    /// the node [is restoring](LocalNode::is_restoring).
     async fn prepare(&self, node: &LocalNode) -> Result<()> {
         node.0.startup.begin("waiting for a majority of the initial members to have the data", 0);
         node.0.restore.reached(Phase::Complete).await;
