@@ -166,7 +166,8 @@ fn poison_at(slot: Slot, commands: &[ApplyCommand], progress: &Progress, skips: 
         return None;
     }
     let is_suspect = |command: &ApplyCommand| place.covers(slot, command.id) && !skips.is_skipped(command);
-    commands.iter().any(is_suspect).then(|| alloc::format!("{} while applying {place}", place.cause))
+    let often = if progress.repeated_failure().is_some() { " repeatedly" } else { "" };
+    commands.iter().any(is_suspect).then(|| alloc::format!("{}{often} while applying {place}", place.cause))
 }
 
 /// Brings the machine to the checkpoint or snapshot from which the log continues, and returns its header.

@@ -5,7 +5,7 @@
 //! answer = a `Page`, as from a typed service
 //! ```
 //!
-//! No CBOR value starts with 0xFF, so the query is none of the service's own, and takes the same way to it.
+//! No CBOR value starts with 0xFF, so the query cannot be mistaken for one of the service's own.
 
 use std::{boxed::Box, collections::VecDeque, convert::Infallible, fmt, str::FromStr, sync::Arc, vec::Vec};
 
@@ -32,7 +32,7 @@ const RECORD_BYTES: usize = 128;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
     slot: Slot,
-    /// Identifies the command before it, which tells apart the histories before and after a restore. 0 if there is none.
+    /// Identifies the command before it, which distinguishes the histories before and after a restore; 0 at the start.
     command: u64,
 }
 

@@ -34,6 +34,7 @@ pub mod backup;
 pub mod cli;
 mod cluster;
 mod config;
+mod duration;
 mod error;
 mod failure;
 mod http;

@@ -81,7 +81,7 @@ impl<S: Service> Shards<S> {
 
 type Outcome<S> = (usize, Result<Change<S>, FeedError>);
 
-/// The changes of all [`Shards`]. Those of one shard are in order; there is none between shards.
+/// The changes of all [`Shards`]. Those of one shard are in order; different shards are not ordered.
 pub struct ShardFeed<S: Service> {
     changes: mpsc::Receiver<Outcome<S>>,
     tasks: JoinSet<()>,

@@ -6,7 +6,8 @@ use clap::Args;
 
 use crate::{
     cluster::Rendezvous,
-    config::{MAX_INITIAL_MEMBERS, duration},
+    config::MAX_INITIAL_MEMBERS,
+    duration::duration,
     failure::{Exit, Failure, Result},
     net::{Certificates, check_advertised},
     platform::{Prober, System},

@@ -135,7 +135,7 @@ fn member(text: &str) -> Result<Member, String> {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CatchUpOptions {
     /// How long a node may take to catch up (30s, 10m, 2h)
-    #[arg(long, value_parser = crate::config::duration, default_value = "10m")]
+    #[arg(long, value_parser = crate::duration::duration, default_value = "10m")]
     within: Duration,
 }
 

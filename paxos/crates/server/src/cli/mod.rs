@@ -41,4 +41,4 @@ pub use self::{
     parsing::show_only,
     settings::Settings,
 };
-pub use crate::config::duration;
+pub use crate::duration::duration;

@@ -6,7 +6,8 @@ use clap::Args;
 
 use super::archive::ArchiveOptions;
 use crate::{
-    config::{Automatic, NodeConfig, duration, storage_engine},
+    config::{Automatic, NodeConfig, storage_engine},
+    duration::duration,
     failure::{Failure, Result},
     net::is_address,
     program::Program,

@@ -25,7 +25,7 @@ pub struct ClientOptions {
     #[arg(short, long, env = "PROGRAM_OUTPUT", value_enum, default_value_t)]
     pub output: OutputFormat,
     /// How long to wait for a connection or a reply (500ms, 5s, 1m)
-    #[arg(long, env = "PROGRAM_TIMEOUT", value_parser = crate::config::duration, default_value = "5s")]
+    #[arg(long, env = "PROGRAM_TIMEOUT", value_parser = crate::duration::duration, default_value = "5s")]
     pub timeout: Duration,
 }
 

@@ -11,7 +11,7 @@ use clap::{Arg, ArgMatches, Command, builder::StyledStr, error::ErrorKind};
 use paxos_backends::Backend;
 
 use crate::{
-    config::{is_bare, is_doubtful_retention},
+    duration::{is_bare, is_doubtful_retention},
     failure::{Exit, Failure, Result},
     program::Program,
     terminal,

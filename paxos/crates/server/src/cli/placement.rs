@@ -25,7 +25,7 @@ pub(crate) enum PlacementCommand {
         #[arg(long, group = "change")]
         voters: Option<usize>,
         /// How long a node may be down before its replicas are replaced [default: 10m]
-        #[arg(long, group = "change", value_parser = crate::config::duration)]
+        #[arg(long, group = "change", value_parser = crate::duration::duration)]
         replace_after: Option<Duration>,
         #[command(flatten)]
         client: ClientOptions,

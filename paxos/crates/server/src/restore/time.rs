@@ -7,7 +7,7 @@ use time::{
     format_description::well_known::{Iso8601, Rfc2822},
 };
 
-use crate::config::{duration, is_bare};
+use crate::duration::{duration, is_bare};
 
 /// Parses a relative or an absolute time.
 pub(crate) fn parse_any_time(text: &str) -> Result<u64, String> {

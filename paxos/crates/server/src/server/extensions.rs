@@ -7,7 +7,7 @@ use paxos::service;
 
 use crate::{
     admin::{Admin, Http},
-    config::duration,
+    duration::duration,
     failure::{Exit, Failure, Result},
     terminal::block_on,
 };

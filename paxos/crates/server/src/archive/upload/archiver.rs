@@ -60,7 +60,7 @@ impl Archiver {
     ) -> Arc<Self> {
         let store = store.on(Arc::clone(&platform));
         let shared = Arc::new(Shared {
-            config: config.clone(),
+            config: ArchiveConfig { retention: plausible_retention(config), ..config.clone() },
             clock: Clock { platform, node: Arc::downgrade(node) },
             groups: manifest.groups.len(),
             remote: OnceLock::new(),
@@ -238,6 +238,20 @@ impl Archiver {
     }
 }
 
+/// Seconds of retention make no sense with daily bases, but `7s` is one key away from `7d`.
+fn plausible_retention(ArchiveConfig { retention, base_interval, .. }: &ArchiveConfig) -> Duration {
+    if retention.is_zero()
+        || *retention >= Duration::from_mins(5)
+        || *base_interval < Duration::from_hours(24)
+    {
+        return *retention;
+    }
+    tracing::warn!(
+        "--archive-retention is only {retention:?}, so nothing is deleted; raise it, or lower --archive-base-interval"
+    );
+    Duration::ZERO
+}
+
 fn group_report(source: &Source) -> Option<GroupArchiveReport> {
     let progress = source.progress.borrow().clone();
     let group = source.group.id().0;
@@ -271,5 +285,19 @@ fn group_report(source: &Source) -> Option<GroupArchiveReport> {
 impl fmt::Debug for Archiver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Archiver").field("store", &self.store).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seconds_of_retention_count_only_with_frequent_bases() {
+        for (retention, base_interval, kept) in [(7, 86_400, 0), (7, 60, 7), (3_600, 86_400, 3_600)] {
+            let [retention, base_interval] = [retention, base_interval].map(Duration::from_secs);
+            let config = ArchiveConfig { retention, base_interval, ..ArchiveConfig::default() };
+            assert_eq!(plausible_retention(&config).as_secs(), kept);
+        }
     }
 }

@@ -7,9 +7,10 @@ use clap::Args;
 use crate::{
     archive::{ArchiveAccess, ArchiveConfig, History, Store},
     cli::options::OutputFormat,
-    config::{duration, retention},
+    duration::{duration, retention},
     failure::Result,
     program::Program,
+    terminal::errors,
 };
 
 #[derive(Clone, Debug, Args)]
@@ -95,8 +96,10 @@ pub(crate) struct SourceOptions {
 }
 
 impl SourceOptions {
-    /// The first requests are not retried, so that a wrong endpoint fails at once.
+    /// The first requests are not retried, so that a wrong endpoint fails at once. Later retries are shown.
     pub(crate) fn open(&self, program: Program) -> Result<History> {
+        let retries = tracing_subscriber::fmt().with_env_filter("paxos_server::archive::store=warn");
+        let _ = retries.with_writer(errors).with_ansi(false).with_target(false).try_init();
         let store = Store::open(&self.url, &self.access.access())?;
         Ok(History::select(&store, program, self.history.as_deref())?.retrying())
     }
