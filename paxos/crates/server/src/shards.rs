@@ -97,7 +97,7 @@ impl<S: Service> ShardFeed<S> {
 
 impl<S: Service> fmt::Debug for ShardFeed<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ShardFeed").field("shards", &self.tasks.len()).finish()
+        f.debug_struct("ShardFeed").field("shards", &self.tasks.len()).finish_non_exhaustive()
     }
 }
 

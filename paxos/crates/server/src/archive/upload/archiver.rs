@@ -296,7 +296,7 @@ mod tests {
     fn seconds_of_retention_count_only_with_frequent_bases() {
         for (retention, base_interval, kept) in [(7, 86_400, 0), (7, 60, 7), (3_600, 86_400, 3_600)] {
             let [retention, base_interval] = [retention, base_interval].map(Duration::from_secs);
-            let config = ArchiveConfig { retention, base_interval, ..ArchiveConfig::default() };
+            let config = ArchiveConfig { base_interval, retention, ..ArchiveConfig::default() };
             assert_eq!(plausible_retention(&config).as_secs(), kept);
         }
     }
