@@ -41,9 +41,9 @@ fn config_check_rejects_what_serve_rejects_with_the_same_message() {
         let checked = with_file(&settings, &["config", "check"]);
         assert_eq!(checked.status.code(), Some(2), "{mistake}");
         let served = with_file(&settings, &["serve", "--config", "kvstore.toml"]);
-        // `config check` may warn first.
-        let checked = stderr(&checked).replace("kvstore.toml: ", "");
-        assert!(!stderr(&served).is_empty() && checked.ends_with(&stderr(&served)), "{mistake}: {checked}");
+        // Warnings may come first, and `serve` logs them.
+        let error = |output| stderr(output).split_once("kvstore: ").expect(mistake).1.to_owned();
+        assert_eq!(error(&checked).replacen("kvstore.toml: ", "", 1), error(&served), "{mistake}");
     }
 }
 
