@@ -16,7 +16,7 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, future::join_all, stream};
 use kvstore_engine::ClusterVersion;
-use paxos::{Incarnation, Node, NodeId};
+use paxos::{Incarnation, Node, NodeId, node::PeerHealth};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
@@ -31,6 +31,8 @@ const SEND_FAILED: &[u8] = b"-ERR another node could not send its reply, which m
 
 /// How often a waiting call checks that its peer is still alive.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Release 0.1.0 never announces anything.
+const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(1);
 /// Incoming requests beyond this limit are dropped, so their callers time out.
 const MAX_QUEUED_REQUESTS: usize = 4096;
 const MAX_CONCURRENT_REQUESTS: usize = 256;
@@ -173,8 +175,12 @@ impl Calls {
     /// Sends a request to all callees and returns their replies, skipping any callee that goes down. If a
     /// live callee does not reply in time, the error is its ID.
     pub(crate) async fn call_all(&self, request: &[&[u8]]) -> Result<Vec<(Callee, Bytes)>, NodeId> {
-        // A node that has just started would take the others for down.
-        while self.node().is_some_and(|node| node.peers().iter().any(|peer| peer.alive.is_none())) {
+        // Just after a start, a peer would be skipped: its first heartbeats carry no announcement.
+        let is_unknown = |peer: &PeerHealth| {
+            peer.alive.is_none_or(|is_alive| is_alive && !peer.is_witness && peer.announced.is_none())
+        };
+        let deadline = Instant::now() + MAX_ANNOUNCEMENT_DELAY;
+        while Instant::now() < deadline && self.node().is_some_and(|it| it.peers().iter().any(is_unknown)) {
             sleep(POLL_INTERVAL).await;
         }
         let call = |callee: Callee| async move {

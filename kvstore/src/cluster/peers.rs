@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use kvstore_engine::ClusterVersion;
 use paxos::{Node, NodeId};
 use tokio::time::sleep;
 
@@ -46,11 +47,14 @@ impl Peers {
         peers.filter(|peer| peer.alive == Some(false)).map(|peer| peer.node).collect()
     }
 
-    /// Whether every peer with data has an [announcement](Self::announcement), or is known to be down.
+    /// Whether every peer with data has announced its limits, or is known to be down. The first heartbeats after a
+    /// start carry no announcement, which reads as the first version.
     pub(crate) fn are_known(&self) -> bool {
         let mut peers = self.node().into_iter().flat_map(|node| node.peers());
         peers.all(|peer| {
-            peer.is_witness || peer.alive == Some(false) || self.announcement(peer.node).is_some()
+            let has_announced =
+                self.announcement(peer.node).is_some_and(|it| it.version > ClusterVersion::FIRST);
+            peer.is_witness || peer.alive == Some(false) || has_announced
         })
     }
 
