@@ -61,5 +61,13 @@ async fn advance(source: &Source, history: &History, seen: Option<Slot>) -> Resu
     if let Some(first) = segments.iter().map(|segment| segment.first).min() {
         return Ok(first.previous());
     }
-    Ok(source.list(history, Kind::Base, seen.next()).await?.first().map_or(seen, |base| base.last))
+    if let Some(base) = source.list(history, Kind::Base, seen.next()).await?.first() {
+        return Ok(base.last);
+    }
+    // Replicas that are stuck at a poison command elect no leader. The next listing shows what has arrived.
+    let is_stuck = source.group.poison().borrow().is_some();
+    if is_stuck {
+        log::fill(source, history, seen, source.applied().await?).await?;
+    }
+    Ok(seen)
 }
