@@ -216,6 +216,17 @@ impl<M: TypedStateMachine> Typed<M> {
     }
 }
 
+/// Whether a typed service has not decoded a command, or has replied with an `Err`.
+#[cfg(feature = "testing")]
+pub(crate) fn is_error(reply: &[u8]) -> bool {
+    use serde::de::IgnoredAny;
+
+    matches!(
+        codec::decode(reply),
+        Ok(Outcome::<Result<IgnoredAny, IgnoredAny>>::Err(_) | Outcome::Ok(Err(_)))
+    )
+}
+
 /// The outcome of a command or query, as sent to the caller.
 #[derive(Serialize, Deserialize)]
 enum Outcome<R> {

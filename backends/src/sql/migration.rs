@@ -162,6 +162,27 @@ impl Migration {
     }
 }
 
+/// The session commands that run all migrations of `S` at the time `unix_ms`.
+pub fn migration_commands<S: SqlService>(unix_ms: i64) -> Vec<Bytes> {
+    let migration = |(version, script): (u32, &&str)| Migration {
+        version,
+        script: (*script).to_owned(),
+        unix_ms: Some(unix_ms),
+    };
+    (1..).zip(S::MIGRATIONS).map(|it| Command::Bare(migration(it).encode()).encode()).collect()
+}
+
+/// One line for a payload that is a migration, or a request for fingerprints.
+pub fn describe_builtin(payload: &[u8]) -> Option<String> {
+    if payload == super::fingerprint::COMMAND {
+        return Some("a comparison of the replicas".into());
+    }
+    let Migration { version, script, .. } = Migration::decode(payload)?;
+    let words: Vec<_> =
+        script.split(|it: char| it.is_whitespace() || it.is_control()).filter(|it| !it.is_empty()).collect();
+    Some(format!("migration {version}: {}", words.join(" ")))
+}
+
 /// Proposes a command until this node has applied it. It may be applied several times, so it needs no session.
 pub(super) async fn propose_idempotent(group: &Group, payload: Bytes) -> Result<Bytes, ProposeError> {
     let command = Command::Bare(payload).encode();

@@ -36,6 +36,8 @@ mod writer;
 
 pub use sqlx;
 
+#[doc(hidden)]
+pub use self::migration::{describe_builtin, migration_commands};
 pub use self::{
     database::{Database, check, import, import_from, open},
     error::Error,

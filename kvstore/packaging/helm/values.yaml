@@ -13,16 +13,21 @@ program: kvstore
 # Change this with `helm upgrade`. `kubectl scale` would stop pods that are still voters.
 replicas: 3
 
+# How long scaling down may take to remove the surplus nodes. Keep it below Helm's --timeout, 5 minutes by default, so
+# that no node is removed after Helm has given up.
+shrinkTimeoutSeconds: 240
+
 membership:
   # The maximum number of voters. Further pods are learners.
   voters: 5
   # How long a voter must be down before a learner replaces it.
   replaceAfter: 10m
 
-# kvstore only. Keeps each group on three pods, so that more pods hold more data. It needs cluster clients.
+# Keeps each group on three pods, so that more pods hold more data. kvstore then needs cluster clients. For another
+# program, set this if and only if it is sharded.
 sharding:
   enabled: false
-  # Fixed at the installation: about two per pod of the largest cluster that you expect.
+  # kvstore only. Fixed at the installation: about two per pod of the largest cluster that you expect.
   groups: 24
   # Takes the place of membership.voters. After the installation, use `kvstore placement set`.
   voters: 3
@@ -108,7 +113,7 @@ networkPolicy:
 # These need the Prometheus Operator.
 monitoring:
   serviceMonitor: false
-  # kvstore only. Requires serviceMonitor.
+  # Requires serviceMonitor.
   alerts: false
   interval: 15s
   # The labels by which Prometheus selects both.
@@ -130,9 +135,8 @@ livenessProbe:
   timeoutSeconds: 5
   failureThreshold: 18
 
-# The pause between the pods of a rolling update. A pod is ready once it follows the leader, but the other nodes
-# refuse it while their DNS caches hold its old address, usually for up to 30 s.
-minReadySeconds: 35
+# An additional pause between the pods of a rolling update. Kubernetes before 1.34 ignores it.
+minReadySeconds: 0
 
 # Delays SIGTERM until the Service has stopped sending new connections to the pod. Needs Kubernetes 1.30.
 shutdownDelaySeconds: 3
@@ -165,6 +169,10 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# Of the nodes, for example to give them a role for the archive's bucket.
+serviceAccountName: ""
+# Listen on IPv6, and on IPv4 where the pod has both. Required in an IPv6-only cluster.
+ipv6: false
 
 # The name of the StatefulSet and the client Service. Default: RELEASE-PROGRAM, or RELEASE if it contains PROGRAM.
 fullnameOverride: ""

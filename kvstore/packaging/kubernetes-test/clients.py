@@ -1,4 +1,4 @@
-"""Counters in kvstore and in the `orders` example. A request that fails raises `OSError`, and is never retried."""
+"""Counters in kvstore and in the examples. A request that fails raises `OSError`, and is never retried."""
 
 import http.client
 import json
@@ -78,4 +78,12 @@ class Orders:
             raise OSError(repr(error)) from error
         if response.status != 200:
             raise OSError(f"{response.status} {text}")
-        return int(text)
+        return json.loads(text)
+
+
+class Tenants(Orders):
+    def increment(self, key):
+        return self._call("POST", f"/{key}", "a note")
+
+    def read(self, key):
+        return len(self._call("GET", f"/{key}", None))

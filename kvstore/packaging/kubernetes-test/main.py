@@ -21,6 +21,7 @@ def parse_arguments():
     parser.add_argument("suite", nargs="?", default="short", choices=[*SUITES, "all"])
     parser.add_argument("--kvstore", type=Path, required=True, help="the kvstore binary")
     parser.add_argument("--orders", type=Path, required=True, help="the binary of the orders example")
+    parser.add_argument("--tenants", type=Path, required=True, help="the binary of the tenants example")
     parser.add_argument("--dns-ttl", type=int, default=2, metavar="SECONDS", help="how long DNS answers are cached")
     parser.add_argument("--keep", action="store_true", help="keep the logs even if the test passes")
     return parser.parse_args()

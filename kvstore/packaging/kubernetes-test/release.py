@@ -7,14 +7,13 @@ import socket
 from pathlib import Path
 
 import dns
-from clients import Orders, Redis, RedisCluster
+from clients import Orders, Redis, RedisCluster, Tenants
 from history import History
 from waiting import wait_for
 
 CHART = Path(__file__).resolve().parent.parent / "helm"
 WAIT = "--wait", "--timeout=3m"
-# All pods share one DNS cache here, so a rolling update needs no pause.
-TEST_VALUES = {"image.tag": "v1", "minReadySeconds": 0}
+TEST_VALUES = {"image.tag": "v1"}
 
 
 def set_flags(values):
@@ -106,9 +105,11 @@ class Release:
 
     def client(self):
         connection = self.connect("client")
+        if self.program != "kvstore":
+            return {"orders": Orders, "tenants": Tenants}[self.program](connection)
         if self.values.get("sharding.enabled"):
             return RedisCluster(connection, self.password, self._connect_to_pod)
-        return Redis(connection, self.password) if self.program == "kvstore" else Orders(connection)
+        return Redis(connection, self.password)
 
     def _connect_to_pod(self, host):
         pods = [pod for pod in self._endpoints() if pod["metadata"]["name"] == host.partition(".")[0]]

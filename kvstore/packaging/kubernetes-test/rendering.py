@@ -32,14 +32,19 @@ def check_rendering(directory):
         error = run("helm", "template", CHART, *set_flags(IMAGE | values), succeeds=False)
         assert name in error, error
 
-    flags = set_flags(IMAGE | MONITORING)
-    run("helm", "lint", "--strict", CHART, *flags)
-    manifests = run("helm", "template", "db", CHART, *flags).split("\n---\n")
-    (manifest,) = [manifest for manifest in manifests if "kind: PrometheusRule" in manifest]
-    rules = textwrap.dedent(manifest.partition("\nspec:\n")[2])
-    assert 'job="kvstore/test/db"' in rules and "job=~" not in rules, "the alerts must select only this release"
-    (directory / "rules.yml").write_text(rules)
-    run("promtool", "check", "rules", "rules.yml")
+    for program in "kvstore", "orders":
+        flags = set_flags(IMAGE | MONITORING | {"program": program})
+        run("helm", "lint", "--strict", CHART, *flags)
+        manifests = run("helm", "template", "db", CHART, *flags).split("\n---\n")
+        (manifest,) = [manifest for manifest in manifests if "kind: PrometheusRule" in manifest]
+        rules = textwrap.dedent(manifest.partition("\nspec:\n")[2])
+        selects_others = "job=~" in rules or "SERVICE" in rules
+        assert f'job="{program}/test/db"' in rules and not selects_others, "the alerts must select only this release"
+        (directory / "rules.yml").write_text(rules)
+        run("promtool", "check", "rules", "rules.yml")
+
+    rendered = run("helm", "template", CHART, *set_flags(IMAGE | {"ipv6": True, "serviceAccountName": "archiver"}))
+    assert "--peer=[::]:7101" in rendered and "0.0.0.0" not in rendered and 'serviceAccountName: "archiver"' in rendered
 
 
 if __name__ == "__main__":

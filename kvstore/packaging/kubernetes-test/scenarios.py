@@ -139,6 +139,16 @@ def scale_to(replicas):
 
 
 @under_load
+def scale_down_with_kubectl(release):
+    replicas = len(release.pods())
+    release.kubectl("scale", "statefulset", release.fullname, "--replicas=1")
+    wait_for("the pods to stop", lambda: len(release.pods()) == 1)
+    # Helm must not confirm it, because the stopped pods are still voters.
+    release.apply({"replicas": 1, "shrinkTimeoutSeconds": 10}, succeeds=False)
+    release.kubectl("scale", "statefulset", release.fullname, f"--replicas={replicas}")
+
+
+@under_load
 def roll_back(release):
     release.helm("rollback", *WAIT)
 

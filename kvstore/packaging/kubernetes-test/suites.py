@@ -28,6 +28,7 @@ SUITES = {
         s.scale_to(3),
         s.scale_to(5),  # on the volumes of the removed nodes
         s.roll_back,  # to 3 pods
+        s.scale_down_with_kubectl,
         s.restart_all_pods_with_new_addresses,
         s.reinstall_on_retained_volumes,
         s.lose_all_volumes_and_restore,
@@ -75,6 +76,13 @@ SUITES = {
         s.restart_all_pods_with_new_addresses,
         s.lose_all_volumes_and_restore,
         s.delete_the_first_pod_and_its_volume,
+    ]),
+    "sharded-service": Suite("tenants", {"sharding.enabled": True}, [
+        s.install,
+        s.scale_to(4),
+        s.rolling_upgrade,
+        s.scale_down_with_kubectl,
+        s.scale_to(3),
     ]),
     "service-tls": Suite("orders", {"replicas": 1}, [
         s.create_secrets,

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use paxos::plugins::Plugins;
+use paxos::{NodeId, plugins::Plugins};
 use paxos_server::{
     Program,
     admin::{Action, CONNECT_TIMEOUT, CallFailure, FullReport, Goal, PlacementChange, Protocol, Request},
@@ -98,6 +98,7 @@ pub(crate) fn command(request: &Request) -> Option<Vec<String>> {
             Goal::Priority(priority) => words!["KV.MEMBER", "PRIORITY", node, priority],
             _ => return None,
         },
+        Action::Maintain { node, duration } => words!["KV.MEMBER", "MAINTENANCE", node, duration.as_millis()],
         // These two have no options.
         Action::Placement(change) => return Some(placement_command(change)),
         Action::Poison => return Some(words!["KV.SKIP"]),
@@ -118,6 +119,13 @@ fn placement_command(change: &PlacementChange) -> Vec<String> {
         change.voters.map(|count| ("VOTERS", count.to_string())),
         change.replace_after.map(|time| ("REPLACE-AFTER", time.as_millis().to_string())),
         change.drain.map(|(node, is_on)| (if is_on { "DRAIN" } else { "UNDRAIN" }, node.to_string())),
+        change.pin.as_ref().map(|(group, nodes)| match &nodes[..] {
+            [] => ("UNPIN", group.to_string()),
+            nodes => (
+                "PIN",
+                format!("{group}={}", nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")),
+            ),
+        }),
     ];
     let options: Vec<_> =
         options.into_iter().flatten().flat_map(|(name, value)| [name.to_owned(), value]).collect();

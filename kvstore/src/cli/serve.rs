@@ -59,7 +59,7 @@ pub(super) struct ServeOptions {
     /// The listener for Redis clients; off: only --tls-resp
     #[arg(long, env = "KVSTORE_RESP", value_name = "HOST:PORT", default_value = "127.0.0.1:6379")]
     resp: String,
-    /// The listener for the web page, /metrics, /status, /livez and /readyz; off: only --tls-http
+    /// The listener for the web page, /metrics, /status, /livez, /readyz and /trafficz; off: only --tls-http
     #[arg(long, env = "KVSTORE_HTTP", value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
     http: String,
     #[command(flatten, next_help_heading = "Advertised addresses")]

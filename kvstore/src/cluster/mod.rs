@@ -2,6 +2,7 @@
 //!
 //! No other part of the server holds a [`paxos::node::Group`]: they all go through [`Replica`].
 
+mod advertised;
 mod announcement;
 mod availability;
 mod calls;
@@ -23,6 +24,7 @@ mod view;
 mod writer;
 
 pub(crate) use self::{
+    advertised::ADVERTISED_REQUEST,
     announcement::{Announcement, MemoryUsage},
     availability::Availability,
     calls::{Callee, Calls, Incoming},

@@ -1,6 +1,7 @@
 //! The components of the cluster layer, and the queries that involve several of them.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -16,6 +17,7 @@ use paxos_server::admin::LocalNode;
 use tokio::time::timeout;
 
 use super::{
+    advertised::{ADVERTISED_REQUEST, Advertised},
     announcement::{Announcement, GroupSet},
     availability::AvailabilityMonitor,
     calls::Calls,
@@ -41,6 +43,9 @@ use crate::{
     values::ValueStore,
 };
 
+/// A master that hangs must not delay the topology, which clients need to get away from it.
+const NOTE_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// The cluster as this node sees it.
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -51,6 +56,7 @@ pub(crate) struct Cluster {
     pub(crate) shards: Shards,
     pub(crate) replicas: Replicas,
     pub(crate) sharding: Sharding,
+    pub(crate) advertised: Advertised,
     pub(crate) peers: Peers,
     pub(crate) calls: Arc<Calls>,
     pub(crate) copies: Copies,
@@ -88,6 +94,7 @@ impl Cluster {
             view: View::new(&replicas),
             replicas,
             sharding: Sharding::default(),
+            advertised: Advertised::default(),
             peers: Peers::new(settings.node),
             calls: Arc::new(Calls::new(settings.request_timeout)),
             copies: Copies::default(),
@@ -344,6 +351,36 @@ impl Cluster {
             first_range(group).is_some_and(|range| range.master == master) && !self.is_elsewhere(*group)
         })
         .collect()
+    }
+
+    /// [`visible_groups`](Self::visible_groups), and those whose master a client may not know; see [`Advertised`].
+    pub(crate) fn scanned_groups(&self, listener: ListenerKind) -> Vec<usize> {
+        let (own, visible) = (self.settings.node, self.visible_groups(listener));
+        if !self.is_redis_cluster() {
+            return visible;
+        }
+        let topology = self.topology(true, listener);
+        let may_be_missed = |group: usize| {
+            let range = topology.range_at(self.shards.slots(group).start);
+            range.is_some_and(|range| self.advertised.may_lack(own, range.master))
+        };
+        (0..self.replicas.groups()).filter(|group| visible.contains(group) || may_be_missed(*group)).collect()
+    }
+
+    pub(crate) fn masters(&self, listener: ListenerKind) -> BTreeSet<NodeId> {
+        self.topology(true, listener).masters()
+    }
+
+    /// Records that a client is about to be given `masters`. It will not scan this node unless that is one of them.
+    pub(crate) async fn note_advertised(&self, masters: &BTreeSet<NodeId>) {
+        if self.advertised.record(masters) && !masters.contains(&self.settings.node) {
+            let (down, ids) = (self.peers.down(), masters.iter().map(NodeId::to_string).collect::<Vec<_>>());
+            let request: Vec<_> =
+                [ADVERTISED_REQUEST].into_iter().chain(ids.iter().map(String::as_bytes)).collect();
+            if let Some(master) = masters.difference(&down).next() {
+                let _ = timeout(NOTE_TIMEOUT, self.calls.call(*master, &request)).await;
+            }
+        }
     }
 
     /// The topology for clients that look for a master. An unavailable node names none: its view is stale.

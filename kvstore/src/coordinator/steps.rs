@@ -108,7 +108,8 @@ impl Coordinator {
     ) -> Result<usize, RequestError> {
         let Cluster { shards, view, directory, .. } = &*self.cluster;
         let mut keys = keys.of(args);
-        let first = keys.next().unwrap_or_default();
+        let given = keys.next();
+        let first = given.unwrap_or_default();
         let group = shards.group_of(first);
         if shards.groups() > 1 && keys.any(|key| shards.group_of(key) != group) {
             return Err(RequestError::CrossSlot);
@@ -124,6 +125,8 @@ impl Coordinator {
                 other => other,
             },
             Some(replica) if is_read && caller.read_only || replica.is_leader() => None,
+            // A script without keys runs in the first group, which every node has.
+            Some(_) if given.is_none() => None,
             // If the leader has no address for this client, the command is forwarded.
             Some(replica) => {
                 replica.leader().and_then(|leader| directory.addresses(leader.node, caller.listener))

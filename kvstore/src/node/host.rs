@@ -136,6 +136,10 @@ impl Host for ReplicaHost {
         let is_measured = usage.disk_free.get() + usage.disk_used.get() > 0;
         // A replica arrives as a snapshot, and the next one needs as much space again.
         let disk = usage.disk_free.get().saturating_sub(usage.disk_reserve.get()) / 2;
-        self.free_memory().min(if is_measured { disk } else { u64::MAX })
+        // A cache makes space for a replica by evicting.
+        let memory = &self.quota.memory;
+        let available =
+            memory.usage().map_or(u64::MAX, |it| it.limit.saturating_sub(memory.unevictable_bytes()));
+        available.min(if is_measured { disk } else { u64::MAX })
     }
 }

@@ -185,6 +185,8 @@ pub(super) struct Local {
     pub(super) transaction: Transaction,
     pub(super) retry: RetryGuard,
     pub(super) backup: Option<BackupStream>,
+    /// The masters in the last topology that this connection was given.
+    pub(super) masters: Option<std::collections::BTreeSet<paxos::NodeId>>,
     /// Push messages, in RESP3, that must be sent before the current reply.
     pub(super) pushes: BytesMut,
     /// This client has subscribed or unsubscribed, and the other nodes may not have the new counts yet.

@@ -22,7 +22,7 @@ fn cluster_of(directory: &Path) -> ClusterId {
 
 /// Changes the last byte of the last command entry in a group's log. The store writes it with a valid
 /// checksum.
-async fn alter(directory: &Path, node: u64, group: GroupId) {
+pub(crate) async fn alter(directory: &Path, node: u64, group: GroupId) {
     let owner = Owner { cluster: cluster_of(directory), node: NodeId(node) };
     let mut store = paxos_backends::open(Backend::Wal, directory, owner).expect("the store opens");
     let recovered = store.recover().await.expect("the store is intact");

@@ -51,8 +51,6 @@ fn pair() -> Cluster {
 #[test]
 fn no_write_is_lost_when_the_nodes_with_data_fail_in_turn() {
     let mut cluster = pair();
-    // A node that lags and has no users withholds its status, because it may have missed the first password.
-    eventually("the user", || redis::cmd("ACL").arg(&["SETUSER", "reader"]).exec(&mut cluster.connect(1)));
     cluster.kill(2);
     write(&cluster, 1, 50..90);
     cluster.kill(1);

@@ -350,6 +350,12 @@ impl Replica {
         }
     }
 
+    /// While `is_on`, no leader hands over to this replica for priority, latency or balance.
+    #[cfg(any(feature = "runtime", feature = "testing"))]
+    pub(crate) const fn avoid_leading(&mut self, is_on: bool) {
+        self.base.placement.avoids_leading = is_on;
+    }
+
     /// Returns the next output, or `None` when there is nothing left to do.
     pub fn poll(&mut self) -> Option<Output> {
         while self.base.needs_flush && self.base.outputs.is_empty() && self.base.log.quarantine().is_none() {

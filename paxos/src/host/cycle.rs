@@ -221,6 +221,7 @@ impl<C> Host<C> {
                 self.refused.insert(peer);
             }
             Event::PauseTrimming(is_paused) => cx.step(Input::PauseTrimming(is_paused)),
+            Event::AvoidLeading(is_on) => cx.replica.avoid_leading(is_on),
             Event::NotifyPromptly(nodes) => cx.step(Input::HurryTo(nodes)),
             Event::CompareDigests => parts.audit.request_urgently(now),
             Event::Resume => parts.applying.resume(cx),
@@ -616,9 +617,23 @@ fn repair<I: Io>(cx: &mut Context<'_, I>, loaded: &Loaded) {
     cx.step(Input::Damaged { slots: loaded.damaged.clone() });
 }
 
+/// A list such as `voter 1 at db1:7101, learner 4 at db4:7101`.
+fn describe_members(membership: &Membership) -> String {
+    let describe = |member: &crate::Member| {
+        let role = match member.role {
+            crate::Role::Voter if member.is_witness() => "witness",
+            crate::Role::Voter => "voter",
+            crate::Role::Learner => "learner",
+        };
+        alloc::format!("{role} {} at {}", member.node, member.address)
+    };
+    membership.members.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
 fn note_membership<I: Io>(cx: &mut Context<'_, I>, mut membership: Membership) {
     let identity = membership.take_identity();
-    log!(info, cx, version = membership.version, members = ?membership.members, "the membership changed");
+    let members = describe_members(&membership);
+    log!(info, cx, version = membership.version, members = members.as_str(), "the membership changed");
     cx.group.membership = membership.clone();
     cx.io.notify(Notice::Membership(membership, identity, Fence::at(cx.replica.chosen_membership())));
     if cx.group.has_left() {

@@ -55,6 +55,8 @@ pub(crate) enum Event {
     Refused(NodeId),
     /// A user pauses or resumes log trimming.
     PauseTrimming(bool),
+    /// The node's maintenance is in effect, or has ended.
+    AvoidLeading(bool),
     /// The nodes to notify as soon as an entry is chosen.
     NotifyPromptly(Vec<NodeId>),
     /// A user asks for a comparison of digests.

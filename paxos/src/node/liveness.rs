@@ -103,6 +103,10 @@ pub(crate) struct Liveness {
     /// The service's metadata, sent with every beat (node-level heartbeat).
     pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
+    /// When each node's maintenance ends.
+    pub(super) maintenance: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
+    /// With placement, the membership of the home group, which lists all nodes.
+    pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<crate::Membership>>,
 }
 
 impl Liveness {
@@ -127,6 +131,8 @@ impl Liveness {
             witnesses: Mutex::default(),
             metadata: Mutex::default(),
             events: broadcast::Sender::new(MAX_WAITING_EVENTS),
+            maintenance: Mutex::default(),
+            cluster: std::sync::OnceLock::new(),
         }
     }
 

@@ -48,6 +48,7 @@ mod leading;
 mod liveness;
 mod load;
 mod log_request;
+mod maintenance;
 mod outbox;
 mod prometheus;
 mod relaying;

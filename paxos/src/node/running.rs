@@ -54,7 +54,7 @@ pub struct Node {
     pub(super) background: Vec<JoinHandle<()>>,
     /// The recovered state of groups that have not been added yet.
     pub(super) recovered: Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>,
-    pub(super) groups: Mutex<BTreeMap<GroupId, Served>>,
+    pub(super) groups: Arc<Mutex<BTreeMap<GroupId, Served>>>,
     pub(super) workers: Workers,
     /// Groups that are being added or removed.
     pub(super) changes: UnfinishedGroups,

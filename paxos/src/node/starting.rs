@@ -215,7 +215,7 @@ impl Node {
             findings: recovered.findings,
             metrics,
             recovered: Mutex::new(recovered.groups.into_iter().map(|(id, held)| (id, held.into())).collect()),
-            groups: Mutex::default(),
+            groups: Arc::default(),
             changes: UnfinishedGroups::default(),
             removals: Mutex::default(),
             is_down: false,

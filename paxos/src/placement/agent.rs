@@ -74,6 +74,7 @@ pub(super) struct Agent {
 /// The tasks.
 impl Agent {
     pub(super) fn new(node: Arc<Node>, client: Client, zone: String, host: Box<dyn Host>) -> Self {
+        let _ = node.liveness().cluster.set(client.home.membership());
         Self { node, client, zone, host, failed_at: Mutex::new(None) }
     }
 
@@ -90,8 +91,8 @@ impl Agent {
     /// Returns after `stop`, when all its tasks have ended.
     pub(super) async fn run(self: Arc<Self>, stop: impl Future<Output = ()>) {
         let (mut tasks, mut tended) = (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
-        let (client, agent) = (self.client.clone(), self.clone());
-        tasks.spawn(async move { planning::run(&client).await });
+        let (planner, agent) = (self.clone(), self.clone());
+        tasks.spawn(async move { planning::run(&planner.node, &planner.client).await });
         tasks.spawn(async move { agent.report().await });
         let (mut stop, mut changes) = (pin!(stop), self.client.map.clone());
         loop {
@@ -285,7 +286,7 @@ impl Agent {
 impl Agent {
     async fn free_bytes(&self) -> u64 {
         let has_failed = lock(&self.failed_at).is_some_and(|at| at.elapsed() < REFUSAL_TIME);
-        if has_failed { 0 } else { self.host.free_bytes().await }
+        if has_failed { 0 } else { self.host.free_bytes().await.max(1) }
     }
 
     async fn registration(&self) -> Option<Record> {
@@ -317,7 +318,7 @@ impl Agent {
     }
 }
 
-/// Whether a size still describes the current one. Zero is exact, so that an empty group or a full node is noticed.
+/// Whether a size still describes the current one. Zero is exact, so that an empty group or a refusal is noticed.
 fn is_close(recorded: u64, current: u64) -> bool {
     (recorded == 0) == (current == 0) && recorded.abs_diff(current) <= MIN_REPORTED_BYTES.max(recorded / 8)
 }

@@ -24,7 +24,7 @@ use super::{
     machine::{Dedicated, Machine},
     map::{MAX_GROUPS, Map, Policy},
     planner,
-    record::Record,
+    record::{Plan, Record},
 };
 use crate::{
     node::{Group, Node, NodeError},
@@ -223,6 +223,38 @@ impl Placement {
     /// and can be shut down.
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), Error> {
         self.client.write(Record::Draining { node, is_draining }).await
+    }
+
+    /// Moves replicas of `group` to `nodes`, and keeps them there. The planner chooses any further voters. No nodes
+    /// end the pin.
+    ///
+    /// A pinned replica is still replaced if its node is dead or draining, and moves back if the node returns. Nodes
+    /// of release 0.2.2 ignore pins, and can lose them.
+    ///
+    /// # Errors
+    ///
+    /// The group or a node is not in the map, or there are more nodes than [`Policy::voters`].
+    pub async fn pin(&self, group: GroupId, nodes: BTreeSet<NodeId>) -> Result<(), Error> {
+        loop {
+            let map = self.client.read().await?;
+            let why = match nodes.iter().find(|node| !map.nodes.contains_key(node)) {
+                _ if !map.is_enabled() => "placement is disabled".into(),
+                _ if !map.groups.contains_key(&group) => format!("group {group} is not in the placement map"),
+                Some(node) => format!("node {node} is not in the placement map"),
+                None if nodes.len() > map.policy.voters => {
+                    format!("a group has {0} voters; name at most {0} nodes", map.policy.voters)
+                }
+                None => {
+                    let pin = Some((group, nodes.clone()));
+                    let plan = Plan { pin, waiting: map.waiting.clone(), ..Plan::default() };
+                    match self.client.write(Record::Planned { revision: map.revision, plan }).await {
+                        Err(Error::Rejected(_)) if self.client.local().revision != map.revision => continue,
+                        result => return result,
+                    }
+                }
+            };
+            return Err(Error::Rejected(why));
+        }
     }
 
     /// Reads the map linearizably.

@@ -12,7 +12,7 @@ use crate::node::Group;
 /// A group of the service whose state machine also holds the [`Map`], for [`Placement::embed`](super::Placement::embed).
 ///
 /// The machine starts with [`Map::disabled`], changes it only with [`Map::apply_record`], and includes
-/// [`Map::to_bytes`] in its snapshots.
+/// [`Map::to_bytes`] in its snapshots and [`Map::to_digest_bytes`] in its digest.
 #[async_trait]
 pub trait Home: Debug + Send + Sync + 'static {
     /// This node's replica of the group.

@@ -48,8 +48,7 @@ pub(super) fn next_change(map: &Map, home: &Membership, healths: &Healths) -> Op
         }]);
     }
     let replace_after = map.policy.replace_after;
-    let is_dead = |it: &Observed<'_>| matches!(it.health, Health::Down(time) if time >= replace_after);
-    members.retain(|it| it.is_voter || !(is_dead(it) || map.is_draining(it.id)));
+    members.retain(|it| it.is_voter || !(it.health.is_dead(replace_after) || map.is_draining(it.id)));
     match voters::plan(Policy { voters: VOTERS, replace_after }, &members) {
         Plan::Take(step, _) => Some(step.changes()),
         Plan::Steady | Plan::Wait(_) => None,

@@ -45,6 +45,11 @@ impl TypedStateMachine for State {
     }
 
     fn query(&self, (): ()) {}
+
+    /// See [`Map::to_digest_bytes`].
+    fn digest(&self) -> Option<u64> {
+        crate::typed::digest(&self.0.without_pins())
+    }
 }
 
 /// Publishes the map before a change counts as applied, so it is current after a read barrier.

@@ -64,7 +64,8 @@ pub struct NodeEntry {
     pub address: String,
     /// See [`Config::zone`](super::Config::zone).
     pub zone: String,
-    /// Its last report of [`Host::free_bytes`](super::Host::free_bytes).
+    /// Its last report of [`Host::free_bytes`](super::Host::free_bytes). It is 0 only while the node refuses
+    /// replicas, because it has just failed to run one.
     pub free_bytes: u64,
     /// See [`Placement::set_draining`](super::Placement::set_draining).
     pub is_draining: bool,
@@ -90,6 +91,9 @@ pub struct GroupEntry {
     /// The group's leader has yet to confirm `voters`. Nothing moves or is deleted until then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
+    /// See [`Placement::pin`](super::Placement::pin).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub pinned: BTreeSet<NodeId>,
     pub(super) initial: Membership,
     /// The initial members that have never left. No other node may start from `initial`.
     pub(super) original: BTreeSet<NodeId>,
@@ -128,7 +132,7 @@ pub enum Reason {
     Drain,
     /// Another zone has fewer voters of the group.
     Spread,
-    /// Another node has at least two replicas fewer.
+    /// Another node holds less, or the group is pinned to it.
     Balance,
 }
 
@@ -208,6 +212,7 @@ impl fmt::Display for Map {
         for (group, entry) in &self.groups {
             write!(f, "group {group}: {} bytes on nodes", entry.bytes)?;
             entry.voters.iter().try_for_each(|node| write!(f, " {node}"))?;
+            entry.pinned.iter().try_for_each(|node| write!(f, "; pinned to node {node}"))?;
             entry.moving.iter().try_for_each(|moving| write!(f, "; {moving}"))?;
             entry.unreleased.iter().try_for_each(|node| write!(f, "; node {node} has an old replica"))?;
             writeln!(f)?;

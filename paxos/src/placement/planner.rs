@@ -1,8 +1,9 @@
 //! The planner: a pure function from the map and the nodes' health to the next moves.
 //!
 //! A group has one move at a time, and a node receives one replica at a time. Loads count unfinished moves as
-//! finished. An optional move must strictly improve the spread over zones, or keep it and strictly improve the
-//! balance, so a cluster without faults comes to a standstill.
+//! finished. An optional move must satisfy a pin, strictly improve the spread over zones, or keep the spread and
+//! either relieve a nearly full node or improve the [balance](super::loads). So a cluster without faults comes to a
+//! standstill.
 
 use std::{
     cmp::Reverse,
@@ -14,6 +15,7 @@ use std::{
 };
 
 use super::{
+    loads::Loads,
     map::{GroupEntry, Map, Move, Reason},
     record::Plan,
     voters::Health,
@@ -43,10 +45,16 @@ pub(super) fn plan(map: &Map, healths: &Healths) -> Plan {
     }
     planner.satisfy_policy();
     if let Some(node) = unstable {
-        let state = if planner.is_down(node, Duration::ZERO) { "down" } else { "not stable yet" };
+        let state = match planner.health(node) {
+            Health::Down(_) => "down",
+            Health::Maintenance { .. } => "in maintenance",
+            Health::Settling | Health::Stable => "not stable yet",
+        };
         planner.wait(|| format!("node {node} is {state}"));
     } else if planner.plan.waiting.is_none() {
+        planner.satisfy_pins();
         planner.spread();
+        planner.relieve();
         planner.balance();
         planner.balance_leaders();
     }
@@ -73,7 +81,7 @@ pub(super) fn place(
                 (neighbors(map, &chosen, None, *node), planner.load(*node), scatter(group, *node))
             })?;
             chosen.insert(node);
-            *planner.loads.entry(node).or_default() += 1;
+            planner.loads.add(node, &GroupEntry::default(), 1);
         }
         Some((group, chosen))
     };
@@ -95,8 +103,8 @@ const fn scatter(group: GroupId, node: NodeId) -> u64 {
 struct Planner<'a> {
     map: &'a Map,
     healths: &'a Healths,
-    /// The replicas of each node after all moves.
-    loads: BTreeMap<NodeId, usize>,
+    /// After all moves.
+    loads: Loads,
     receiving: BTreeSet<NodeId>,
     moving: BTreeSet<GroupId>,
     plan: Plan,
@@ -107,32 +115,33 @@ impl<'a> Planner<'a> {
     fn new(map: &'a Map, healths: &'a Healths) -> Self {
         let (receiving, moving) = Default::default();
         let mut planner =
-            Self { map, healths, loads: BTreeMap::new(), receiving, moving, plan: Plan::default() };
+            Self { map, healths, loads: Loads::of(map), receiving, moving, plan: Plan::default() };
         for (group, entry) in &map.groups {
-            entry.voters.iter().for_each(|node| *planner.loads.entry(*node).or_default() += 1);
             planner.moving.extend((entry.moving.is_some() || entry.is_unconfirmed).then_some(*group));
             if let Some(moving) =
                 entry.moving.filter(|it| !it.is_cancelled && !planted::is("placement_forgets_moves"))
             {
-                planner.count(moving);
+                planner.count(entry, moving);
             }
         }
         planner
     }
 
-    fn count(&mut self, Move { from, to, .. }: Move) {
-        if let Some(load) = from.and_then(|node| self.loads.get_mut(&node)) {
-            *load = load.saturating_sub(1);
+    fn count(&mut self, entry: &GroupEntry, Move { from, to, .. }: Move) {
+        if let Some(node) = from {
+            self.loads.add(node, entry, -1);
         }
         if let Some(node) = to {
-            *self.loads.entry(node).or_default() += 1;
+            self.loads.add(node, entry, 1);
             self.receiving.insert(node);
         }
     }
 
     fn begin(&mut self, group: GroupId, from: Option<NodeId>, to: Option<NodeId>, reason: Reason) {
         let planned = Move { id: self.map.revision, from, to, reason, is_ready: false, is_cancelled: false };
-        self.count(planned);
+        if let Some(entry) = self.map.groups.get(&group) {
+            self.count(entry, planned);
+        }
         self.moving.insert(group);
         self.plan.moves.push((group, planned));
     }
@@ -141,8 +150,12 @@ impl<'a> Planner<'a> {
         self.plan.waiting.get_or_insert_with(why);
     }
 
-    fn load(&self, node: NodeId) -> usize {
-        self.loads.get(&node).copied().unwrap_or_default()
+    fn load(&self, node: NodeId) -> i64 {
+        self.loads.total(node)
+    }
+
+    fn free_bytes(&self, node: NodeId) -> u64 {
+        self.map.nodes.get(&node).map_or(0, |entry| entry.free_bytes)
     }
 
     fn health(&self, node: NodeId) -> Health {
@@ -150,11 +163,14 @@ impl<'a> Planner<'a> {
     }
 
     fn is_down(&self, node: NodeId, at_least: Duration) -> bool {
-        matches!(self.health(node), Health::Down(time) if time >= at_least)
+        match self.health(node) {
+            Health::Down(time) => time >= at_least,
+            health => health.is_down(),
+        }
     }
 
     fn is_dead(&self, node: NodeId) -> bool {
-        self.is_down(node, self.map.policy.replace_after)
+        self.health(node).is_dead(self.map.policy.replace_after)
     }
 
     /// All nodes except the dead and draining ones that have been replaced.
@@ -194,7 +210,10 @@ impl<'a> Planner<'a> {
         self.map.nodes.keys().copied().filter(|node| self.can_take(*node, entry)).min_by_key(|node| {
             let (is_busy, zone) =
                 (self.receiving.contains(node), neighbors(self.map, &entry.voters, from, *node));
-            (zone, is_busy && reason == Reason::Repair, self.load(*node), is_busy, scatter(group, *node))
+            let is_tight = !self.loads.has_headroom(*node, self.free_bytes(*node), entry);
+            let suitability =
+                (!entry.pinned.contains(node), zone, is_busy && reason == Reason::Repair, is_tight);
+            (suitability, self.load(*node), is_busy, scatter(group, *node))
         })
     }
 
@@ -203,7 +222,8 @@ impl<'a> Planner<'a> {
         entry.voters.iter().copied().max_by_key(|node| {
             let zone = neighbors(self.map, &entry.voters, None, *node);
             let is_down = self.is_down(*node, Duration::ZERO);
-            (is_down, self.map.is_draining(*node), zone, self.load(*node), scatter(group, *node))
+            let is_free = !entry.pinned.contains(node);
+            (is_down, self.map.is_draining(*node), is_free, zone, self.load(*node), scatter(group, *node))
         })
     }
 }
@@ -249,12 +269,31 @@ impl Planner<'_> {
                 match self.target(group, entry, from, reason) {
                     Some(to) if self.receiving.contains(&to) => {}
                     Some(to) => self.begin(group, from, Some(to), reason),
-                    None => self.wait(|| {
-                        format!("no node can take a replica of group {group}; add a node or free space")
-                    }),
+                    None => {
+                        let why = self.obstacle(entry);
+                        self.wait(|| format!("no node can take a replica of group {group}; {why}"));
+                    }
                 }
             }
         }
+    }
+
+    /// Why there is no target for a replica.
+    fn obstacle(&self, entry: &GroupEntry) -> String {
+        let candidates =
+            self.relevant().filter(|it| !entry.voters.contains(it) && !self.map.is_draining(*it));
+        let mut obstacles = candidates.filter_map(|node| match self.health(node) {
+            Health::Stable if self.free_bytes(node) == 0 => {
+                Some(format!("node {node} has just failed to run a replica; see its log"))
+            }
+            Health::Stable if entry.unreleased.contains(&node) => {
+                Some(format!("node {node} has yet to delete its old one"))
+            }
+            Health::Settling => Some(format!("node {node} is not stable yet")),
+            Health::Maintenance { .. } => Some(format!("node {node} is in maintenance")),
+            Health::Stable | Health::Down(_) => None,
+        });
+        obstacles.next().unwrap_or_else(|| "add a node or free space".into())
     }
 
     /// Why the group must change, and the voter to replace. In an outage, only an operator's drain counts.
@@ -280,9 +319,28 @@ impl Planner<'_> {
 
 /// The optional moves, which are planned only while all nodes are stable.
 impl Planner<'_> {
+    fn satisfy_pins(&mut self) {
+        for (group, entry) in self.idle().collect::<Vec<_>>() {
+            let missing = entry.pinned.difference(&entry.voters).copied();
+            let missing: Vec<_> = missing.filter(|node| self.relevant().any(|it| it == *node)).collect();
+            let (Some(first), Some(from)) = (missing.first(), self.unpinned(group, entry)) else { continue };
+            match missing.iter().find(|node| self.can_take(**node, entry)) {
+                Some(to) if self.receiving.contains(to) => {}
+                Some(to) => self.begin(group, Some(from), Some(*to), Reason::Balance),
+                None => self.wait(|| {
+                    format!("node {first} cannot take group {group}, which is pinned to it; free space or unpin it")
+                }),
+            }
+        }
+    }
+
+    fn unpinned(&self, group: GroupId, entry: &GroupEntry) -> Option<NodeId> {
+        self.most_dispensable(group, entry).filter(|node| !entry.pinned.contains(node))
+    }
+
     fn spread(&mut self) {
         for (group, entry) in self.idle().collect::<Vec<_>>() {
-            let Some(from) = self.most_dispensable(group, entry) else { continue };
+            let Some(from) = self.unpinned(group, entry) else { continue };
             let crowding = |node| neighbors(self.map, &entry.voters, Some(from), node);
             let to =
                 (crowding(from) > 0).then(|| self.target(group, entry, Some(from), Reason::Spread)).flatten();
@@ -292,35 +350,66 @@ impl Planner<'_> {
         }
     }
 
-    fn balance(&mut self) {
-        let mut nodes: Vec<_> = self.relevant().filter(|node| !self.map.is_draining(*node)).collect();
+    /// The nodes that may receive a replica now, emptiest first.
+    fn receivers(&self) -> Vec<NodeId> {
+        let is_able = |node: &NodeId| !self.map.is_draining(*node) && !self.receiving.contains(node);
+        let mut nodes: Vec<_> = self.relevant().filter(is_able).collect();
         nodes.sort_by_key(|node| self.load(*node));
-        let (total, count) = (self.loads.values().sum::<usize>(), nodes.len());
-        let highest = self.loads.values().copied().max().unwrap_or_default();
-        for to in nodes {
-            if self.receiving.contains(&to) || self.load(to) + 2 > highest {
-                continue;
+        nodes
+    }
+
+    /// The replicas that may move to `to` without crowding a zone or filling it up, each with its node.
+    fn movable(&self, to: NodeId) -> impl Iterator<Item = (GroupId, &GroupEntry, NodeId)> {
+        let groups = self.idle().filter(move |(_, entry)| {
+            self.can_take(to, entry) && self.loads.has_headroom(to, self.free_bytes(to), entry)
+        });
+        let replicas = groups.flat_map(|(group, entry)| {
+            entry.voters.difference(&entry.pinned).map(move |from| (group, entry, *from))
+        });
+        replicas.filter(move |(_, entry, from)| {
+            let crowding = |node| neighbors(self.map, &entry.voters, Some(*from), node);
+            crowding(to) <= crowding(*from)
+        })
+    }
+
+    /// Takes replicas off the nodes that are nearly full, even empty ones, because such a node soon rejects the
+    /// writes of all its groups. A node gives up one at a time, and then reports its space again.
+    fn relieve(&mut self) {
+        let is_sending = |node: NodeId| {
+            let sends = |it: &GroupEntry| it.moving.is_some_and(|it| it.from == Some(node));
+            self.map.groups.values().any(|entry| sends(entry) || entry.unreleased.contains(&node))
+        };
+        let is_full =
+            |node| self.free_bytes(node) > 0 && self.loads.is_nearly_full(node, self.free_bytes(node));
+        let mut full: BTreeSet<_> =
+            self.relevant().filter(|node| is_full(*node) && !is_sending(*node)).collect();
+        for to in self.receivers() {
+            let sources = self.movable(to).filter(|(.., from)| full.contains(from));
+            let largest = sources.max_by_key(|(group, entry, _)| (entry.bytes, scatter(*group, to)));
+            if let Some((group, _, from)) = largest {
+                full.remove(&from);
+                self.begin(group, Some(from), Some(to), Reason::Balance);
             }
-            let Some((group, from)) = self.best_source(to) else { continue };
+        }
+    }
+
+    fn balance(&mut self) {
+        let nodes: Vec<_> = self.relevant().filter(|node| !self.map.is_draining(*node)).collect();
+        let (total, count) =
+            (nodes.iter().map(|node| self.load(*node)).sum::<i64>(), nodes.len().cast_signed() as i64);
+        for to in self.receivers() {
+            let improving =
+                self.movable(to).filter(|(_, entry, from)| self.loads.is_improved(entry, *from, to));
+            let best = improving.max_by_key(|(group, entry, from)| {
+                (self.load(*from), self.loads.size(entry), scatter(*group, to))
+            });
+            let Some((group, _, from)) = best else { continue };
             // The unfinished moves may be about to fill an emptier node. A replica that does not go from above the
             // mean to below it would then have to move again.
             if self.moving.is_empty() || (self.load(to) * count < total && self.load(from) * count > total) {
                 self.begin(group, Some(from), Some(to), Reason::Balance);
             }
         }
-    }
-
-    /// A replica on the fullest node that has two more than `to`, whose move does not crowd a zone.
-    fn best_source(&self, to: NodeId) -> Option<(GroupId, NodeId)> {
-        let groups = self.idle().filter(|(_, entry)| self.can_take(to, entry));
-        let replicas =
-            groups.flat_map(|(group, entry)| entry.voters.iter().map(move |from| (group, entry, *from)));
-        let improving = replicas.filter(|(_, entry, from)| {
-            let crowding = |node| neighbors(self.map, &entry.voters, Some(*from), node);
-            self.load(*from) >= self.load(to) + 2 && crowding(to) <= crowding(*from)
-        });
-        let best = improving.max_by_key(|(group, _, from)| (self.load(*from), scatter(*group, to)));
-        best.map(|(group, _, from)| (group, from))
     }
 
     /// Waits for the last move, so that leadership does not change with every step of a rebalancing.

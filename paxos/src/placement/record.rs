@@ -93,6 +93,9 @@ pub(super) struct Plan {
     /// Nodes that have left the home group and are no longer needed.
     pub(super) forgotten: Vec<NodeId>,
     pub(super) waiting: Option<String>,
+    /// An operator's request. Release 0.2.2 ignores it, but would not accept a record of a new kind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) pin: Option<(GroupId, BTreeSet<NodeId>)>,
 }
 
 impl Plan {
@@ -128,6 +131,18 @@ impl Map {
     /// The encoding for snapshots. Equal maps have equal bytes, and later releases can read them.
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(self)
+    }
+
+    /// The bytes to include in the digest of a state machine. They omit the pins, which only guide the planner, and
+    /// which release 0.2.2 ignores.
+    pub fn to_digest_bytes(&self) -> Vec<u8> {
+        self.without_pins().to_bytes()
+    }
+
+    pub(super) fn without_pins(&self) -> Self {
+        let mut map = self.clone();
+        map.groups.values_mut().for_each(|entry| entry.pinned.clear());
+        map
     }
 
     /// The inverse of [`to_bytes`](Self::to_bytes).
@@ -289,7 +304,13 @@ impl Map {
         }
         for node in plan.forgotten {
             self.nodes.remove(&node);
-            self.groups.values_mut().for_each(|entry| _ = entry.unreleased.remove(&node));
+            for entry in self.groups.values_mut() {
+                entry.unreleased.remove(&node);
+                entry.pinned.remove(&node);
+            }
+        }
+        if let Some((group, nodes)) = plan.pin {
+            self.groups.entry(group).and_modify(|entry| entry.pinned = nodes);
         }
         self.waiting = plan.waiting;
     }

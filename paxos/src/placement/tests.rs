@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, format, time::Duration, vec::Vec};
 use super::{
     map::Map,
     planner::{self, Healths},
-    record::Record,
+    record::{Plan, Record},
     voters::Health,
 };
 use crate::{
@@ -160,4 +160,68 @@ fn stored_records_of_format_1_still_yield_the_map_that_was_stored_with_them() {
         history.apply(record);
     }
     assert_eq!((history.map, stored.groups.len()), (stored.clone(), 2));
+}
+
+/// Sizes of which a few are a hundred times the others, and a third are 0.
+fn skewed(random: &mut fastrand::Rng, groups: u32) -> Vec<(GroupId, u64)> {
+    let mut size = || if random.u32(..3) == 0 { 0 } else { (100 << 20) * (100 / random.u64(1..=100)) };
+    (1..=groups).map(|group| (GroupId(group), size())).collect()
+}
+
+#[test]
+fn skewed_sizes_are_balanced_and_their_fluctuation_does_not_keep_replicas_moving() {
+    for seed in 0..30 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (groups, nodes) = (random.u32(12..=48), random.u64(4..=12));
+        let (mut history, sizes) = (History::new(groups, 1), skewed(&mut random, groups));
+        history.add_nodes(nodes, 1);
+        history.settle(&mut random);
+        history.apply(Record::Sizes(sizes.clone()));
+        history.settle(&mut random);
+
+        let map = &history.map;
+        let bytes = |node: &NodeId| map.groups_on(*node).map(|group| map.groups[&group].bytes).sum::<u64>();
+        let (mean, largest) =
+            (map.nodes.keys().map(bytes).sum::<u64>() / nodes, sizes.iter().map(|it| it.1).max());
+        let fullest = map.nodes.keys().map(bytes).max().unwrap();
+        assert!(fullest <= largest.unwrap() + mean * 5 / 4, "seed {seed}\n{map}");
+
+        let mut fluctuate = || {
+            let noisy = sizes.iter().map(|(group, bytes)| (*group, bytes / 100 * random.u64(94..=106)));
+            history.apply(Record::Sizes(noisy.collect()));
+            history.settle(&mut random)
+        };
+        let moves: Vec<_> = (0..60).map(|_| fluctuate()).collect();
+        // A fluctuation may reveal an improvement, but the next one does not undo it.
+        assert!(moves.iter().filter(|count| **count > 0).count() <= 3, "seed {seed}: {moves:?}");
+    }
+}
+
+#[test]
+fn groups_of_the_same_count_but_not_the_same_size_are_exchanged() {
+    let (mut history, mut random) = (History::new(8, 1), fastrand::Rng::with_seed(1));
+    history.add_nodes(6, 1);
+    history.settle(&mut random);
+    let large: Vec<_> = history.map.groups_on(NodeId(1)).collect();
+    history.apply(Record::Sizes(large.iter().map(|group| (*group, 1 << 30)).collect()));
+    history.settle(&mut random);
+    for node in history.map.nodes.keys() {
+        assert_eq!(
+            history.map.groups_on(*node).filter(|it| large.contains(it)).count(),
+            2,
+            "{}",
+            history.map
+        );
+    }
+}
+
+#[test]
+fn release_0_2_2_reaches_the_same_digest_although_it_ignores_a_pin() {
+    let mut history = History::new(1, 1);
+    let (mut older, revision) = (history.map.clone(), history.map.revision);
+    older.apply(Record::Planned { revision, plan: Plan::default() }).unwrap();
+    let plan = Plan { pin: Some((GROUP, [NodeId(1)].into())), ..Plan::default() };
+    history.apply(Record::Planned { revision, plan });
+    assert_eq!(history.map.to_digest_bytes(), older.to_bytes());
+    assert_eq!(Map::from_bytes(&history.map.to_bytes()).unwrap().groups[&GROUP].pinned.len(), 1);
 }

@@ -6,6 +6,7 @@
 
 use std::{cmp::Reverse, fmt, format, string::String, time::Duration, vec, vec::Vec};
 
+pub use super::health::Observer;
 use crate::types::{Change, Membership, NodeId, Role};
 
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +23,20 @@ pub enum Health {
     /// Is catching up, or came up only recently.
     Settling,
     Down(Duration),
+    /// Is neither replaced nor given a new role.
+    Maintenance {
+        is_down: bool,
+    },
+}
+
+impl Health {
+    pub(super) const fn is_down(self) -> bool {
+        matches!(self, Self::Down(_) | Self::Maintenance { is_down: true })
+    }
+
+    pub(super) fn is_dead(self, replace_after: Duration) -> bool {
+        matches!(self, Self::Down(time) if time >= replace_after)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,20 +71,20 @@ pub enum Plan {
 }
 
 /// The reason to suspend all changes, if a third of the nodes are down. That suggests a partition or an outage
-/// rather than dead machines.
-pub fn outage(members: &[Observed<'_>]) -> Option<String> {
-    let (down, all) =
-        (members.iter().filter(|it| matches!(it.health, Health::Down(_))).count(), members.len());
+/// rather than dead machines. Dead learners do not count, or they could never be removed.
+pub fn outage(policy: Policy, members: &[Observed<'_>]) -> Option<String> {
+    let counted = || members.iter().filter(|it| it.is_voter || !it.health.is_dead(policy.replace_after));
+    let (down, all) = (counted().filter(|it| it.health.is_down()).count(), counted().count());
     (3 * down >= all).then(|| format!("a third or more of the nodes are down ({down} of {all})"))
 }
 
 /// Repairs first, then adjusts the number of voters, then spreads them over the zones.
 pub fn plan(policy: Policy, members: &[Observed<'_>]) -> Plan {
-    if let Some(why) = outage(members) {
+    if let Some(why) = outage(policy, members) {
         return Plan::Wait(why);
     }
     let (voters, learners): (Vec<&Observed<'_>>, Vec<_>) = members.iter().partition(|it| it.is_voter);
-    let is_dead = |it: &Observed<'_>| matches!(it.health, Health::Down(time) if time >= policy.replace_after);
+    let is_dead = |it: &Observed<'_>| it.health.is_dead(policy.replace_after);
     let is_stable = |it: &Observed<'_>| it.health == Health::Stable;
     let voters_in = |zone: &str| voters.iter().filter(|it| it.zone == zone && !is_dead(it)).count();
     let spares = || learners.iter().filter(|it| is_stable(it));
@@ -130,6 +145,7 @@ fn wait_for(policy: Policy, member: &Observed<'_>) -> Plan {
         Health::Down(_) => {
             format!("node {} is down, and counts as dead after {:?}", member.id, policy.replace_after)
         }
+        Health::Maintenance { .. } => format!("node {} is in maintenance", member.id),
         _ => format!("node {} is not stable yet", member.id),
     })
 }
@@ -210,11 +226,8 @@ mod tests {
             members.iter().filter(|it| it.is_voter && only.is_none_or(|health| it.health == health)).count()
         };
         for _ in 0..=2 * members.len() {
-            let Plan::Take(step, _) =
-                plan(Policy { voters, replace_after: Duration::from_mins(10) }, &members)
-            else {
-                return members;
-            };
+            let policy = Policy { voters, replace_after: Duration::from_mins(10) };
+            let Plan::Take(step, _) = plan(policy, &members) else { return members };
             let before = members.clone();
             for change in step.changes() {
                 let find = |node| before.iter().position(|it| it.id == node).unwrap();
@@ -229,7 +242,7 @@ mod tests {
                     _ => panic!("{step} in {before:?}"),
                 }
             }
-            assert!(outage(&before).is_none());
+            assert!(outage(policy, &before).is_none());
             assert!(
                 count(&members, Some(Health::Stable)) > count(&members, None) / 2,
                 "{step} in {before:?}"
@@ -263,6 +276,7 @@ mod tests {
             (3, "A B! C a b", &[1, 3, 5]),
             (5, "A A A A A!", &[1, 2, 3, 4, 5]),
             (3, "A B! C a b c?", &[1, 2, 3]),
+            (3, "A B C! a! b! c", &[1, 2, 6]),
         ] {
             let voters: Vec<_> =
                 converge(policy, parse(members)).iter().filter(|it| it.is_voter).map(|it| it.id.0).collect();

@@ -28,12 +28,13 @@ pub(super) enum Envelope<'a> {
 }
 
 /// Adds a time and a seed to a session command that has a payload.
-pub(super) fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
+pub fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
     let (header, payload) = split(command);
     [header, STAMP, &[WORD], &time_ms.to_be_bytes(), &[WORD], &seed.to_be_bytes(), payload].concat().into()
 }
 
-pub(super) fn raise(version: u32, time_ms: u64) -> Bytes {
+/// The command that activates a version.
+pub fn raise(version: u32, time_ms: u64) -> Bytes {
     [RAISE, &version.to_be_bytes(), &[WORD], &time_ms.to_be_bytes()].concat().into()
 }
 

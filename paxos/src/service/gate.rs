@@ -61,7 +61,11 @@ impl Gate {
 
     fn versions(&self) -> Versions {
         let (own, peers) = ((self.group.node(), self.own_version), self.liveness.health());
-        Versions::of(own, &self.group.membership().borrow(), &peers)
+        let members = Versions::of(own, &self.group.membership().borrow(), &peers);
+        match self.liveness.cluster.get() {
+            Some(cluster) => members.within(Versions::of(own, &cluster.borrow(), &peers)),
+            None => members,
+        }
     }
 
     fn time_ms(&self) -> Option<u64> {

@@ -60,7 +60,7 @@ mod tests;
 mod versions;
 
 #[doc(hidden)]
-pub use self::envelope::payload;
+pub use self::envelope::{payload, raise, stamp};
 pub use self::{
     error::Error,
     feed::{Change, Feed, FeedError},

@@ -75,6 +75,24 @@ impl<S: Service> Replica<S> {
         origin: Origin,
         machine: Machine<S>,
     ) -> Result<Self, NodeError> {
+        Self::announce(node)?;
+        let liveness = node.liveness();
+        let (active_version, applied) = (machine.version.subscribe(), machine.applied.subscribe());
+        let group = origin.start(node, group, machine).await?;
+        let gate =
+            Gate { group, liveness, active_version, own_version: S::VERSION, version_of: version_of::<S> };
+        tokio::spawn(gate.clone().raise_version());
+        let session = SessionClient::new([gate.clone()], ClientOptions::default());
+        Ok(Self { handle: Handle::new(Local { session, group: gate.group.clone() }), gate, applied })
+    }
+
+    /// Announces the service's version, as [`start`](Self::start) does. With [placement](crate::placement), call this
+    /// when the node starts: a version becomes active only once all nodes announce it, also those without a replica.
+    ///
+    /// # Errors
+    ///
+    /// The node already announces something else, or the version is 0.
+    pub fn announce(node: &Node) -> Result<(), NodeError> {
         let (liveness, announcement) = (node.liveness(), versions::announcement(S::VERSION));
         if S::VERSION == 0 {
             return Err(NodeError::Configuration(
@@ -88,14 +106,7 @@ impl<S: Service> Replica<S> {
                     .into(),
             ));
         }
-        node.announce(announcement)?;
-        let (active_version, applied) = (machine.version.subscribe(), machine.applied.subscribe());
-        let group = origin.start(node, group, machine).await?;
-        let gate =
-            Gate { group, liveness, active_version, own_version: S::VERSION, version_of: version_of::<S> };
-        tokio::spawn(gate.clone().raise_version());
-        let session = SessionClient::new([gate.clone()], ClientOptions::default());
-        Ok(Self { handle: Handle::new(Local { session, group: gate.group.clone() }), gate, applied })
+        node.announce(announcement)
     }
 
     /// A handle that sends its requests through this node.

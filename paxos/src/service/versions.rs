@@ -22,7 +22,11 @@ fn announced(metadata: &[u8]) -> Option<u32> {
 
 /// The version of each member that must support a new one. `None` if it has not announced any.
 #[derive(Debug)]
-pub(super) struct Versions(BTreeMap<NodeId, Option<u32>>);
+pub(super) struct Versions {
+    members: BTreeMap<NodeId, Option<u32>>,
+    /// All nodes of a sharded cluster, because any of them may receive a replica.
+    cluster: BTreeMap<NodeId, Option<u32>>,
+}
 
 impl Versions {
     pub(super) fn of((own, own_version): (NodeId, u32), members: &Membership, peers: &[PeerHealth]) -> Self {
@@ -39,17 +43,27 @@ impl Versions {
             );
         // Until it knows the members, a node must assume that they are older.
         let own_version = (!members.members.is_empty()).then_some(own_version);
-        Self(counted.chain([(own, own_version)]).collect())
+        Self { members: counted.chain([(own, own_version)]).collect(), cluster: BTreeMap::new() }
+    }
+
+    pub(super) fn within(self, cluster: Self) -> Self {
+        Self { cluster: cluster.members, ..self }
+    }
+
+    fn all(&self) -> BTreeMap<NodeId, Option<u32>> {
+        self.cluster.iter().chain(&self.members).map(|(node, version)| (*node, *version)).collect()
     }
 
     /// The newest version that all members are known to support.
     pub(super) fn common(&self) -> u32 {
-        self.0.values().map(|version| version.unwrap_or(0)).min().unwrap_or(0)
+        let members = self.members.values().map(|version| version.unwrap_or(0));
+        // Every node of a sharded service has version 1, so one that is down need not keep it from a new group.
+        members.chain(self.cluster.values().map(|version| version.unwrap_or(1))).min().unwrap_or(0)
     }
 
     /// Whether a member has announced a version below `needed`.
     pub(super) fn rule_out(&self, needed: u32) -> bool {
-        self.0.values().flatten().any(|version| *version < needed)
+        self.all().values().flatten().any(|version| *version < needed)
     }
 
     /// Names the members that prevent version `needed`.
@@ -59,7 +73,7 @@ impl Versions {
             Some(version) => Some(format!("node {node} runs version {version}")),
             None => Some(format!("node {node} is unreachable or announces no version")),
         };
-        let obstacles: Vec<String> = self.0.iter().filter_map(obstacle).collect();
+        let obstacles: Vec<String> = self.all().iter().filter_map(obstacle).collect();
         format!(
             "the command needs version {needed} of the service on all members, but {}; upgrade or remove such \
              nodes",

@@ -12,10 +12,11 @@
 {{- $host := printf "$(POD_NAME).%s" (include "kvstore.headlessHost" .) -}}
 {{- $client := eq .Values.program "kvstore" | ternary "resp" "listen" -}}
 {{- $tls := empty .Values.tls.existingSecret | ternary "" "tls-" -}}
+{{- $any := empty .Values.ipv6 | ternary "0.0.0.0" "[::]" -}}
 - --id=auto
 - --data-dir=/data/node
 {{ include "kvstore.discoveryFlags" . }}
-{{- if .Values.sharding.enabled }}
+{{- if and .Values.sharding.enabled (eq .Values.program "kvstore") }}
 - --sharded
 - --route=redirect
 - --groups={{ .Values.sharding.groups }}
@@ -23,11 +24,11 @@
 - --voters={{ .Values.sharding.enabled | ternary .Values.sharding.voters .Values.membership.voters }}
 - --replace-after={{ .Values.membership.replaceAfter }}
 - --zone=$(POD_ZONE)
-- --peer=0.0.0.0:7101
+- --peer={{ $any }}:7101
 - --advertise-peer={{ $host }}:7101
-- --{{ $tls }}http=0.0.0.0:7201
+- --{{ $tls }}http={{ $any }}:7201
 - --advertise-http={{ $host }}:7201
-- --{{ $tls }}{{ $client }}=0.0.0.0:{{ include "kvstore.clientPort" . }}
+- --{{ $tls }}{{ $client }}={{ $any }}:{{ include "kvstore.clientPort" . }}
 {{- if eq .Values.program "kvstore" }}
 - --advertise-resp={{ $host }}:6379
 {{- end }}
@@ -37,7 +38,7 @@
 - --{{ $client }}=off
 {{- end }}
 {{- if .Values.sentinel.enabled }}
-- --sentinel=0.0.0.0:26379
+- --sentinel={{ $any }}:26379
 - --advertise-sentinel={{ $host }}:26379
 {{- if .Values.sentinel.withoutPassword }}
 - --sentinel-without-password

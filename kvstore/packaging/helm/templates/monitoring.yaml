@@ -43,7 +43,9 @@ data:
       {{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
-{{- $rules := .Files.Get "alerts.yml" | replace `job=~"kvstore.*"` (printf "job=%q" $job) }}
+{{- $file := eq .Values.program "kvstore" | ternary "alerts.yml" "service-alerts.yml" }}
+{{- $selector := printf "job=%q" $job }}
+{{- $rules := .Files.Get $file | replace `job=~"kvstore.*"` $selector | replace `job="SERVICE"` $selector }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

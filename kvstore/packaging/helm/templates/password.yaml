@@ -1,5 +1,10 @@
+{{- /*
+A hook, because the Secret must not be part of any revision: a rollback would put an old password back. It also
+outlives the release, as the volumes and the backups do.
+*/ -}}
 {{- if and .Values.auth.enabled (not .Values.auth.existingSecret) }}
-{{- $current := lookup "v1" "Secret" .Release.Namespace (include "kvstore.name" .) }}
+{{- $current := lookup "v1" "Secret" .Release.Namespace (include "kvstore.name" .) | dig "data" dict }}
+{{- if not (hasKey $current .Values.auth.key) }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -8,8 +13,8 @@ metadata:
   labels:
     {{- include "kvstore.labels" . | nindent 4 }}
   annotations:
-    # Volumes and backups outlive the release, and need this password.
-    helm.sh/resource-policy: keep
-data:
-  {{ .Values.auth.key }}: {{ dig "data" .Values.auth.key (randAlphaNum 32 | b64enc) $current | quote }}
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-1"
+data: {{- set $current .Values.auth.key (randAlphaNum 32 | b64enc) | toYaml | nindent 2 }}
+{{- end }}
 {{- end }}

@@ -14,8 +14,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2
-  # Below Helm's default timeout, so that the Job removes no member after Helm has given up.
-  activeDeadlineSeconds: 240
+  activeDeadlineSeconds: {{ .root.Values.shrinkTimeoutSeconds | default 240 }}
   template:
     metadata:
       labels:
@@ -27,7 +26,10 @@ spec:
 {{- $name := include "kvstore.name" . }}
 {{- $replicas := int .Values.replicas }}
 {{- $args := list "member" "shrink" (toString $replicas) (printf "--endpoints=%s" (include "kvstore.endpoints" .)) }}
-{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- $args = append $args (printf "--within=%ds" (.Values.shrinkTimeoutSeconds | default 240 | int)) }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- /* After `kubectl scale`, the stopped pods are still members. */}}
+{{- $current := max (dig "spec" "replicas" 0 $set) (dig "metadata" "annotations" "kvstore/replicas" 0 $set) | int }}
 {{- if lt $replicas $current }}
 {{ include "kvstore.shrinkJob" (dict "root" . "hook" "pre-upgrade" "args" $args) }}
 {{- end }}

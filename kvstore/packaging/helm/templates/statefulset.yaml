@@ -6,8 +6,13 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "kvstore.labels" . | nindent 4 }}
+  annotations:
+    # Unlike spec.replicas, `kubectl scale` does not change it.
+    kvstore/replicas: {{ .Values.replicas | quote }}
 spec:
   replicas: {{ .Values.replicas }}
+  # A pod that is stopped without being removed from the cluster may have the only copy of some writes.
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   serviceName: {{ include "kvstore.name" . }}-nodes
   # No pod is ready until a majority runs.
   podManagementPolicy: Parallel
@@ -25,6 +30,9 @@ spec:
       {{- end }}
     spec:
       {{- include "kvstore.podSettings" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
@@ -79,11 +87,12 @@ spec:
             {{- if .Values.sentinel.enabled }}
             - {name: sentinel, containerPort: 26379}
             {{- end }}
+          {{- /* One halted shard must neither take a pod out of the Service nor restart it. */}}
           readinessProbe:
-            httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+            httpGet: {path: {{ .Values.sharding.enabled | ternary "/trafficz" "/readyz" }}, port: admin, scheme: {{ $scheme }}}
             {{- toYaml .Values.readinessProbe | nindent 12 }}
           livenessProbe:
-            httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
+            httpGet: {path: {{ .Values.sharding.enabled | ternary "/livez?any" "/livez" | quote }}, port: admin, scheme: {{ $scheme }}}
             {{- toYaml .Values.livenessProbe | nindent 12 }}
           {{- if and .Values.shutdownDelaySeconds (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           lifecycle:

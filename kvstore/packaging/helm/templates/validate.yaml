@@ -7,14 +7,14 @@
 {{- if not .Values.auth.enabled }}
 {{- fail "auth.enabled must be true: only kvstore can run without a password" }}
 {{- end }}
-{{- if or .Values.sentinel.enabled .Values.monitoring.alerts }}
-{{- fail "sentinel.enabled and monitoring.alerts require program=kvstore" }}
+{{- if .Values.sentinel.enabled }}
+{{- fail "sentinel.enabled requires program=kvstore" }}
 {{- end }}
 {{- else if ne .Values.restore.format "backup" }}
 {{- fail "restore.format must be backup for kvstore: load other files with 'kvstore import'" }}
 {{- end }}
-{{- if and .Values.sharding.enabled (or .Values.sentinel.enabled (ne .Values.program "kvstore")) }}
-{{- fail "sharding.enabled requires program=kvstore, and excludes sentinel.enabled" }}
+{{- if and .Values.sharding.enabled .Values.sentinel.enabled }}
+{{- fail "sharding.enabled excludes sentinel.enabled" }}
 {{- end }}
 {{- if and .Values.restore.volume (not .Values.restore.file) }}
 {{- fail "restore.volume requires restore.file, such as /restore/monday.backup" }}

@@ -258,6 +258,14 @@ impl Memory {
             && self.tracker.evictable_keys(self.policy()) > 0
     }
 
+    /// The memory that eviction cannot free, assuming that the evictable keys are of average size.
+    pub(crate) fn unevictable_bytes(&self) -> u64 {
+        let (used, keys) = (self.tracker.used_memory(), self.tracker.keys().max(1));
+        let evictable =
+            if self.can_evict() { self.tracker.evictable_keys(self.policy()).min(keys) } else { 0 };
+        (u128::from(used) * u128::from(keys - evictable) / u128::from(keys)) as u64
+    }
+
     /// Whether waiting can help. Stored settings that are not loaded yet may allow eviction.
     fn expects_relief(&self) -> bool {
         (self.can_evict() || !self.tuning.is_loaded())

@@ -72,8 +72,9 @@ pub(super) const ROWS: &[Row] = &[
         Subcommand::new(
             "set",
             -4,
-            "[SHARDED YES|NO] [VOTERS <count>] [REPLACE-AFTER <ms>] [PAUSED YES|NO] [DRAIN|UNDRAIN <id>]",
-            "Change the policy or drain a node, and return the placement",
+            "[SHARDED YES|NO] [VOTERS <count>] [REPLACE-AFTER <ms>] [PAUSED YES|NO] [DRAIN|UNDRAIN <id>] \
+             [PIN <group>=<id>,...|UNPIN <group>]",
+            "Change the policy, drain a node or pin a group, and return the placement",
         )
         .admin(),
         Subcommand::new("show", 2, "", "Return the policy, the nodes and the groups").admin(),
@@ -95,6 +96,7 @@ const MEMBER: &[Subcommand] = &[
     Subcommand::new("demote", -3, "<id>", "Make a voter a learner").admin(),
     Subcommand::new("enrol", -5, "<id> <host:port> <cluster>", "Like ADD, but reject a removed node").admin(),
     Subcommand::new("list", -2, "", "Return the members").admin(),
+    Subcommand::new("maintenance", 4, "<id> <ms>", "Tell this node that a node is in maintenance").admin(),
     Subcommand::new("priority", -4, "<id> <priority>", "Set a node's priority for leadership").admin(),
     Subcommand::new("promote", -3, "<id>", "Make a learner a voter").admin(),
     Subcommand::new("remove", -3, "<id>", "Remove a node").admin(),
@@ -142,6 +144,11 @@ async fn member(cx: &mut Context<'_>) -> HandlerResult {
         return execute(cx, Action::Members, 2).await;
     }
     let node = node_id(cx.args.get(2))?;
+    if cx.subcommand == "maintenance" {
+        let millis =
+            number::integer(cx.args.get(3)).and_then(|it| u64::try_from(it).ok()).ok_or(NotAnInteger)?;
+        return execute(cx, Action::Maintain { node, duration: Duration::from_millis(millis) }, 4).await;
+    }
     let (goal, options_at) = goal(cx.subcommand, cx.args, cluster.settings.cluster_id)?;
     execute(cx, Action::Change { node, goal }, options_at).await
 }
@@ -160,10 +167,23 @@ async fn placement(cx: &mut Context<'_>) -> HandlerResult {
             b"REPLACE-AFTER" => change.replace_after = Some(Duration::from_millis(count()?)),
             b"DRAIN" => change.drain = Some((node_id(value)?, true)),
             b"UNDRAIN" => change.drain = Some((node_id(value)?, false)),
+            b"PIN" => {
+                change.pin =
+                    Some(pin(value).ok_or_else(|| invalid!("invalid pin: expected group=id,id,..."))?);
+            }
+            b"UNPIN" => change.pin = Some((count()?.try_into().map_err(|_| NotAnInteger)?, Vec::new())),
             _ => return Err(Syntax.into()),
         }
     }
     execute(cx, Action::Placement(change), cx.args.len()).await
+}
+
+fn pin(value: &[u8]) -> Option<(u32, Vec<NodeId>)> {
+    let (group, nodes) = str::from_utf8(value).ok()?.split_once('=')?;
+    Some((
+        group.parse().ok()?,
+        nodes.split(',').map(|id| id.parse().ok().map(NodeId)).collect::<Option<_>>()?,
+    ))
 }
 
 /// The goal of a `KV.MEMBER` subcommand, and the position of its options.

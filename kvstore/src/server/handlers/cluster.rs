@@ -84,6 +84,12 @@ async fn cluster(cx: &mut Context<'_>) -> HandlerResult {
     cluster.wait_for_leaders().await;
     let per_group = cluster.is_redis_cluster() || cx.subcommand == "leaders";
     let topology = cluster.advertised_topology(per_group, cx.session.endpoints.listener);
+    if matches!(cx.subcommand, "nodes" | "shards" | "slots")
+        && cluster.is_redis_cluster()
+        && !topology.ranges.is_empty()
+    {
+        cluster.note_advertised(cx.local.masters.insert(topology.masters())).await;
+    }
     let nodes = topology.addresses.keys().copied();
     match cx.subcommand {
         "countkeysinslot" => {

@@ -45,7 +45,20 @@ async fn key_counts(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, RequestError>
     try_join_all(groups.into_iter().map(count)).await
 }
 
+/// Fails once if this connection was given a list of masters that lacks one of the present ones. The error makes a
+/// cluster client read the topology again, instead of missing that node's keys.
+fn check_masters(cx: &mut Context<'_>) -> HandlerResult {
+    let (cluster, listener) = (cx.env.cluster, cx.session.endpoints.listener);
+    match cx.local.masters.take_if(|known| !cluster.masters(listener).is_subset(known)) {
+        Some(_) => {
+            Err(RequestError::ClusterDown("there is a new master: read the topology, and start again".into()))
+        }
+        None => Ok(()),
+    }
+}
+
 async fn dbsize(cx: &mut Context<'_>) -> HandlerResult {
+    check_masters(cx)?;
     let counts = key_counts(cx).await?;
     write::count(cx.reply, counts.iter().map(|(_, keys)| keys).sum());
     Ok(())
@@ -78,7 +91,7 @@ async fn page(
     options: Arc<[Bytes]>,
 ) -> Result<Page, RequestError> {
     let (database, end) = (cx.session.database, cx.env.cluster.shards.slots(group).end);
-    // The group has moved since the scan began.
+    // The group has moved since the scan began, or has a master that the client may not know.
     if cx.env.cluster.sharding.is_on() && cx.env.cluster.serving(group).is_none() {
         return ScanPage { database, cursor: cursor.number(), end, options: options.to_vec() }
             .fetch(cx, group)
@@ -100,7 +113,13 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
             .filter(|cursor| cursor.slot() < HASH_SLOTS)
             .or_else(|| str::from_utf8(given).ok()?.parse::<u64>().ok().map(|_| Cursor::at(HASH_SLOTS - 1))),
     };
-    let visible = cx.env.cluster.visible_groups(cx.session.endpoints.listener);
+    check_masters(cx)?;
+    let (cluster, listener) = (cx.env.cluster, cx.session.endpoints.listener);
+    let visible = if cx.local.masters.is_some() {
+        cluster.visible_groups(listener)
+    } else {
+        cluster.scanned_groups(listener)
+    };
     let next_visible =
         |slot| visible.iter().map(|group| shards.slots(*group).start).find(|start| *start >= slot);
     let mut cursor = cursor.ok_or(InvalidCursor)?;
@@ -186,6 +205,7 @@ pub(super) fn cursor_of(number: u64) -> Result<Cursor, RequestError> {
 
 /// Scans all groups in parallel. A key that exists throughout is returned exactly once.
 async fn keys(cx: &mut Context<'_>) -> HandlerResult {
+    check_masters(cx)?;
     let (env, shards) = (cx.env, cx.env.cluster.shards);
     let options: Arc<[Bytes]> =
         [b"MATCH", cx.args.get(1), b"COUNT", KEYS_PER_PAGE].map(Bytes::copy_from_slice).into();

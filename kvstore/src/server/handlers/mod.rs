@@ -29,6 +29,7 @@ mod reply;
 mod scripting;
 mod sentinel;
 mod server;
+mod slots;
 mod table;
 mod tracking;
 pub(super) mod transaction;

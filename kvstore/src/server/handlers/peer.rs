@@ -11,10 +11,14 @@ use super::{
     info,
     keyspace::ScanPage,
     scripting::{FindScript, HasScripts},
+    slots::MeasureSlots,
 };
 use crate::{
     admin::status::{OUT_OF_SYNC_REQUEST, groups_out_of_sync},
-    cluster::{CHOSEN_REQUEST, COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions, report_chosen},
+    cluster::{
+        ADVERTISED_REQUEST, CHOSEN_REQUEST, COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions,
+        report_chosen,
+    },
     coordinator::{HISTORY_REQUEST, JOB_REQUEST, Job, Write, export_accesses, invalid, serve_job},
     resp::{Args, excerpt, is, write},
     server::context::{Env, HandlerResult},
@@ -50,6 +54,10 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
         }
         INVALIDATE_REQUEST => write::integer(reply, services.tracking.redirects.receive(args.skip(1)).into()),
         JOB_REQUEST => Box::pin(run_job(env, args, reply)).await?,
+        ADVERTISED_REQUEST => {
+            let ids = args.from(1).filter_map(|id| str::from_utf8(id).ok()?.parse().ok());
+            env.cluster.advertised.record(&ids.map(paxos::NodeId).collect());
+        }
         CHOSEN_REQUEST => report_chosen(&env.cluster.replicas, reply),
         HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
         COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
@@ -85,6 +93,6 @@ async fn run_job(env: Env<'_>, args: Args<'_>, reply: &mut BytesMut) -> HandlerR
         StreamPosition,
         FindHiddenKey
     );
-    dispatch!(CountKeys, DescribeKeys, DigestKeys, MeasureKeys);
+    dispatch!(CountKeys, DescribeKeys, DigestKeys, MeasureKeys, MeasureSlots);
     Err(invalid!("another node does not support '{}': upgrade it", excerpt(args.get(1))))
 }

@@ -6,7 +6,7 @@ use kvstore_engine::{Flags, op};
 
 use super::{
     acl, admin, blocking, changes, client, cluster, command, config, connection, consistency, databases,
-    diagnostics, functions, import, info, keyspace, pubsub, scripting, sentinel, server, transaction,
+    diagnostics, functions, import, info, keyspace, pubsub, scripting, sentinel, server, slots, transaction,
 };
 use crate::{
     resp::Args,
@@ -32,6 +32,7 @@ pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         import::ROWS,
         info::ROWS,
         keyspace::ROWS,
+        slots::ROWS,
         pubsub::ROWS,
         scripting::ROWS,
         sentinel::ROWS,

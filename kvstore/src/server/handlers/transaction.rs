@@ -158,8 +158,9 @@ fn prepare_replicated(
     // Even a transaction of reads goes to the leader.
     let caller = Caller { database, read_only: false, ..env.caller(session) };
     let group = env.coordinator.accept(caller, operation, args)?;
-    let first_key = || Bytes::copy_from_slice(operation.command.keys.of(args).next().unwrap_or_default());
-    if transaction.target.get_or_insert_with(|| (group, first_key())).0 != group {
+    if let Some(key) = operation.command.keys.of(args).next()
+        && transaction.target.get_or_insert_with(|| (group, Bytes::copy_from_slice(key))).0 != group
+    {
         return Err(RequestError::CrossSlot);
     }
     transaction.has_writes |= operation.is_write();
@@ -243,7 +244,9 @@ fn validate<'t>(
     if first.is_some_and(|(first, _)| keys.any(|(group, _)| group != first)) {
         return Err(RequestError::CrossSlot);
     }
-    Ok(first)
+    // Commands without keys run in the group of the others, or else in the first one.
+    let needs_group = || transaction.queued.iter().any(|it| matches!(it, Queued::Replicated(..)));
+    Ok(first.or_else(|| needs_group().then_some((0, &[][..]))))
 }
 
 /// The group of a transaction that can join a batch like a single command, because it needs no handler.

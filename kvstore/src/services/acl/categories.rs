@@ -60,7 +60,7 @@ fn of_subject(name: &str, group: &str) -> &'static [&'static str] {
         (name, _) if name.split('|').next() == Some("command") => &["connection"],
         ("info", _) => &["dangerous"],
         ("lastsave" | "role", _) => &["admin", "dangerous"],
-        ("dbsize", _) => &["keyspace"],
+        ("clusterscan" | "dbsize", _) => &["keyspace"],
         ("flushall" | "flushdb" | "keys" | "restore" | "swapdb", _) => &["dangerous", "keyspace"],
         ("sort" | "sort_ro", _) => &["dangerous", "list", "set", "sortedset"],
         (_, "bitmap") => &["bitmap"],

@@ -218,6 +218,8 @@ impl Auth {
             Some(_) => Err(RequestError::NoAuth("Authentication required.")),
             // Such a node has no data to report on, and clients need `INFO` to see that it is loading.
             None if spec.name == "info" => Ok(()),
+            // It may have missed the first password, just as another node may have missed a new one.
+            None if self.is_lagging_member().await => Ok(()),
             None => Err(RequestError::Loading(
                 "this node has no users yet and reaches no node that has; start the other nodes, or see \
                  /readyz?verbose"
@@ -273,11 +275,26 @@ impl Auth {
 
     /// Whether a member's replica has applied everything that it knows to be chosen.
     fn has_state(&self, status: &GroupStatus) -> bool {
+        self.has_kept_disk(status) && status.applied >= status.replica.known
+    }
+
+    fn has_kept_disk(&self, status: &GroupStatus) -> bool {
         let own = status.replica.membership.member(self.cluster.settings.node);
         own.is_some_and(|member| member.storage.is_some())
             && matches!(status.replica.standing, Standing::Voter | Standing::Learner)
             && !status.replica.lacks_snapshot
-            && status.applied >= status.replica.known
+    }
+
+    /// Whether this node has applied all of the log that it has, and found no users in it.
+    async fn is_lagging_member(&self) -> bool {
+        let Some(first) = self.cluster.replicas.first() else { return false };
+        let status = first.status().await;
+        let has_no_users =
+            async { matches!(self.read_users(LOCAL, None).await, Ok(Some(it)) if it.revision == 0) };
+        self.has_kept_disk(&status)
+            && status.applied >= status.replica.chosen
+            && !self.users.has_initial_password()
+            && tokio::time::timeout(PROVISIONAL_TIMEOUT, Box::pin(has_no_users)).await.unwrap_or_default()
     }
 
     /// Asks the other nodes for a user; `None` if none of them can tell.

@@ -4,5 +4,6 @@ mod backups;
 mod commands;
 mod growth;
 mod memory;
+mod operations;
 mod outages;
 mod sharded;

@@ -88,6 +88,8 @@ pub enum ConfigError {
         "with {0}, the member with the lowest id loads the data, which a witness cannot; give the witness a higher id"
     )]
     WitnessRestores(&'static str),
+    #[error("the cluster is sharded, and so cannot have a witness; start this node without --witness")]
+    ShardedWitness,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -42,6 +42,12 @@ impl<S: Service> Shards<S> {
         )
     }
 
+    /// `handles` must not be empty.
+    #[cfg(feature = "testing")]
+    pub(crate) fn of(handles: Vec<Handle<S>>) -> Self {
+        Self(handles.into())
+    }
+
     /// The shard that owns `key`, such as a tenant's name: the one at the index `CRC-32C(key) % count` in
     /// [`all`](Self::all).
     pub fn get(&self, key: impl AsRef<[u8]>) -> &Handle<S> {

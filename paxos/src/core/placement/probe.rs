@@ -28,7 +28,10 @@ impl Probe {
 impl Base {
     pub(crate) fn on_survey(&mut self, leader: Ballot, trial: Trial) {
         let is_awake = self.election_at().is_some();
-        if self.placement.probe.is_none() && self.leader() == Some(leader) && is_awake && self.could_lead() {
+        // A leader whose disk hangs needs any successor.
+        let is_willing =
+            self.could_lead() && (!self.placement.avoids_leading || trial == Trial::WithoutLeader);
+        if self.placement.probe.is_none() && self.leader() == Some(leader) && is_awake && is_willing {
             let due = self.now.plus(self.config.heartbeat_interval / 2);
             self.placement.probe = Some(Probe { leader, trial, due, answered: Vec::new() });
         }

@@ -13,6 +13,8 @@ pub(crate) struct Placement {
     pub(super) penalties: Penalties,
     pub(super) handovers: Handovers,
     pub(super) probe: Option<Probe>,
+    /// It leaves surveys unanswered, so that no leader hands over to it.
+    pub(crate) avoids_leading: bool,
 }
 
 impl Placement {

@@ -28,6 +28,8 @@ pub(super) trait AnyWorkload {
     fn database(&self) -> Option<Box<dyn AnyDatabase>>;
     fn command(&self, random: &mut Random, unique: u64) -> Bytes;
     fn query(&self, random: &mut Random) -> Bytes;
+    fn setup(&self) -> Vec<Bytes>;
+    fn is_failure(&self, reply: &Bytes) -> bool;
     fn script(&self) -> Option<Box<dyn Script>>;
     fn auditor(&self) -> Option<Box<dyn Auditor>>;
     fn place(&self) -> Option<Box<dyn Place>>;
@@ -49,6 +51,14 @@ impl<W: Workload> AnyWorkload for W {
 
     fn query(&self, random: &mut Random) -> Bytes {
         W::query(self, random)
+    }
+
+    fn setup(&self) -> Vec<Bytes> {
+        W::setup(self)
+    }
+
+    fn is_failure(&self, reply: &Bytes) -> bool {
+        W::is_failure(self, reply)
     }
 
     fn script(&self) -> Option<Box<dyn Script>> {

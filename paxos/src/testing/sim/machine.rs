@@ -6,8 +6,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Random;
 use crate::{
+    sessions::Answer,
     state_machine::{Chosen, MachineError, SnapshotSource, StateMachine},
     testing::{database::Database, storage::Place},
+    typed::is_error,
     types::Slot,
 };
 
@@ -32,6 +34,22 @@ pub trait Workload: Sync {
 
     /// Generates a query.
     fn query(&self, random: &mut Random) -> Bytes;
+
+    /// Commands that each group applies in this order before any other, such as migrations. Each may be applied more
+    /// than once. By default there are none.
+    fn setup(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    /// Whether `reply` says that its command has failed. A run in which all commands fail has tested nothing, and
+    /// fails too. The default recognizes an `Err` from a typed or a SQLite service, and malformed commands.
+    fn is_failure(&self, reply: &Bytes) -> bool {
+        match Answer::decode(reply) {
+            Some(Answer::Malformed) => true,
+            Some(Answer::Reply(inner)) if is_error(&inner) => true,
+            _ => is_error(reply),
+        }
+    }
 
     /// A stateful client, whose commands depend on earlier replies. Called once for each client and group of
     /// a run. By default there is none, and commands come from [`command`](Self::command). Bursts and

@@ -94,6 +94,7 @@
 //! | poison | Replicas pause before a command that keeps failing, and all skip it. One that has applied it is quarantined. |
 //! | removal | A removed replica answers its open requests and leaves no data. |
 //! | wire | Every frame that a node encodes passes its peer's checks and is decoded. |
+//! | workload | Some command succeeds: see [`Workload::is_failure`]. |
 //! | L1 | After a period without faults, every node answers writes and reads. |
 //! | L2 | At the end, all replicas have applied the same log. |
 //! | L3 | A leader with a hung disk, a slow link or too little CPU time is replaced in bounded time. Noise, load and a flapping link do not rotate leaders. |

@@ -53,7 +53,7 @@ paths! {
     WriteOp { HardState Accept Trim RemoveGroup }
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
-        NotifyPromptly CompareDigests Resume AppliedSkipped
+        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }

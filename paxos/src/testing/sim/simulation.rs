@@ -110,5 +110,10 @@ impl<'w> Simulation<'w> {
 /// Estimates how large the workload's commands get. Uses its own generator, so the run is not affected.
 fn largest_sampled_command(workload: &dyn AnyWorkload) -> usize {
     let mut random = Random::new(0);
-    (1..=32).map(|unique| workload.command(&mut random, unique).len()).max().unwrap_or(0)
+    (1..=32)
+        .map(|unique| workload.command(&mut random, unique))
+        .chain(workload.setup())
+        .map(|it| it.len())
+        .max()
+        .unwrap_or(0)
 }

@@ -28,6 +28,8 @@ pub(super) struct History {
     /// The commands, in the order in which the first replica applied them.
     pub(super) commands: Vec<u64>,
     pub(super) acknowledged: u64,
+    /// The size that its leader reports, if not the usual one.
+    pub(super) bytes: Option<u64>,
     memberships: BTreeMap<u64, Membership>,
     /// The highest slot that each node has ever synced.
     synced: BTreeMap<NodeId, Slot>,

@@ -155,8 +155,8 @@ impl Host for Context {
         Ok(())
     }
 
-    async fn bytes(&self, _: GroupId) -> u64 {
-        REPLICA_BYTES
+    async fn bytes(&self, group: GroupId) -> u64 {
+        self.oracle.with(group, |history| history.bytes).unwrap_or(REPLICA_BYTES)
     }
 
     async fn free_bytes(&self) -> u64 {

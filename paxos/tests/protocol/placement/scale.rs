@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use paxos::NodeId;
+use paxos::{GroupId, NodeId};
 
 use super::{
     cluster::{Cluster, SECOND, loads},
@@ -101,4 +101,34 @@ fn the_replicas_of_a_lost_machine_are_replaced_by_several_nodes_and_it_gets_its_
         assert!(survivors.collect::<BTreeSet<_>>().len() > 4 && receivers.count() == 6, "{after}");
         assert_eq!(copies_for(&mut cluster, async |it| it.start(2).await).await, 6);
     });
+}
+
+#[test]
+fn skewed_sizes_converge_and_then_nothing_moves_although_they_fluctuate() {
+    for seed in 1..=std::env::var("PAXOS_SEEDS").map_or(1, |seeds| seeds.parse().unwrap()) {
+        simulate(seed, async || {
+            let mut cluster = Cluster::new(1).bootstrap(12).await;
+            cluster.start_clients(5 * SECOND);
+            cluster.join(4..=6).await;
+            let large: Vec<GroupId> = cluster.settle().await.groups_on(NodeId(1)).take(4).collect();
+            let resize = |cluster: &Cluster| {
+                for group in super::groups(12) {
+                    let megabytes = if large.contains(&group) { 10_000 } else { 100 };
+                    let bytes = megabytes * fastrand::u64(930_000..=1_070_000);
+                    cluster.oracle.with(group, |history| history.bytes = Some(bytes));
+                }
+            };
+            assert!(copies_for(&mut cluster, async |it| resize(it)).await >= 2);
+            let map = cluster.local_map();
+            let held = |node: &NodeId| map.groups_on(*node).filter(|group| large.contains(group)).count();
+            assert!(map.nodes.keys().all(|node| held(node) == 2), "seed {seed}\n{map}");
+            let fluctuate = async |cluster: &mut Cluster| {
+                for _ in 0..20 {
+                    resize(cluster);
+                    tokio::time::sleep(3 * SECOND).await;
+                }
+            };
+            assert_eq!(copies_for(&mut cluster, fluctuate).await, 0, "seed {seed}");
+        });
+    }
 }

@@ -260,3 +260,58 @@ fn a_quarantined_replica_is_kept_after_its_group_has_moved() {
         assert!(cluster.local_map().groups[&GROUP].unreleased.contains(&NodeId(1)));
     });
 }
+
+#[test]
+fn a_node_that_keeps_returning_briefly_is_replaced() {
+    simulate(12, async || {
+        let mut cluster = one_group(5).await;
+        let leader = cluster.leader(HOME).unwrap().node().0;
+        let flapping = (1..=3).find(|id| *id != leader).unwrap();
+        for _ in 0..4 {
+            cluster.crash(flapping).await;
+            sleep(REPLACE_AFTER / 2).await;
+            cluster.start(flapping).await;
+            sleep(2 * SECOND).await;
+        }
+        assert!(!voters(&cluster.local_map()).contains(&flapping), "{}", cluster.local_map());
+        cluster.verify().await;
+    });
+}
+
+#[test]
+fn a_node_in_maintenance_leads_nothing_and_keeps_its_replicas_until_that_ends() {
+    simulate(13, async || {
+        let mut cluster = one_group(5).await;
+        let preferred = cluster.local_map().groups[&GROUP].preferred_leader.unwrap();
+        let begin = |cluster: &Cluster, duration| {
+            cluster.running.values().for_each(|(node, _)| node.set_maintenance(preferred, duration));
+        };
+        begin(&cluster, 60 * SECOND);
+        for _ in 0..50 {
+            sleep(SECOND).await;
+            assert!([HOME, GROUP].iter().all(|group| cluster.leader(*group).unwrap().node() != preferred));
+        }
+        sleep(30 * SECOND).await;
+        assert_eq!(cluster.leader(GROUP).unwrap().node(), preferred);
+
+        begin(&cluster, 5 * REPLACE_AFTER);
+        cluster.crash(preferred.0).await;
+        sleep(4 * REPLACE_AFTER).await;
+        assert_eq!(voters(&cluster.local_map()), [1, 2, 3]);
+        cluster.until("the repair", |map| !voters(map).contains(&preferred.0)).await;
+    });
+}
+
+#[test]
+fn a_pinned_replica_is_replaced_when_its_node_dies_and_returns_with_it() {
+    simulate(14, async || {
+        let mut cluster = one_group(6).await;
+        cluster.admin().pin(GROUP, [4, 5].map(NodeId).into()).await.unwrap();
+        assert!(voters(&*cluster.settle().await).ends_with(&[4, 5]));
+        cluster.crash(5).await;
+        cluster.until("the repair", |map| !voters(map).contains(&5)).await;
+        cluster.start(5).await;
+        cluster.until("the return", |map| [4, 5].iter().all(|node| voters(map).contains(node))).await;
+        cluster.verify().await;
+    });
+}

@@ -444,7 +444,8 @@ impl Store {
         let rest = rest.wrapping_add(self.import.map_or(0, Import::digest));
         let rest =
             rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest)).wrapping_add(self.changes.digest());
-        let rest = rest.wrapping_add(self.placement.as_ref().map_or(0, |map| key_hash(&map.to_bytes())));
+        let rest =
+            rest.wrapping_add(self.placement.as_ref().map_or(0, |map| key_hash(&map.to_digest_bytes())));
         mix(first ^ mix(rest) ^ mix(self.scripts.digest()) ^ u64::from(self.level.0))
     }
 }

@@ -32,6 +32,8 @@ pub(super) enum AddressError {
          data at the new address and try again, or use --force"
     )]
     NotMoved { node: NodeId, address: String, current: String, found: &'static str },
+    #[error("node {0} is a witness, which a sharded cluster cannot have; start it empty, without --witness")]
+    Witness(NodeId),
 }
 
 /// The address that a request assigns to a node.
@@ -73,6 +75,13 @@ impl NewAddress<'_> {
             None => "nothing answers there",
         };
         Err(AddressError::NotMoved { node, address, current: current.clone(), found })
+    }
+
+    /// Fails if a witness answers at the address.
+    pub(super) async fn check_has_data(self) -> Result<(), AddressError> {
+        let answer = self.prober.who_is_at(self.address, TIMEOUT).await.ok().filter(|it| self.is_node(it));
+        let is_witness = answer.is_some_and(|it| crate::cluster::is_witness(&it.introduction.text));
+        if is_witness { Err(AddressError::Witness(self.node)) } else { Ok(()) }
     }
 
     fn is_node(self, answer: &Answer) -> bool {

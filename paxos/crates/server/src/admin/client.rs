@@ -213,8 +213,19 @@ impl Client {
     /// Asks the endpoints, and then the other members that they report.
     pub(crate) async fn ask_cluster(&self) -> Vec<Answer> {
         let mut answers = self.ask_all().await;
-        let known: BTreeSet<u64> = reports(&answers).map(|report| report.node_id).collect();
-        let members = reports(&answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
+        answers.extend(Self { endpoints: self.other_members(&answers), ..self.clone() }.ask_all().await);
+        answers
+    }
+
+    /// A client whose endpoints also include the other members that the present ones report.
+    pub(crate) async fn whole_cluster(&self) -> Self {
+        let others = self.other_members(&self.ask_all().await);
+        Self { endpoints: [self.endpoints.clone(), others].concat(), ..self.clone() }
+    }
+
+    fn other_members(&self, answers: &[Answer]) -> Vec<String> {
+        let known: BTreeSet<u64> = reports(answers).map(|report| report.node_id).collect();
+        let members = reports(answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
         let others: BTreeSet<String> = members
             .filter(|member| !known.contains(&member.id))
             .filter_map(|member| {
@@ -222,9 +233,17 @@ impl Client {
             })
             .filter(|address| !self.endpoints.contains(address))
             .collect();
-        answers.extend(Self { endpoints: Vec::from_iter(others), ..self.clone() }.ask_all().await);
-        answers
+        Vec::from_iter(others)
     }
+}
+
+/// Fails if a node would ignore `feature`, which is new in release 0.2.3.
+pub(crate) fn require_current_release(answers: &[Answer], feature: &str) -> Result<()> {
+    let older = answers.iter().flat_map(|(_, answer)| answer).find(|full| full.maintenance.is_none());
+    older.map_or(Ok(()), |full| {
+        let node = full.report.node_id;
+        Err(Failure::error(format!("node {node} runs a release without {feature}; upgrade all nodes first")))
+    })
 }
 
 /// The outcome of a drain, which ends with the node's removal from the first group.

@@ -9,17 +9,30 @@ const MAX_DECODED_BYTES: usize = 64 << 10;
 
 /// The start of a command on one line: as JSON if it is a typed command, and otherwise as escaped bytes.
 pub(crate) fn describe(command: &ApplyCommand) -> String {
-    let payload = service::payload(&command.payload).filter(|it| it.len() <= MAX_DECODED_BYTES);
-    shorten(payload.and_then(json).unwrap_or_else(|| {
-        command.payload.escape_ascii().take(SHOWN_CHARACTERS + 1).map(char::from).collect()
-    }))
+    describe_payload(service::payload(&command.payload).unwrap_or(&command.payload))
+}
+
+pub(crate) fn describe_payload(payload: &[u8]) -> String {
+    let decoded = Some(payload).filter(|it| it.len() <= MAX_DECODED_BYTES).and_then(readable);
+    shorten(
+        decoded
+            .unwrap_or_else(|| payload.escape_ascii().take(SHOWN_CHARACTERS + 1).map(char::from).collect()),
+    )
 }
 
 /// Like [`describe`], if the whole text of the command contains `part`.
 pub(crate) fn describe_matching(command: &ApplyCommand, part: &str) -> Option<String> {
-    let text = service::payload(&command.payload).and_then(json);
+    let text = service::payload(&command.payload).and_then(readable);
     let text = text.unwrap_or_else(|| command.payload.escape_ascii().to_string());
     text.contains(part).then(|| shorten(text))
+}
+
+fn readable(payload: &[u8]) -> Option<String> {
+    #[cfg(feature = "sql")]
+    if let Some(builtin) = paxos_backends::sql::describe_builtin(payload) {
+        return Some(builtin);
+    }
+    json(payload)
 }
 
 fn json(mut payload: &[u8]) -> Option<String> {

@@ -46,6 +46,8 @@ pub(crate) struct Context<'a> {
     pub(super) consensus: &'a Weak<Node>,
     pub(super) prober: &'a Prober,
     pub(super) request_timeout: Duration,
+    /// `None` if the node stores nothing.
+    pub(super) data_dir: Option<&'a std::path::Path>,
     /// The initial members of a restored cluster, until this one and a majority of them vote.
     pub(super) restorers: Option<&'a [u64]>,
     /// The address at which a member accepts administrative requests, if it is known.
@@ -53,10 +55,21 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Whether a node is heard from, directly or through a relay; `None` right after startup.
+    pub(super) fn is_removed(&self) -> bool {
+        self.groups.first().map(Group::membership).is_some_and(|membership| {
+            let now = membership.borrow();
+            now.member(self.id).is_none() && now.removed.contains(&self.id)
+        })
+    }
+
+    /// Whether a node is heard from, directly or through a relay; `None` right after startup, and on a node that has
+    /// been removed, to which nobody sends heartbeats.
     pub(super) fn is_alive(&self, node: NodeId) -> Option<bool> {
         if node == self.id {
             return Some(true);
+        }
+        if self.is_removed() {
+            return None;
         }
         let peer = self.consensus.upgrade()?.peers().into_iter().find(|peer| peer.node == node)?;
         peer.alive.map(|is_alive| is_alive || peer.relay.is_some())

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{
     context::Context,
-    leadership,
+    leadership, maintenance,
     membership::{self, Goal},
     outcome::{Listing, Outcome},
     placement,
@@ -48,6 +48,7 @@ impl Request {
             Action::Placement(change) => {
                 return placement::execute(local, change).await.map(Reply::Placement);
             }
+            Action::Maintain { node, duration } => vec![maintenance::execute(local, *node, *duration).await?],
             Action::Leader => each.map(leadership::leader).collect(),
             Action::Transfer { to } => join_all(each.map(|it| leadership::transfer(local, it, *to))).await,
             Action::Snapshot => join_all(each.map(leadership::save_snapshot)).await,

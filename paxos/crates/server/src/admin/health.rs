@@ -45,8 +45,18 @@ impl Verdict {
     /// Derives the health from the reports of the nodes that answered.
     pub fn of(program: Program, reports: &[&Report]) -> Self {
         let mut groups: BTreeMap<u32, Vec<(u64, &GroupReport)>> = BTreeMap::new();
+        // A replica that was removed has an outdated view.
+        let is_member = |group: &&GroupReport| group.standing != "removed";
+        let has_members = reports.iter().any(|report| report.groups.iter().any(|it| is_member(&it)));
+        if let Some(removed) = reports.first().filter(|it| !has_members && !it.groups.is_empty()) {
+            let text = format!(
+                "node {} was removed from the cluster, and can be shut down; ask a member",
+                removed.node_id
+            );
+            return Self { health: Health::Warning, text };
+        }
         for report in reports {
-            for group in &report.groups {
+            for group in report.groups.iter().filter(is_member) {
                 groups.entry(group.group).or_default().push((report.node_id, group));
             }
         }

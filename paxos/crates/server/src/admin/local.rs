@@ -23,6 +23,7 @@ use super::{
     http::Http,
     observations::Observations,
     placement_report::PlacementReport,
+    readiness::Readiness,
     report::{FullReport, Report},
     request::{Request, RequestError},
     sharding::Sharding,
@@ -62,6 +63,8 @@ pub(crate) struct Shared {
     /// The cluster's name, or its id.
     pub(crate) cluster: String,
     pub(crate) storage: String,
+    /// `None` if the node stores nothing.
+    pub(crate) data_dir: Option<std::path::PathBuf>,
     /// Weak, because the node's owner can only shut it down when it holds the last reference.
     pub(crate) consensus: Weak<Node>,
     pub(crate) prober: Prober,
@@ -81,6 +84,7 @@ pub(crate) struct Shared {
     /// The open connections to the service's routes.
     pub(crate) connections: AtomicUsize,
     pub(crate) startup: Startup,
+    pub(crate) readiness: Readiness,
     pub(crate) started: Instant,
     pub(crate) is_serving: AtomicBool,
     pub(crate) is_stopping: AtomicBool,
@@ -94,6 +98,7 @@ impl Shared {
             owner,
             cluster: owner.cluster.to_string(),
             storage: String::new(),
+            data_dir: None,
             consensus,
             prober,
             certificates: None,
@@ -108,6 +113,7 @@ impl Shared {
             observations: watch::Sender::default(),
             connections: AtomicUsize::default(),
             startup: Startup::default(),
+            readiness: Readiness::default(),
             started: Instant::now(),
             is_serving: AtomicBool::default(),
             is_stopping: AtomicBool::default(),
@@ -170,10 +176,12 @@ impl LocalNode {
             traffic: seen.traffic.into(),
             leader_changes: seen.leader_changes.into(),
         };
+        let maintenance = node.consensus.upgrade().into_iter().flat_map(|it| it.maintenance());
         FullReport {
             report,
             handovers: context.groups.iter().filter_map(handover_report).collect(),
             automatic_membership: node.activity.lines(),
+            maintenance: Some(maintenance.map(|(node, left)| (node.0.to_string(), left.as_secs())).collect()),
             archive: node.archiver.get().map(|archiver| archiver.report()),
             placement: context
                 .sharding
@@ -248,6 +256,7 @@ impl LocalNode {
         (!self.0.is_serving.load(Relaxed))
             .then(|| self.0.startup.stage().to_string())
             .or_else(|| view.obstacle())
+            .or_else(|| self.0.readiness.obstacle())
     }
 
     fn context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {
@@ -262,6 +271,7 @@ impl LocalNode {
             consensus: &node.consensus,
             prober: &node.prober,
             request_timeout: node.request_timeout,
+            data_dir: node.data_dir.as_deref(),
             restorers: (node.restore.phase() <= Phase::AwaitingMajority).then_some(&node.initial_members),
             endpoint_of: Box::new(move |member| view.endpoint(member).or_else(|| self.endpoint(member))),
         }

@@ -15,6 +15,7 @@ use super::{
     address_check::{AddressError, NewAddress},
     context::Context,
     outcome::{Listing, Outcome, Reason},
+    sharding::Sharding,
     status,
 };
 use crate::program::Program;
@@ -174,8 +175,16 @@ async fn check_address(
     if matches!(goal, Goal::Replaced(..)) {
         members.remove(&subject);
     }
-    let (cluster, prober) = (local.cluster, local.prober);
-    if is_new { NewAddress { cluster, node, address, prober }.check(&members, force).await } else { Ok(()) }
+    if !is_new {
+        return Ok(());
+    }
+    let new = NewAddress { cluster: local.cluster, node, address, prober: local.prober };
+    new.check(&members, force).await?;
+    if local.sharding.as_ref().and_then(Sharding::map).is_some() {
+        new.check_has_data().await
+    } else {
+        Ok(())
+    }
 }
 
 async fn change_group(

@@ -15,6 +15,7 @@ mod health;
 mod http;
 mod leadership;
 mod local;
+mod maintenance;
 mod membership;
 mod observations;
 mod outcome;
@@ -22,6 +23,7 @@ mod placement;
 mod placement_report;
 mod poison;
 mod protocol;
+mod readiness;
 mod remote;
 mod report;
 mod request;
@@ -32,12 +34,7 @@ mod warnings;
 pub(crate) mod witnesses;
 
 pub(crate) use self::{
-    activity::{Activity, Line},
-    http::Http,
-    local::Shared,
-    outcome::Listing,
-    protocol::from_json,
-    sharding::Sharding,
+    activity::Line, http::Http, local::Shared, outcome::Listing, protocol::from_json, sharding::Sharding,
 };
 pub use self::{
     context::View,

@@ -1,6 +1,9 @@
 //! Changes of the placement on request, and the membership changes that it rules out.
 
-use paxos::placement::{Error, Policy};
+use paxos::{
+    GroupId,
+    placement::{Error, Policy},
+};
 
 use super::{
     context::Context,
@@ -55,6 +58,11 @@ pub(super) async fn execute(
         if !(has_left && is_draining && !map.nodes.contains_key(&node)) {
             placement.set_draining(node, is_draining).await?;
         }
+    }
+    match &change.pin {
+        Some((0, _)) => return Err("group 0 is on every node, and cannot be moved".into()),
+        Some((group, nodes)) => placement.pin(GroupId(*group), nodes.iter().copied().collect()).await?,
+        None => {}
     }
     Ok(PlacementReport::of(local, &*placement.map().await?))
 }

@@ -48,7 +48,8 @@ pub struct NodePlacement {
     pub replicas: usize,
     /// Their size.
     pub bytes: u64,
-    /// The space for further replicas; `None` if it is unlimited.
+    /// The space for further replicas; `None` if it is unlimited. It is 0 only while the node refuses replicas,
+    /// because it has just failed to run one.
     pub free_bytes: Option<u64>,
 }
 
@@ -64,6 +65,9 @@ pub struct GroupPlacement {
     pub preferred_leader: Option<u64>,
     /// Its size.
     pub bytes: u64,
+    /// The nodes that it is pinned to.
+    #[serde(default)]
+    pub pinned: Vec<u64>,
     /// The unfinished move, or a deletion on a node that is up.
     pub activity: Option<String>,
 }
@@ -91,6 +95,7 @@ impl PlacementReport {
             voters: entry.voters.iter().map(|node| node.0).collect(),
             preferred_leader: entry.preferred_leader.map(|node| node.0),
             bytes: entry.bytes,
+            pinned: entry.pinned.iter().map(|node| node.0).collect(),
             activity: match (
                 entry.moving,
                 entry.unreleased.iter().find(|node| local.is_alive(**node) != Some(false)),

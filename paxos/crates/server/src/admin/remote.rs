@@ -125,6 +125,12 @@ impl Admin {
         self.client().drain(|it| it == node, within).await.map(drop)
     }
 
+    /// Takes the leaders off a node, and suspends its replacement for `duration`. Zero ends that. Returns the
+    /// endpoints of the members that could not be told.
+    pub async fn maintain(&self, node: u64, duration: Duration) -> Result<Vec<String>> {
+        self.client().maintain(node, duration).await
+    }
+
     /// Adds `new`, and swaps it with `old` once it has caught up `within` this time.
     pub async fn replace(&self, old: u64, new: u64, address: &str, within: Duration) -> Result {
         first(self.client().replace(old, new, address, within).await?).map(drop)

@@ -19,6 +19,9 @@ pub struct FullReport {
     /// What this node is doing about the membership, or why it waits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) automatic_membership: Vec<String>,
+    /// The seconds of maintenance that are left, by node ID. Releases before 0.2.3 omit it.
+    #[serde(default)]
+    pub(crate) maintenance: Option<std::collections::BTreeMap<String, u64>>,
     /// Present with `--archive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) archive: Option<ArchiveReport>,

@@ -44,6 +44,8 @@ pub enum Action {
     Poison,
     /// Skips the poison command in a slot, which `command` selects if there are several suspects.
     Skip { slot: u64, command: Option<String> },
+    /// Tells one node that `node` is in maintenance for `duration`. Zero ends it.
+    Maintain { node: NodeId, duration: Duration },
 }
 
 /// A change of the placement. Absent fields stay as they are.
@@ -60,6 +62,9 @@ pub struct PlacementChange {
     pub paused: Option<bool>,
     /// A node, and whether it is to be drained.
     pub drain: Option<(NodeId, bool)>,
+    /// A group, and the nodes to pin it to. None end the pin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin: Option<(u32, Vec<NodeId>)>,
 }
 
 /// Why a node has not executed a [`Request`].

@@ -5,10 +5,12 @@ use futures_util::future::join_all;
 use super::{client::Client, outcome::Outcome, poison::PoisonReport, request::Action};
 use crate::failure::{Exit, Failure, Result};
 
-/// What each of [`Client::each_node`] reports, or why it does not.
+/// What each node reports, or why it does not.
 pub(crate) type Reports = Vec<((String, Client), Result<Vec<PoisonReport>>)>;
 
+/// Asks the endpoints. In a sharded cluster it asks all nodes, because the endpoints may lack the group.
 pub(crate) async fn survey(client: &Client) -> Reports {
+    let client = &if client.is_sharded().await { client.whole_cluster().await } else { client.clone() };
     let ask = |(endpoint, node): (String, Client)| async move {
         let reports = node.call::<Vec<PoisonReport>>(Action::Poison).await;
         let is_selected = |report: &PoisonReport| client.group.is_none_or(|group| group == report.group);

@@ -147,7 +147,13 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
 fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Option<String> {
     let stall = (replica.is_disk_stalled() && group.halted.is_none()).then_some(Obstacle::DiskStalled);
     let obstacle = stall.or_else(|| group.in_sync(MAX_READY_LAG_SLOTS).obstacle);
-    obstacle.map(|it| describe(local.program, &it)).or_else(|| pending_admission(local, &group.replica))
+    let stuck_at = replica.poison().borrow().as_ref().map(|poison| poison.slot);
+    obstacle
+        .map(|it| describe(local.program, &it))
+        .or_else(|| {
+            stuck_at.map(|slot| format!("it is stuck at slot {slot}: {}", skip_advice(local.program)))
+        })
+        .or_else(|| pending_admission(local, &group.replica))
 }
 
 /// Why stopping another node is not safe yet, although this replica keeps up.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use clap::{Args, Subcommand};
 
 use super::{
-    options::{ClientOptions, GroupOptions},
+    options::{ClientOptions, GroupOptions, OutputFormat},
     placement,
 };
 use crate::{
@@ -13,9 +13,9 @@ use crate::{
         Action, Goal, Listing, Outcome, Protocol,
         client::{Client, exit_status},
     },
-    failure::Result,
+    failure::{Exit, Result},
     net::is_address,
-    terminal::{Table, or_dash},
+    terminal::{Table, eprint_line, or_dash, print_json, print_line},
 };
 
 #[derive(Clone, Debug, Subcommand)]
@@ -66,6 +66,20 @@ pub(crate) enum MemberCommand {
         cancel: bool,
         #[command(flatten)]
         catch_up: CatchUpOptions,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Take the leaders off a node, and do not replace it for a time, even if it is down. No data moves
+    #[command(mut_arg("timeout", |timeout| timeout.default_value("30s")))]
+    Maintenance {
+        /// The node's id
+        id: u64,
+        /// How long the maintenance lasts, at most 30d
+        #[arg(long = "for", value_parser = crate::duration::duration, default_value = "1h")]
+        duration: Duration,
+        /// End the maintenance now
+        #[arg(long, conflicts_with = "duration")]
+        cancel: bool,
         #[command(flatten)]
         client: ClientOptions,
     },
@@ -150,7 +164,9 @@ pub(crate) struct ChangeOptions {
 }
 
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
-    use MemberCommand::{Add, Demote, Drain, List, Priority, Promote, Remove, Replace, Shrink, Update};
+    use MemberCommand::{
+        Add, Demote, Drain, List, Maintenance, Priority, Promote, Remove, Replace, Shrink, Update,
+    };
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
     let (options, outcomes) = match command {
@@ -164,6 +180,9 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
                 report = client.drain(|node| node == *id, catch_up.within).await?;
             }
             return Ok(placement::show(&report, options.output, placement::nodes));
+        }
+        Maintenance { id, duration, cancel, client } => {
+            return maintain(client, protocol, *id, if *cancel { Duration::ZERO } else { *duration }).await;
         }
         Add { member, promote, catch_up, options } => {
             let mut outcomes = client(options).change(member.id, Goal::Added(member.address.clone())).await?;
@@ -192,6 +211,28 @@ pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) ->
         }
     };
     options.groups.show(&outcomes, changes)
+}
+
+async fn maintain(
+    options: &ClientOptions,
+    protocol: Arc<dyn Protocol>,
+    id: u64,
+    duration: Duration,
+) -> Result {
+    let (untold, seconds) = (options.client(protocol).maintain(id, duration).await?, duration.as_secs());
+    match options.output {
+        OutputFormat::Json => {
+            print_json(&serde_json::json!({"id": id, "seconds": seconds, "unreachable": untold}));
+        }
+        OutputFormat::Table if duration.is_zero() => print_line!("Node {id} is no longer in maintenance."),
+        OutputFormat::Table => print_line!("Node {id} leads no group, and is not replaced for {seconds} s."),
+    }
+    for endpoint in untold {
+        eprint_line!(
+            "warning: {endpoint} is unreachable; if it is another node, repeat this when it is back"
+        );
+    }
+    Ok(Exit::Ok)
 }
 
 fn members(listings: &[Listing]) -> Table {

@@ -63,7 +63,7 @@ pub(crate) fn parse(
     arguments: Vec<OsString>,
     run: impl FnOnce(ArgMatches) -> Result,
 ) -> Result {
-    let name = command.get_name().to_owned();
+    let name = subcommand_path(&command, &arguments);
     match command.try_get_matches_from(arguments) {
         Ok(matches) => run(matches),
         Err(help)
@@ -74,6 +74,17 @@ pub(crate) fn parse(
         }
         Err(error) => Err(Failure::usage(format!("{} (see '{name} --help')", in_one_line(&error)))),
     }
+}
+
+/// The program's name, followed by the subcommands that `arguments` select.
+fn subcommand_path(mut command: &Command, arguments: &[OsString]) -> String {
+    let mut path = command.get_name().to_owned();
+    for argument in arguments.iter().skip(1) {
+        if let Some(subcommand) = command.find_subcommand(argument) {
+            (path, command) = (format!("{path} {}", subcommand.get_name()), subcommand);
+        }
+    }
+    path
 }
 
 /// Puts the program's name in place of `PROGRAM_` in variables, and of `{program}` in help texts and defaults,

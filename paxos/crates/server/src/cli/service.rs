@@ -67,7 +67,7 @@ struct ServeFlags {
     /// The listener for the service's own routes, or off [default: 127.0.0.1:7001, or off with --tls-listen]
     #[arg(long, env = "PROGRAM_LISTEN", value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// The listener for administration, the web page, /metrics, /livez and /readyz [default: 127.0.0.1:7201, or
+    /// The listener for administration, the web page, /metrics, /livez, /readyz and /trafficz [default: 127.0.0.1:7201, or
     /// off with --tls-http]
     ///
     /// Any other address than a loopback one needs --password-file. Nodes that join must be able to reach it

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::options::{ClientOptions, OutputFormat};
 use crate::{
     admin::{
-        CallFailure, FailureKind, FullReport, GroupReport, Protocol, Verdict,
+        CallFailure, FailureKind, FullReport, GroupReport, Protocol, Report, Verdict,
         client::{Answer, Client, reports},
         witnesses,
     },
@@ -58,39 +58,21 @@ fn failure(answers: &[Answer]) -> Option<String> {
     })
 }
 
-/// A table of nodes, a table of their replicas, and a line for each problem and handover.
+/// A table of nodes, and a line for each problem. The replicas have a table if there is one group, or with `wide`.
 pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String {
-    let mut nodes = Table::new(&["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME"]);
-    let titles = [
-        "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
-        "LOG", "HASH", "DIGEST",
-    ];
-    let columns = if wide { titles.len() } else { titles.len() - 3 };
-    let mut replicas = Table::new(&titles[..columns]);
+    let is_short = !wide && reports(answers).any(|report| report.groups.len() > 1);
+    let titles = ["NODE", "ENDPOINT", "STATE", "VERSION", "STORAGE", "UPTIME", "GROUPS", "LEADS", "IN SYNC"];
+    let node_columns = if is_short { titles.len() } else { titles.len() - 3 };
+    let mut nodes = Table::new(&titles[..node_columns]);
     let mut notes = Vec::new();
     for (endpoint, report) in answers {
-        let report = match report {
-            Ok(full) => &full.report,
-            Err(error) => {
-                nodes.row(["-", endpoint, error_state(error)]);
-                continue;
+        match report {
+            Ok(FullReport { report, .. }) => {
+                nodes.row(node_row(endpoint, report).into_iter().take(node_columns));
+                notes.extend(problems(report));
             }
-        };
-        let (node, uptime) = (report.node_id.to_string(), format!("{} s", report.uptime_seconds));
-        let state = match (report.stopping, report.ready) {
-            (true, _) => "stopping",
-            (false, true) => "ready",
-            (false, false) => "not ready",
-        };
-        nodes.row([&node, endpoint, state, &report.version, &report.storage, &uptime]);
-        let obstacle = report.level_obstacle.iter();
-        notes.extend(obstacle.map(|why| format!("node {node}: new commands are not enabled yet: {why}")));
-        for group in &report.groups {
-            replicas.row(replica_row(&node, group).into_iter().take(columns));
-            let id = group.group;
-            notes.extend(group.out_of_sync.iter().map(|why| format!("node {node}, group {id}: {why}")));
+            Err(error) => nodes.row(["-", endpoint, error_state(error)]),
         }
-        notes.extend(report.alarms.iter().map(|alarm| format!("alarm: node {node}: {alarm}")));
     }
     for (node, state) in witnesses::states(&reports(answers).collect::<Vec<_>>()) {
         nodes.row([&node.to_string(), "(witness)", state]);
@@ -105,14 +87,91 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
     notes.extend(
         current.and_then(|full| full.placement.as_ref()).map(|it| format!("placement: {}", it.summary())),
     );
+    let maintenance: BTreeMap<_, _> = answered.iter().flat_map(|full| &full.maintenance).flatten().collect();
+    notes.extend(
+        maintenance.iter().map(|(node, left)| format!("node {node} is in maintenance for {left} s more")),
+    );
     for full in answered {
         notes.extend(full.automatic_membership.iter().map(|line| format!("automatic membership: {line}")));
     }
-    notes.extend(handovers(answers, wide));
+    notes.extend(handovers(answers, wide).filter(|_| !is_short));
     let verdict = Verdict::of(program, &reports(answers).collect::<Vec<_>>());
     let notes: String =
         notes.iter().flat_map(|note| wrap(verdict.shorten(note), WIDTH)).map(|line| line + "\n").collect();
-    format!("{nodes}\n{replicas}{notes}")
+    match (is_short, notes.is_empty()) {
+        (true, true) => nodes.to_string(),
+        (true, false) => format!("{nodes}\n{notes}"),
+        (false, _) => format!("{nodes}\n{}{notes}", replicas(answers, wide)),
+    }
+}
+
+fn node_row(endpoint: &str, report: &Report) -> [String; 9] {
+    let count =
+        |holds: fn(&GroupReport) -> bool| report.groups.iter().filter(|it| holds(it)).count().to_string();
+    let state = match (report.stopping, report.ready) {
+        (true, _) => "stopping",
+        _ if is_removed(report) => "removed",
+        (false, true) => "ready",
+        (false, false) => "not ready",
+    };
+    [
+        report.node_id.to_string(),
+        endpoint.into(),
+        state.into(),
+        report.version.clone(),
+        report.storage.clone(),
+        format!("{} s", report.uptime_seconds),
+        count(|_| true),
+        count(|group| group.is_leader),
+        count(|group| group.in_sync),
+    ]
+}
+
+fn is_removed(report: &Report) -> bool {
+    !report.groups.is_empty() && report.groups.iter().all(|group| group.standing == "removed")
+}
+
+/// Groups that are behind for the same reason share a line.
+fn problems(report: &Report) -> impl Iterator<Item = String> {
+    let (node, mut behind) = (report.node_id, BTreeMap::<_, Vec<_>>::new());
+    for group in &report.groups {
+        group.out_of_sync.iter().for_each(|why| behind.entry(why).or_default().push(group.group.to_string()));
+    }
+    let behind = behind.into_iter().map(move |(why, groups)| {
+        format!("node {node}, group{} {}: {why}", if groups.len() > 1 { "s" } else { "" }, groups.join(", "))
+    });
+    let obstacle = report.level_obstacle.iter();
+    let obstacle = obstacle.map(move |why| format!("node {node}: new commands are not enabled yet: {why}"));
+    obstacle
+        .chain(behind)
+        .chain(report.alarms.iter().map(move |alarm| format!("alarm: node {node}: {alarm}")))
+}
+
+fn replicas(answers: &[Answer], wide: bool) -> Table {
+    let titles = [
+        "NODE", "GROUP", "ROLE", "LEADER", "BALLOT", "CHOSEN", "APPLIED", "LAG", "SNAPSHOT", "IN SYNC",
+        "LOG", "HASH", "DIGEST",
+    ];
+    let columns = if wide { titles.len() } else { titles.len() - 3 };
+    let mut table = Table::new(&titles[..columns]);
+    for report in reports(answers) {
+        for group in &report.groups {
+            table.row(replica_row(&report.node_id.to_string(), group).into_iter().take(columns));
+        }
+    }
+    table
+}
+
+/// For a sharded cluster, the line that says what the verdict is about.
+fn scope(answers: &[Answer]) -> Option<String> {
+    let answered = answers.iter().flat_map(|(_, answer)| answer);
+    let placement = answered.max_by_key(|full| full.report.ready)?.placement.as_ref()?;
+    let up = placement.nodes.iter().filter(|node| node.alive != Some(false)).count();
+    let (all, groups) = (placement.nodes.len(), placement.group_count);
+    Some(format!(
+        "{up} of {all} nodes {} up. The weakest of {groups} groups:\n",
+        if up == 1 { "is" } else { "are" }
+    ))
 }
 
 fn replica_row(node: &str, group: &GroupReport) -> [String; 13] {
@@ -182,7 +241,8 @@ pub(super) async fn run(
                 let verdict =
                     failure.clone().unwrap_or_else(|| Verdict::of(client.protocol.program(), &reports).text);
                 format!(
-                    "{}\n\n{}",
+                    "{}{}\n\n{}",
+                    scope(&answers).unwrap_or_default(),
                     wrap(&verdict, WIDTH).join("\n"),
                     tables(client.protocol.program(), &answers, wide)
                 )

@@ -25,7 +25,7 @@ pub(crate) enum AdminCommand {
         /// Refresh every second until interrupted
         #[arg(long)]
         watch: bool,
-        /// Also show each replica's log range, log hash and state digest
+        /// Show every replica, with its log range, log hash and state digest
         #[arg(long)]
         wide: bool,
         #[command(flatten)]

@@ -7,87 +7,63 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::{
-    ClusterId, Group, Member, Membership, NodeId, Role, Slot,
-    core::Status,
-    placement::voters::{self as planner, Health, Observed, Plan, Policy},
+    ClusterId, Group, Member, Membership, NodeId, Role,
+    placement::voters::{self as planner, Health, Observed, Observer, Plan, Policy},
     storage::Owner,
 };
 use tokio::time::{Instant, sleep};
 
 use super::{discovery::probe, setup::Setup};
-use crate::admin::Line;
+use crate::admin::{Line, LocalNode};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a member must have kept up to count as stable.
-const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// A quick restart with another zone may go unnoticed otherwise.
 const ZONE_LIFETIME: Duration = Duration::from_mins(1);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Down,
-    Behind,
-    Current,
-}
-
-#[derive(Debug)]
-struct Record {
-    state: State,
-    since: Instant,
-    /// With the time when it was asked for.
-    zone: Option<(String, Instant)>,
-}
 
 struct Agent<'a> {
     setup: &'a Setup,
     cluster: ClusterId,
-    records: BTreeMap<NodeId, Record>,
-    /// The commit index at the previous observation.
-    chosen: Slot,
+    healths: BTreeMap<NodeId, Health>,
+    /// Of the members that are up, with the time when it was asked for.
+    zones: BTreeMap<NodeId, (String, Instant)>,
 }
 
 /// Returns only if automatic membership is off, or there are no `groups`.
-pub(super) async fn run(setup: &Setup, cluster: ClusterId, groups: &[Group], line: &Line) {
-    let automatic = &setup.config.automatic;
+pub(super) async fn run(setup: &Setup, LocalNode(local): &LocalNode, groups: &[Group]) {
+    let (automatic, line) = (&setup.config.automatic, &local.activity.planner);
     let (Some(voters), [first, others @ ..]) = (automatic.voters, groups) else { return };
     let policy = Policy { voters: voters.into(), replace_after: automatic.replace_after };
-    let mut agent = Agent { setup, cluster, records: BTreeMap::new(), chosen: Slot::ZERO };
+    let mut agent =
+        Agent { setup, cluster: local.owner.cluster, healths: BTreeMap::new(), zones: BTreeMap::new() };
+    let mut observer = Observer::default();
     loop {
         sleep(INTERVAL).await;
         let status = first.status().await.replica;
-        if status.leader.is_none_or(|ballot| ballot.node != first.node()) {
-            agent.records.clear();
+        let is_leader = status.leader.is_some_and(|ballot| ballot.node == first.node());
+        let node = local.consensus.upgrade().filter(|_| is_leader);
+        let Some(healths) = node.map(|node| observer.update(&node, &status, policy.replace_after)) else {
+            observer = Observer::default();
+            agent.zones.clear();
             line.clear();
             continue;
-        }
-        let records =
-            join_all(status.membership.members.iter().map(|member| agent.observe(&status, member))).await;
-        (agent.records, agent.chosen) = (records.into_iter().collect(), status.chosen);
+        };
+        agent.healths = healths;
+        let zones = join_all(status.membership.members.iter().map(|member| agent.zone_of(member))).await;
+        agent.zones = zones.into_iter().flatten().collect();
         agent.act(policy, (first, &status.membership), others, line).await;
     }
 }
 
 impl Agent<'_> {
-    async fn observe(&self, status: &Status, member: &Member) -> (NodeId, Record) {
-        let is_own = member.node.0 == self.setup.config.id;
-        let state = match status.peers.get(&member.node).filter(|peer| peer.alive) {
-            _ if is_own => State::Current,
-            Some(peer) if peer.matched >= self.chosen && member.storage.is_some() => State::Current,
-            Some(_) => State::Behind,
-            None => State::Down,
+    async fn zone_of(&self, member: &Member) -> Option<(NodeId, (String, Instant))> {
+        let known = self.zones.get(&member.node).filter(|(_, asked)| asked.elapsed() < ZONE_LIFETIME);
+        let zone = match (self.healths.get(&member.node)?, known) {
+            (Health::Down(_) | Health::Maintenance { .. }, _) => return None,
+            (_, Some(known)) => return Some((member.node, known.clone())),
+            _ if member.node.0 == self.setup.config.id => self.setup.config.automatic.zone.clone(),
+            _ => self.ask_zone(member).await?,
         };
-        let earlier = self.records.get(&member.node).filter(|record| record.state == state);
-        let mut zone =
-            earlier.and_then(|it| it.zone.clone()).filter(|(_, asked)| asked.elapsed() < ZONE_LIFETIME);
-        if zone.is_none() && state == State::Current {
-            let found = if is_own {
-                Some(self.setup.config.automatic.zone.clone())
-            } else {
-                self.ask_zone(member).await
-            };
-            zone = found.map(|zone| (zone, Instant::now()));
-        }
-        (member.node, Record { state, since: earlier.map_or_else(Instant::now, |it| it.since), zone })
+        Some((member.node, (zone, Instant::now())))
     }
 
     async fn ask_zone(&self, member: &Member) -> Option<String> {
@@ -96,13 +72,12 @@ impl Agent<'_> {
     }
 
     fn describe(&self, member: &Member) -> Option<Observed<'_>> {
-        let Record { state, since, zone } = self.records.get(&member.node)?;
-        let health = match state {
-            State::Down => Health::Down(since.elapsed()),
-            State::Current if zone.is_some() && since.elapsed() >= SETTLING_TIME => Health::Stable,
-            _ => Health::Settling,
+        let zone = self.zones.get(&member.node);
+        let health = match *self.healths.get(&member.node)? {
+            Health::Stable if zone.is_none() => Health::Settling,
+            health => health,
         };
-        let zone = zone.as_ref().map_or("", |(zone, _)| zone);
+        let zone = zone.map_or("", |(zone, _)| zone);
         Some(Observed {
             id: member.node,
             is_voter: member.role == Role::Voter,
@@ -117,15 +92,16 @@ impl Agent<'_> {
     async fn act(&self, policy: Policy, (first, now): (&Group, &Membership), others: &[Group], line: &Line) {
         let members: Vec<_> = now.members.iter().filter_map(|member| self.describe(member)).collect();
         let is_stable = |node| members.iter().any(|it| it.id == node && it.health == Health::Stable);
-        let following = others.iter().filter(|_| planner::outage(&members).is_none()).filter_map(|group| {
-            let theirs = group.membership().borrow().clone();
-            Some((
-                group,
-                theirs.version,
-                planner::follow(now, &theirs, is_stable)?,
-                "the first group has changed",
-            ))
-        });
+        let following =
+            others.iter().filter(|_| planner::outage(policy, &members).is_none()).filter_map(|group| {
+                let theirs = group.membership().borrow().clone();
+                Some((
+                    group,
+                    theirs.version,
+                    planner::follow(now, &theirs, is_stable)?,
+                    "the first group has changed",
+                ))
+            });
         let mut steps: Vec<_> = following.collect();
         if steps.is_empty() {
             match planner::plan(policy, &members) {

@@ -29,6 +29,8 @@ pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
         (None, _) => {}
         // All nodes share their settings, including those that join later.
         _ if config.automatic.discovers() => {}
+        // An initial member that was rebuilt may return to its usual settings.
+        (Some(_), None) if stored.members.is_empty() && stored.is_sharded() && config.cluster.is_some() => {}
         (Some(source), None) => return Err(mismatch(Mismatch::NotRestored(source.flag()))),
         // An unfinished restore has served nothing, and may have failed because of the point that it was given.
         (Some(source), Some(_)) if is_loading && is_url(&source.name) => setup.check_backup(source)?,

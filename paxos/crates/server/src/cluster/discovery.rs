@@ -80,6 +80,11 @@ impl Introduction {
     }
 }
 
+/// Whether an encoded introduction is that of a witness.
+pub(crate) fn is_witness(introduction: &str) -> bool {
+    Introduction::decode(introduction).is_ok_and(|it| it.clients.is_empty() && it.waiting.is_none())
+}
+
 /// The identity and the introduction of the node at `address`.
 pub(crate) async fn probe(setup: &Setup, address: &str) -> Result<(Owner, Introduction), PeerError> {
     let (owner, introduction) = ask(setup.program, &setup.prober, address).await?;

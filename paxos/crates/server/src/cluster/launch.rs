@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     admin::{Action, PlacementChange, PlacementReport, Protocol, from_json},
-    error::StartError,
+    error::{ConfigError, StartError},
     manifest::Manifest,
     net::is_url,
     platform::Startup,
@@ -38,6 +38,7 @@ impl Launch {
     pub(crate) async fn new(setup: Setup, startup: &Startup) -> Result<Self, StartError> {
         let config = &setup.config;
         rebuild::set_data_aside(&setup)?;
+        rebuild::prepare_join(&setup)?;
         let Some(stored) = directory::load(&setup)? else {
             startup.begin("looking for its cluster", 0);
             if config.automatic.discovers() {
@@ -74,11 +75,11 @@ impl Launch {
     }
 
     /// Marks a new node that joins a sharded cluster, which would otherwise fetch the logs of all groups until it has
-    /// read the placement map.
-    pub(crate) async fn detect_sharding(&mut self, protocol: &dyn Protocol) {
+    /// read the placement map. Fails if the node is a witness.
+    pub(crate) async fn detect_sharding(&mut self, protocol: &dyn Protocol) -> Result<(), StartError> {
         let Self { setup, manifest, is_new, .. } = &*self;
         if !is_new || manifest.groups == 1 || manifest.join.is_empty() || !manifest.members.is_empty() {
-            return;
+            return Ok(());
         }
         let show = Action::Placement(PlacementChange::default()).into();
         // The node that answers may be joining too.
@@ -87,12 +88,16 @@ impl Launch {
                 && let Ok(json) = protocol.send(&endpoint, &show, PEER_TIMEOUT).await
                 && let Ok(PlacementReport { sharded, .. }) = from_json(&json)
             {
+                if sharded && setup.is_witness {
+                    return Err(ConfigError::ShardedWitness.into());
+                }
                 self.manifest = manifest.clone().sharded_if(sharded);
-                return;
+                return Ok(());
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
         tracing::warn!("no member says whether the cluster is sharded, so this node opens all groups");
+        Ok(())
     }
 
     /// The settings of the peer port, which advertises `endpoint` for administrative requests.

@@ -14,7 +14,7 @@ use super::{
     setup::Setup,
 };
 use crate::{
-    admin::{Action, Activity, Goal, LocalNode, Protocol, Reason, Request},
+    admin::{Action, Goal, LocalNode, Protocol, Reason, Request},
     manifest::Manifest,
 };
 
@@ -71,20 +71,19 @@ impl MembershipTask {
         let mut groups = open();
         groups.sort_by_key(Group::id);
         groups.truncate(if is_sharded { 1 } else { usize::MAX });
-        let Activity { planner, rebuild } = &node.activity;
-        planner.clear();
+        node.activity.planner.clear();
         let maintain = async {
             let round = Round { requests, setup, manifest, groups: &groups, task: self };
             tokio::join!(
                 round.maintain(promotion::finish_restore(requests, &self.local, &groups, may_vote)),
-                agent::run(setup, manifest.cluster, if is_sharded { &[] } else { &groups }, planner)
+                agent::run(setup, &self.local, if is_sharded { &[] } else { &groups })
             );
             pending::<()>().await;
         };
         tokio::select! {
             biased;
             () = maintain => {}
-            () = rebuild::wait_until_due(setup, manifest.cluster, open, &**protocol, rebuild) => {}
+            () = rebuild::wait_until_due(setup, &self.local, open, &**protocol) => {}
         }
     }
 }
@@ -205,7 +204,15 @@ impl Round<'_> {
             {
                 let why = outcome.error.unwrap_or_default();
                 if outcome.ok {
-                    let advice = format_args!("to make it a voter: {program} member promote {node} --wait");
+                    let advice = if self.task.local.is_sharded() {
+                        format!(
+                            "it receives its share of the groups by itself; see '{program} placement show'"
+                        )
+                    } else if self.setup.config.automatic.voters.is_some() {
+                        "it becomes a voter by itself if one is needed".into()
+                    } else {
+                        format!("to make it a voter: {program} member promote {node} --wait")
+                    };
                     // The request is repeated until the membership arrives, which may take a whole snapshot.
                     if outcome.changed == Some(true) && !self.task.local.is_restoring() {
                         tracing::info!(group, "this node is now a learner; {advice}");

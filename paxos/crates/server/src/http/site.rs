@@ -49,7 +49,7 @@ impl Site {
 
     pub(super) async fn respond(&self, request: Request<Incoming>) -> Response {
         let path = request.uri().path();
-        let is_probe = matches!(path, "/livez" | "/readyz");
+        let is_probe = matches!(path, "/livez" | "/readyz" | "/trafficz");
         let (_, router) = tokio::select! {
             biased;
             running = self.running.wait() => running,

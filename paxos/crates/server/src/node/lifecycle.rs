@@ -132,6 +132,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             }),
             is_witness: setup.is_witness,
         });
+        instance.local.resume_maintenance(&consensus);
         routes::attach(&operators.site, &instance);
         let mut clients = std::mem::take(&mut ports.servers);
         let node = Self {
@@ -154,7 +155,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         let (instance, data_groups) = (Arc::clone(&node.instance), layout.data_groups(manifest.groups));
         node.background.spawn(async move {
             let Instance { local, running, .. } = &*instance;
+            let first = running.groups().into_iter().next();
             tokio::join!(
+                OptionFuture::from(
+                    first.as_ref().map(|it| local.wait_for_links(it, setup.config.election_timeout))
+                ),
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
                 OptionFuture::from(local.0.certificates.as_ref().map(Certificates::keep_current)),
@@ -242,7 +247,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         self.admin.clone()
     }
 
-    /// `/livez`, `/readyz` and `/metrics`, to merge into the program's own HTTP server. If the node has a
+    /// `/livez`, `/readyz`, `/trafficz` and `/metrics`, to merge into the program's own HTTP server. If the node has a
     /// password, `/metrics` requires it.
     pub fn monitoring_routes(&self) -> Router {
         routes::monitoring(&self.instance)

@@ -64,6 +64,7 @@ impl Instance {
         to.family("build_info", Kind::Gauge, "Always 1; the label is the version of the program");
         to.value(&[("version", &node.program.version)], 1);
         node.archiver.get().inspect(|archiver| archiver.expose(&mut to));
+        expose_placement(&self.local, &mut to);
         expose_process(&mut to);
         (self.own_metrics)(&mut to);
         http::metrics(
@@ -74,6 +75,34 @@ impl Instance {
     fn protect(&self, routes: Router) -> Router {
         http::require_password(routes, self.local.0.program, self.password.clone())
     }
+}
+
+fn expose_placement(local: &LocalNode, to: &mut Exposition) {
+    let Some(map) = local.sharding().and_then(|it| it.map()) else { return };
+    let groups = || map.groups.values();
+    let is_waiting = map.waiting.is_some() || map.policy.paused;
+    for (name, help, value) in [
+        (
+            "paxos_placement_moves",
+            "Unfinished moves in the cluster",
+            groups().filter(|it| it.moving.is_some()).count(),
+        ),
+        (
+            "paxos_placement_waiting",
+            "1 while placement is paused, or cannot do what its policy requires",
+            is_waiting.into(),
+        ),
+        (
+            "paxos_placement_replicas",
+            "Shards in which this node votes",
+            map.groups_on(local.0.owner.node).count(),
+        ),
+    ] {
+        to.family(name, Kind::Gauge, help);
+        to.value(&[], value);
+    }
+    to.family("paxos_placement_largest_group_bytes", Kind::Gauge, "Size of the cluster's largest shard");
+    to.value(&[], groups().map(|it| it.bytes).max().unwrap_or_default());
 }
 
 /// Serves the operators' port of a [standalone](LocalNode::standalone) node until `stopped` completes.
@@ -127,8 +156,9 @@ fn metrics() -> Router<Arc<Instance>> {
 
 fn probes(node: &Arc<Instance>) -> Router {
     Router::new()
-        .route("/livez", get(async |State(node): Node| http::livez(node.halted())))
+        .route("/livez", get(liveness))
         .route("/readyz", get(readiness))
+        .route("/trafficz", get(traffic))
         .with_state(Arc::clone(node))
 }
 
@@ -157,8 +187,25 @@ async fn reject_browsers(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
+/// With `?any`, it passes as long as some group runs.
+async fn liveness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode, String) {
+    let mut halted = node.halted();
+    if query.as_deref() == Some("any") && halted.len() < node.running.groups().len() {
+        halted.clear();
+    }
+    http::livez(halted)
+}
+
 async fn readiness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode, String) {
     http::readyz(&node.status().await.report, node.local.obstacle(&*node.running), query)
+}
+
+async fn traffic(State(node): Node) -> (StatusCode, &'static str) {
+    if node.local.takes_traffic(&node.status().await.report) && !node.is_witness {
+        (StatusCode::OK, "ok\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not serving; see /readyz?verbose\n")
+    }
 }
 
 async fn status(State(node): Node) -> Json<FullReport> {

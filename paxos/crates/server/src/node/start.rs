@@ -121,8 +121,8 @@ impl Start<'_> {
             Launch::new(setup, self.startup).await.map_err(|error| self.layout.explain(error))?;
         if self.layout.kind == Kind::ShardedService {
             launch.manifest = launch.manifest.sharded_if(true);
-        } else if !launch.setup.is_witness {
-            launch.detect_sharding(protocol).await;
+        } else {
+            launch.detect_sharding(protocol).await?;
         }
         Ok(launch)
     }
@@ -199,6 +199,7 @@ impl Start<'_> {
             initial_members: manifest.members.keys().copied().collect(),
             restore: restore::Status::new(manifest.restore_phase()),
             startup: self.startup.clone(),
+            data_dir: setup.config.storage.is_durable().then(|| setup.config.data_dir.clone()),
             ..Shared::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
         }))
     }

@@ -131,7 +131,8 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
             "call `sharded` before `routes`, `listen`, `task`, `leader_task`, `metrics` and `flags`"
         );
         let Contents::Service(state) = contents else { panic!("an application is sharded by its `Layout`") };
-        let state = State::Sharded { count, open: state.open_machine(), connect: Shards::new };
+        let announce = Replica::<S>::announce;
+        let state = State::Sharded { count, open: state.open_machine(), connect: Shards::new, announce };
         let mut sharded = Server::with_contents(program, Contents::Service(state));
         sharded.extensions.subcommands = extensions.subcommands;
         sharded

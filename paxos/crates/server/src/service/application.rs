@@ -87,7 +87,8 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
         let (open, root, is_sharded) = (state.open_machine(), data.clone(), state.shards() > 0);
         let reopen =
             move |group| Ok(open(&if is_sharded { root.shard(group) } else { root.clone() })?.into_machine());
-        let (replica, replicas) = if let State::Sharded { count, open, connect } = state {
+        let (replica, replicas) = if let State::Sharded { count, open, connect, announce } = state {
+            announce(&starting.node).map_err(StartError::Consensus)?;
             let clients = starting
                 .clients
                 .clone()

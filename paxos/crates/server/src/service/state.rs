@@ -32,6 +32,7 @@ pub(crate) enum State<R> {
         open: Open<()>,
         /// Receives the configuration of a client of each shard.
         connect: fn(Vec<ClientConfig>) -> R,
+        announce: fn(&Node) -> Result<(), NodeError>,
     },
 }
 

@@ -37,6 +37,10 @@ pub struct SqlReplica<S> {
 }
 
 impl<S: SqlService> SqlReplica<S> {
+    pub(crate) const fn new(replica: Replica<SqlMachine<S>>, database: Database<S>) -> Self {
+        Self { replica, database }
+    }
+
     /// This node's copy of the database, which may lag.
     pub const fn database(&self) -> &Database<S> {
         &self.database
@@ -141,10 +145,7 @@ impl<S: SqlService> Opened<SqlReplica<S>> for OpenedDatabase<S> {
         group: GroupId,
         origin: Origin,
     ) -> Result<(SqlReplica<S>, Arc<dyn Serving>), NodeError> {
-        let sql = SqlReplica {
-            replica: Replica::start(node, group, origin, self.machine).await?,
-            database: self.database,
-        };
+        let sql = SqlReplica::new(Replica::start(node, group, origin, self.machine).await?, self.database);
         Ok((sql.clone(), Arc::new(RunningDatabase { sql, data: self.data })))
     }
 }

@@ -38,7 +38,13 @@ pub struct Cluster<S> {
     processes: BTreeMap<u64, Process>,
     targets: watch::Sender<BTreeMap<u64, Target>>,
     hardware: Hardware,
+    #[cfg(feature = "sql")]
+    databases: Databases,
 }
+
+/// The `Database` that was last opened in each directory.
+#[cfg(feature = "sql")]
+type Databases = Arc<std::sync::Mutex<BTreeMap<std::path::PathBuf, Box<dyn Any + Send>>>>;
 
 /// What a kill ends.
 struct Process {
@@ -63,17 +69,30 @@ impl<S: paxos_backends::sql::SqlService> Cluster<paxos_backends::sql::SqlMachine
     pub async fn start_sql() -> Self {
         use paxos_backends::sql;
 
-        let first = Arc::new(std::sync::OnceLock::new());
-        let opened = first.clone();
+        let databases = Databases::default();
+        let opened = Arc::clone(&databases);
         let cluster = Self::start_with(move |directory| {
             let (sessions, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
-            opened.get_or_init(|| database);
+            opened.lock().expect("no holder panics").insert(directory.to_owned(), Box::new(database));
             Ok(Machine::from(sessions))
         });
-        let cluster = cluster.await;
-        let database = first.get().expect("node 1 has opened its file");
-        database.migrate(cluster.replica(1).group()).await.expect("the migrations succeed");
+        let cluster = Self { databases, ..cluster.await };
+        let first = cluster.sql_replica(1);
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        first.database().migrate_at(first.group(), now).await.expect("the migrations succeed");
         cluster
+    }
+
+    /// A running node's replica with its database, as the routes and tasks of a [`Server`](crate::Server) receive it.
+    /// The cluster must come from [`start_sql`](Self::start_sql).
+    pub fn sql_replica(&self, node: u64) -> crate::sql::SqlReplica<S> {
+        let databases = self.databases.lock().expect("no holder panics");
+        let database = databases.get(&self.hardware.directory(node, "state"));
+        let database = database.and_then(|it| it.downcast_ref::<crate::sql::Database<S>>());
+        crate::sql::SqlReplica::new(
+            self.replica(node),
+            database.expect("`start_sql` has opened the file").clone(),
+        )
     }
 }
 
@@ -97,6 +116,8 @@ impl<S: Service> Cluster<S> {
             processes: BTreeMap::new(),
             targets: watch::Sender::default(),
             hardware: Hardware::new(plugins, NODES),
+            #[cfg(feature = "sql")]
+            databases: Databases::default(),
         };
         for node in NODES {
             cluster.restart(node).await;
@@ -112,6 +133,13 @@ impl<S: Service> Cluster<S> {
     /// A client outside the cluster. It reaches every running node, also across a partition.
     pub fn handle(&self) -> Handle<S> {
         Handle::new(Failover::new(Targets(self.targets.subscribe())))
+    }
+
+    /// What the routes and tasks of a [sharded](crate::Server::sharded) service receive, with each of `clusters` as one
+    /// shard. There must be at least one.
+    pub fn shards(clusters: &[Self]) -> crate::Shards<S> {
+        assert!(!clusters.is_empty(), "a sharded service has at least one shard");
+        crate::Shards::of(clusters.iter().map(Self::handle).collect())
     }
 
     /// A running node's replica, whose [handle](Replica::handle) uses only that node.

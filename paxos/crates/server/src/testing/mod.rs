@@ -33,5 +33,9 @@
 mod cluster;
 mod failover;
 mod hardware;
+#[cfg(feature = "sql")]
+mod sql_workload;
 
 pub use self::cluster::Cluster;
+#[cfg(feature = "sql")]
+pub use self::sql_workload::SqlWorkload;

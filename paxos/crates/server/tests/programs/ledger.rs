@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use axum::{Router, routing::get};
+use axum::{Router, extract::Path, routing::get};
 use paxos::metrics::Kind;
 use paxos_server::{
-    Server,
+    HttpError, Server, Shards,
     sql::{Outcome, SqlMachine, SqlReplica, SqlService, Transaction, sqlx},
 };
 
@@ -17,6 +17,8 @@ enum Command {
     /// New in release 2
     Clear,
     Panic,
+    /// Never ends
+    Spin,
 }
 
 #[derive(clap::Args)]
@@ -54,6 +56,9 @@ impl<const RELEASE: u32> SqlService for Ledger<RELEASE> {
             Command::Add { amount } => sqlx::query("INSERT INTO entries (amount) VALUES (?)").bind(amount),
             Command::Clear => sqlx::query("DELETE FROM entries WHERE note IS NULL"),
             Command::Panic => panic!("a bug"),
+            Command::Spin => sqlx::query(
+                "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT max(i) FROM n",
+            ),
         };
         statement.execute(&mut *tx).await?;
         Ok(sqlx::query_scalar(TOTAL).fetch_one(tx).await?)
@@ -86,8 +91,26 @@ fn run<const RELEASE: u32>() -> ExitCode {
         .main()
 }
 
+/// `/SHARD/add`, `/SHARD/clear` and `/SHARD/panic` execute a command.
+fn run_sharded<const RELEASE: u32>() -> ExitCode {
+    let routes = |shards: Shards<SqlMachine<Ledger<RELEASE>>>| {
+        let execute = async move |Path((shard, name)): Path<(usize, String)>| {
+            let command = match name.as_str() {
+                "add" => Command::Add { amount: 1 },
+                "clear" => Command::Clear,
+                _ => Command::Panic,
+            };
+            Ok::<_, HttpError>(shards.all()[shard].call(&command).await??.to_string())
+        };
+        Router::new().route("/{shard}/{name}", get(execute))
+    };
+    Server::sqlite("ledger").sharded(6).routes(routes).main()
+}
+
 fn main() -> ExitCode {
     match std::env::var("RELEASE").as_deref() {
+        Ok("sharded 1") => run_sharded::<1>(),
+        Ok("sharded 2") => run_sharded::<2>(),
         Ok("2") => run::<2>(),
         Ok("3") => run::<3>(),
         _ => run::<1>(),

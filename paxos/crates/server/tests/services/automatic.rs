@@ -118,3 +118,24 @@ fn a_cluster_grows_over_the_zones_and_shrinks_to_one_node() {
     eventually("1 of 1 voters is up, no failure is tolerated\n", || cluster.run(&cluster.remote("status")).1);
     assert_eq!(cluster.admin("add 1"), "6");
 }
+
+#[test]
+fn dead_spares_are_removed_and_a_voter_in_maintenance_is_not_replaced() {
+    let mut cluster = Cluster::new("ledger");
+    let flags = "--bootstrap-expect 3 --replace-after 3s";
+    (1..=5).for_each(|node| start(&mut cluster, node, flags));
+    await_members(&cluster, "1 2 3 (4) (5)");
+    (4..=5).for_each(|node| cluster.kill(node));
+    await_members(&cluster, "1 2 3");
+    start(&mut cluster, 6, flags);
+    await_members(&cluster, "1 2 3 (6)");
+
+    eventually("(0, ", || format!("{:?}", cluster.run(&cluster.remote("leader transfer 3"))));
+    assert!(cluster.admin("member maintenance 3 --for 1h").starts_with("Node 3 leads no group"));
+    cluster.kill(3);
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    eventually("waiting, because node 3 is in maintenance", || cluster.run(&cluster.remote("status")).1);
+    await_members(&cluster, "1 2 3 (6)");
+    cluster.admin("member maintenance 3 --cancel");
+    await_members(&cluster, "1 2 6");
+}

@@ -67,7 +67,7 @@ async fn write_all(seed: String, stop: Arc<AtomicBool>) -> i64 {
 
 /// Waits until each of `nodes` has `count` shards, in the map and on its disk. Only a standstill times out.
 #[track_caller]
-fn await_shares(cluster: &Cluster, nodes: &[usize], count: usize) {
+pub(crate) fn await_shares(cluster: &Cluster, nodes: &[usize], count: usize) {
     let expected =
         format!("{:?}, at rest", nodes.iter().map(|node| (*node, count, count)).collect::<Vec<_>>());
     let observe = || {
@@ -112,7 +112,7 @@ fn destroy_a_database(cluster: &Cluster, node: usize) {
     fs::write(shard.join("tenants.db"), [7; 8192]).unwrap();
 }
 
-fn join(cluster: &mut Cluster, node: usize, flags: &str) {
+pub(crate) fn join(cluster: &mut Cluster, node: usize, flags: &str) {
     cluster.start(node, &format!("--join {} --peer {} {flags}", cluster.peer(1), cluster.peer(node)));
 }
 

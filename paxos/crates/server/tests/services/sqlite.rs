@@ -1,7 +1,7 @@
 use paxos_backends::sql::{self, Error, Outcome, SqlService, Transaction, sqlx};
 use paxos_server::testing::Cluster;
 
-struct Notes;
+pub(crate) struct Notes;
 
 impl SqlService for Notes {
     type Command = String;
@@ -55,5 +55,19 @@ async fn sql_reads_the_time_of_its_command_on_every_replica_after_restarts_and_s
         assert_eq!(replica.handle().query(&()).await.unwrap(), all);
         assert_eq!(*replica.version().borrow(), 1);
         assert!(replica.group().status().await.replica.snapshot > paxos::Slot::ZERO);
+    }
+}
+
+#[tokio::test]
+async fn a_test_gets_the_replica_and_the_shards_that_routes_receive() {
+    let mut clusters = [Cluster::<sql::SqlMachine<Notes>>::start_sql().await, Cluster::start_sql().await];
+    // The CRC-32C of this key is odd.
+    Cluster::shards(&clusters).get("123456789").call(&"note".into()).await.unwrap().unwrap();
+    clusters[1].restart(2).await;
+    for (cluster, expected) in clusters.iter().zip([0_i64, 1]) {
+        let replica = cluster.sql_replica(2);
+        let count =
+            replica.read(async |db| sqlx::query_scalar("SELECT count(*) FROM notes").fetch_one(db).await);
+        assert_eq!(count.await.ok(), Some(expected));
     }
 }

@@ -106,6 +106,8 @@ fn do_chore(cluster: &mut Cluster<'_>) {
             let end = MS + cluster.world.after_about(SECOND);
             cluster.notify(node, group, Event::PauseTrimming(true));
             cluster.notify_at(end, node, group, Event::PauseTrimming(false));
+            cluster.notify(node, group, Event::AvoidLeading(true));
+            cluster.notify_at(end, node, group, Event::AvoidLeading(false));
         }
         _ => {
             let waiting = cluster.nodes.iter().filter(|_| cluster.world.random.chance(300));

@@ -12,6 +12,7 @@ mod removal;
 mod restored_image;
 mod second_bootstrap;
 mod witness;
+mod workload;
 
 use std::{
     format,
@@ -51,7 +52,7 @@ pub(super) fn run_unexplained<W: Workload>(seed: u64, options: &Options, workloa
 fn run_and(seed: u64, options: &Options, workload: &dyn erased::AnyWorkload, explain: Explain) -> Report {
     let attempt = catch_unwind(AssertUnwindSafe(|| {
         let mut sim = Simulation::new(seed, options, workload);
-        let violation = run_phases(&mut sim).err();
+        let violation = run_phases(&mut sim).and_then(|()| workload::has_succeeded(&sim)).err();
         let violation =
             violation.map(|found| if explain == Explain::Commands { explained(&sim, found) } else { found });
         report(sim, seed, violation)
@@ -67,6 +68,7 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     for node in 0..sim.cluster.nodes.len() {
         sim.cluster.start(node)?;
     }
+    workload::set_up(sim)?;
     let has_witness = sim.cluster.world.plan.witnesses > 0;
     if has_witness {
         witness::fail_in_turn(sim)?;

@@ -3,6 +3,8 @@
 use core::fmt;
 use std::{boxed::Box, format, string::String};
 
+use std::vec::Vec;
+
 use bytes::Bytes;
 
 use crate::{
@@ -44,11 +46,34 @@ pub(crate) struct Results {
     audited: Slot,
     /// The slot at which a state machine gave a wrong result.
     disputed: Option<Slot>,
+    setup: Vec<Bytes>,
+    has_success: bool,
+    /// The first command that failed, and its reply.
+    failure: Option<(Bytes, Bytes)>,
 }
 
 impl Results {
     pub(super) fn new(workload: &dyn AnyWorkload) -> Self {
-        Self { auditor: workload.auditor(), audited: Slot::ZERO, disputed: None }
+        let (auditor, setup) = (workload.auditor(), workload.setup());
+        Self { auditor, audited: Slot::ZERO, disputed: None, setup, has_success: false, failure: None }
+    }
+
+    pub(crate) const fn has_success(&self) -> bool {
+        self.has_success
+    }
+
+    pub(crate) const fn failure(&self) -> Option<&(Bytes, Bytes)> {
+        self.failure.as_ref()
+    }
+
+    fn note_outcomes(&mut self, workload: &dyn AnyWorkload, commands: &[ApplyCommand], replies: &[Bytes]) {
+        for (ApplyCommand { payload, .. }, reply) in commands.iter().zip(replies) {
+            if self.has_success || self.setup.contains(payload) {
+                continue;
+            }
+            self.has_success = !workload.is_failure(reply);
+            self.failure.get_or_insert_with(|| (payload.clone(), reply.clone()));
+        }
     }
 
     pub(crate) const fn disputed(&self) -> Option<Slot> {
@@ -80,6 +105,7 @@ impl Results {
         let differing =
             pairs.find(|((one, other), _)| one != other && !is_dropped(one) && !is_dropped(other));
         let Some(((one, other), command)) = differing else {
+            self.note_outcomes(workload, commands, replies);
             return self.audit(workload, slot, commands, replies);
         };
         let detail = format!(

@@ -1,0 +1,98 @@
+# Prometheus alert rules for a program that is built with paxos-server. Replace SERVICE with the name of the job that
+# scrapes the nodes of one cluster.
+groups:
+  - name: service
+    rules:
+      - alert: ServiceNodeDown
+        expr: up{job="SERVICE"} == 0
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is down"
+          action: "Restart the node. Each group keeps working while a majority of its voters is up."
+      - alert: ServiceAllNodesDown
+        expr: sum by (job) (up{job="SERVICE"}) == 0 or absent(up{job="SERVICE"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus cannot scrape any node"
+          action: "Check that the nodes are running, and that Prometheus can reach their --http addresses."
+      - alert: ServiceGroupWithoutLeader
+        expr: max by (job, group) (paxos_has_leader{job="SERVICE"}) == 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} has no leader, so it cannot be read or written"
+          action: "Run the subcommand status, which names the nodes to start."
+      - alert: ServiceGroupHalted
+        expr: paxos_group_halted{job="SERVICE"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} has halted on {{ $labels.instance }}"
+          action: "The subcommand status gives the reason. If it has halted on all its nodes, see the subcommand skip."
+      - alert: ServiceQuarantined
+        expr: paxos_group_quarantined{job="SERVICE"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Group {{ $labels.group }} is quarantined on {{ $labels.instance }}"
+          action: "Do not delete the node's data. Follow 'Quarantine' in the recovery manual."
+      - alert: ServiceReplicasDiffer
+        expr: paxos_digest_mismatches{job="SERVICE"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
+          action: "Follow 'Quarantine' in the recovery manual, and check that the commands are deterministic."
+      - alert: ServiceDatabaseDamaged
+        expr: paxos_sqlite_damaged{job="SERVICE"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "A database on {{ $labels.instance }} has failed its integrity check"
+          action: "Check the disk, and rebuild the node."
+      - alert: ServiceDiskStalled
+        expr: max by (job, instance) (paxos_disk_stalled{job="SERVICE"}) == 1
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} completes no log writes"
+          action: "Check the disk and its free space. Stop no other node meanwhile."
+      - alert: ServiceDiskFillsUp
+        expr: predict_linear(paxos_server_disk_free_bytes{job="SERVICE"}[1h], 4 * 3600) < 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within four hours"
+          action: "Enlarge the disk or, if the service is sharded, add a node."
+      - alert: ServiceApplyLags
+        expr: paxos_apply_lag{job="SERVICE"} > 10000
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} on {{ $labels.instance }} is far behind its log"
+          action: "Look for slow commands, and check the CPU and the disk."
+      - alert: ServicePeerSilent
+        expr: paxos_peer_alive{job="SERVICE"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not hear from another node"
+          action: "Check that node, and the network between them."
+      - alert: ServicePlacementWaiting
+        expr: max by (job) (paxos_placement_waiting{job="SERVICE"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Placement is paused or cannot proceed, so some shards may have too few copies"
+          action: "Run the subcommand placement show, which says why it waits."
+      - alert: ServiceArchiveFailing
+        expr: paxos_archive_alarm{job="SERVICE"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot archive"
+          action: "The subcommand status gives the reason."
+      - alert: ServiceCertificateExpires
+        expr: paxos_server_tls_certificate_expiry_seconds{job="SERVICE"} - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within two weeks"
+          action: "Replace the files. The node reloads them by itself."

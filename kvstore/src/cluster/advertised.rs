@@ -1,0 +1,49 @@
+//! The masters that cluster clients may believe in.
+//!
+//! A client scans each master that it knows. If another node has become a master since, the client would miss that
+//! node's keys without an error, because no `-MOVED` tells it. So the node that gave out the old list scans those
+//! groups too, for as long as clients are likely to use that list.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use paxos::NodeId;
+use tokio::time::Instant;
+
+/// The other arguments are node IDs: a list that a node which is no master itself has given out.
+pub(crate) const ADVERTISED_REQUEST: &[u8] = b"advertised";
+
+const LIFETIME: Duration = Duration::from_mins(5);
+/// How often a list that is given out all the time is recorded again.
+const RESOLUTION: Duration = Duration::from_secs(10);
+const MAX_LISTS: usize = 256;
+
+/// When each list of masters was last given out.
+#[derive(Debug, Default)]
+pub(crate) struct Advertised(Mutex<BTreeMap<BTreeSet<NodeId>, Instant>>);
+
+impl Advertised {
+    fn recent(&self) -> MutexGuard<'_, BTreeMap<BTreeSet<NodeId>, Instant>> {
+        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        lists.retain(|_, at| at.elapsed() < LIFETIME + RESOLUTION);
+        lists
+    }
+
+    /// Returns whether the list is new, or was last recorded a while ago.
+    pub(crate) fn record(&self, masters: &BTreeSet<NodeId>) -> bool {
+        let mut lists = self.recent();
+        let is_due = lists.get(masters).map_or(lists.len() < MAX_LISTS, |at| at.elapsed() >= RESOLUTION);
+        if is_due {
+            lists.insert(masters.clone(), Instant::now());
+        }
+        is_due
+    }
+
+    /// Whether a client may know `own` as a master, but not `other`.
+    pub(crate) fn may_lack(&self, own: NodeId, other: NodeId) -> bool {
+        self.recent().keys().any(|masters| masters.contains(&own) && !masters.contains(&other))
+    }
+}

@@ -1,0 +1,130 @@
+//! Maintenance of a node. Any node may come to lead, so the client tells all of them, and each stores the end time.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Write as _},
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use paxos::{NodeId, directory};
+
+use super::{
+    client::{Client, exit_status, require_current_release},
+    context::Context,
+    local::LocalNode,
+    outcome::{Outcome, Reason},
+    protocol::CallFailure,
+    request::{Action, RequestError},
+};
+use crate::failure::{Exit, Failure, Result};
+
+/// Maps node ids to Unix times in seconds.
+const FILE: &str = "maintenance.json";
+const MAX_DURATION: Duration = Duration::from_hours(30 * 24);
+/// A machine that is switched off does not refuse connections.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn execute(
+    local: &Context<'_>,
+    node: NodeId,
+    duration: Duration,
+) -> Result<Outcome, RequestError> {
+    if duration > MAX_DURATION {
+        return Err("maintenance lasts at most 30 days; to take a node out for longer, remove it".into());
+    }
+    let (Some(first), Some(consensus)) = (local.groups.first(), local.consensus.upgrade()) else {
+        return Err(RequestError::Unavailable("this node is stopping".into()));
+    };
+    let is_stranger = |now: &paxos::Membership| now.version > 0 && now.member(node).is_none();
+    if is_stranger(&first.membership().borrow()) && !duration.is_zero() && !local.is_removed() {
+        let why = format!("node {node} is not a member; see '{} member list'", local.program);
+        return Ok(Outcome::failure(first, Reason::NotFound, why));
+    }
+    consensus.set_maintenance(node, duration);
+    let (platform, remaining) = (&local.prober.platform, consensus.maintenance());
+    drop(consensus);
+    if let Some(root) = local.data_dir.map(Path::to_owned) {
+        let now = platform.unix_time();
+        let ends = remaining.into_iter().map(|(node, left)| (node.0, (now + left).as_secs() + 1)).collect();
+        let saved = platform.blocking(move || save(&root, &ends).map_err(|error| error.to_string())).await;
+        saved
+            .map_err(|error| error.to_string())
+            .flatten()
+            .map_err(|why| format!("cannot write {FILE}: {why}"))?;
+    }
+    Ok(Outcome::success(first))
+}
+
+fn save(root: &Path, ends: &BTreeMap<u64, u64>) -> io::Result<()> {
+    let temporary = root.join(FILE).with_extension("tmp");
+    let mut file = directory::private().write(true).create(true).truncate(true).open(&temporary)?;
+    file.write_all(&serde_json::to_vec(ends)?)?;
+    file.sync_all()?;
+    fs::rename(temporary, root.join(FILE))?;
+    directory::sync(root)
+}
+
+impl LocalNode {
+    /// Resumes the maintenance that this node knew of before its restart.
+    pub(crate) fn resume_maintenance(&self, consensus: &paxos::Node) {
+        let Some(Ok(json)) = self.0.data_dir.as_ref().map(|root| fs::read(root.join(FILE))) else { return };
+        let ends = serde_json::from_slice::<BTreeMap<u64, u64>>(&json);
+        let ends = ends.inspect_err(|error| tracing::warn!(%error, "ignoring {FILE}, which is damaged"));
+        for (node, end) in ends.unwrap_or_default() {
+            let left = Duration::from_secs(end).saturating_sub(self.0.prober.platform.unix_time());
+            consensus.set_maintenance(NodeId(node), left.min(MAX_DURATION));
+        }
+    }
+}
+
+impl Client {
+    /// Begins the maintenance of `node` and waits until it leads nothing, or ends it if `duration` is zero. Returns
+    /// the endpoints that could not be reached.
+    pub(crate) async fn maintain(&self, node: u64, duration: Duration) -> Result<Vec<String>> {
+        let survey = Self { timeout: self.timeout.min(SURVEY_TIMEOUT), ..self.clone() }.whole_cluster().await;
+        let answers = survey.ask_all().await;
+        require_current_release(&answers, "maintenance")?;
+        let cluster = Self { group: None, timeout: self.timeout, ..survey };
+        let nodes = cluster.each_node().zip(answers);
+        let (up, down): (Vec<_>, Vec<_>) =
+            nodes.partition(|(_, (_, answer))| answer.as_ref().map_or_else(CallFailure::is_reply, |_| true));
+        if up.is_empty() {
+            return Err(Failure::new(Exit::NoQuorum, "no node can be reached; see --endpoints"));
+        }
+        let action = Action::Maintain { node: NodeId(node), duration };
+        let tell = async |(endpoint, client): &(String, Self)| {
+            let result = client.call::<Vec<Outcome>>(action.clone()).await.and_then(|it| exit_status(&it));
+            result.map_err(|it| Failure::new(it.exit, format!("{endpoint}: {it}")))
+        };
+        join_all(up.iter().map(|(node, _)| tell(node))).await.into_iter().collect::<Result<Vec<_>>>()?;
+        let own =
+            up.iter().find(|(_, (_, answer))| answer.as_ref().is_ok_and(|it| it.report.node_id == node));
+        if let Some(((_, client), _)) = own.filter(|_| !duration.is_zero()) {
+            client.wait_until_follower(node).await?;
+        }
+        Ok(down.into_iter().map(|((endpoint, _), _)| endpoint).collect())
+    }
+
+    /// The only endpoint is that of `node`.
+    async fn wait_until_follower(&self, node: u64) -> Result<()> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            let Some((_, answer)) = self.ask_all().await.pop() else { return Ok(()) };
+            let report = answer.map_err(Failure::error)?.report;
+            let Some(led) = report.groups.iter().find(|group| group.is_leader) else { return Ok(()) };
+            if Instant::now() >= deadline {
+                return Err(Failure::error(format!(
+                    "node {node} is in maintenance, but still leads group {}, because no other voter has taken over; \
+                     see '{} status'",
+                    led.group,
+                    self.protocol.program()
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}

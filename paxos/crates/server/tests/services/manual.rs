@@ -1,0 +1,63 @@
+//! Runs the commands of the page on operating a service, with a directory and a loopback address for each machine.
+
+use std::{env, process::Command};
+
+use kvstore_testkit::has_tool;
+
+use crate::processes::Cluster;
+
+const PAGE: &str = include_str!("../../../../book/library/operating.md");
+
+/// `serve N FILE COMMAND...` starts machine N, and `stop N` also moves its data away.
+const MACHINES: &str = r#"
+set -euo pipefail; trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
+serve() {
+    mkdir -p "m$1" && cp -r certs password ./*.backup "m$1" 2>/dev/null || true
+    sed "s/^id = 1/id = $1/; s/0\.0\.0\.0/db$1/; s/node-1/node-$1/; s#/var/lib/orders#data#" "$2" > "m$1/orders.toml"
+    (cd "m$1" && exec "${@:3}") & pids[$1]=$!
+}
+stop() { kill "${pids[$1]}"; wait "${pids[$1]}"; mv "m$1/data" "$(mktemp -d -p .)"; }
+healthy() { for _ in $(seq 300); do [[ $(orders status) == "3 of 3 voters are up, 1 failure is tolerated"$'\n'* ]] && return; sleep 0.2; done; false; }
+"#;
+
+/// The code block that contains `text`, without its comments.
+fn block(text: &str) -> String {
+    let mut blocks = PAGE.split("```").skip(1).step_by(2);
+    let lines = blocks.find(|block| block.contains(text)).unwrap().lines().skip(1);
+    lines.map(|line| line.split(" #").next().unwrap().trim_end()).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn a_cluster_is_started_rebuilt_replaced_and_restored_as_written() {
+    if !has_tool("openssl") {
+        return;
+    }
+    let (start, exports) = (block("config check"), block("export "));
+    let (check, serve) = start.split_once('\n').unwrap();
+    let script = [
+        MACHINES.into(),
+        block("orders certs"),
+        format!("cat > first.toml <<'END'\n{}\nEND", block("tls-listen = ")),
+        format!("for id in 1 2 3; do serve $id first.toml {serve}; done; (cd m1; {check})"),
+        format!("{exports} || true\nhealthy"),
+        format!("stop 3; serve 3 first.toml {}; healthy", block("--join db1")),
+        r#"sed 's/^cluster = .*/join = "db1:7101,db2:7101"\npeer = "db4:7101"/' first.toml > new.toml"#
+            .into(),
+        format!("stop 3; serve 4 new.toml {serve}\n{}", block("member replace")),
+        block("backup save monday"),
+        format!(
+            "stop 1; stop 2; stop 4; for id in 1 2 3; do serve $id first.toml {}; done",
+            block("--restore monday")
+        ),
+        "healthy".into(),
+    ];
+    // Addresses that are unique to this process, on which the page's fixed ports are free.
+    let [high, low] = [std::process::id() / 250, std::process::id()].map(|n| n % 250 + 1);
+    let script = script.join("\n").replace("db", &format!("127.{high}.{low}."));
+    let cluster = Cluster::new("orders");
+    let path = format!("{}:{}", cluster.program.parent().unwrap().display(), env::var("PATH").unwrap());
+    let mut bash = Command::new("bash");
+    let output = bash.args(["-c", &script]).current_dir(cluster.path("")).env("PATH", path).output().unwrap();
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{said}");
+}
