@@ -79,7 +79,7 @@ SUITES = {
     ]),
     "sharded-service": Suite("tenants", {"sharding.enabled": True}, [
         s.install,
-        s.scale_to(4),
+        s.scale_to(5),
         s.rolling_upgrade,
         s.scale_down_with_kubectl,
         s.scale_to(3),

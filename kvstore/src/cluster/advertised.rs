@@ -2,7 +2,8 @@
 //!
 //! A client scans each master that it knows. If another node has become a master since, the client would miss that
 //! node's keys without an error, because no `-MOVED` tells it. So the node that gave out the old list scans those
-//! groups too, for as long as clients are likely to use that list.
+//! groups too, for as long as clients are likely to use that list. Afterwards, it fails one scan on each connection
+//! that is old enough to belong to such a client.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,24 +27,27 @@ const MAX_LISTS: usize = 256;
 pub(crate) struct Advertised(Mutex<BTreeMap<BTreeSet<NodeId>, Instant>>);
 
 impl Advertised {
-    fn recent(&self) -> MutexGuard<'_, BTreeMap<BTreeSet<NodeId>, Instant>> {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lists.retain(|_, at| at.elapsed() < LIFETIME + RESOLUTION);
-        lists
+    fn lists(&self) -> MutexGuard<'_, BTreeMap<BTreeSet<NodeId>, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether the list is new, or was last recorded a while ago.
     pub(crate) fn record(&self, masters: &BTreeSet<NodeId>) -> bool {
-        let mut lists = self.recent();
-        let is_due = lists.get(masters).map_or(lists.len() < MAX_LISTS, |at| at.elapsed() >= RESOLUTION);
+        let mut lists = self.lists();
+        let is_due = lists.get(masters).is_none_or(|at| at.elapsed() >= RESOLUTION);
         if is_due {
             lists.insert(masters.clone(), Instant::now());
+        }
+        if let Some(oldest) = lists.values().copied().min().filter(|_| lists.len() > MAX_LISTS) {
+            lists.retain(|_, at| *at > oldest);
         }
         is_due
     }
 
-    /// Whether a client may know `own` as a master, but not `other`.
-    pub(crate) fn may_lack(&self, own: NodeId, other: NodeId) -> bool {
-        self.recent().keys().any(|masters| masters.contains(&own) && !masters.contains(&other))
+    /// Until when new connections may belong to a client that knows `own` as a master, but not `other`.
+    pub(crate) fn may_lack_until(&self, own: NodeId, other: NodeId) -> Option<Instant> {
+        let lists = self.lists();
+        let lacking = lists.iter().filter(|(masters, _)| masters.contains(&own) && !masters.contains(&other));
+        lacking.map(|(_, at)| *at + RESOLUTION + LIFETIME).max()
     }
 }

@@ -187,6 +187,8 @@ pub(super) struct Local {
     pub(super) backup: Option<BackupStream>,
     /// The masters in the last topology that this connection was given.
     pub(super) masters: Option<std::collections::BTreeSet<paxos::NodeId>>,
+    /// When this connection was last told to read the topology again.
+    pub(super) warned_at: Option<tokio::time::Instant>,
     /// Push messages, in RESP3, that must be sent before the current reply.
     pub(super) pushes: BytesMut,
     /// This client has subscribed or unsubscribed, and the other nodes may not have the new counts yet.

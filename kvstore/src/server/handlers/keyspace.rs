@@ -10,6 +10,7 @@ use kvstore_engine::{
 };
 
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::reply::{list, texts};
 use crate::{
@@ -45,16 +46,27 @@ async fn key_counts(cx: &Context<'_>) -> Result<Vec<(usize, u64)>, RequestError>
     try_join_all(groups.into_iter().map(count)).await
 }
 
-/// Fails once if this connection was given a list of masters that lacks one of the present ones. The error makes a
-/// cluster client read the topology again, instead of missing that node's keys.
+/// Fails once if the client's list of masters may lack one of the present ones. The error makes a cluster client read
+/// the topology again, instead of missing that node's keys.
 fn check_masters(cx: &mut Context<'_>) -> HandlerResult {
-    let (cluster, listener) = (cx.env.cluster, cx.session.endpoints.listener);
-    match cx.local.masters.take_if(|known| !cluster.masters(listener).is_subset(known)) {
-        Some(_) => {
-            Err(RequestError::ClusterDown("there is a new master: read the topology, and start again".into()))
-        }
-        None => Ok(()),
+    let (cluster, now) = (cx.env.cluster, Instant::now());
+    if !cluster.is_redis_cluster() {
+        return Ok(());
     }
+    let masters = cluster.masters(cx.session.endpoints.listener);
+    let is_outdated = if let Some(known) = &cx.local.masters {
+        !masters.is_subset(known)
+    } else {
+        let age = cx.local.warned_at.map_or_else(|| cx.session.age(), |at| now - at);
+        let ends =
+            masters.iter().filter_map(|it| cluster.advertised.may_lack_until(cluster.settings.node, *it));
+        ends.filter_map(|end| now.checked_duration_since(end)).any(|since_end| since_end < age)
+    };
+    if !is_outdated {
+        return Ok(());
+    }
+    (cx.local.masters, cx.local.warned_at) = (None, Some(now));
+    Err(RequestError::ClusterDown("there is a new master: read the topology, and start again".into()))
 }
 
 async fn dbsize(cx: &mut Context<'_>) -> HandlerResult {
