@@ -8,7 +8,8 @@
 //! them has been through a quorum, the local replica is recent enough for the window's remaining reads.
 //!
 //! Groups are not ordered with respect to each other, so a batch covers one group. In a Redis Cluster it
-//! covers several: those clients split a pipeline by hash slot, and rely on no order between slots.
+//! covers several: those clients split a pipeline by hash slot, and rely on no order between slots. A client
+//! can also ask for that.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -324,7 +325,7 @@ impl Pipeline {
                 group,
                 env.coordinator.encode(caller, operation, args.from(1)),
                 pending,
-                env,
+                io,
             ),
             Err(error) => self.reject(call.spec, error, env),
         }
@@ -344,7 +345,7 @@ impl Pipeline {
         match self.local.retry.check() {
             Ok(()) => {
                 let request = transaction::encode(io.env, io.session, &transaction);
-                self.enqueue(call, group, request, Pending::Batched, io.env);
+                self.enqueue(call, group, request, Pending::Batched, io);
                 self.transactions.push_back(transaction.queued);
             }
             Err(error) => self.reject(call.spec, error, io.env),
@@ -394,12 +395,14 @@ impl Pipeline {
         group: usize,
         request: Request,
         pending: fn(Call, usize) -> Pending,
-        env: Env<'_>,
+        io: &Io<'_>,
     ) {
+        let env = io.env;
         if env.cluster.view.last_leader(group) != Some(env.cluster.settings.node) {
             env.services.metrics.forwarded.increment();
         }
-        if env.cluster.replicas.groups() > 1 && !env.cluster.is_redis_cluster() {
+        if env.cluster.replicas.groups() > 1 && !env.cluster.is_redis_cluster() && !io.session.orders_per_key
+        {
             self.only_group = Some(group);
             // This replica may be behind what the client has just seen of the other group.
             if self.last_group.replace(group) != Some(group) {

@@ -64,3 +64,24 @@ fn an_invalid_bound_is_rejected_and_changes_nothing() {
     assert_eq!(client.say(&format!("KV.CONSISTENCY BOUNDED {}", i64::MAX)), "+OK");
     assert_eq!(["INCR n", "EXISTS n", "EXISTS n"].map(|line| client.say(line)), [":1"; 3]);
 }
+
+#[test]
+fn a_pipeline_that_is_ordered_per_key_shares_entries_across_groups() {
+    let cluster = Cluster::start(3, &["--groups", "4"]);
+    let entries = || -> u64 {
+        let status = cluster.status(1).unwrap();
+        status["groups"].as_array().unwrap().iter().map(|group| group["chosen"].as_u64().unwrap()).sum()
+    };
+    let (mut client, mut pipeline) = (cluster.connect(1), redis::pipe());
+    for key in 0..1_000 {
+        pipeline.cmd("INCR").arg(key % 500);
+    }
+    let mut order = |order: &str| redis::cmd("KV.CONSISTENCY").arg(&["ORDER", order]).exec(&mut client);
+    assert!(order("SLOT").unwrap_err().to_string().contains("expected ALL or KEY"));
+    order("KEY").unwrap();
+    let before = entries();
+    let counts: Vec<u64> = pipeline.query(&mut client).unwrap();
+    assert_eq!(counts, [[1; 500], [2; 500]].concat());
+    let used = entries() - before;
+    assert!(used < 100, "{used} entries");
+}

@@ -484,7 +484,7 @@ impl Parts {
             Output::TakeSnapshot(header) => cx.machine.steps.push(Step::Freeze(header)),
             Output::InstallSnapshot { upto } => cx.machine.steps.push(Step::Restore(upto)),
             Output::LoadChunk { to, upto, offset, max_bytes } => {
-                Snapshots::load_chunk(cx, ChunkRequest { to, upto, offset, max_bytes });
+                self.snapshots.load_chunk(cx, ChunkRequest { to, upto, offset, max_bytes });
             }
             Output::StoreChunk { upto, total, offset, data } => {
                 self.snapshots.store_chunk(cx, upto, offset, Chunk { total, data });

@@ -2,6 +2,9 @@
 //!
 //! Every call of the snapshot store is a job. During a restore, applying and reading wait, but the replica
 //! keeps voting and answering heartbeats.
+//!
+//! A transfer reads and stores blocks of up to `snapshot_chunk_bytes`, whatever the size of its messages. Otherwise the
+//! sender would take a fixed delay per call for a queue, and shrink its messages without ever lowering it.
 
 use std::{
     boxed::Box,
@@ -24,7 +27,7 @@ use crate::{
     poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
     state_machine::SnapshotSource,
-    types::{Slot, Time},
+    types::{NodeId, Slot, Time},
 };
 
 /// A snapshot for a peer is stalled after this many election timeouts without a read or a write.
@@ -55,9 +58,12 @@ pub(super) struct Snapshots {
     /// a snapshot above the stored commit index for a half-installed one, and drops the whole log before it,
     /// including the tail that is retained for peers and subscribers.
     frozen: Option<(PersistId, Job)>,
-    /// Received chunks with their snapshot's slot and their offset. They are stored one at a time.
+    /// For each peer, the rest of the block that was last read for it, with its snapshot's slot and its offset.
+    read_ahead: BTreeMap<NodeId, (Slot, u64, Chunk)>,
+    /// Received chunks with their snapshot's slot and their offset.
     to_store: VecDeque<(Slot, u64, Chunk)>,
-    is_storing: bool,
+    /// The offset after each of the chunks that a job is storing. One job runs at a time.
+    storing: Vec<u64>,
     /// Received snapshots that await their restore, each with the commands that its state has skipped. They are
     /// kept open, because the store deletes old snapshots when newer ones arrive.
     opened: BTreeMap<Slot, (Option<store::Opened>, BTreeSet<Skip>)>,
@@ -204,6 +210,8 @@ impl Snapshots {
     pub(super) fn saved<I: Io>(&mut self, cx: &mut Context<'_, I>, saved: Saved) {
         let Saved { upto, is_checkpoint, began, bytes } = saved;
         self.progress = None;
+        // Also frees what was read for a transfer that has been abandoned.
+        self.read_ahead.clear();
         let bytes = match bytes {
             Ok(bytes) => bytes,
             Err(error) => return self.save_failed(cx, upto, &error),
@@ -282,11 +290,14 @@ impl Snapshots {
         }));
     }
 
-    pub(super) fn load_chunk<I: Io>(cx: &mut Context<'_, I>, request: ChunkRequest) {
-        let group = cx.group.id;
+    pub(super) fn load_chunk<I: Io>(&mut self, cx: &mut Context<'_, I>, request: ChunkRequest) {
+        let ChunkRequest { to, upto, offset, max_bytes } = request;
+        if let Some((.., rest)) = self.read_ahead.remove(&to).filter(|it| (it.0, it.1) == (upto, offset)) {
+            return self.chunk_loaded(cx, request, Ok(rest));
+        }
+        let (group, block) = (cx.group.id, max_bytes.max(cx.group.settings.replica.snapshot_chunk_bytes));
         cx.io.spawn(Job::new(JobKind::LoadChunk, move |runner| {
-            let ChunkRequest { upto, offset, max_bytes, .. } = request;
-            let chunk = runner.with_store(|store| store.read_chunk(group, upto, offset, max_bytes));
+            let chunk = runner.with_store(|store| store.read_chunk(group, upto, offset, block));
             runner.report(Done::ChunkLoaded { request, chunk });
         }));
     }
@@ -297,14 +308,18 @@ impl Snapshots {
         request: ChunkRequest,
         chunk: Result<Chunk, SnapshotError>,
     ) {
-        let ChunkRequest { to, upto, offset, .. } = request;
-        let Chunk { total, data } = chunk.unwrap_or_else(|error| {
+        let ChunkRequest { to, upto, offset, max_bytes } = request;
+        let Chunk { total, mut data } = chunk.unwrap_or_else(|error| {
             // A missing snapshot may have been replaced by a newer one, which the peer then requests.
             if !matches!(error, SnapshotError::Missing { .. }) {
                 self.note_failure(cx, upto, &error, "a snapshot cannot be read for a peer");
             }
             Chunk::default()
         });
+        if data.len() > max_bytes {
+            let rest = Chunk { total, data: data.split_off(max_bytes) };
+            self.read_ahead.insert(to, (upto, offset.saturating_add(max_bytes as u64), rest));
+        }
         cx.group.metrics.snapshot_sent_bytes.add(data.len() as u64);
         cx.step(Input::ChunkLoaded { to, upto, total, offset, data });
     }
@@ -321,21 +336,33 @@ impl Snapshots {
         self.store_next_chunk(cx);
     }
 
+    /// Stores the next chunk, together with those that follow it without a gap.
     fn store_next_chunk<I: Io>(&mut self, cx: &mut Context<'_, I>) {
-        if !self.is_storing
-            && let Some((upto, offset, chunk)) = self.to_store.pop_front()
+        let Some(&(upto, offset, Chunk { total, .. })) =
+            self.to_store.front().filter(|_| self.storing.is_empty())
+        else {
+            return;
+        };
+        let limit = offset.saturating_add(cx.group.settings.replica.snapshot_chunk_bytes as u64);
+        let (mut parts, mut end) = (Vec::new(), offset);
+        while (parts.is_empty() || end < limit.min(total))
+            && let Some((.., chunk)) =
+                self.to_store.pop_front_if(|it| (it.0, it.1, it.2.total) == (upto, end, total))
         {
-            self.is_storing = true;
-            let group = cx.group.id;
-            cx.io.spawn(Job::new(JobKind::StoreChunk, move |runner| {
-                let stored = runner.with_store(|store| store.store_chunk(group, upto, offset, chunk));
-                let is_whole = matches!(stored, Ok(Received::Whole(_)));
-                // After an error the restore tries again, and reports it.
-                let opened =
-                    is_whole.then(|| runner.with_store(|store| store.open(group, upto)).ok()).flatten();
-                runner.report(Done::ChunkStored { upto, stored, opened });
-            }));
+            end = end.saturating_add(chunk.data.len() as u64);
+            self.storing.push(end);
+            parts.push(chunk.data);
         }
+        let group = cx.group.id;
+        cx.io.spawn(Job::new(JobKind::StoreChunk, move |runner| {
+            let data = if let [only] = &parts[..] { only.clone() } else { parts.concat().into() };
+            let stored =
+                runner.with_store(|store| store.store_chunk(group, upto, offset, Chunk { total, data }));
+            let is_whole = matches!(stored, Ok(Received::Whole(_)));
+            // After an error the restore tries again, and reports it.
+            let opened = is_whole.then(|| runner.with_store(|store| store.open(group, upto)).ok()).flatten();
+            runner.report(Done::ChunkStored { upto, stored, opened });
+        }));
     }
 
     pub(super) fn chunk_stored<I: Io>(
@@ -345,13 +372,23 @@ impl Snapshots {
         stored: Result<Received, SnapshotError>,
         opened: Option<store::Opened>,
     ) {
-        self.is_storing = false;
+        let mut ends = std::mem::take(&mut self.storing);
         if !matches!(stored, Ok(Received::UpTo(_))) {
             // The snapshot's remaining chunks are no longer needed.
             self.to_store.retain(|(of, ..)| *of != upto);
         }
         let input = match stored {
-            Ok(Received::UpTo(next_offset)) => Input::ChunkStored { upto, next_offset },
+            Ok(Received::UpTo(next_offset)) => {
+                // The replica expects an answer to each chunk.
+                let is_appended = ends.pop() == Some(next_offset);
+                for end in ends {
+                    cx.step(Input::ChunkStored {
+                        upto,
+                        next_offset: if is_appended { end } else { next_offset },
+                    });
+                }
+                Input::ChunkStored { upto, next_offset }
+            }
             Ok(Received::Whole(mut header)) => {
                 self.opened.insert(upto, (opened, Skip::take_from(&mut header)));
                 log!(info, cx, %upto, "received a peer's snapshot");

@@ -57,6 +57,7 @@ mod request;
 mod router;
 mod running;
 mod scrub;
+mod serial;
 mod shared;
 mod skipping;
 mod slow;

@@ -182,6 +182,7 @@ impl Node {
         let environment = Arc::new(Environment {
             snapshots,
             throttle: Throttle::new(config.max_snapshot_bytes_per_second, throttled),
+            evidence: super::serial::Serial::default(),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,

@@ -117,6 +117,8 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     /// `KV.CONSISTENCY BOUNDED`.
     pub(crate) max_staleness: Option<Duration>,
+    /// `KV.CONSISTENCY ORDER KEY`.
+    pub(crate) orders_per_key: bool,
     /// `CLIENT NO-TOUCH`.
     pub(crate) no_touch: bool,
     pub(crate) reply_mode: ReplyMode,
@@ -148,6 +150,7 @@ impl Session {
             database: 0,
             read_only: false,
             max_staleness: None,
+            orders_per_key: false,
             no_touch: false,
             reply_mode: ReplyMode::On,
             tracking: None,

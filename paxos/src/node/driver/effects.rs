@@ -96,6 +96,8 @@ impl Executor {
                 let read = async { environment.blocking(run).await.unwrap_or_default() };
                 environment.throttle.run(environment.clock, ended, read).await;
             });
+        } else if self.environment.config.storage_thread && kind == JobKind::SaveEvidence {
+            self.jobs.spawn(self.environment.evidence.run(move || _ = run()));
         } else if self.environment.config.storage_thread {
             self.jobs.spawn_blocking(move || _ = run());
         } else {

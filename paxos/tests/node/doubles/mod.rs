@@ -243,6 +243,7 @@ pub(crate) struct Snapshots {
     breakage: Arc<Mutex<Option<Breakage>>>,
     holds_saves: Arc<Mutex<Option<Arc<Gate>>>>,
     tries: Arc<AtomicU64>,
+    delay: Arc<Mutex<Duration>>,
 }
 
 /// How a snapshot store fails.
@@ -269,6 +270,11 @@ impl Snapshots {
         lock(&self.holds_saves).get_or_insert_default().clone()
     }
 
+    /// Makes each later write, removal and chunk read block for this long.
+    pub(crate) fn slow_down(&self, delay: Duration) {
+        *lock(&self.delay) = delay;
+    }
+
     /// The number of attempted writes, removals and chunk reads.
     pub(crate) fn tries(&self) -> u64 {
         self.tries.load(Relaxed)
@@ -276,7 +282,8 @@ impl Snapshots {
 
     fn check(&self) -> Result<(), SnapshotError> {
         self.tries.fetch_add(1, Relaxed);
-        let breakage = *lock(&self.breakage);
+        let (breakage, delay) = (*lock(&self.breakage), *lock(&self.delay));
+        std::thread::sleep(delay);
         match breakage {
             None => Ok(()),
             Some(Breakage::Full) => {

@@ -196,3 +196,31 @@ async fn a_node_that_lost_its_snapshots_fetches_one_from_a_peer() {
     assert_eq!(list, cluster.list(cluster.leader().await).await);
     assert!(!cluster.group(victim).status().await.replica.lacks_snapshot);
 }
+
+#[tokio::test]
+async fn a_store_that_is_slow_per_call_is_read_and_written_in_large_blocks() {
+    const MEGABYTES: u64 = 32;
+    let mut config = Config::default();
+    (config.replica.keep_entries, config.replica.max_laggard_entries, config.replica.max_cache_bytes) =
+        (0, 0, 0);
+    let mut cluster = Cluster::start_with_snapshots(config).await;
+    let follower = cluster.follower().await;
+    cluster.crash(follower).await;
+    let group = cluster.group(cluster.leader().await);
+    for _ in 0..4 * MEGABYTES {
+        while group.propose(vec![b'x'; 256 << 10].into()).await.is_err() {}
+    }
+    for node in cluster.nodes.keys() {
+        catches_up(&cluster.group(*node), &group).await;
+        cluster.group(*node).save_snapshot().await.unwrap();
+    }
+    cluster.snapshots.values().for_each(|store| store.slow_down(Duration::from_millis(5)));
+    let began = std::time::Instant::now();
+    cluster.start_node(follower).await;
+    catches_up(&cluster.group(follower), &group).await;
+    let calls: Vec<_> = cluster.snapshots.values().map(Snapshots::tries).collect();
+    println!("{MEGABYTES} MiB took {:?} and {calls:?} calls", began.elapsed());
+    assert!(cluster.group(follower).metrics().snapshot_received_bytes.get() > (MEGABYTES - 1) << 20);
+    // With a call per message of 8 KiB, there would be 8,192.
+    assert!(calls.iter().sum::<u64>() < 2_000, "{calls:?}");
+}

@@ -242,7 +242,7 @@ pub(super) fn read(
     disk: Option<Disk>,
     stubs: Option<&mut StubReader>,
 ) -> io::Result<Store> {
-    let mut from = Checksummed::new(io::BufReader::with_capacity(256 << 10, from));
+    let mut from = Reader(io::BufReader::with_capacity(256 << 10, Checksummed::new(from)));
     let format = from.take(FORMAT.len())?;
     let store = if format == FIRST_FORMAT {
         read_first(&mut from, Store::on_disk(disk))?
@@ -251,19 +251,17 @@ pub(super) fn read(
     } else {
         return Err(invalid("unknown snapshot format; if a newer release wrote it, upgrade this node"));
     };
-    let expected = from.sum;
-    let mut sum = [0; 4];
-    from.inner.read_exact(&mut sum)?;
-    if u32::from_le_bytes(sum) != expected {
-        return Err(invalid("the snapshot has a wrong checksum"));
-    }
-    if from.inner.read(&mut [0])? != 0 {
+    from.0.read_exact(&mut [0; 4])?;
+    if from.0.read(&mut [0])? != 0 {
         return Err(invalid("unexpected bytes after the end of the snapshot"));
+    }
+    if from.0.get_ref().sum != CRC_RESIDUE {
+        return Err(invalid("the snapshot has a wrong checksum"));
     }
     Ok(store)
 }
 
-fn read_first(from: &mut Checksummed<impl Read>, mut store: Store) -> io::Result<Store> {
+fn read_first(from: &mut Reader<impl Read>, mut store: Store) -> io::Result<Store> {
     let revision = from.take_varint()?;
     let (keys, nodes) = (from.take_varint()?, from.take_varint()?);
     for _ in 0..keys {
@@ -277,7 +275,7 @@ fn read_first(from: &mut Checksummed<impl Read>, mut store: Store) -> io::Result
 }
 
 fn read_sections(
-    from: &mut Checksummed<impl Read>,
+    from: &mut Reader<impl Read>,
     mut store: Store,
     mut stubs: Option<&mut StubReader>,
 ) -> io::Result<Store> {
@@ -318,7 +316,7 @@ fn read_sections(
             }
             USERS => {
                 let revision = from.take_varint()?;
-                let text = |from: &mut Checksummed<_>| {
+                let text = |from: &mut Reader<_>| {
                     String::from_utf8(from.take_string()?).map_err(|_| invalid("a user is not UTF-8"))
                 };
                 let user = |_| Ok((text(from)?, text(from)?));
@@ -342,7 +340,7 @@ fn read_sections(
 }
 
 fn read_database(
-    from: &mut Checksummed<impl Read>,
+    from: &mut Reader<impl Read>,
     keys: u64,
     keyspace: &mut Keyspace,
     mut stubs: Option<&mut StubReader>,
@@ -385,7 +383,7 @@ fn sealing<'a>(disk: Option<&'a Disk>) -> impl FnMut(usize) -> Option<&'a Disk> 
     }
 }
 
-fn read_sparse_string(from: &mut Checksummed<impl Read>, disk: Option<&Disk>) -> io::Result<StringBuf> {
+fn read_sparse_string(from: &mut Reader<impl Read>, disk: Option<&Disk>) -> io::Result<StringBuf> {
     let (len, mut string) = (from.take_length()?, StringBuf::default());
     string.pad(len);
     let mut add = sealing(disk);
@@ -402,7 +400,7 @@ fn read_sparse_string(from: &mut Checksummed<impl Read>, disk: Option<&Disk>) ->
     Ok(string)
 }
 
-fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind, disk: Option<&Disk>) -> io::Result<Tables> {
+fn read_tables(from: &mut Reader<impl Read>, kind: Kind, disk: Option<&Disk>) -> io::Result<Tables> {
     let (mut tables, mut add) = (Tables::new(kind), sealing(disk));
     if from.take_varint()? != kind.tables() as u64 {
         return Err(invalid("a value in the snapshot has an unknown layout: upgrade this node"));
@@ -419,14 +417,14 @@ fn read_tables(from: &mut Checksummed<impl Read>, kind: Kind, disk: Option<&Disk
     Ok(tables)
 }
 
-fn read_functions(from: &mut Checksummed<impl Read>, libraries: u64) -> io::Result<Functions> {
+fn read_functions(from: &mut Reader<impl Read>, libraries: u64) -> io::Result<Functions> {
     let revision = from.take_varint()?;
     let sources = (0..libraries).map(|_| from.take_string()).collect::<io::Result<Vec<_>>>()?;
     Functions::from_sources(revision, sources.iter().map(Vec::as_slice))
         .map_err(|error| invalid(&format!("a function library in the snapshot cannot be loaded: {error}")))
 }
 
-fn read_changes(from: &mut Checksummed<impl Read>, streams: u64) -> io::Result<Changes> {
+fn read_changes(from: &mut Reader<impl Read>, streams: u64) -> io::Result<Changes> {
     let changes =
         Changes { settings_revision: from.take_varint()?, epoch: from.take_varint()?, stream: None };
     if streams == 0 {
@@ -446,7 +444,7 @@ fn read_changes(from: &mut Checksummed<impl Read>, streams: u64) -> io::Result<C
     Ok(Changes { stream: Some(Box::new(stream)), ..changes })
 }
 
-fn read_nodes(from: &mut Checksummed<impl Read>, nodes: u64, store: &mut Store) -> io::Result<()> {
+fn read_nodes(from: &mut Reader<impl Read>, nodes: u64, store: &mut Store) -> io::Result<()> {
     for _ in 0..nodes {
         let node = from.take_varint()?;
         let mut text =
@@ -457,7 +455,7 @@ fn read_nodes(from: &mut Checksummed<impl Read>, nodes: u64, store: &mut Store) 
     Ok(())
 }
 
-fn read_settings(from: &mut Checksummed<impl Read>, count: u64, store: &mut Store) -> io::Result<()> {
+fn read_settings(from: &mut Reader<impl Read>, count: u64, store: &mut Store) -> io::Result<()> {
     store.settings.revision = from.take_varint()?;
     let mut text = || String::from_utf8(from.take_string()?).map_err(|_| invalid("a setting is not UTF-8"));
     for _ in 0..count {
@@ -469,6 +467,9 @@ fn read_settings(from: &mut Checksummed<impl Read>, count: u64, store: &mut Stor
 fn invalid(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
+
+/// The CRC-32C of any bytes that are followed by their own CRC-32C.
+const CRC_RESIDUE: u32 = 0x4867_4bc7;
 
 /// A stream with the checksum of all bytes so far.
 struct Checksummed<T> {
@@ -490,6 +491,14 @@ impl<W: Write> Write for Checksummed<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
+    }
+}
+
+impl<R: Read> Read for Checksummed<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.inner.read(buffer)?;
+        self.sum = crc32c::crc32c_append(self.sum, &buffer[..bytes]);
+        Ok(bytes)
     }
 }
 
@@ -517,21 +526,26 @@ impl<W: Write> Writer<W> {
     }
 }
 
-impl<R: Read> Checksummed<R> {
+/// Checksums whole blocks, like [`Writer`].
+struct Reader<R>(io::BufReader<Checksummed<R>>);
+
+impl<R: Read> Reader<R> {
     fn take(&mut self, bytes: usize) -> io::Result<Vec<u8>> {
+        if let Some(taken) = self.0.buffer().get(..bytes).map(<[u8]>::to_vec) {
+            io::BufRead::consume(&mut self.0, bytes);
+            return Ok(taken);
+        }
         // Allocate only as the bytes arrive, so that a corrupt length cannot reserve memory.
         let mut taken = Vec::with_capacity(bytes.min(4 << 10));
-        if (&mut self.inner).take(bytes as u64).read_to_end(&mut taken)? < bytes {
+        if (&mut self.0).take(bytes as u64).read_to_end(&mut taken)? < bytes {
             return Err(invalid("the snapshot is truncated"));
         }
-        self.sum = crc32c::crc32c_append(self.sum, &taken);
         Ok(taken)
     }
 
     fn take_varint(&mut self) -> io::Result<u64> {
         let mut number = [0; 8];
-        self.inner.read_exact(&mut number).map_err(|_| invalid("the snapshot is truncated"))?;
-        self.sum = crc32c::crc32c_append(self.sum, &number);
+        self.0.read_exact(&mut number).map_err(|_| invalid("the snapshot is truncated"))?;
         Ok(u64::from_le_bytes(number))
     }
 
