@@ -102,3 +102,7 @@ pub struct SqliteManual;
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/placement.md")]
 pub struct ShardingManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/testing.md")]
+pub struct TestingManual;

@@ -245,6 +245,11 @@ impl LocalNode {
         own.or_else(|| Some(self.0.observations.borrow().endpoints.get(&node)?.1.clone()))
     }
 
+    /// Whether clients should be sent to this node, whose status is `report`.
+    pub(crate) fn takes_traffic(&self, report: &Report) -> bool {
+        !self.is_restoring() && self.0.is_serving.load(Relaxed) && self.0.readiness.takes_traffic(report)
+    }
+
     /// Why the node is not ready, apart from the state of its replicas.
     pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
         if self.0.restore.phase() == Phase::Copying {

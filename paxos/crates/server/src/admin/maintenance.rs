@@ -14,7 +14,6 @@ use paxos::{NodeId, directory};
 use super::{
     client::{Client, exit_status, require_current_release},
     context::Context,
-    local::LocalNode,
     outcome::{Outcome, Reason},
     protocol::CallFailure,
     request::{Action, RequestError},
@@ -68,16 +67,16 @@ fn save(root: &Path, ends: &BTreeMap<u64, u64>) -> io::Result<()> {
     directory::sync(root)
 }
 
-impl LocalNode {
-    /// Resumes the maintenance that this node knew of before its restart.
-    pub(crate) fn resume_maintenance(&self, consensus: &paxos::Node) {
-        let Some(Ok(json)) = self.0.data_dir.as_ref().map(|root| fs::read(root.join(FILE))) else { return };
-        let ends = serde_json::from_slice::<BTreeMap<u64, u64>>(&json);
-        let ends = ends.inspect_err(|error| tracing::warn!(%error, "ignoring {FILE}, which is damaged"));
-        for (node, end) in ends.unwrap_or_default() {
-            let left = Duration::from_secs(end).saturating_sub(self.0.prober.platform.unix_time());
-            consensus.set_maintenance(NodeId(node), left.min(MAX_DURATION));
-        }
+/// Resumes the maintenance that a node knew of before its restart.
+pub(crate) fn resume(consensus: &paxos::Node, data_dir: &Path, unix_time: Duration) {
+    let Ok(json) = fs::read(data_dir.join(FILE)) else { return };
+    let ends = serde_json::from_slice::<BTreeMap<u64, u64>>(&json);
+    let ends = ends.inspect_err(|error| tracing::warn!(%error, "ignoring {FILE}, which is damaged"));
+    for (node, end) in ends.unwrap_or_default() {
+        consensus.set_maintenance(
+            NodeId(node),
+            Duration::from_secs(end).saturating_sub(unix_time).min(MAX_DURATION),
+        );
     }
 }
 

@@ -15,7 +15,7 @@ mod health;
 mod http;
 mod leadership;
 mod local;
-mod maintenance;
+pub(crate) mod maintenance;
 mod membership;
 mod observations;
 mod outcome;

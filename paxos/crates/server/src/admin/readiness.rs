@@ -2,16 +2,16 @@
 
 use std::{
     sync::{
-        OnceLock,
+        OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use paxos::{Group, node::PeerHealth};
+use paxos::{Group, Node, node::PeerHealth};
 use tokio::time::{Instant, sleep};
 
-use super::{local::LocalNode, report::Report};
+use super::report::Report;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A peer that runs, but cannot be reached directly, has a relay after this many election timeouts.
@@ -35,52 +35,37 @@ impl Readiness {
         let node = Some(self.unlinked.load(Relaxed)).filter(|node| *node > 0)?;
         Some(format!("it has no link to node {node} yet, which may be down or know only its old address"))
     }
-}
 
-impl LocalNode {
     /// Keeps the node from being ready until it has a direct link to each peer that runs. Otherwise stopping the node
     /// that relays for them could leave no majority that is connected.
-    pub(crate) async fn wait_for_links(&self, first: &Group, election_timeout: Duration) {
+    pub(crate) async fn wait_for_links(&self, node: &Weak<Node>, first: &Group, election_timeout: Duration) {
         if first.leader().wait_for(Option::is_some).await.is_err() {
             return;
         }
-        let readiness = &self.0.readiness;
-        let began = *readiness.first_leader.get_or_init(Instant::now);
-        loop {
-            let waited = began.elapsed();
-            let is_awaited = |peer: &PeerHealth| {
-                let limit =
-                    if peer.relay.is_some() { MAX_LINK_WAIT } else { RELAY_TIMEOUTS * election_timeout };
-                !(peer.connected && peer.alive == Some(true)) && waited < limit
-            };
-            let peers = self.0.consensus.upgrade().map(|node| node.peers()).unwrap_or_default();
-            let awaited = peers.into_iter().find(is_awaited);
-            readiness.unlinked.store(awaited.as_ref().map_or(0, |peer| peer.node.0), Relaxed);
-            if awaited.is_none() {
-                return;
-            }
+        let began = *self.first_leader.get_or_init(Instant::now);
+        let is_awaited = |peer: &PeerHealth| {
+            let limit = if peer.relay.is_some() { MAX_LINK_WAIT } else { RELAY_TIMEOUTS * election_timeout };
+            !(peer.connected && peer.alive == Some(true)) && began.elapsed() < limit
+        };
+        while let Some(peer) = node.upgrade().and_then(|node| node.peers().into_iter().find(is_awaited)) {
+            self.unlinked.store(peer.node.0, Relaxed);
             sleep(POLL_INTERVAL).await;
         }
+        self.unlinked.store(0, Relaxed);
     }
 
-    /// Whether clients should be sent to this node: it has caught up after its start, and some group works on it.
-    /// Unlike `report.ready`, it stays true while other groups are halted or have no leader.
-    pub(crate) fn takes_traffic(&self, report: &Report) -> bool {
-        let (node, groups) = (&*self.0, || report.groups.iter());
-        let readiness = &node.readiness;
-        if report.stopping
-            || self.is_restoring()
-            || !node.is_serving.load(Relaxed)
-            || readiness.obstacle().is_some()
-            || !groups().any(|group| group.in_sync)
-        {
+    /// Whether the node has caught up after its start, and some group works on it. Unlike `report.ready`, it stays
+    /// true while other groups are halted or have no leader.
+    pub(super) fn takes_traffic(&self, report: &Report) -> bool {
+        let groups = || report.groups.iter();
+        if report.stopping || self.obstacle().is_some() || !groups().any(|group| group.in_sync) {
             return false;
         }
         let is_catching_up = groups().any(|group| !group.in_sync && !group.halted && group.leader.is_some());
-        let has_waited = readiness.first_leader.get_or_init(Instant::now).elapsed() >= ELECTION_WAIT;
+        let has_waited = self.first_leader.get_or_init(Instant::now).elapsed() >= ELECTION_WAIT;
         if report.ready || has_waited && !is_catching_up {
-            readiness.has_caught_up.store(true, Relaxed);
+            self.has_caught_up.store(true, Relaxed);
         }
-        readiness.has_caught_up.load(Relaxed)
+        self.has_caught_up.load(Relaxed)
     }
 }

@@ -132,7 +132,6 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             }),
             is_witness: setup.is_witness,
         });
-        instance.local.resume_maintenance(&consensus);
         routes::attach(&operators.site, &instance);
         let mut clients = std::mem::take(&mut ports.servers);
         let node = Self {
@@ -157,9 +156,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             let Instance { local, running, .. } = &*instance;
             let first = running.groups().into_iter().next();
             tokio::join!(
-                OptionFuture::from(
-                    first.as_ref().map(|it| local.wait_for_links(it, setup.config.election_timeout))
-                ),
+                OptionFuture::from(first.as_ref().map(|it| local.0.readiness.wait_for_links(
+                    &local.0.consensus,
+                    it,
+                    setup.config.election_timeout
+                ))),
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
                 OptionFuture::from(local.0.certificates.as_ref().map(Certificates::keep_current)),

@@ -17,7 +17,7 @@ use super::{
     stages::{Opening, Starting},
 };
 use crate::{
-    admin::{Http, LocalNode, Protocol, Shared},
+    admin::{Http, LocalNode, Protocol, Shared, maintenance},
     archive::{self, Archiver},
     cluster::{Launch, Setup, check_data_directory},
     config::Config,
@@ -189,6 +189,10 @@ impl Start<'_> {
         endpoint: String,
     ) -> LocalNode {
         let Launch { setup, manifest, .. } = launch;
+        let data_dir = setup.config.storage.is_durable().then(|| setup.config.data_dir.clone());
+        if let Some(directory) = &data_dir {
+            maintenance::resume(node, directory, setup.prober.platform.unix_time());
+        }
         LocalNode(Arc::new(Shared {
             cluster: manifest.cluster_label(),
             storage: manifest.storage.clone(),
@@ -199,7 +203,7 @@ impl Start<'_> {
             initial_members: manifest.members.keys().copied().collect(),
             restore: restore::Status::new(manifest.restore_phase()),
             startup: self.startup.clone(),
-            data_dir: setup.config.storage.is_durable().then(|| setup.config.data_dir.clone()),
+            data_dir,
             ..Shared::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
         }))
     }
