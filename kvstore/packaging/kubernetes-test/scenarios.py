@@ -145,7 +145,7 @@ def scale_down_with_kubectl(release):
     wait_for("the pods to stop", lambda: len(release.pods()) == 1)
     # Helm must not confirm it, because the stopped pods are still voters.
     release.apply({"replicas": 1, "shrinkTimeoutSeconds": 10}, succeeds=False)
-    release.kubectl("scale", "statefulset", release.fullname, f"--replicas={replicas}")
+    release.apply({"replicas": replicas}, "--force-conflicts")
 
 
 @under_load

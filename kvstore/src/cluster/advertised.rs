@@ -1,7 +1,7 @@
 //! The masters that cluster clients may believe in.
 //!
 //! A client scans each master that it knows. If another node has become a master since, the client would miss that
-//! node's keys without an error, because no `-MOVED` tells it. So the node that gave out the old list scans those
+//! node's keys without an error, because it receives no `-MOVED`. So the node that gave out the old list scans those
 //! groups too, for as long as clients are likely to use that list. Afterwards, it fails one scan on each connection
 //! that is old enough to belong to such a client.
 
@@ -44,10 +44,41 @@ impl Advertised {
         is_due
     }
 
+    /// Whether a scan of `own` includes the groups of `other`.
+    pub(crate) fn covers(&self, own: NodeId, other: NodeId) -> bool {
+        self.may_lack_until(own, other).is_some_and(|end| Instant::now() < end)
+    }
+
+    /// Whether it has stopped including them within the last `period`.
+    pub(crate) fn has_lapsed(&self, own: NodeId, other: NodeId, period: Duration) -> bool {
+        let since_end =
+            self.may_lack_until(own, other).and_then(|end| Instant::now().checked_duration_since(end));
+        since_end.is_some_and(|time| time < period)
+    }
+
     /// Until when new connections may belong to a client that knows `own` as a master, but not `other`.
-    pub(crate) fn may_lack_until(&self, own: NodeId, other: NodeId) -> Option<Instant> {
+    fn may_lack_until(&self, own: NodeId, other: NodeId) -> Option<Instant> {
         let lists = self.lists();
         let lacking = lists.iter().filter(|(masters, _)| masters.contains(&own) && !masters.contains(&other));
         lacking.map(|(_, at)| *at + RESOLUTION + LIFETIME).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_master_is_covered_for_a_time_and_then_only_older_connections_fail() {
+        let (advertised, [own, known, new]) = (Advertised::default(), [1, 2, 3].map(NodeId));
+        let (hour, second) = (Duration::from_hours(1), Duration::from_secs(1));
+        advertised.record(&[own, known].into());
+        tokio::time::advance(LIFETIME).await;
+        assert!(advertised.covers(own, new) && !advertised.covers(own, known));
+        assert!(!advertised.has_lapsed(own, new, hour));
+
+        tokio::time::advance(Duration::from_mins(1)).await;
+        assert!(!advertised.covers(own, new) && advertised.has_lapsed(own, new, hour));
+        assert!(!advertised.has_lapsed(own, new, second) && !advertised.has_lapsed(own, known, hour));
     }
 }

@@ -14,7 +14,7 @@ use paxos::{
     storage::Owner,
 };
 use paxos_server::admin::LocalNode;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::{
     advertised::{ADVERTISED_REQUEST, Advertised},
@@ -362,9 +362,7 @@ impl Cluster {
         let topology = self.topology(true, listener);
         let may_be_missed = |group: usize| {
             let range = topology.range_at(self.shards.slots(group).start);
-            range
-                .and_then(|it| self.advertised.may_lack_until(own, it.master))
-                .is_some_and(|end| Instant::now() < end)
+            range.is_some_and(|it| self.advertised.covers(own, it.master))
         };
         (0..self.replicas.groups()).filter(|group| visible.contains(group) || may_be_missed(*group)).collect()
     }

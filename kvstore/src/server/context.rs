@@ -187,7 +187,7 @@ pub(super) struct Local {
     pub(super) backup: Option<BackupStream>,
     /// The masters in the last topology that this connection was given.
     pub(super) masters: Option<std::collections::BTreeSet<paxos::NodeId>>,
-    /// When this connection was last told to read the topology again.
+    /// When this connection was last asked to read the topology again.
     pub(super) warned_at: Option<tokio::time::Instant>,
     /// Push messages, in RESP3, that must be sent before the current reply.
     pub(super) pushes: BytesMut,

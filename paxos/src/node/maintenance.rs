@@ -1,4 +1,4 @@
-//! Keeps leadership off a node for a time, and tells automatic membership not to replace it.
+//! Keeps leadership off a node for a time, and keeps automatic membership from replacing it.
 
 use std::{
     collections::BTreeMap,

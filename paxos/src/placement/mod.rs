@@ -2,8 +2,8 @@
 //!
 //! Every node runs a [`Placement`] and is a member of one *home group*, which replicates the [`Map`]. The leader of
 //! that group plans moves: it replaces the replicas of dead nodes, empties draining ones, spreads each group over
-//! zones, and evens out the replicas, their sizes and the leaders. The service provides a [`Host`], which opens and deletes
-//! its state machines, and maps its own keys to groups.
+//! zones, and evens out the replicas, their sizes and the leaders. The service provides a [`Host`], which opens and
+//! deletes its state machines, and maps its own keys to groups.
 //!
 //! `paxos/book/library/placement.md` shows how to use it, and `paxos/book/internals/placement.md` why it is safe.
 

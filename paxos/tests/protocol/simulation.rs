@@ -93,7 +93,7 @@ fn the_cluster_survives_full_and_damaged_disks() {
         faults: FaultSet::NONE.with(Fault::FullDisk).with(Fault::Damage),
         ..Options::default()
     };
-    let coverage = passing_runs(seeds(100), &options, &Checking);
+    let coverage = passing_runs(seeds(150), &options, &Checking);
     assert!(coverage.count(Event::FullAtSync) > 0 && coverage.count(Event::RepairedByLearning) > 0);
 }
 

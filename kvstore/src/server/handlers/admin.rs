@@ -96,7 +96,8 @@ const MEMBER: &[Subcommand] = &[
     Subcommand::new("demote", -3, "<id>", "Make a voter a learner").admin(),
     Subcommand::new("enrol", -5, "<id> <host:port> <cluster>", "Like ADD, but reject a removed node").admin(),
     Subcommand::new("list", -2, "", "Return the members").admin(),
-    Subcommand::new("maintenance", 4, "<id> <ms>", "Tell this node that a node is in maintenance").admin(),
+    Subcommand::new("maintenance", 4, "<id> <ms>", "Record on this node that a node is in maintenance")
+        .admin(),
     Subcommand::new("priority", -4, "<id> <priority>", "Set a node's priority for leadership").admin(),
     Subcommand::new("promote", -3, "<id>", "Make a learner a voter").admin(),
     Subcommand::new("remove", -3, "<id>", "Remove a node").admin(),

@@ -58,9 +58,7 @@ fn check_masters(cx: &mut Context<'_>) -> HandlerResult {
         !masters.is_subset(known)
     } else {
         let age = cx.local.warned_at.map_or_else(|| cx.session.age(), |at| now - at);
-        let ends =
-            masters.iter().filter_map(|it| cluster.advertised.may_lack_until(cluster.settings.node, *it));
-        ends.filter_map(|end| now.checked_duration_since(end)).any(|since_end| since_end < age)
+        masters.iter().any(|it| cluster.advertised.has_lapsed(cluster.settings.node, *it, age))
     };
     if !is_outdated {
         return Ok(());

@@ -1,7 +1,10 @@
 //! What an operator does to a sharded cluster, and what it says.
 
 use kvstore::engine::Shards;
-use kvstore_testkit::{Cluster, eventually, http, wire::command};
+use kvstore_testkit::{
+    Cluster, eventually, http,
+    wire::{Client, command},
+};
 use paxos::GroupId;
 
 use super::sharded::{self, Follower, GROUPS, assert_filled, connect, fill, flags, operate, settle, voters};
@@ -19,6 +22,17 @@ fn expect(cluster: &Cluster, node: usize, line: &str, expected: &str) -> String 
 fn leads(cluster: &Cluster, node: usize) -> usize {
     let status = eventually("the status", || cluster.status(node));
     status["groups"].as_array().unwrap().iter().filter(|group| group["is_leader"] == true).count()
+}
+
+fn wait_until_leader(cluster: &Cluster, node: usize) {
+    eventually("the node leads a group", || if leads(cluster, node) > 0 { Ok(()) } else { Err(node) });
+}
+
+fn wait_for_masters(client: &mut Client, count: usize) {
+    eventually("the number of masters", || {
+        let nodes = String::from_utf8(client.ask(command("CLUSTER NODES")).text).unwrap();
+        if nodes.matches("master").count() == count { Ok(()) } else { Err(nodes) }
+    });
 }
 
 fn three_nodes(more: &[&str]) -> Cluster {
@@ -81,7 +95,7 @@ fn a_pinned_group_moves_and_stays() {
 fn a_node_in_maintenance_leads_nothing_and_is_replaced_only_afterwards() {
     let mut cluster = sharded::start(&["--replace-after", "4s"]);
     let before = voters(&cluster, 1).unwrap();
-    assert!(leads(&cluster, 2) > 0);
+    wait_until_leader(&cluster, 2);
     expect(&cluster, 1, "member maintenance 9", "node 9 is not a member");
     expect(&cluster, 1, "member maintenance 2 --for 1h", "Node 2 leads no group");
     fill(&cluster, 200);
@@ -162,13 +176,13 @@ fn a_witness_is_refused() {
 fn a_scan_of_the_masters_from_before_a_restart_is_complete_or_fails() {
     let mut cluster = three_nodes(&[]);
     fill(&cluster, 100);
+    wait_for_masters(&mut connect(&cluster, 1), 3);
+    settle(&cluster, &[1, 2, 3]);
     assert!(cluster.terminate(3).success());
     let mut seed = connect(&cluster, 1);
-    eventually("two masters", || {
-        let nodes = String::from_utf8(seed.ask(command("CLUSTER NODES")).text).unwrap();
-        if nodes.matches("master").count() == 2 { Ok(()) } else { Err(nodes) }
-    });
+    wait_for_masters(&mut seed, 2);
     cluster.start_node(3);
+    wait_for_masters(&mut connect(&cluster, 1), 3);
     settle(&cluster, &[1, 2, 3]);
     assert!(seed.say("SCAN 0").starts_with("-CLUSTERDOWN"));
 

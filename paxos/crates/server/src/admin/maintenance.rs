@@ -1,4 +1,4 @@
-//! Maintenance of a node. Any node may come to lead, so the client tells all of them, and each stores the end time.
+//! Maintenance of a node. Any node may come to lead, so the client notifies all, and each stores the end time.
 
 use std::{
     collections::BTreeMap,
@@ -95,11 +95,11 @@ impl Client {
             return Err(Failure::new(Exit::NoQuorum, "no node can be reached; see --endpoints"));
         }
         let action = Action::Maintain { node: NodeId(node), duration };
-        let tell = async |(endpoint, client): &(String, Self)| {
+        let notify = async |(endpoint, client): &(String, Self)| {
             let result = client.call::<Vec<Outcome>>(action.clone()).await.and_then(|it| exit_status(&it));
             result.map_err(|it| Failure::new(it.exit, format!("{endpoint}: {it}")))
         };
-        join_all(up.iter().map(|(node, _)| tell(node))).await.into_iter().collect::<Result<Vec<_>>>()?;
+        join_all(up.iter().map(|(node, _)| notify(node))).await.into_iter().collect::<Result<Vec<_>>>()?;
         let own =
             up.iter().find(|(_, (_, answer))| answer.as_ref().is_ok_and(|it| it.report.node_id == node));
         if let Some(((_, client), _)) = own.filter(|_| !duration.is_zero()) {

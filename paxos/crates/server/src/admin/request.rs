@@ -44,7 +44,7 @@ pub enum Action {
     Poison,
     /// Skips the poison command in a slot, which `command` selects if there are several suspects.
     Skip { slot: u64, command: Option<String> },
-    /// Tells one node that `node` is in maintenance for `duration`. Zero ends it.
+    /// Notifies one node that `node` is in maintenance for `duration`. Zero ends it.
     Maintain { node: NodeId, duration: Duration },
 }
 

@@ -219,15 +219,15 @@ async fn maintain(
     id: u64,
     duration: Duration,
 ) -> Result {
-    let (untold, seconds) = (options.client(protocol).maintain(id, duration).await?, duration.as_secs());
+    let (unreachable, seconds) = (options.client(protocol).maintain(id, duration).await?, duration.as_secs());
     match options.output {
         OutputFormat::Json => {
-            print_json(&serde_json::json!({"id": id, "seconds": seconds, "unreachable": untold}));
+            print_json(&serde_json::json!({"id": id, "seconds": seconds, "unreachable": unreachable}));
         }
         OutputFormat::Table if duration.is_zero() => print_line!("Node {id} is no longer in maintenance."),
         OutputFormat::Table => print_line!("Node {id} leads no group, and is not replaced for {seconds} s."),
     }
-    for endpoint in untold {
+    for endpoint in unreachable {
         eprint_line!(
             "warning: {endpoint} is unreachable; if it is another node, repeat this when it is back"
         );

@@ -1,9 +1,7 @@
 //! Checks what the state machines of one group compute: their replies and their digests.
 
 use core::fmt;
-use std::{boxed::Box, format, string::String};
-
-use std::vec::Vec;
+use std::{boxed::Box, format, string::String, vec::Vec};
 
 use bytes::Bytes;
 
