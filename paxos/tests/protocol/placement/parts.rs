@@ -33,6 +33,7 @@ pub(super) struct Conditions {
     /// The number of replicas that fit.
     pub(super) capacity: Option<u64>,
     pub(super) fails_to_open: bool,
+    pub(super) fails_to_delete: bool,
 }
 
 #[derive(Clone)]
@@ -152,7 +153,7 @@ impl Host for Context {
     }
 
     async fn delete(&self, _: GroupId) -> Result<(), HostError> {
-        Ok(())
+        if self.conditions().fails_to_delete { Err("the database is busy".into()) } else { Ok(()) }
     }
 
     async fn bytes(&self, group: GroupId) -> u64 {

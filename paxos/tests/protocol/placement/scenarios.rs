@@ -59,24 +59,31 @@ fn an_initial_member_that_returns_to_a_group_does_not_bootstrap_it_again() {
 
 #[test]
 fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
-    simulate(2, async || {
-        let mut cluster = one_group(4).await;
-        replace(&mut cluster, 1, 4).await;
-        // Node 1 saves a map that still orders the deletion, while that waits for its disk.
-        cluster.start(1).await;
-        let mut map = cluster.placement(1).watch();
-        map.wait_for(|map| map.groups.get(&GROUP).is_some_and(|it| !it.unreleased.is_empty())).await.unwrap();
-        cluster.replica(1, HOME).unwrap().save_snapshot().await.unwrap();
-        cluster.settle().await;
-        replace(&mut cluster, 2, 1).await;
-        cluster.settle().await;
-        cluster.crash(1).await;
-        cluster.change(1, |it| it.read_delay = SECOND / 10);
-        // One entry per read, so that the replay is still going on when the replicas have been opened.
-        cluster.config.replica.max_message_bytes = 1;
-        cluster.start(1).await;
-        cluster.verify().await;
-    });
+    for seed in 1..=3 {
+        simulate(seed, async || {
+            let mut cluster = one_group(4).await;
+            replace(&mut cluster, 1, 4).await;
+            // Node 1 saves a map that still orders the deletion.
+            cluster.change(1, |it| it.fails_to_delete = true);
+            cluster.start(1).await;
+            let mut map = cluster.placement(1).watch();
+            map.wait_for(|map| map.groups.get(&GROUP).is_some_and(|it| !it.unreleased.is_empty()))
+                .await
+                .unwrap();
+            cluster.replica(1, HOME).unwrap().save_snapshot().await.unwrap();
+            assert!(map.borrow().groups[&GROUP].unreleased.contains(&NodeId(1)));
+            cluster.change(1, |it| it.fails_to_delete = false);
+            cluster.settle().await;
+            replace(&mut cluster, 2, 1).await;
+            cluster.settle().await;
+            cluster.crash(1).await;
+            cluster.change(1, |it| it.read_delay = SECOND / 10);
+            // One entry per read, so that the replay is still going on when the replicas have been opened.
+            cluster.config.replica.max_message_bytes = 1;
+            cluster.start(1).await;
+            cluster.verify().await;
+        });
+    }
 }
 
 #[test]
