@@ -37,7 +37,8 @@ pub(super) struct Usage {
 
 impl Usage {
     fn add(&mut self, other: Self) {
-        (self.keys, self.bytes) = (self.keys + other.keys, self.bytes + other.bytes);
+        self.keys = self.keys.saturating_add(other.keys);
+        self.bytes = self.bytes.saturating_add(other.bytes);
         self.largest = std::mem::take(&mut self.largest).max(other.largest);
     }
 }
