@@ -5,7 +5,7 @@
 mod extensions;
 
 use std::{
-    cell::OnceCell,
+    cell::RefCell,
     ffi::{CStr, CString, c_char, c_int, c_void},
     io,
     ptr::{self, NonNull},
@@ -20,6 +20,7 @@ pub(super) use self::extensions::{Collation, ServiceFunction, define_collation, 
 use super::{
     digest::{self, Value},
     policy::{self, Action, Caller},
+    watch::Timer,
 };
 
 const VFS_NAME: &CStr = c"paxos";
@@ -43,12 +44,20 @@ pub(super) struct Hooks {
     pub(super) has_write_failed: bool,
     /// Interrupts every statement from now on.
     pub(super) is_closing: bool,
+    /// Interrupts the running command when it expires.
+    pub(super) timer: Option<Timer>,
+}
+
+impl Hooks {
+    pub(super) fn check_timer(&mut self) -> io::Result<()> {
+        self.timer.as_mut().map_or(Ok(()), Timer::check)
+    }
 }
 
 thread_local! {
-    /// The hooks of the connection that this sqlx worker thread serves. The VFS finds them here, because
-    /// SQLite does not pass it a connection.
-    static WORKER_HOOKS: OnceCell<Arc<Mutex<Hooks>>> = const { OnceCell::new() };
+    /// The hooks of the connection whose statements this thread runs. The VFS finds them here, because SQLite does
+    /// not pass it a connection.
+    static THREAD_HOOKS: RefCell<Option<Arc<Mutex<Hooks>>>> = const { RefCell::new(None) };
 }
 
 /// A connection with the authorizer, the digest function and the replicated clock installed.
@@ -56,6 +65,9 @@ thread_local! {
 pub(super) struct HookedConnection {
     /// Declared first, because SQLite refuses to close a connection that has statements.
     prepared: Vec<Prepared>,
+    /// Borrows `handle`, and has statements too.
+    #[cfg(feature = "rusqlite")]
+    rusqlite: rusqlite::Connection,
     /// Owns `handle`. Must not be replaced.
     connection: SqliteConnection,
     handle: NonNull<sys::sqlite3>,
@@ -86,7 +98,15 @@ impl HookedConnection {
         register_vfs()?;
         let mut connection = connect(options.serialized(true).vfs(VFS_NAME.to_string_lossy())).await?;
         let handle = connection.lock_handle().await?.as_raw_handle();
-        let mut this = Self { prepared: Vec::new(), connection, handle, hooks: Arc::default() };
+        let mut this = Self {
+            prepared: Vec::new(),
+            #[cfg(feature = "rusqlite")]
+            // SAFETY: `handle` is open, and is closed only after this field has been dropped.
+            rusqlite: unsafe { borrow(handle) }.map_err(io::Error::other)?,
+            connection,
+            handle,
+            hooks: Arc::default(),
+        };
         this.define("paxos_attach_thread", attach_thread)?;
         this.define(digest::FUNCTION, update_digest)?;
         for name in policy::FORBIDDEN_FUNCTIONS {
@@ -97,7 +117,12 @@ impl HookedConnection {
         // connection is closed.
         unsafe {
             sys::sqlite3_wal_hook(handle.as_ptr(), Some(record_wal_size), hooks);
-            sys::sqlite3_progress_handler(handle.as_ptr(), PROGRESS_INSTRUCTIONS, Some(is_closing), hooks);
+            sys::sqlite3_progress_handler(
+                handle.as_ptr(),
+                PROGRESS_INSTRUCTIONS,
+                Some(must_interrupt),
+                hooks,
+            );
             check(sys::sqlite3_set_authorizer(handle.as_ptr(), Some(authorize), hooks))?;
         }
         sqlx::raw_sql("SELECT paxos_attach_thread()").execute(&mut this.connection).await?;
@@ -137,6 +162,32 @@ impl HookedConnection {
     /// Release the guard before running a statement: the callbacks take the same lock.
     pub(super) fn hooks(&self) -> MutexGuard<'_, Hooks> {
         lock(&self.hooks)
+    }
+
+    pub(super) fn shared_hooks(&self) -> Arc<Mutex<Hooks>> {
+        Arc::clone(&self.hooks)
+    }
+
+    /// Its statements must run inside [`on_this_thread`](Self::on_this_thread).
+    #[cfg(feature = "rusqlite")]
+    pub(super) const fn rusqlite(&self) -> &rusqlite::Connection {
+        &self.rusqlite
+    }
+
+    /// Gives the statements in `run` the replicated clock, and records their failed writes.
+    #[cfg(feature = "rusqlite")]
+    pub(super) fn on_this_thread<T>(&self, run: impl FnOnce() -> T) -> T {
+        struct Detach;
+
+        impl Drop for Detach {
+            fn drop(&mut self) {
+                THREAD_HOOKS.set(None);
+            }
+        }
+
+        THREAD_HOOKS.set(Some(self.shared_hooks()));
+        let _detach = Detach;
+        run()
     }
 
     /// Runs `sql` on the calling thread, which saves the two thread switches of a sqlx call.
@@ -210,8 +261,32 @@ impl HookedConnection {
     pub(super) async fn close(self) -> sqlx::Result<()> {
         self.hooks().is_closing = true;
         drop(self.prepared);
+        #[cfg(feature = "rusqlite")]
+        drop(self.rusqlite);
         self.connection.close().await
     }
+}
+
+/// # Safety
+///
+/// `handle` must stay open for as long as the result exists.
+#[cfg(feature = "rusqlite")]
+unsafe fn borrow(handle: NonNull<sys::sqlite3>) -> rusqlite::Result<rusqlite::Connection> {
+    /// As many as sqlx caches.
+    const CACHED_STATEMENTS: usize = 100;
+    // SAFETY: guaranteed by the caller.
+    let connection = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
+    connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+    Ok(connection)
+}
+
+#[cfg(feature = "rusqlite")]
+pub(super) fn with_rusqlite<T>(
+    locked: &mut sqlx::sqlite::LockedSqliteHandle<'_>,
+    run: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    // SAFETY: the handle is open and locked until this function returns.
+    run(&unsafe { borrow(locked.as_raw_handle()) }?)
 }
 
 /// Interrupts a connection from another thread, even while sqlx has locked it.
@@ -351,7 +426,8 @@ unsafe extern "C" fn write_file(
         (*original).xWrite.map_or(sys::SQLITE_MISUSE, |write| write(file, bytes, length, offset))
     };
     if code != sys::SQLITE_OK {
-        _ = WORKER_HOOKS.try_with(|cell| cell.get().map(|hooks| lock(hooks).has_write_failed = true));
+        _ = THREAD_HOOKS
+            .try_with(|cell| cell.borrow().as_ref().map(|hooks| lock(hooks).has_write_failed = true));
     }
     code
 }
@@ -369,12 +445,12 @@ unsafe extern "C" fn attach_thread(
         Arc::increment_strong_count(hooks);
         Arc::from_raw(hooks)
     };
-    WORKER_HOOKS.with(|cell| _ = cell.set(hooks));
+    THREAD_HOOKS.set(Some(hooks));
 }
 
 unsafe extern "C" fn current_time(_: *mut sys::sqlite3_vfs, julian_ms: *mut i64) -> c_int {
-    let now_ms = WORKER_HOOKS.with(|cell| {
-        let mut hooks = lock(cell.get()?);
+    let now_ms = THREAD_HOOKS.with_borrow(|hooks| {
+        let mut hooks = lock(hooks.as_ref()?);
         if hooks.now_ms.is_none() {
             hooks.violation.get_or_insert(
                 "the current time differs between replicas; put it in the command and call `Transaction::set_time`",
@@ -462,9 +538,10 @@ unsafe extern "C" fn authorize(
     sys::SQLITE_DENY
 }
 
-unsafe extern "C" fn is_closing(hooks: *mut c_void) -> c_int {
+unsafe extern "C" fn must_interrupt(hooks: *mut c_void) -> c_int {
     // SAFETY: `hooks` is the pointer from `open`.
-    unsafe { hooks_at(hooks) }.is_closing.into()
+    let mut hooks = unsafe { hooks_at(hooks) };
+    (hooks.is_closing || hooks.check_timer().is_err()).into()
 }
 
 unsafe extern "C" fn record_wal_size(

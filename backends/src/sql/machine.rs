@@ -201,8 +201,7 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         // A node that stops the group drops its reader, and then waits for this call to return.
         let (readers, reader) = (Arc::clone(&self.readers), Arc::downgrade(&self.reader));
         let has_node = reader.strong_count() > 1;
-        let is_stopping = || has_node && reader.strong_count() == 1;
-        let watch = Watch::new(&readers.options, &is_stopping);
+        let watch = Watch::new(&readers.options, move || has_node && reader.strong_count() == 1);
         let mut commands = chosen.commands;
         loop {
             // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.

@@ -24,9 +24,12 @@ mod orphans;
 mod policy;
 mod preflight;
 mod readers;
+#[cfg(feature = "rusqlite")]
+pub mod rusqlite;
 mod scans;
 mod service;
 mod snapshot;
+mod status;
 mod transaction;
 mod vacuum;
 mod value;

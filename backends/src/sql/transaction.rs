@@ -14,11 +14,11 @@ use sqlx::{
 };
 
 use super::{
-    Error,
-    fault::{self, Cause},
-    ffi::HookedConnection,
-    policy::{self, Caller},
-    watch,
+    Error, fault,
+    ffi::{HookedConnection, lock},
+    policy::Caller,
+    status::{self, Status},
+    watch::{self, Timer},
 };
 
 /// The transaction of one command. `&mut Transaction` is a sqlx [`Executor`]: pass `&mut *transaction` to
@@ -34,19 +34,6 @@ pub struct Transaction {
     max_result_bytes: u64,
 }
 
-#[derive(Debug)]
-enum Status {
-    Idle,
-    /// A statement is running, or its future was dropped. In the latter case its effects depend on timing.
-    Running,
-    /// The command must be rolled back, on every replica.
-    Failed(String),
-    /// The command must be rolled back, or this replica must halt: [`fault::diagnose`] decides.
-    Undiagnosed(sqlx::Error),
-    /// This replica must halt.
-    Faulted(String),
-}
-
 impl Transaction {
     pub(super) const fn new(connection: HookedConnection, max_result_bytes: u64) -> Self {
         Self { connection, status: Status::Idle, max_result_bytes }
@@ -57,6 +44,27 @@ impl Transaction {
     /// defaults to the [command's time](paxos::service::now). Otherwise a statement that reads the clock fails.
     pub fn set_time(&mut self, unix_ms: i64) {
         self.connection.hooks().now_ms = Some(unix_ms);
+    }
+
+    /// The [synchronous interface](super::rusqlite), which is several times faster for small statements. A command
+    /// may use both.
+    #[cfg(feature = "rusqlite")]
+    pub fn rusqlite(&mut self) -> super::rusqlite::Connection<'_> {
+        super::rusqlite::Connection::of_command(&self.connection, &mut self.status, self.max_result_bytes)
+    }
+
+    /// Blocks on `work`, unless `timer` expires. After an error, a statement may still be running on sqlx's thread.
+    pub(super) fn supervise<T>(
+        &mut self,
+        timer: Timer,
+        work: impl AsyncFnOnce(&mut Self) -> T,
+    ) -> io::Result<T> {
+        let hooks = self.connection.shared_hooks();
+        lock(&hooks).timer = Some(timer);
+        let output =
+            watch::catch_expiry(|| watch::block_on_checked(work(self), || lock(&hooks).check_timer()))?;
+        // The timer may have interrupted a statement.
+        lock(&hooks).timer.take().map_or(Ok(()), |mut timer| timer.check()).map(|()| output)
     }
 
     /// Enforces the SQL policy for `caller` until [`leave`](Self::leave). Also resets `last_insert_rowid()`
@@ -91,67 +99,16 @@ impl Transaction {
         }
     }
 
-    /// Checks that a statement may start, and returns the digest as it is before the statement.
     fn start(&mut self, sql: &SqlStr) -> sqlx::Result<u64> {
-        if matches!(self.status, Status::Idle) && policy::uses_local_time(sql.as_str()) {
-            self.status = Status::Failed("'localtime' differs between replicas; store times in UTC".into());
-        }
-        match &self.status {
-            Status::Idle => self.status = Status::Running,
-            Status::Running => {
-                return Err(sqlx::Error::InvalidArgument("a statement is still running".into()));
-            }
-            Status::Failed(why) | Status::Faulted(why) => {
-                return Err(sqlx::Error::InvalidArgument(why.clone()));
-            }
-            Status::Undiagnosed(error) => return Err(sqlx::Error::InvalidArgument(error.to_string())),
-        }
-        Ok(self.connection.hooks().digest)
+        self.status.start(&self.connection, sql.as_str())
     }
 
     fn finish<T>(&mut self, digest_before: u64, result: sqlx::Result<T>) -> sqlx::Result<T> {
-        let in_transaction = self.connection.in_transaction();
-        let mut hooks = self.connection.hooks();
-        if result.is_err() {
-            // SQLite has undone the statement, so undo its digest updates too. They depend on the query plan,
-            // which determines the rows that the statement reached before it failed.
-            hooks.digest = digest_before;
-        }
-        let violation = hooks.violation.take();
-        let result = match result {
-            Err(error) if fault::cause(&error) == Cause::Either => {
-                let copy = sqlx::Error::InvalidArgument(error.to_string());
-                self.status = Status::Undiagnosed(error);
-                return Err(copy);
-            }
-            result => result,
-        };
-        self.status = match (&result, violation) {
-            (Err(error), _) if fault::cause(error) == Cause::Replica => Status::Faulted(error.to_string()),
-            // After `fetch_optional` has its row, sqlx discards any error from ending the statement.
-            (Ok(_), _) if !in_transaction || hooks.has_write_failed => {
-                Status::Faulted("a statement failed after it had returned a row; check the disk".into())
-            }
-            (_, Some(violation)) => {
-                self.status = Status::Failed(violation.into());
-                return Err(sqlx::Error::InvalidArgument(violation.into()));
-            }
-            // `OR ROLLBACK` or `RAISE(ROLLBACK)` ended the transaction. Fail the command, because any further
-            // statement would run in autocommit mode.
-            (Err(error), None) if !in_transaction => Status::Failed(error.to_string()),
-            _ => Status::Idle,
-        };
-        result
+        self.status.finish(&self.connection, digest_before, result)
     }
 
-    /// Fails the command if SQLite has executed `sql` up to a NUL.
-    fn reject_nul(&mut self, sql: &SqlStr) -> sqlx::Result<()> {
-        const WHY: &str = "the SQL text contains a NUL character; bind such values as parameters";
-        if !sql.as_str().contains('\0') {
-            return Ok(());
-        }
-        self.connection.hooks().violation.get_or_insert(WHY);
-        Err(sqlx::Error::InvalidArgument(WHY.into()))
+    fn reject_nul(&self, sql: &SqlStr) -> sqlx::Result<()> {
+        status::reject_nul(&self.connection, sql.as_str())
     }
 
     /// Collects all rows. sqlx's worker runs ahead of the consumer, so the effects of a partially read stream
@@ -165,8 +122,7 @@ impl Transaction {
         while let Some(step) = stream.try_next().await? {
             bytes += step.as_ref().right().map_or(0, estimate_bytes);
             if bytes > self.max_result_bytes {
-                let what = format!("fetched more than {} bytes of rows", self.max_result_bytes);
-                return Err(watch::exceeded(&what, "max_result_bytes").into());
+                return Err(watch::too_many_rows(self.max_result_bytes).into());
             }
             steps.push(step);
         }
@@ -188,12 +144,9 @@ fn estimate_bytes(row: &SqliteRow) -> u64 {
     (0..row.len()).fold(OVERHEAD, |sum, column| sum + OVERHEAD + length(column).unwrap_or(0)) as u64
 }
 
-/// The part of `sql` that SQLite reads. Given more, sqlx would prepare an empty statement endlessly.
 fn before_nul(sql: SqlStr) -> SqlStr {
-    match sql.as_str().split_once('\0') {
-        Some((before, _)) => AssertSqlSafe(before.to_owned()).into_sql_str(),
-        None => sql,
-    }
+    let before = status::before_nul(sql.as_str());
+    if before.len() == sql.as_str().len() { sql } else { AssertSqlSafe(before.to_owned()).into_sql_str() }
 }
 
 /// The parts of a query, extracted up front because `Execute::sql` consumes the query.

@@ -5,7 +5,8 @@
 //! a replica that reaches a limit halts, with nothing committed, and can execute the command again.
 
 use std::{
-    io,
+    fmt, io,
+    panic::{self, AssertUnwindSafe},
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
@@ -22,46 +23,94 @@ const MAX_CHARGE: Duration = Duration::from_millis(250);
 /// How long a batch may run before the node's shutdown interrupts it.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
+/// Whether the node is stopping.
+type IsStopping = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// Supervises the commands of one batch.
 pub(super) struct Watch<'a> {
     options: &'a Options,
-    is_stopping: &'a dyn Fn() -> bool,
+    is_stopping: IsStopping,
     began: Instant,
 }
 
 impl<'a> Watch<'a> {
-    pub(super) fn new(options: &'a Options, is_stopping: &'a dyn Fn() -> bool) -> Self {
-        Self { options, is_stopping, began: Instant::now() }
+    pub(super) fn new(options: &'a Options, is_stopping: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { options, is_stopping: Arc::new(is_stopping), began: Instant::now() }
     }
 
-    pub(super) fn command<T>(&self, command: impl Future<Output = T>) -> io::Result<T> {
-        self.run(command, self.options.command_timeout, "command_timeout")
+    pub(super) fn command(&self) -> Timer {
+        self.timer(self.options.command_timeout, "command_timeout")
     }
 
-    pub(super) fn migration<T>(&self, migration: impl Future<Output = T>) -> io::Result<T> {
-        self.run(migration, self.options.migration_timeout, "migration_timeout")
+    pub(super) fn migration(&self) -> Timer {
+        self.timer(self.options.migration_timeout, "migration_timeout")
     }
 
-    /// After an error, a statement may still be running on the connection's thread.
-    fn run<T>(&self, future: impl Future<Output = T>, timeout: Duration, option: &str) -> io::Result<T> {
-        let (mut spent, mut checked) = (Duration::ZERO, Instant::now());
-        block_on_checked(future, || {
-            let now = Instant::now();
-            spent += MAX_CHARGE.min(now - checked);
-            checked = now;
-            if spent > timeout {
-                return Err(exceeded(&format!("did not end within {timeout:?}"), option));
-            }
-            if now - self.began > SHUTDOWN_GRACE && (self.is_stopping)() {
-                return Err(io::Error::other("the command was interrupted, because the node is stopping"));
-            }
-            Ok(())
-        })
+    fn timer(&self, timeout: Duration, option: &'static str) -> Timer {
+        let (is_stopping, batch_began) = (Arc::clone(&self.is_stopping), self.began);
+        Timer { timeout, option, spent: Duration::ZERO, checked: Instant::now(), batch_began, is_stopping }
     }
 }
 
+/// The time limit of one command or migration.
+pub(super) struct Timer {
+    timeout: Duration,
+    option: &'static str,
+    spent: Duration,
+    checked: Instant,
+    batch_began: Instant,
+    is_stopping: IsStopping,
+}
+
+impl Timer {
+    /// Once this has failed, it always fails.
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        let now = Instant::now();
+        self.spent += MAX_CHARGE.min(now - self.checked);
+        self.checked = now;
+        if self.spent > self.timeout {
+            return Err(exceeded(&format!("did not end within {:?}", self.timeout), self.option));
+        }
+        if now - self.batch_began > SHUTDOWN_GRACE && (self.is_stopping)() {
+            return Err(io::Error::other("the command was interrupted, because the node is stopping"));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Timer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Timer").field("spent", &self.spent).finish_non_exhaustive()
+    }
+}
+
+/// The payload with which a synchronous command is unwound.
+struct Expired(io::Error);
+
+/// Ends a synchronous command, which has no future that could be dropped, and may ignore errors endlessly.
+#[cfg(feature = "rusqlite")]
+pub(super) fn unwind_if_expired(checked: io::Result<()>) {
+    if let Err(why) = checked {
+        panic::resume_unwind(Box::new(Expired(why)));
+    }
+}
+
+/// Turns the unwinding of an expired command into an error.
+pub(super) fn catch_expiry<T>(command: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    panic::catch_unwind(AssertUnwindSafe(command)).unwrap_or_else(|payload| {
+        match payload.downcast::<Expired>() {
+            Ok(expired) => Err(expired.0),
+            Err(payload) => panic::resume_unwind(payload),
+        }
+    })
+}
+
+pub(super) fn too_many_rows(max_bytes: u64) -> io::Error {
+    exceeded(&format!("fetched more than {max_bytes} bytes of rows"), "max_result_bytes")
+}
+
 /// The reason for halting at a command that reached the limit in `option`.
-pub(super) fn exceeded(what: &str, option: &str) -> io::Error {
+fn exceeded(what: &str, option: &str) -> io::Error {
     io::Error::other(format!(
         "the command {what}, and has not been applied on this node. If it can never end, skip it on all \
          replicas; otherwise restart with a higher `Options::{option}`"

@@ -154,7 +154,8 @@ impl Writer {
             if let Some(since) = Context::current().and_then(|it| it.time.duration_since(UNIX_EPOCH).ok()) {
                 this.transaction.set_time(since.as_millis().try_into().unwrap_or(i64::MAX));
             }
-            let outcome = watch.command(S::apply(&mut this.transaction, command))?;
+            let outcome =
+                this.transaction.supervise(watch.command(), async |it| S::apply(it, command).await)?;
             let outcome = block_on(this.transaction.leave())?.map_or(outcome, Err);
             if outcome.is_ok() && S::FOREIGN_KEYS && this.may_defer && this.is_violation_count_negative()? {
                 return Ok(Err(Error::foreign_key()));
@@ -187,8 +188,10 @@ impl Writer {
         // checked after the script instead.
         self.connection().enforce_foreign_keys(false)?;
         let outcome = self.in_savepoint(|this| {
-            match watch
-                .migration(migration.run::<S>(&mut this.transaction, this.state.has_imported_orphans))?
+            let has_orphans = this.state.has_imported_orphans;
+            match this
+                .transaction
+                .supervise(watch.migration(), async |it| migration.run::<S>(it, has_orphans).await)?
             {
                 Err(error) if fault::cause(&error) == Cause::Data => Ok(Err(error.into())),
                 result => result,

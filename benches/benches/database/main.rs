@@ -11,11 +11,15 @@ use std::{collections::BTreeMap, env, time::Duration};
 use criterion::{Criterion, SamplingMode, Throughput};
 use paxos::NodeId;
 
-use self::setup::{CLIENTS, Setup};
+use self::{
+    node::Interface,
+    setup::{CLIENTS, Setup},
+};
 
 const ROUNDS: u32 = 5;
 const RESTART: &str = "restart";
-const REPLICATED: &str = "replicated";
+const RUSQLITE: &str = "replicated, rusqlite";
+const SQLX: &str = "replicated, sqlx";
 const UNREPLICATED: &str = "unreplicated";
 
 fn main() {
@@ -41,7 +45,7 @@ fn main() {
             let mut group = criterion.benchmark_group(format!("database: {megabytes} MB, round {round}"));
             group.sampling_mode(SamplingMode::Flat).sample_size(10);
             group.warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(3));
-            for name in [UNREPLICATED, REPLICATED, RESTART] {
+            for name in [UNREPLICATED, RUSQLITE, SQLX, RESTART] {
                 let (mut total, mut count) = (Duration::ZERO, 0);
                 group.throughput(Throughput::Elements(if name == RESTART { 1 } else { CLIENTS }));
                 group.bench_function(name, |bencher| {
@@ -50,7 +54,8 @@ fn main() {
                     bencher.iter_custom(|iterations| {
                         let took = match name {
                             RESTART => (0..iterations).map(|_| runtime.block_on(setup.restart())).sum(),
-                            REPLICATED => runtime.block_on(setup.deposits(iterations)),
+                            RUSQLITE => runtime.block_on(setup.deposits(Interface::Rusqlite, iterations)),
+                            SQLX => runtime.block_on(setup.deposits(Interface::Sqlx, iterations)),
                             _ => setup.unreplicated_deposits(iterations),
                         };
                         (total, count) = (total + took, count + iterations);
@@ -69,20 +74,16 @@ fn main() {
     for (&megabytes, setup) in &mut setups {
         println!("\n{megabytes} MB");
         for round in 1..=ROUNDS {
-            let [restart, replicated, unreplicated] =
-                [RESTART, REPLICATED, UNREPLICATED].map(|name| means.get(&(megabytes, round, name)));
-            let rate = |mean: &f64| format!("{:.0}", CLIENTS as f64 / mean);
-            let [restart, ratio, replicated, unreplicated] = [
-                restart.map(|mean| format!("{:.0} ms", mean * 1e3)),
-                unreplicated.zip(replicated).map(|(alone, replicated)| format!("{:.2}", alone / replicated)),
-                replicated.map(rate),
-                unreplicated.map(rate),
-            ]
-            .map(|figure| figure.unwrap_or_else(|| "-".into()));
-            println!(
-                "  restart {restart}; transactions per second: {replicated} replicated, {unreplicated} \
-                 unreplicated, ratio {ratio}"
-            );
+            let mean = |name| means.get(&(megabytes, round, name));
+            let rate = |name| {
+                let (own, plain) = (mean(name)?, mean(UNREPLICATED).filter(|_| name != UNREPLICATED));
+                let ratio = plain.map_or_else(String::new, |plain| format!(" ({:.2}x)", plain / own));
+                Some(format!("{name}: {:.0}/s{ratio}", CLIENTS as f64 / own))
+            };
+            let restart = mean(RESTART).map(|mean| format!("restart: {:.0} ms", mean * 1e3));
+            let figures: Vec<_> =
+                [UNREPLICATED, RUSQLITE, SQLX].into_iter().filter_map(rate).chain(restart).collect();
+            println!("  {}", figures.join("; "));
         }
         for _ in 0..ROUNDS {
             println!("  {}", runtime.block_on(setup.reads_during_scan()));

@@ -13,18 +13,25 @@ use paxos_backends::{
     },
 };
 use paxos_transports::{Tcp, TcpConfig, client::ServerConfig};
+use serde::{Deserialize, Serialize};
 
 pub(crate) const CLUSTER: &str = "accounts";
 pub(crate) const GROUP: GroupId = GroupId(1);
 
 pub(crate) struct Accounts;
 
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Interface {
+    Sqlx,
+    Rusqlite,
+}
+
 /// The small transaction, whose parameter is an account: updates it and appends one row.
 pub(crate) const DEPOSIT: [&str; 2] =
     ["UPDATE accounts SET balance = balance + 1 WHERE id = ?", "INSERT INTO deposits (account) VALUES (?)"];
 
 impl SqlService for Accounts {
-    type Command = i64;
+    type Command = (Interface, i64);
     type Reply = ();
     type Rejection = String;
     /// The first and the last account.
@@ -32,9 +39,14 @@ impl SqlService for Accounts {
     /// Their total balance.
     type Answer = i64;
 
-    async fn apply(transaction: &mut Transaction, account: i64) -> Outcome<Self> {
+    async fn apply(transaction: &mut Transaction, (interface, account): Self::Command) -> Outcome<Self> {
         for statement in DEPOSIT {
-            sqlx::query(statement).bind(account).execute(&mut *transaction).await?;
+            match interface {
+                Interface::Sqlx => {
+                    _ = sqlx::query(statement).bind(account).execute(&mut *transaction).await?;
+                }
+                Interface::Rusqlite => _ = transaction.rusqlite().execute(statement, [account])?,
+            }
         }
         Ok(())
     }
@@ -65,7 +77,7 @@ pub(crate) async fn run(bootstrap: bool, id: NodeId, address: &str, directory: &
         node.join_group(GROUP, machine).await
     };
     let group = group.unwrap();
-    server.serve::<i64>(group.clone());
+    server.serve::<(Interface, i64)>(group.clone());
 
     let accounts = TypedGroup::<SqlMachine<Accounts>>::new(group.clone());
     while accounts.query(Read::Linearizable, &(1, 1)).await.is_err() {

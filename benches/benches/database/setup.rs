@@ -16,7 +16,7 @@ use paxos_transports::client::{ClientConfig, TypedClient};
 use rusqlite::Connection;
 use tokio::task::JoinSet;
 
-use crate::node::{Accounts, CLUSTER, DEPOSIT, GROUP};
+use crate::node::{Accounts, CLUSTER, DEPOSIT, GROUP, Interface};
 
 pub(crate) const CLIENTS: u64 = 64;
 /// Nineteen rows fill a page of 4 KiB.
@@ -54,7 +54,7 @@ impl Drop for Process {
 
 pub(crate) struct Setup {
     megabytes: i64,
-    client: TypedClient<i64, Outcome<Accounts>, (i64, i64), i64>,
+    client: TypedClient<(Interface, i64), Outcome<Accounts>, (i64, i64), i64>,
     unreplicated: Connection,
     nodes: Vec<Process>,
     addresses: [String; 3],
@@ -99,14 +99,14 @@ impl Setup {
 
     /// Runs `CLIENTS` concurrent clients that each make `count` deposits to random accounts. Returns the
     /// elapsed time.
-    pub(crate) async fn deposits(&self, count: u64) -> Duration {
+    pub(crate) async fn deposits(&self, interface: Interface, count: u64) -> Duration {
         let (began, mut clients, accounts) =
             (Instant::now(), JoinSet::new(), self.megabytes * ACCOUNTS_PER_MB);
         for _ in 0..CLIENTS {
             let client = self.client.clone();
             clients.spawn(async move {
                 for account in (0..count).map(|_| fastrand::i64(1..=accounts)) {
-                    client.call(&account).await.unwrap().unwrap();
+                    client.call(&(interface, account)).await.unwrap().unwrap();
                 }
             });
         }
@@ -131,7 +131,7 @@ impl Setup {
 
     /// Kills node 3 after some writes and restarts it. Returns the time until its first linearizable read.
     pub(crate) async fn restart(&mut self) -> Duration {
-        self.deposits(4).await;
+        self.deposits(Interface::Rusqlite, 4).await;
         self.nodes.pop();
         let began = Instant::now();
         self.nodes.push(Process::start("join", 3, &self.addresses[2], &self.root));

@@ -29,7 +29,7 @@ pub(super) const CHILD_FIRST: &str =
     "INSERT INTO node VALUES ('child', 'lost'); INSERT INTO node VALUES ('lost', 'root')";
 
 #[test]
-fn an_error_that_follows_from_the_data_fails_only_its_command() {
+pub(super) fn an_error_that_follows_from_the_data_fails_only_its_command() {
     let stale = "INSERT INTO search (rowid, body) VALUES (7, 'gone'); SELECT body FROM search('gone')";
     for (sql, expected, explanation) in [
         ("DELETE FROM notes", 267, "rebuild the index"),
@@ -52,7 +52,7 @@ fn an_error_that_follows_from_the_data_fails_only_its_command() {
 }
 
 #[test]
-fn a_damaged_full_text_index_halts_the_replica() {
+pub(super) fn a_damaged_full_text_index_halts_the_replica() {
     let mut replica = Replica::import(AWKWARD_DATA);
     replica.call([run("INSERT INTO search (search) VALUES ('rebuild')")]).unwrap();
     let garble = "UPDATE search_data SET block = x'0000ffff' WHERE id > 10";
@@ -63,7 +63,7 @@ fn a_damaged_full_text_index_halts_the_replica() {
 }
 
 #[test]
-fn a_full_disk_halts_the_replica_even_if_a_table_has_used_its_largest_rowid() {
+pub(super) fn a_full_disk_halts_the_replica_even_if_a_table_has_used_its_largest_rowid() {
     let Some(disk) = SmallDisk::mount(4) else { return };
     sqlite(&disk.path().join("db"), AWKWARD_DATA);
     let mut options = Options::default();
@@ -76,7 +76,7 @@ fn a_full_disk_halts_the_replica_even_if_a_table_has_used_its_largest_rowid() {
 }
 
 #[test]
-fn a_negative_count_of_deferred_violations_fails_its_command_and_hides_no_other() {
+pub(super) fn a_negative_count_of_deferred_violations_fails_its_command_and_hides_no_other() {
     for sql in [TOUCH_ROOT, CHILD_FIRST] {
         let mut replica = Replica::import(TREE);
         let outcomes = replica.batch(&[
@@ -118,7 +118,7 @@ fn a_nul_in_sql_text_fails_the_command_once_execution_reaches_it() {
 }
 
 #[test]
-fn a_command_that_never_ends_halts_the_replica_without_being_applied() {
+pub(super) fn a_command_that_never_ends_halts_the_replica_without_being_applied() {
     let endless_rows = ENDLESS.replace("count(*)", "zeroblob(100000)");
     for (payload, option) in [
         (command([Step::Try(ENDLESS.into())]), "command_timeout"),

@@ -15,3 +15,5 @@ mod plain;
 mod processes;
 mod simulation;
 mod sql;
+#[cfg(feature = "rusqlite")]
+mod synchronous;

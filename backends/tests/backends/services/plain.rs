@@ -109,11 +109,15 @@ proptest! {
     ) {
         let mut plain = block_on(plain(&schema));
         let (mut batched, mut single) = (Replica::import(&schema), Replica::import(&schema));
+        #[cfg(feature = "rusqlite")]
+        let mut synchronous = Replica::import(&schema);
         for batch in batches {
             let commands: Vec<_> = batch.iter().map(|statements| command([run(&statements.join("; "))])).collect();
             let outcomes = batched.batch(&commands);
             let alone: Vec<_> = commands.chunks(1).flat_map(|command| single.batch(command)).collect();
             prop_assert_eq!((&outcomes, batched.digest()), (&alone, single.digest()));
+            #[cfg(feature = "rusqlite")]
+            prop_assert_eq!((&super::synchronous::selected(|| synchronous.batch(&commands)), synchronous.digest()), (&alone, single.digest()));
             for (statements, outcome) in batch.iter().zip(outcomes) {
                 match (outcome, block_on(in_transaction(&mut plain, statements))) {
                     (Err(ours), Err(theirs)) if ours.contains(&theirs) => {}

@@ -67,6 +67,12 @@ impl SqlService for Shell {
         let mut reply = String::new();
         for step in steps {
             match step {
+                #[cfg(feature = "rusqlite")]
+                Step::Run(_) | Step::Try(_) | Step::First(_) | Step::Repeat(_)
+                    if super::synchronous::is_selected() =>
+                {
+                    super::synchronous::take_step(&transaction.rusqlite(), step, &mut reply)?;
+                }
                 Step::Run(sql) => reply = rows(&mut *transaction, sql).await?,
                 Step::Try(sql) => _ = rows(&mut *transaction, sql).await,
                 Step::First(sql) => {
@@ -85,6 +91,10 @@ impl SqlService for Shell {
     }
 
     async fn query(connection: &mut SqliteConnection, sql: String) -> sqlx::Result<String> {
+        #[cfg(feature = "rusqlite")]
+        if super::synchronous::is_selected() {
+            return sql::rusqlite::read(connection, |db| super::synchronous::rows(db, &sql)).await;
+        }
         rows(connection, sql).await
     }
 }
@@ -247,7 +257,7 @@ pub(super) fn insert(key: u32) -> Step {
 }
 
 #[test]
-fn the_adapter_passes_the_conformance_suite() {
+pub(super) fn the_adapter_passes_the_conformance_suite() {
     let mut commands = vec![migration(1, TABLE)];
     for key in 0..24 {
         commands.push(match key % 4 {
@@ -264,7 +274,7 @@ fn the_adapter_passes_the_conformance_suite() {
 }
 
 #[test]
-fn a_failed_command_rolls_back_alone_however_it_fails() {
+pub(super) fn a_failed_command_rolls_back_alone_however_it_fails() {
     let schema = "CREATE TABLE t (k PRIMARY KEY, v);
         CREATE TABLE child (k REFERENCES t DEFERRABLE INITIALLY DEFERRED);
         CREATE TRIGGER no_13 BEFORE INSERT ON t WHEN new.k = 13 BEGIN SELECT RAISE(ROLLBACK, 'unlucky'); END";
@@ -309,7 +319,7 @@ fn a_command_that_rolls_back_the_transaction_repeats_only_the_slots_since_the_pr
 }
 
 #[test]
-fn a_command_can_handle_a_constraint_violation_and_continue() {
+pub(super) fn a_command_can_handle_a_constraint_violation_and_continue() {
     let (mut replica, mut reference) = (Replica::new(TABLE), Replica::new(TABLE));
     replica.call([insert(1), Step::Try("INSERT INTO t VALUES (5, 0), (1, 0)".into()), insert(2)]).unwrap();
     reference.call([insert(1), insert(2)]).unwrap();
@@ -317,7 +327,7 @@ fn a_command_can_handle_a_constraint_violation_and_continue() {
 }
 
 #[test]
-fn a_damaged_file_halts_the_replica_even_if_the_command_ignores_the_error() {
+pub(super) fn a_damaged_file_halts_the_replica_even_if_the_command_ignores_the_error() {
     let mut replica = Replica::new(TABLE);
     replica.call([insert(1)]).unwrap();
     let page: usize = replica.ask("SELECT rootpage FROM sqlite_schema WHERE name = 't'").parse().unwrap();
@@ -333,7 +343,7 @@ fn a_damaged_file_halts_the_replica_even_if_the_command_ignores_the_error() {
 }
 
 #[test]
-fn sql_that_differs_between_replicas_rolls_back_even_if_the_command_ignores_the_error() {
+pub(super) fn sql_that_differs_between_replicas_rolls_back_even_if_the_command_ignores_the_error() {
     let mut replica = Replica::new(
         "CREATE TABLE t (k PRIMARY KEY, v);
          CREATE TABLE stamped (at DEFAULT CURRENT_TIMESTAMP); CREATE TABLE drawn (id DEFAULT (randomblob(8)))",
@@ -369,7 +379,7 @@ fn sql_that_differs_between_replicas_rolls_back_even_if_the_command_ignores_the_
 }
 
 #[test]
-fn the_clock_shows_the_time_that_the_command_sets() {
+pub(super) fn the_clock_shows_the_time_that_the_command_sets() {
     let mut replica = Replica::new("CREATE TABLE stamped (at DEFAULT CURRENT_TIMESTAMP)");
     let stamp = || run("INSERT INTO stamped DEFAULT VALUES RETURNING at");
     let outcomes = replica.batch(&[command([Step::SetTime(1_700_000_000_000), stamp()]), command([stamp()])]);
@@ -378,7 +388,7 @@ fn the_clock_shows_the_time_that_the_command_sets() {
 }
 
 #[test]
-fn virtual_tables_work_and_their_digest_does_not_depend_on_batching() {
+pub(super) fn virtual_tables_work_and_their_digest_does_not_depend_on_batching() {
     let schema =
         "CREATE VIRTUAL TABLE docs USING fts5(body); CREATE VIRTUAL TABLE boxes USING rtree(id, low, high)";
     let step = |n| {
@@ -400,7 +410,7 @@ fn virtual_tables_work_and_their_digest_does_not_depend_on_batching() {
 }
 
 #[test]
-fn the_digest_follows_the_rows_and_never_changes_between_releases() {
+pub(super) fn the_digest_follows_the_rows_and_never_changes_between_releases() {
     let wide: Vec<_> = (0..250).map(|column| format!("c{column}")).collect();
     let schema = format!(
         "CREATE TABLE t (k PRIMARY KEY, v) WITHOUT ROWID; CREATE TABLE \"it's \"\"wide\"\"\" ({})",
@@ -451,7 +461,7 @@ fn a_migration_runs_once_in_order_and_a_failed_one_changes_nothing() {
 }
 
 #[test]
-fn a_migration_can_rebuild_tables_and_cached_statements_follow_it() {
+pub(super) fn a_migration_can_rebuild_tables_and_cached_statements_follow_it() {
     let mut replica = Replica::new(
         "CREATE TABLE t (k PRIMARY KEY, v); CREATE TABLE child (k REFERENCES t ON DELETE CASCADE)",
     );
@@ -474,7 +484,7 @@ fn a_migration_can_rebuild_tables_and_cached_statements_follow_it() {
 }
 
 #[test]
-fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_it() {
+pub(super) fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_it() {
     let mut source = Replica::new(TABLE);
     source.call([insert(1), insert(2), run("DELETE FROM t WHERE k = 1")]).unwrap();
     let snapshot = source.snapshot();
@@ -495,7 +505,7 @@ fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_it() {
 }
 
 #[test]
-fn a_query_cannot_write_and_ends_at_its_timeout() {
+pub(super) fn a_query_cannot_write_and_ends_at_its_timeout() {
     let mut options = Options::default();
     options.query_timeout = Duration::from_millis(50);
     let replica = Replica::with_options(TABLE, options);

@@ -7,6 +7,8 @@ mod commands;
 mod replica;
 mod server;
 
+#[cfg(feature = "rusqlite")]
+pub use paxos_backends::sql::rusqlite;
 pub use paxos_backends::sql::{
     Database, Error, Extensions, Handle, Options, Outcome, SqlMachine, SqlService, Transaction, Value, sqlx,
 };
