@@ -39,8 +39,8 @@ use paxos::{SnapshotSource, placement::Map};
 
 use crate::spec::{ClusterVersion, Shards};
 use crate::store::{
-    ChangeSettings, ChangeStream, Changes, Functions, Import, Keyspace, Kind, MemoryLimit, NodeAddresses,
-    Pins, Record, Store, StringBuf, StringRef, Tables, Users,
+    ChangeSettings, ChangeStream, Changes, Functions, Import, Keyspace, Kind, Loader, MemoryLimit,
+    NodeAddresses, Pins, Record, Store, StringBuf, StringRef, Tables, Users,
     tier::{Disk, StubReader, StubWriter, catch_disk_errors},
 };
 
@@ -51,6 +51,8 @@ const FORMAT: &[u8; 8] = b"KVSTORE\x02";
 /// An upper bound on the length of any key, value or row. It is above the maximum value size because a row,
 /// such as a stream entry with several fields, can exceed that size.
 const MAX_STRING_BYTES: usize = 1 << 30;
+
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// A clone of the store that is waiting to be written.
 pub(super) struct Frozen(pub(super) Store);
@@ -242,7 +244,7 @@ pub(super) fn read(
     disk: Option<Disk>,
     stubs: Option<&mut StubReader>,
 ) -> io::Result<Store> {
-    let mut from = Reader(io::BufReader::with_capacity(256 << 10, Checksummed::new(from)));
+    let mut from = Reader(io::BufReader::with_capacity(BUFFER_BYTES, Checksummed::new(from)));
     let format = from.take(FORMAT.len())?;
     let store = if format == FIRST_FORMAT {
         read_first(&mut from, Store::on_disk(disk))?
@@ -345,10 +347,12 @@ fn read_database(
     keyspace: &mut Keyspace,
     mut stubs: Option<&mut StubReader>,
 ) -> io::Result<()> {
+    let (mut loader, mut key, mut value) = (Loader::new(keyspace), Vec::new(), Vec::new());
     for _ in 0..keys {
         let (revision, expires_at) = (from.take_varint()?, from.take_varint()?);
         let expires_at = Some(expires_at).filter(|expires_at| *expires_at > 0);
-        let (key, kind) = (from.take_string()?, from.take_varint()?);
+        from.take_string_into(&mut key)?;
+        let (kind, keyspace) = (from.take_varint()?, &mut *loader.keyspace);
         if let Some(stubs) = stubs.as_deref_mut().filter(|_| kind == STUB) {
             // The stub of a collection grows with it, and may exceed the limit for strings.
             let len = from.take_varint()? as usize;
@@ -358,7 +362,8 @@ fn read_database(
         }
         match u8::try_from(kind).ok().and_then(Kind::from_number) {
             Some(Kind::String) => {
-                keyspace.insert_with_expiry(&key, &from.take_string()?, revision, expires_at);
+                from.take_string_into(&mut value)?;
+                loader.insert(&key, &value, revision, expires_at);
             }
             Some(kind) => {
                 let tables = read_tables(from, kind, keyspace.disk())?;
@@ -371,6 +376,7 @@ fn read_database(
             None => return Err(invalid("the snapshot has an unknown value type: upgrade this node")),
         }
     }
+    loader.finish();
     Ok(())
 }
 
@@ -557,5 +563,20 @@ impl<R: Read> Reader<R> {
     fn take_string(&mut self) -> io::Result<Vec<u8>> {
         let bytes = self.take_length()?;
         self.take(bytes)
+    }
+
+    /// Usually reuses the memory of `string`.
+    fn take_string_into(&mut self, string: &mut Vec<u8>) -> io::Result<()> {
+        let bytes = self.take_length()?;
+        string.clear();
+        string.shrink_to(BUFFER_BYTES);
+        match self.0.buffer().get(..bytes) {
+            Some(buffered) => {
+                string.extend_from_slice(buffered);
+                io::BufRead::consume(&mut self.0, bytes);
+            }
+            None => *string = self.take(bytes)?,
+        }
+        Ok(())
     }
 }

@@ -6,6 +6,7 @@
 mod collections;
 mod copy;
 mod expired;
+mod loader;
 mod slots;
 mod strings;
 mod sums;
@@ -13,6 +14,7 @@ mod undo;
 
 use std::mem;
 
+pub(crate) use self::loader::Loader;
 pub(super) use self::undo::Mark;
 use self::{
     slots::Slots,

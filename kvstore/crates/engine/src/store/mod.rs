@@ -41,7 +41,7 @@ pub(crate) use self::{
     digest::{key_hash, mix},
     functions::{Functions, MAX_LIBRARY_SOURCE_BYTES},
     import::Import,
-    keyspace::{Keyspace, Previous},
+    keyspace::{Keyspace, Loader, Previous},
     kind::Kind,
     memory::{Evictable, MemoryLimit},
     prefetch::PREFETCH_BATCH,

@@ -15,6 +15,9 @@ const MAX_NODE: usize = 32;
 /// A node with at most this many entries tries to merge with a sibling.
 const SMALL_NODE: usize = MAX_NODE / 4;
 
+/// Nodes that are built at once keep some space, so that the next writes do not split them all.
+const BUILT_NODE: usize = MAX_NODE * 3 / 4;
+
 /// A full leaf grows its capacity by this many records.
 const GROWTH: usize = 2;
 
@@ -37,6 +40,19 @@ impl Tree {
     /// Creates a single leaf from sorted records.
     pub(super) fn of(records: Vec<Record>) -> Self {
         Self::Leaf(Arc::new(records))
+    }
+
+    /// `records` must be in strictly ascending order.
+    pub(super) fn from_sorted(records: impl ExactSizeIterator<Item = Record>) -> Self {
+        let mut level =
+            fill_nodes(records, |records| Branch { from: records[0].hash, tree: Self::of(records) });
+        while level.len() > 1 {
+            level = fill_nodes(level.into_iter(), |branches| Branch {
+                from: branches[0].from,
+                tree: Self::Branches(Arc::new(branches)),
+            });
+        }
+        level.pop().map_or_else(|| Self::of(Vec::new()), |root| root.tree)
     }
 
     /// The records, if the tree is a single leaf.
@@ -223,6 +239,21 @@ impl Tree {
             }
         }
     }
+}
+
+/// Spreads `entries` evenly over nodes of at most [`BUILT_NODE`] entries. No node is empty.
+fn fill_nodes<T>(
+    mut entries: impl ExactSizeIterator<Item = T>,
+    node: impl Fn(Vec<T>) -> Branch,
+) -> Vec<Branch> {
+    let nodes_left = (1..=entries.len().div_ceil(BUILT_NODE)).rev();
+    let fill = |nodes_left| {
+        let width = entries.len().div_ceil(nodes_left);
+        let mut taken = Vec::with_capacity(width);
+        taken.extend(entries.by_ref().take(width));
+        node(taken)
+    };
+    nodes_left.map(fill).collect()
 }
 
 /// The index of `name` in a leaf, or its insertion point.

@@ -45,6 +45,14 @@ fn find(flat: &[Option<Record>; FLAT_CAPACITY], name: &impl SortKey) -> Result<u
 }
 
 impl HashSlot {
+    /// `records` must be in strictly ascending order.
+    pub(super) fn from_sorted(mut records: impl ExactSizeIterator<Item = Record>) -> Self {
+        if records.len() > FLAT_CAPACITY {
+            return Self::Tree(Tree::from_sorted(records));
+        }
+        Self::Flat(Arc::new(std::array::from_fn(|_| records.next())))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         matches!(self, Self::Flat(flat) if flat[0].is_none())
     }
@@ -184,6 +192,23 @@ mod tests {
         assert!(slot.is_empty() && slot.iter().next().is_none());
         assert!(slot.replace(named(1)).is_none());
         assert_eq!(slot.iter().count(), 1);
+    }
+
+    #[test]
+    fn a_hash_slot_that_is_built_at_once_finds_and_replaces_every_record() {
+        for count in [0, 1, 12, 13, 24, 25, 577, 3_000] {
+            // Runs of equal hashes span several leaves.
+            let nth = |index: u64| record(index / 50 + 5, &format!("{index:05}"), index);
+            let mut slot = HashSlot::from_sorted((0..count).map(nth).collect::<Vec<_>>().into_iter());
+            assert!(slot.replace(record(0, "first", 0)).is_none());
+            assert!((0..count).all(|index| slot.replace(nth(index)).is_some()), "{count}");
+            assert!(
+                slot.iter()
+                    .skip(1)
+                    .map(|it| it.key().to_vec())
+                    .eq((0..count).map(|index| nth(index).key().to_vec()))
+            );
+        }
     }
 
     /// Keys with the same hash span several leaves, and entire leaves and branches are removed.
