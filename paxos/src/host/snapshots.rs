@@ -3,8 +3,8 @@
 //! Every call of the snapshot store is a job. During a restore, applying and reading wait, but the replica
 //! keeps voting and answering heartbeats.
 //!
-//! A transfer reads and stores blocks of up to `snapshot_chunk_bytes`, whatever the size of its messages. Otherwise the
-//! sender would take a fixed delay per call for a queue, and shrink its messages without ever lowering it.
+//! A transfer reads and stores blocks of up to `snapshot_chunk_bytes`, whatever the size of its messages. A store with a
+//! fixed delay per call is therefore as fast on a link that needs small messages.
 
 use std::{
     boxed::Box,

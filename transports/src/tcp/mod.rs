@@ -29,6 +29,7 @@ mod inbound;
 mod outbound;
 mod queue;
 mod security;
+mod send_buffer;
 mod shared;
 mod silence;
 mod verification;

@@ -204,7 +204,10 @@ async fn write_all(shared: &Shared, peer: &PeerState, lane: Lane, stream: &Strea
     loop {
         match peer.queue(lane).write()? {
             Written::Nothing => return Ok(()),
-            Written::Blocked => stream.writable().await?,
+            Written::Blocked => {
+                super::send_buffer::grow(stream.socket());
+                stream.writable().await?;
+            }
             Written::Some(bytes) => {
                 shared.count_sent(peer, bytes);
                 if lane == Lane::Bulk {

@@ -105,6 +105,21 @@ fn catch_up_by_snapshot_fills_a_fast_link() {
 }
 
 #[test]
+fn a_fixed_delay_per_read_is_not_mistaken_for_a_queue() {
+    const BYTES: usize = 40_000_000;
+    for source in [Source::Storage, Source::Snapshot] {
+        let mut rig = lagging(source, 10_000, 2_000, BYTES / 2_000);
+        for peer in [1, 2] {
+            rig.shape_link(peer, 3, 10_000 * MBIT, Duration::from_millis(1));
+            rig.slow_down_reads(peer, Duration::from_millis(5));
+        }
+        // 40 MB/s. With the smallest messages, it would take 25 s.
+        rig.pass(1_000);
+        assert_eq!(rig.status(3).applied, Slot(2_000), "{source:?}");
+    }
+}
+
+#[test]
 fn an_entry_that_takes_many_timeouts_is_sent_once() {
     catches_up(Source::Storage, 5, 2, 2 * MIB);
 }

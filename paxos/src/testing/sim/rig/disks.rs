@@ -139,6 +139,11 @@ impl Rig {
         self.host(node).disk_held = true;
     }
 
+    /// Makes each read of the node's log or snapshots take `time`, whatever its size.
+    pub fn slow_down_reads(&mut self, node: u64, time: core::time::Duration) {
+        self.host(node).read_time = time;
+    }
+
     /// Syncs all of the node's writes, including those that did not request a sync.
     pub fn flush(&mut self, node: u64) {
         self.host(node).disk.want_sync();

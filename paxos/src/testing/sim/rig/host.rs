@@ -1,6 +1,6 @@
 //! One node of a [`Rig`](super::Rig): its disk, its replica and its applied commands.
 
-use std::{collections::VecDeque, string::String, vec::Vec};
+use std::{collections::VecDeque, string::String, time::Duration, vec::Vec};
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::{
     address_book::AddressBook,
     core::{Evidence, Input, Replica, Token},
     snapshot::SnapshotHeader,
-    types::{GroupId, Slot},
+    types::{GroupId, Slot, Time},
 };
 
 pub(super) const GROUP: GroupId = GroupId(1);
@@ -36,6 +36,10 @@ pub(super) struct Host {
     pub(super) snapshots: SnapshotState,
     /// Disk completions, delivered after the current outputs have been executed.
     pub(super) answers: VecDeque<Input>,
+    /// How long a read of the log or of a snapshot takes.
+    pub(super) read_time: Duration,
+    /// The results of reads that take time, each with its end.
+    pub(super) slow_answers: VecDeque<(Time, Input)>,
     /// What the replica has saved next to its snapshots.
     pub(super) evidence: Option<Evidence>,
     /// The disk was altered or rolled back, so the oracles ignore this node.
@@ -55,6 +59,14 @@ pub(super) struct SnapshotState {
 }
 
 impl Host {
+    pub(super) fn answer_read(&mut self, now: Time, answer: Input) {
+        if self.read_time.is_zero() {
+            self.answers.push_back(answer);
+        } else {
+            self.slow_answers.push_back((now.plus(self.read_time), answer));
+        }
+    }
+
     pub(super) fn durable(&self) -> &DiskState {
         self.disk.durable.group(GROUP)
     }

@@ -276,6 +276,7 @@ impl Rig {
         host.snapshots.saving = None;
         host.snapshots.received = None;
         host.answers.clear();
+        host.slow_answers.clear();
     }
 
     /// The slot of the latest [`Alarm::Undecidable`].
@@ -354,14 +355,14 @@ impl Rig {
                 host.disk.submit(GROUP, id, ops, sync, host.writes);
             }
             Output::Load { from, upto, max_bytes } => {
-                let host = self.host(node);
+                let (now, host) = (self.now, self.host(node));
                 let view = host.disk.view.group(GROUP);
                 let slots = view.damaged_run(from, upto);
                 let entries = view.read(from, upto, max_bytes);
                 if !slots.is_empty() {
                     host.answers.push_back(Input::Damaged { slots });
                 }
-                host.answers.push_back(Input::Loaded { from, entries });
+                host.answer_read(now, Input::Loaded { from, entries });
             }
             Output::Apply(chosen) => {
                 assert!(chosen.slot <= self.oracle.chosen(), "applied before it was chosen");

@@ -49,6 +49,14 @@ impl Rig {
         for link in self.links.values_mut() {
             link.tick(self.now, &mut self.packets);
         }
+        let now = self.now;
+        while let Some((node, (_, answer))) = self
+            .hosts
+            .iter_mut()
+            .find_map(|(node, host)| Some((*node, host.slow_answers.pop_front_if(|(end, _)| *end <= now)?)))
+        {
+            self.step(node, answer);
+        }
     }
 
     /// Cuts the link between two nodes in both directions.

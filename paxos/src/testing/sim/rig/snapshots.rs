@@ -28,7 +28,7 @@ pub(super) fn thaw(mut state: Bytes) -> Vec<Bytes> {
 
 impl Rig {
     pub(super) fn execute_snapshot(&mut self, node: u64, output: Output) {
-        let host = self.host(node);
+        let (now, host) = (self.now, self.host(node));
         match output {
             Output::TakeSnapshot(header) if host.is_witness => {
                 host.snapshots.saving = Some((header, Vec::new()));
@@ -56,8 +56,7 @@ impl Rig {
                 } else {
                     host.snapshots.files.read(upto, offset, max_bytes)
                 };
-                let input = Input::ChunkLoaded { to, upto, total, offset, data };
-                host.answers.push_back(input);
+                host.answer_read(now, Input::ChunkLoaded { to, upto, total, offset, data });
             }
             Output::StoreChunk { upto, total, offset, data } => {
                 let input = match host.snapshots.files.store(upto, total, offset, &data, KEPT_SNAPSHOTS) {
