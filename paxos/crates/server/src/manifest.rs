@@ -97,15 +97,10 @@ impl Manifest {
     pub(crate) fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
         let write = || -> io::Result<()> {
             paxos::directory::create(directory)?;
-            // A fixed name, so that crashes cannot accumulate temporary files.
-            let file = Self::path(program, directory);
-            let temporary = file.with_extension("tmp");
-            let mut to =
-                paxos::directory::private().write(true).create(true).truncate(true).open(&temporary)?;
-            to.write_all((serde_json::to_string_pretty(self)? + "\n").as_bytes())?;
-            to.sync_all()?;
-            fs::rename(temporary, file)?;
-            paxos::directory::sync(directory)
+            replace_file(
+                &Self::path(program, directory),
+                (serde_json::to_string_pretty(self)? + "\n").as_bytes(),
+            )
         };
         write().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
     }
@@ -179,4 +174,15 @@ fn to_hex<S: Serializer>(cluster: &ClusterId, serializer: S) -> Result<S::Ok, S:
 fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
     let id = u64::from_str_radix(&String::deserialize(deserializer)?, 16);
     id.map(ClusterId).map_err(|_| D::Error::custom("the cluster id is not a hexadecimal number"))
+}
+
+/// Replaces a file atomically and durably. Calls for one file must not overlap.
+pub(crate) fn replace_file(file: &Path, contents: &[u8]) -> io::Result<()> {
+    // A fixed name, so that crashes cannot accumulate temporary files.
+    let temporary = file.with_extension("tmp");
+    let mut to = paxos::directory::private().write(true).create(true).truncate(true).open(&temporary)?;
+    to.write_all(contents)?;
+    to.sync_all()?;
+    fs::rename(temporary, file)?;
+    paxos::directory::sync(file.parent().unwrap_or(file))
 }

@@ -3,13 +3,13 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{self, Write as _},
     path::Path,
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
-use paxos::{NodeId, directory};
+use paxos::NodeId;
+use tokio::sync::Mutex;
 
 use super::{
     client::{Client, exit_status, require_current_release},
@@ -18,7 +18,10 @@ use super::{
     protocol::CallFailure,
     request::{Action, RequestError},
 };
-use crate::failure::{Exit, Failure, Result};
+use crate::{
+    failure::{Exit, Failure, Result},
+    manifest::replace_file,
+};
 
 /// Maps node ids to Unix times in seconds.
 const FILE: &str = "maintenance.json";
@@ -26,6 +29,8 @@ const MAX_DURATION: Duration = Duration::from_hours(30 * 24);
 /// A machine that is switched off does not refuse connections.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+static SAVING: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn execute(
     local: &Context<'_>,
@@ -44,27 +49,25 @@ pub(super) async fn execute(
         return Ok(Outcome::failure(first, Reason::NotFound, why));
     }
     consensus.set_maintenance(node, duration);
-    let (platform, remaining) = (&local.prober.platform, consensus.maintenance());
-    drop(consensus);
-    if let Some(root) = local.data_dir.map(Path::to_owned) {
+    if let Some(file) = local.data_dir.map(|root| root.join(FILE)) {
+        // Held until the file is replaced, so that an older state never overwrites a newer one.
+        let saving = SAVING.lock().await;
+        let (platform, remaining) = (&local.prober.platform, consensus.maintenance());
+        drop(consensus);
         let now = platform.unix_time();
-        let ends = remaining.into_iter().map(|(node, left)| (node.0, (now + left).as_secs() + 1)).collect();
-        let saved = platform.blocking(move || save(&root, &ends).map_err(|error| error.to_string())).await;
+        let ends: BTreeMap<_, _> =
+            remaining.into_iter().map(|(node, left)| (node.0, (now + left).as_secs() + 1)).collect();
+        let save = move || {
+            let _saving = saving;
+            replace_file(&file, &serde_json::to_vec(&ends)?)
+        };
+        let saved = platform.blocking(move || save().map_err(|error| error.to_string())).await;
         saved
             .map_err(|error| error.to_string())
             .flatten()
             .map_err(|why| format!("cannot write {FILE}: {why}"))?;
     }
     Ok(Outcome::success(first))
-}
-
-fn save(root: &Path, ends: &BTreeMap<u64, u64>) -> io::Result<()> {
-    let temporary = root.join(FILE).with_extension("tmp");
-    let mut file = directory::private().write(true).create(true).truncate(true).open(&temporary)?;
-    file.write_all(&serde_json::to_vec(ends)?)?;
-    file.sync_all()?;
-    fs::rename(temporary, root.join(FILE))?;
-    directory::sync(root)
 }
 
 /// Resumes the maintenance that a node knew of before its restart.
