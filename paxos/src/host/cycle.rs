@@ -72,7 +72,6 @@ struct Parts {
     snapshots: Snapshots,
     audit: Audit,
     unconfirmed: Unconfirmed,
-    is_saving_evidence: bool,
     /// `None` if the group records no storage ids, and therefore no identity.
     screen: Option<Screen>,
 }
@@ -129,7 +128,6 @@ impl<C> Host<C> {
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
             audit: Audit::new(identity.node, now),
             unconfirmed,
-            is_saving_evidence: false,
             screen,
         };
         let group =
@@ -294,7 +292,7 @@ impl<C> Host<C> {
         parts.unconfirmed.poll(cx);
         parts.audit.poll(cx);
         // Before polling, which may end the group with a quarantine that the evidence explains.
-        parts.save_evidence(cx);
+        save_evidence(cx);
         while let Some(output) = cx.replica.poll() {
             cx.io.polled(&output);
             parts.unconfirmed.check(cx, &output)?;
@@ -439,23 +437,8 @@ impl Parts {
             Done::ChunkStored { upto, stored, opened } => {
                 self.snapshots.chunk_stored(cx, upto, stored, opened);
             }
-            Done::EvidenceSaved => self.is_saving_evidence = false,
         }
         Ok(())
-    }
-
-    fn save_evidence<I: Io>(&mut self, cx: &mut Context<'_, I>) {
-        if !self.is_saving_evidence
-            && cx.group.guard.has_store()
-            && let Some(evidence) = cx.replica.evidence_to_save()
-        {
-            self.is_saving_evidence = true;
-            let guard = cx.group.guard.clone();
-            cx.io.spawn(Job::new(JobKind::SaveEvidence, move |runner| {
-                guard.save_evidence(&evidence);
-                runner.report(Done::EvidenceSaved);
-            }));
-        }
     }
 
     fn execute<I: Io>(&mut self, cx: &mut Context<'_, I>, output: Output) -> Result<(), End> {
@@ -589,6 +572,16 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
             cx.pause_reason().map(Answer::Stopped).or_else(|| cx.group.has_left().then_some(Answer::Left))
         }
         _ => None,
+    }
+}
+
+fn save_evidence<I: Io>(cx: &mut Context<'_, I>) {
+    if cx.group.guard.has_store()
+        && let Some(evidence) = cx.replica.evidence_to_save()
+        && cx.group.guard.queue_evidence(evidence)
+    {
+        let guard = cx.group.guard.clone();
+        cx.io.spawn(Job::new(JobKind::SaveEvidence, move |_| guard.save_evidence()));
     }
 }
 

@@ -132,7 +132,6 @@ pub(crate) enum Done {
         /// The snapshot's state, if this was its last chunk and it could be opened.
         opened: Option<store::Opened>,
     },
-    EvidenceSaved,
 }
 
 /// A finished batch of serial reads.

@@ -34,8 +34,8 @@ pub(super) struct Environment {
     /// Without a store no snapshots are taken, and nothing is trimmed.
     pub(super) snapshots: Option<Arc<dyn SnapshotStore>>,
     pub(super) throttle: Throttle,
-    /// Each active group saves its evidence up to 20 times a second.
-    pub(super) evidence: super::serial::Serial,
+    /// Saves the evidence and the progress of all groups, which are due at the same moments.
+    pub(super) metadata: super::serial::Serial,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) liveness: Arc<Liveness>,
     pub(super) routes: Arc<Routes>,

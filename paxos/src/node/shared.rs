@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    slice,
+    mem, slice,
     string::String,
     sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
     time::Duration,
@@ -24,7 +24,7 @@ use super::{
 use crate::{
     error::{ProposeError, ReadError},
     fence::Fence,
-    host::{DigestComparison, GroupStatus, poison::Guard, unwind::lock},
+    host::{DigestComparison, End, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
     types::{Ballot, GroupId, GroupIdentity, Membership, NodeId},
     wire::skip::{SkipFrame, SkipMessage},
@@ -135,17 +135,14 @@ impl Shared {
         let _ = self.mailbox.events.send(Mail::One(self.clone(), event));
     }
 
-    /// Sends events to several groups, as one batch if they share a worker.
-    pub(super) fn notify_all(events: Vec<(Arc<Self>, Event)>) {
-        let Some((first, _)) = events.first() else { return };
-        let worker = first.mailbox.events.clone();
-        if events.iter().all(|(group, _)| group.mailbox.events.same_channel(&worker)) {
+    /// Sends events to several groups, as one batch per worker.
+    pub(super) fn notify_all(mut events: Vec<(Arc<Self>, Event)>) {
+        while let Some((first, _)) = events.first() {
+            let worker = first.mailbox.events.clone();
+            let others =
+                events.extract_if(.., |(group, _)| !group.mailbox.events.same_channel(&worker)).collect();
             // Fails only if the node's runtime has ended.
-            let _ = worker.send(Mail::Many(events));
-        } else {
-            for (group, event) in events {
-                group.notify(event);
-            }
+            let _ = worker.send(Mail::Many(mem::replace(&mut events, others)));
         }
     }
 
@@ -163,6 +160,8 @@ pub(super) enum Mail {
     One(Arc<Shared>, Event),
     /// Events that occurred together: the messages of one network read, or the results of one storage write.
     Many(Vec<(Arc<Shared>, Event)>),
+    /// The call in which a group was left behind has returned.
+    Returned(GroupId, Result<(), End>),
 }
 
 /// The sending ends of a worker's channels. They are unbounded, so each sender must bound what it sends.

@@ -182,7 +182,7 @@ impl Node {
         let environment = Arc::new(Environment {
             snapshots,
             throttle: Throttle::new(config.max_snapshot_bytes_per_second, throttled),
-            evidence: super::serial::Serial::default(),
+            metadata: super::serial::Serial::default(),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,
@@ -611,7 +611,7 @@ impl Node {
         let config = &self.environment.config;
         let bounds = &config.replica;
         let admission = |count, bytes| Admission::new(Weight { count, bytes });
-        let worker = self.workers.for_group(&self.environment);
+        let worker = self.workers.for_group();
         let group = Arc::new(Shared {
             id,
             node: self.environment.identity.node,

@@ -277,6 +277,7 @@ impl<S: Storage> Server<S> {
                     {
                         received.push(job);
                     }
+                    policy.note_jobs(received.len());
                 }
                 self.waiting.extend(received.drain(..));
             }

@@ -25,7 +25,7 @@ use std::{
 
 use tokio::runtime;
 
-use super::{environment::Environment, outbox::Outbox};
+use super::{environment::Environment, outbox::Outbox, worker::Parked};
 use crate::{
     host::unwind::lock,
     types::{GroupId, NodeId},
@@ -51,6 +51,8 @@ pub(super) struct Activity {
     was_stalled: AtomicBool,
     /// The last heartbeat or heartbeat reply to each peer, under the group's current leader.
     heartbeats: Mutex<BTreeMap<GroupId, BTreeMap<NodeId, Outgoing>>>,
+    /// The worker, while its task calls a state machine on a runtime with other threads.
+    pub(super) parked: Mutex<Option<Parked>>,
 }
 
 impl Activity {
@@ -73,6 +75,13 @@ impl Activity {
         lock(&self.heartbeats).remove(&group);
     }
 
+    /// Moves the heartbeats of all groups but `kept`.
+    pub(super) fn move_heartbeats(&self, to: &Self, kept: GroupId) {
+        let moved: BTreeMap<_, _> =
+            lock(&self.heartbeats).extract_if(.., |group, _| *group != kept).collect();
+        *lock(&to.heartbeats) = moved;
+    }
+
     fn copy_heartbeats(&self, to: &mut Vec<(NodeId, Outgoing)>) {
         to.extend(lock(&self.heartbeats).values().flatten().map(|(peer, frame)| (*peer, frame.clone())));
     }
@@ -88,6 +97,17 @@ struct Watched {
 }
 
 impl Watched {
+    fn new(activity: &Arc<Activity>) -> Self {
+        Self { activity: Arc::downgrade(activity), edges: 0, stalled_checks: 0 }
+    }
+
+    /// If a state machine has stalled the worker, continues its other groups in a new task, and returns that.
+    fn relieve(&self) -> Option<Self> {
+        let activity = self.activity.upgrade().filter(|_| self.stalled_checks > 0)?;
+        let parked = lock(&activity.parked).take()?;
+        Some(Self::new(&parked.resume(&activity)))
+    }
+
     /// Returns false once the worker has exited.
     fn check(&mut self) -> bool {
         let Some(activity) = self.activity.upgrade() else { return false };
@@ -136,7 +156,7 @@ impl Watchdog {
     }
 
     pub(super) fn watch(&self, activity: &Arc<Activity>) {
-        lock(&self.workers).push(Watched { activity: Arc::downgrade(activity), edges: 0, stalled_checks: 0 });
+        lock(&self.workers).push(Watched::new(activity));
     }
 }
 
@@ -164,6 +184,8 @@ fn check_machines(environment: &Environment, interval: Duration) {
 fn check(environment: &Environment, workers: &Mutex<Vec<Watched>>) {
     let mut workers = lock(workers);
     workers.retain_mut(Watched::check);
+    let successors: Vec<_> = workers.iter().filter_map(Watched::relieve).collect();
+    workers.extend(successors);
     if workers.iter().any(|worker| worker.stalled_checks == MAX_STALLED_CHECKS + 1) {
         tracing::warn!(
             node = %environment.identity.node,

@@ -4,11 +4,12 @@
 //! messages are sent together, with one system call per peer, and their writes go to the storage thread as
 //! one job. This amortizes the I/O cost across all commands in flight.
 //!
-//! On tokio's current-thread runtime all groups of a node share one worker, since they could not run in
-//! parallel anyway. On a multi-thread runtime each group has its own.
+//! A node has one worker per thread of its runtime. If a state machine blocks one of several, the watchdog continues
+//! that worker in a new task, and leaves the blocked group behind until its call returns.
 
 use std::{
-    collections::BTreeMap,
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
     convert::Infallible,
     mem,
     pin::Pin,
@@ -19,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{
-    runtime::{self, RuntimeFlavor},
+    runtime,
     sync::mpsc,
     task::yield_now,
     time::{Instant, Sleep, sleep, sleep_until},
@@ -33,7 +34,7 @@ use super::{
     request::UserRequest,
     shared::{Mail, Mailbox, Shared},
     storage::Job,
-    watchdog::Watchdog,
+    watchdog::{Activity, Watchdog},
 };
 use crate::{
     host::{
@@ -54,9 +55,23 @@ pub(super) struct Registration {
     shared: Arc<Shared>,
     /// `None` once the group has ended.
     driver: Mutex<Option<Driver>>,
+    _load: Load,
 }
 
+/// The result of a call of a group's driver. `None` if the group had ended before.
+type Driven<T> = Option<Result<T, End>>;
+
+/// Each group of a worker holds a clone.
+type Load = Arc<()>;
+
 impl Registration {
+    /// Runs `part` on the driver, unless the group has ended. A panic becomes an error.
+    fn drive<T>(&self, part: impl FnOnce(&mut Driver) -> Result<T, End>) -> Driven<T> {
+        let mut driver = lock(&self.driver);
+        let driver = driver.as_mut()?;
+        Some(caught("the replica broke an invariant", || part(driver)).map_err(End::Broken).flatten())
+    }
+
     /// Updates the gauges and the cached status, unless the worker is running the group right now.
     pub(super) fn refresh(&self) {
         if let Ok(mut driver) = self.driver.try_lock()
@@ -78,6 +93,7 @@ pub(super) struct WorkerHandle {
     pub(super) mailbox: Mailbox,
     /// The worker exits once all handles are dropped and its last group has ended.
     groups: mpsc::UnboundedSender<Arc<Registration>>,
+    load: Load,
 }
 
 impl WorkerHandle {
@@ -90,30 +106,33 @@ impl WorkerHandle {
         let (events, mail) = mpsc::unbounded_channel();
         let (requests, requested) = mpsc::unbounded_channel();
         let (groups, new_groups) = mpsc::unbounded_channel();
-        let worker = Worker {
+        let worker = Box::new(Worker {
             new_groups,
             mail,
             requests: requested,
             taken_request: None,
             groups: BTreeMap::new(),
             deadlines: Deadlines::default(),
-            busy: Vec::new(),
+            busy: VecDeque::new(),
+            left_behind: BTreeMap::new(),
             iteration: Iteration::new(environment.clock.now()),
+            spare: None,
             environment,
             is_closing: false,
-            has_one_thread: has_one_thread(),
+            has_one_thread: threads() == 1,
             _alive: alive,
-        };
+        });
         if let Some(watchdog) = watchdog {
             watchdog.watch(&worker.iteration.activity);
         }
         tokio::spawn(worker.run());
-        Self { mailbox: Mailbox { events, requests }, groups }
+        Self { mailbox: Mailbox { events, requests }, groups, load: Load::default() }
     }
 
     /// Moves a group into this worker.
     pub(super) fn register(self, shared: Arc<Shared>, driver: Driver) -> Weak<Registration> {
-        let registration = Arc::new(Registration { shared, driver: Mutex::new(Some(driver)) });
+        let registration =
+            Arc::new(Registration { shared, driver: Mutex::new(Some(driver)), _load: self.load });
         // Fails only if the runtime has ended.
         let _ = self.groups.send(registration.clone());
         Arc::downgrade(&registration)
@@ -122,10 +141,8 @@ impl WorkerHandle {
 
 /// The workers of a node.
 pub(super) struct Workers {
-    /// The worker for all groups, or `None` if each has its own.
-    shared: Option<WorkerHandle>,
-    /// Every worker holds a sender, so `ended` closes when the last one exits. Nothing is ever sent.
-    alive: Option<mpsc::Sender<Infallible>>,
+    handles: Vec<WorkerHandle>,
+    /// Every worker holds a sender, so this closes when the last one exits. Nothing is ever sent.
     ended: mpsc::Receiver<Infallible>,
     /// `None` if the node does not use threads.
     watchdog: Option<Watchdog>,
@@ -139,26 +156,52 @@ impl Workers {
             tracing::error!(%error, "cannot start the watchdog thread; slow commands may cause elections");
             None
         });
-        let shared = has_one_thread()
-            .then(|| WorkerHandle::spawn(environment.clone(), alive.clone(), watchdog.as_ref()));
-        Self { shared, alive: Some(alive), ended, watchdog }
+        let spawn = |_| WorkerHandle::spawn(environment.clone(), alive.clone(), watchdog.as_ref());
+        Self { handles: (0..threads()).map(spawn).collect(), ended, watchdog }
     }
 
-    /// The worker for a new group.
-    pub(super) fn for_group(&self, environment: &Arc<Environment>) -> WorkerHandle {
-        let alive = self.alive.clone().expect("no group is added to a node that is shut down");
-        self.shared
-            .clone()
-            .unwrap_or_else(|| WorkerHandle::spawn(environment.clone(), alive, self.watchdog.as_ref()))
+    /// The worker for a new group: the first of those with the fewest groups. Nodes that add their groups in the
+    /// same order therefore agree, and what one worker sends to a peer wakes one worker there.
+    pub(super) fn for_group(&self) -> WorkerHandle {
+        let least_loaded = self.handles.iter().min_by_key(|worker| Arc::strong_count(&worker.load));
+        least_loaded.expect("no group is added to a node that is shut down").clone()
     }
 
     /// Stops accepting groups, and waits until all workers have released the store and their other resources.
     pub(super) async fn close(&mut self) {
-        self.alive = None;
-        self.shared = None;
+        self.handles.clear();
         self.ended.recv().await;
         self.watchdog = None;
     }
+}
+
+/// A worker whose task is in a call that may not return soon. The [`Activity`] of that task holds it meanwhile.
+pub(super) struct Parked {
+    worker: Box<Worker>,
+    calling: Arc<Registration>,
+}
+
+impl Parked {
+    /// Continues the worker in a new task, without the group that has `stalled` the old one. Returns the activity of
+    /// the new task.
+    pub(super) fn resume(self, stalled: &Activity) -> Arc<Activity> {
+        let Self { mut worker, calling } = self;
+        let (id, activity) = (calling.shared.id, worker.iteration.activity.clone());
+        worker.groups.remove(&id);
+        worker
+            .left_behind
+            .insert(id, LeftBehind { group: calling, events: Vec::new(), requests: Vec::new() });
+        stalled.move_heartbeats(&activity, id);
+        tokio::spawn(worker.run());
+        activity
+    }
+}
+
+/// A group that is blocked in an earlier task, and its input since then. Its inbox and its admission limit that.
+struct LeftBehind {
+    group: Arc<Registration>,
+    events: Vec<Event>,
+    requests: Vec<UserRequest>,
 }
 
 struct Worker {
@@ -171,8 +214,11 @@ struct Worker {
     groups: BTreeMap<GroupId, Arc<Registration>>,
     deadlines: Deadlines,
     /// The groups in this iteration. Between iterations, the groups with work left.
-    busy: Vec<Arc<Registration>>,
+    busy: VecDeque<Arc<Registration>>,
+    left_behind: BTreeMap<GroupId, LeftBehind>,
     iteration: Iteration,
+    /// Takes the place of `iteration` while the worker is [`Parked`].
+    spare: Option<Iteration>,
     /// No more groups will be added.
     is_closing: bool,
     has_one_thread: bool,
@@ -181,10 +227,10 @@ struct Worker {
 
 impl Worker {
     /// Runs until the last group has ended and no more can be added.
-    async fn run(mut self) {
+    async fn run(mut self: Box<Self>) {
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
         let mut armed = Time::default();
-        while !self.is_closing || !self.groups.is_empty() {
+        while !self.is_closing || !self.groups.is_empty() || !self.left_behind.is_empty() {
             let mut first_mail = None;
             let was_idle = self.busy.is_empty() && !self.has_input();
             if self.busy.is_empty() {
@@ -207,7 +253,9 @@ impl Worker {
                 yield_now().await;
             }
             self.iteration.activity.toggle();
-            self.run_iteration(first_mail);
+            self.begin_iteration(first_mail);
+            let Some(worker) = self.end_iteration() else { return };
+            self = worker;
             self.iteration.activity.toggle();
             self.arm(timer.as_mut(), &mut armed);
             if self.iteration.activity.take_stall() {
@@ -232,7 +280,8 @@ impl Worker {
         }
     }
 
-    fn run_iteration(&mut self, first_mail: Option<Mail>) {
+    /// Takes all input, and sends the resulting messages and writes.
+    fn begin_iteration(&mut self, first_mail: Option<Mail>) {
         if let Some(why) = self.environment.halt.reason() {
             for group in self.groups.values().cloned().collect::<Vec<_>>() {
                 self.end(&group, End::Halted(why.clone()));
@@ -254,15 +303,72 @@ impl Worker {
         }
         self.take_requests();
         self.take_deadlines();
-        let mut busy = mem::take(&mut self.busy);
+        let busy = mem::take(&mut self.busy);
         self.act(&busy);
-        let mut budget = Budget::new(self.environment.clock.now());
-        busy.retain(|group| self.finish(group, &mut budget));
-        if !busy.is_empty() {
-            // Rotate, so that the groups take turns at being first to use the time budget.
-            busy.rotate_left(1);
-        }
         self.busy = busy;
+    }
+
+    /// Lets each busy group call its state machine. Returns `None` if another task has taken over.
+    fn end_iteration(mut self: Box<Self>) -> Option<Box<Self>> {
+        let mut budget = Budget::new(self.environment.clock.now());
+        for _ in 0..self.busy.len() {
+            let Some(group) = self.busy.pop_front() else { break };
+            let mut finish = |iteration: &mut Iteration| {
+                group.drive(|driver| {
+                    driver.end_iteration(iteration, &mut budget).map(|()| (driver.is_busy, driver.due()))
+                })
+            };
+            let finished;
+            (self, finished) = if self.has_one_thread {
+                let finished = finish(&mut self.iteration);
+                (self, finished)
+            } else {
+                self.while_parked(&group, finish)?
+            };
+            let Some((is_busy, due)) = self.unless_ended(&group, finished) else { continue };
+            if let Some(due) = due {
+                self.deadlines.bring_forward(group.shared.id, due);
+            }
+            if is_busy {
+                self.busy.push_back(group);
+            }
+        }
+        // Rotate, so that the groups take turns at being first to use the time budget.
+        self.busy.rotate_left(self.busy.len().min(1));
+        Some(self)
+    }
+
+    /// Runs `call`, during which the watchdog may [resume](Parked::resume) this worker elsewhere.
+    fn while_parked<T>(
+        mut self: Box<Self>,
+        group: &Arc<Registration>,
+        call: impl FnOnce(&mut Iteration) -> Driven<T>,
+    ) -> Option<(Box<Self>, Driven<T>)> {
+        let spare = self.spare.take().unwrap_or_else(|| Iteration::new(self.iteration.now));
+        let mut iteration = mem::replace(&mut self.iteration, spare);
+        *lock(&iteration.activity.parked) = Some(Parked { worker: self, calling: group.clone() });
+        let result = call(&mut iteration);
+        let parked = lock(&iteration.activity.parked).take();
+        let Some(Parked { mut worker, .. }) = parked else {
+            debug_assert!(iteration.outbox.frames.is_empty() && iteration.writes.is_empty());
+            let returned = Mail::Returned(group.shared.id, result.transpose().map(drop));
+            // Fails only if the runtime has ended.
+            let _ = group.shared.mailbox.events.send(returned);
+            return None;
+        };
+        worker.spare = Some(mem::replace(&mut worker.iteration, iteration));
+        Some((worker, result))
+    }
+
+    /// Admits a group again that was left behind, and gives it the input that it has missed.
+    fn take_back(&mut self, id: GroupId, result: Result<(), End>) {
+        let Some(LeftBehind { group, events, requests }) = self.left_behind.remove(&id) else { return };
+        let result = self.environment.halt.reason().map_or(result, |why| Err(End::Halted(why)));
+        if self.drive(&group, |driver, _| result.map(|()| driver.is_busy = false)).is_some() {
+            self.admit(Some(group.clone()));
+        }
+        events.into_iter().for_each(|event| self.take_event(&group.shared, event));
+        requests.into_iter().for_each(|request| self.take_request(&group.shared, request));
     }
 
     fn admit_new_groups(&mut self) {
@@ -290,13 +396,20 @@ impl Worker {
                     self.take_event(&group, event);
                 }
             }
+            Mail::Returned(group, result) => self.take_back(group, result),
         }
     }
 
     fn take_event(&mut self, group: &Arc<Shared>, event: Event) {
         if let Some(group) = self.registration_of(group) {
             self.include(group, |driver, iteration| driver.take_event(iteration, event));
+        } else if let Some(blocked) = self.blocked(group) {
+            blocked.events.push(event);
         }
+    }
+
+    fn blocked(&mut self, group: &Arc<Shared>) -> Option<&mut LeftBehind> {
+        self.left_behind.get_mut(&group.id).filter(|blocked| Arc::ptr_eq(&blocked.group.shared, group))
     }
 
     /// `None` if the group has ended, even if another one has its id now.
@@ -311,18 +424,25 @@ impl Worker {
             && let Some((group, request)) = self.taken_request.take().or_else(|| next_of(&mut self.requests))
         {
             budget = budget.saturating_sub(request.count());
-            let registration = self.registration_of(&group).or_else(|| {
-                // Another thread may have added the group since this iteration began.
-                self.admit_new_groups();
-                self.registration_of(&group)
+            self.take_request(&group, request);
+        }
+    }
+
+    fn take_request(&mut self, group: &Arc<Shared>, request: UserRequest) {
+        let registration = self.registration_of(group).or_else(|| {
+            // Another thread may have added the group since this iteration began.
+            self.admit_new_groups();
+            self.registration_of(group)
+        });
+        if let Some(registration) = registration {
+            self.include(registration, |driver, iteration| {
+                driver.take_request(iteration, request);
+                Ok(())
             });
-            match registration {
-                Some(registration) => self.include(registration, |driver, iteration| {
-                    driver.take_request(iteration, request);
-                    Ok(())
-                }),
-                None => group.refuse_stopped(request),
-            }
+        } else if let Some(blocked) = self.blocked(group) {
+            blocked.requests.push(request);
+        } else {
+            group.refuse_stopped(request);
         }
     }
 
@@ -347,12 +467,12 @@ impl Worker {
         group: &Registration,
         part: impl FnOnce(&mut Driver, &mut Iteration) -> Result<T, End>,
     ) -> Option<T> {
-        let done = {
-            let mut driver = lock(&group.driver);
-            let driver = driver.as_mut()?;
-            caught("the replica broke an invariant", || part(driver, &mut self.iteration))
-        };
-        done.map_err(End::Broken).flatten().map_err(|end| self.end(group, end)).ok()
+        let done = group.drive(|driver| part(driver, &mut self.iteration));
+        self.unless_ended(group, done)
+    }
+
+    fn unless_ended<T>(&mut self, group: &Registration, done: Driven<T>) -> Option<T> {
+        done?.map_err(|end| self.end(group, end)).ok()
     }
 
     /// Runs `part` on the group's driver, and includes the group in this iteration.
@@ -366,12 +486,12 @@ impl Worker {
             part(driver, iteration).map(|()| was_busy)
         });
         if was_busy == Some(false) {
-            self.busy.push(group);
+            self.busy.push_back(group);
         }
     }
 
     /// Executes the groups' outputs, then sends all their messages and submits all their writes.
-    fn act(&mut self, busy: &[Arc<Registration>]) {
+    fn act(&mut self, busy: &VecDeque<Arc<Registration>>) {
         for (index, group) in busy.iter().enumerate() {
             let earlier_writes = self.iteration.writes.len();
             if self.drive(group, Driver::act).is_none() {
@@ -390,19 +510,6 @@ impl Worker {
         if !writes.is_empty() {
             self.environment.storage.send(Job::Write(writes));
         }
-    }
-
-    /// Ends the iteration for a group. Returns whether it has work left.
-    fn finish(&mut self, group: &Registration, budget: &mut Budget) -> bool {
-        let done = self.drive(group, |driver, iteration| {
-            driver.end_iteration(iteration, budget)?;
-            Ok((driver.is_busy, driver.due()))
-        });
-        let Some((is_busy, due)) = done else { return false };
-        if let Some(due) = due {
-            self.deadlines.bring_forward(group.shared.id, due);
-        }
-        is_busy
     }
 
     /// Removes the group from this worker and answers all its waiting callers.
@@ -429,11 +536,14 @@ impl Drop for Worker {
         {
             group.refuse_stopped(request);
         }
+        for LeftBehind { group, requests, .. } in mem::take(&mut self.left_behind).into_values() {
+            requests.into_iter().for_each(|request| group.shared.refuse_stopped(request));
+        }
     }
 }
 
-fn has_one_thread() -> bool {
-    runtime::Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
+fn threads() -> usize {
+    runtime::Handle::current().metrics().num_workers()
 }
 
 /// Takes the next item without waiting. The channel is usually empty, and checking that is cheaper than a

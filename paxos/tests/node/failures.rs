@@ -215,18 +215,29 @@ async fn a_halted_group_returns_its_reason_to_every_request() {
 async fn a_machine_that_blocks_delays_its_group_only() {
     let config = Config { storage_thread: true, ..config() };
     let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
-    let (machine, gate) = List::gated();
-    let slow = node.add_group(GroupId(1), members([1]), machine).await.unwrap();
-    let fast = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
-    fast.propose(text("ready")).await.unwrap();
-    let blocked = tokio::spawn(slow.propose(text("wait")));
-    gate.until_blocked().await;
-    for index in 0..20 {
-        fast.propose(text(&index.to_string())).await.unwrap();
+    let (mut slow, mut fast) = (Vec::new(), Vec::new());
+    // Both slow groups have the same worker, and share it with others.
+    for id in 0..12 {
+        let (machine, gate) = List::gated();
+        let group = node.add_group(GroupId(id), members([1]), machine).await.unwrap();
+        group.propose(text("ready")).await.unwrap();
+        if [0, 3].contains(&id) { slow.push((group, gate)) } else { fast.push(group) }
     }
-    assert!(!blocked.is_finished());
-    gate.open();
-    assert_eq!(blocked.await.unwrap().unwrap(), "1");
+    let mut blocked = Vec::new();
+    for (group, gate) in &slow {
+        blocked.push(tokio::spawn(group.propose(text("wait"))));
+        gate.until_blocked().await;
+        for group in &fast {
+            group.propose(text("meanwhile")).await.unwrap();
+        }
+        blocked.extend(["a", "b"].map(|later| tokio::spawn(group.propose(text(later)))));
+    }
+    assert!(!blocked.iter().any(tokio::task::JoinHandle::is_finished));
+    slow.iter().for_each(|(_, gate)| gate.open());
+    for (proposal, length) in blocked.into_iter().zip(["2", "3", "4", "2", "3", "4"]) {
+        assert_eq!(proposal.await.unwrap().unwrap(), length);
+    }
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -357,7 +357,9 @@ impl Replica {
         if is_last_chance {
             observer.saving.not_before = *now;
         }
-        let is_due = observer.saving.take(*now, config.heartbeat_interval / 2);
+        // At multiples of the interval, so that the groups of a node save together.
+        let until_next = now.next_multiple_of(config.heartbeat_interval / 2).since(*now);
+        let is_due = observer.saving.take(*now, until_next);
         is_due.then(|| Evidence { addressee: Some(identity.storage), ..observer.evidence.clone() })
     }
 

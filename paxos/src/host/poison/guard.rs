@@ -82,7 +82,8 @@ pub(crate) struct Guard {
     /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
     is_stored_exact: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
-    /// The evidence that an earlier incarnation saved, until the replica takes it.
+    /// At first the evidence that an earlier incarnation saved, until the replica takes it. Later, the evidence
+    /// that waits to be saved.
     evidence: Mutex<Option<Evidence>>,
 }
 
@@ -474,10 +475,17 @@ impl Guard {
         lock(&self.evidence).take()
     }
 
+    /// Replaces the evidence that waits to be saved. If none did, returns `true`, and the caller must arrange a call
+    /// of [`save_evidence`](Self::save_evidence).
+    pub(crate) fn queue_evidence(&self, evidence: Evidence) -> bool {
+        lock(&self.evidence).replace(evidence).is_none()
+    }
+
     /// Blocks. Without this record a rollback is less likely to be detected, so an error is not fatal.
-    pub(crate) fn save_evidence(&self, evidence: &Evidence) {
+    pub(crate) fn save_evidence(&self) {
         let is_open = lock(&self.is_open);
-        if let Err(error) = self.write(*is_open, Metadata::Evidence, &poison::encode(evidence)) {
+        let Some(evidence) = self.take_evidence() else { return };
+        if let Err(error) = self.write(*is_open, Metadata::Evidence, &poison::encode(&evidence)) {
             tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the evidence");
         }
     }

@@ -96,8 +96,10 @@ impl Executor {
                 let read = async { environment.blocking(run).await.unwrap_or_default() };
                 environment.throttle.run(environment.clock, ended, read).await;
             });
-        } else if self.environment.config.storage_thread && kind == JobKind::SaveEvidence {
-            self.jobs.spawn(self.environment.evidence.run(move || _ = run()));
+        } else if self.environment.config.storage_thread
+            && matches!(kind, JobKind::SaveEvidence | JobKind::SaveProgress)
+        {
+            self.jobs.spawn(self.environment.metadata.run(move || _ = run()));
         } else if self.environment.config.storage_thread {
             self.jobs.spawn_blocking(move || _ = run());
         } else {

@@ -51,6 +51,7 @@ pub(super) const KEEP: usize = 2;
 /// group-<id>/checkpoint                 the last checkpoint of a persistent machine
 /// group-<id>/progress                   how far the machine has got, and where it has failed
 /// group-<id>/skips                      the commands that the group has agreed to skip
+/// group-<id>/evidence                   what the replica knows of its peers' disks
 /// group-<id>/<slot>.saving              being written; removed when the store is opened
 /// group-<id>/<slot>-<bytes>.partial     being received from a peer; resumed after a restart
 /// group-<id>/<slot>.damaged             found to be damaged, and set aside
@@ -68,6 +69,7 @@ pub struct FileSnapshots {
     disk: Disk,
     _lock: crate::directory::Lock,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupFiles>>>,
+    evidence: metadata::OpenFiles,
     poisoned: OnceLock<String>,
 }
 
@@ -120,6 +122,7 @@ impl FileSnapshots {
             disk,
             _lock: lock,
             groups: Mutex::default(),
+            evidence: metadata::OpenFiles::default(),
             poisoned: OnceLock::new(),
         };
         store.clean_up()?;
@@ -411,6 +414,7 @@ impl SnapshotStore for FileSnapshots {
         let mut partial = lock(&files.partial);
         *partial = None;
         lock(&self.groups).remove(&group);
+        self.evidence.close(group);
         self.disk.remove_directory(&files.directory).map_err(failed("removing", &files.directory))?;
         self.sync_or_poison(&self.directory)
     }

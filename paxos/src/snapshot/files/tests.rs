@@ -511,3 +511,18 @@ fn a_large_snapshot_is_synced_incrementally() {
     receive(&peer, 1, &own.read_chunk(GROUP, Slot(1), 0, usize::MAX).unwrap()).unwrap();
     assert_eq!(syncs.load(SeqCst), 4);
 }
+
+#[test]
+fn the_evidence_of_many_groups_is_replaced_and_goes_with_its_group() {
+    use crate::snapshot::{Metadata::Evidence, MetadataStore};
+
+    let directory = tempdir().unwrap();
+    let store = FileSnapshots::open(directory.path()).unwrap();
+    let groups = || (0..150).map(GroupId);
+    for round in 0..3 {
+        groups().for_each(|group| store.write_metadata(group, Evidence, &[round, group.0 as u8]).unwrap());
+        assert!(groups().all(|group| store.read_metadata(group, Evidence).unwrap().unwrap() == [round, group.0 as u8]));
+        store.remove_group(GroupId(149)).unwrap();
+        assert_eq!(store.read_metadata(GroupId(149), Evidence).unwrap(), None);
+    }
+}

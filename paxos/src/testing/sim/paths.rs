@@ -63,7 +63,7 @@ paths! {
         StoreChunk RemoveSnapshots SaveProgress SaveEvidence
     }
     Done {
-        Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored EvidenceSaved
+        Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored
     }
     Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
     Notice { Leader Membership Stranger Peers Departed Compared }
