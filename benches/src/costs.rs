@@ -16,7 +16,7 @@ use paxos::{
     wire::{Envelope, Frames, Outgoing},
 };
 
-use crate::{lockstep::Lockstep, readers::Readers};
+use crate::{lockstep::Lockstep, whole_nodes::WholeNodes};
 
 /// A repeatable workload.
 pub struct Work {
@@ -51,6 +51,8 @@ pub fn all() -> Vec<Work> {
         read("read quorum 1", Read::Linearizable, 1),
         read("read quorum 64", Read::Linearizable, 64),
         read("read lease 1", Read::Lease, 1),
+        write("write groups 1", 1),
+        write("write groups 64", 64),
         encode("encode accept 1", 1, accept(1)),
         encode("encode accept 64", 64, accept(64)),
         encode("encode accepted", 1, accepted()),
@@ -83,8 +85,14 @@ fn commit(name: &'static str, window: usize) -> Work {
 
 /// Reads through three whole nodes, with `clients` reads at a time.
 fn read(name: &'static str, read: Read, clients: u64) -> Work {
-    let readers = LazyCell::new(Readers::start);
-    Work { name, per_run: clients, run: Box::new(move || readers.read(read, clients)) }
+    let nodes = LazyCell::new(|| WholeNodes::start(1));
+    Work { name, per_run: clients, run: Box::new(move || nodes.read(read, clients)) }
+}
+
+/// Writes through three whole nodes, with 64 commands at a time.
+fn write(name: &'static str, groups: u32) -> Work {
+    let nodes = LazyCell::new(move || WholeNodes::start(groups));
+    Work { name, per_run: 64, run: Box::new(move || nodes.write(64)) }
 }
 
 fn encode(name: &'static str, per_run: u64, message: Message) -> Work {

@@ -67,9 +67,9 @@ mod harness;
 pub mod kv;
 pub mod lockstep;
 mod opener;
-mod readers;
 pub mod storage;
 mod table;
+mod whole_nodes;
 
 /// Temporary directories for stores, which are deleted when this value is dropped.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Clients that read from the leader of three whole nodes. All run on one thread and on a paused clock, so no
+//! Clients of the leaders on three whole nodes. All run on one thread and on a paused clock, so no
 //! timer fires while they are busy, and their cost does not depend on the machine.
 
 use std::time::Duration;
@@ -17,33 +17,44 @@ use tokio::{
 
 use crate::cluster::Counter;
 
-pub(crate) struct Readers {
-    leader: Group,
+pub(crate) struct WholeNodes {
+    /// One for each group.
+    leaders: Vec<Group>,
     _nodes: Vec<Node>,
     runtime: Runtime,
 }
 
-impl Readers {
-    pub(crate) fn start() -> Self {
+impl WholeNodes {
+    pub(crate) fn start(groups: u32) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime can be built");
-        let (leader, nodes) = runtime.block_on(start_nodes());
-        Self { leader, _nodes: nodes, runtime }
+        let (leaders, nodes) = runtime.block_on(start_nodes(groups));
+        Self { leaders, _nodes: nodes, runtime }
     }
 
     /// Each of `clients` clients reads once.
     pub(crate) fn read(&self, read: Read, clients: u64) {
-        let query = Bytes::from_static(b"sixteen byte key");
+        let (leader, query) = (&self.leaders[0], Bytes::from_static(b"sixteen byte key"));
         self.runtime.block_on(async {
-            let waiting = (0..clients).filter(|_| self.leader.try_query(read, &query).is_none());
-            for answer in waiting.map(|_| self.leader.query(read, query.clone())).collect::<Vec<_>>() {
+            let waiting = (0..clients).filter(|_| leader.try_query(read, &query).is_none());
+            for answer in waiting.map(|_| leader.query(read, query.clone())).collect::<Vec<_>>() {
                 answer.await.expect("the read is answered");
+            }
+        });
+    }
+
+    /// Each of `clients` clients writes once. They are spread evenly over the groups.
+    pub(crate) fn write(&self, clients: usize) {
+        let propose = |leader: &Group| leader.propose(Bytes::from_static(b"sixteen byte cmd"));
+        self.runtime.block_on(async {
+            for reply in self.leaders.iter().cycle().take(clients).map(propose).collect::<Vec<_>>() {
+                reply.await.expect("the command is applied");
             }
         });
     }
 }
 
-async fn start_nodes() -> (Group, Vec<Node>) {
+async fn start_nodes(groups: u32) -> (Vec<Group>, Vec<Node>) {
     let (network, ids, mut nodes) = (Network::new(), [1, 2, 3].map(NodeId), Vec::new());
     let members = Membership::new(ids.map(|id| Member::voter(id, "in this process")));
     let mut config = Config { storage_thread: false, seed: Some(1), ..Config::default() };
@@ -54,10 +65,13 @@ async fn start_nodes() -> (Group, Vec<Node>) {
         let storage = Memory::volatile(Owner { cluster: ClusterId::from_name("readers"), node: id });
         let node =
             Node::spawn(config.clone(), storage, network.transport(id)).await.expect("the node starts");
-        node.add_group(GroupId(0), members.clone(), Counter::default()).await.expect("the group starts");
+        for group in (0..groups).map(GroupId) {
+            node.add_group(group, members.clone(), Counter::default()).await.expect("the group starts");
+        }
         nodes.push(node);
     }
     sleep(Duration::from_secs(3)).await;
-    let leader = nodes.iter().flat_map(Node::groups).find(Group::is_leader);
-    (leader.expect("a leader is elected"), nodes)
+    let leaders: Vec<_> = nodes.iter().flat_map(Node::groups).filter(Group::is_leader).collect();
+    assert_eq!(leaders.len(), groups as usize, "every group has elected a leader");
+    (leaders, nodes)
 }
