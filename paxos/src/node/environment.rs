@@ -6,7 +6,7 @@ use std::{
     vec::Vec,
 };
 
-use tokio::task::spawn_blocking;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use super::{
     clock::Clock, config::Config, error::NodeError, exchange::Exchange, halt::Halt, liveness::Liveness,
@@ -34,8 +34,10 @@ pub(super) struct Environment {
     /// Without a store no snapshots are taken, and nothing is trimmed.
     pub(super) snapshots: Option<Arc<dyn SnapshotStore>>,
     pub(super) throttle: Throttle,
-    /// Saves the evidence and the progress of all groups, which are due at the same moments.
-    pub(super) metadata: super::serial::Serial,
+    /// Each active group saves its evidence up to 20 times a second.
+    pub(super) evidence: super::serial::Serial,
+    /// One permit. The digests of all groups are due together, and most take less time than starting a thread.
+    pub(super) digests: Arc<Semaphore>,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) liveness: Arc<Liveness>,
     pub(super) routes: Arc<Routes>,

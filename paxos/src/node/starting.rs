@@ -182,7 +182,8 @@ impl Node {
         let environment = Arc::new(Environment {
             snapshots,
             throttle: Throttle::new(config.max_snapshot_bytes_per_second, throttled),
-            metadata: super::serial::Serial::default(),
+            evidence: super::serial::Serial::default(),
+            digests: Arc::new(Semaphore::new(1)),
             replica_config: Arc::new(config.replica.clone()),
             config,
             identity,

@@ -361,7 +361,7 @@ impl Worker {
     }
 
     /// Admits a group again that was left behind, and gives it the input that it has missed.
-    fn take_back(&mut self, id: GroupId, result: Result<(), End>) {
+    fn readmit(&mut self, id: GroupId, result: Result<(), End>) {
         let Some(LeftBehind { group, events, requests }) = self.left_behind.remove(&id) else { return };
         let result = self.environment.halt.reason().map_or(result, |why| Err(End::Halted(why)));
         if self.drive(&group, |driver, _| result.map(|()| driver.is_busy = false)).is_some() {
@@ -396,7 +396,7 @@ impl Worker {
                     self.take_event(&group, event);
                 }
             }
-            Mail::Returned(group, result) => self.take_back(group, result),
+            Mail::Returned(group, result) => self.readmit(group, result),
         }
     }
 

@@ -2,7 +2,10 @@
 
 use std::{boxed::Box, sync::Arc, time::Duration, vec::Vec};
 
-use tokio::task::JoinSet;
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::timeout,
+};
 
 use super::{callers::Callers, subscribers::Subscribers};
 use crate::{
@@ -22,6 +25,9 @@ use crate::{
     types::{Identity, NodeId, Slot, Time, WriteOp},
     wire::{Envelope, Outgoing, audit::AuditMessage},
 };
+
+/// How long a digest waits for those of other groups before it takes another thread.
+const MAX_DIGEST_WAIT: Duration = Duration::from_millis(500);
 
 /// The state that a worker's groups share during one event-loop iteration.
 pub(in crate::node) struct Iteration {
@@ -96,10 +102,14 @@ impl Executor {
                 let read = async { environment.blocking(run).await.unwrap_or_default() };
                 environment.throttle.run(environment.clock, ended, read).await;
             });
-        } else if self.environment.config.storage_thread
-            && matches!(kind, JobKind::SaveEvidence | JobKind::SaveProgress)
-        {
-            self.jobs.spawn(self.environment.metadata.run(move || _ = run()));
+        } else if self.environment.config.storage_thread && kind == JobKind::SaveEvidence {
+            self.jobs.spawn(self.environment.evidence.run(move || _ = run()));
+        } else if self.environment.config.storage_thread && kind == JobKind::ComputeDigest {
+            let permits = self.environment.digests.clone();
+            self.jobs.spawn(async move {
+                let _permit = timeout(MAX_DIGEST_WAIT, permits.acquire()).await;
+                let _ = spawn_blocking(run).await;
+            });
         } else if self.environment.config.storage_thread {
             self.jobs.spawn_blocking(move || _ = run());
         } else {
