@@ -48,6 +48,8 @@ pub struct Server<R> {
     extras: Extras<R>,
     pub(crate) extensions: Extensions<Self>,
     is_witness: bool,
+    /// `sharded` has dropped routes, tasks or flags that need an unsharded replica.
+    is_sharded_late: bool,
 }
 
 /// What a node replicates.
@@ -80,9 +82,12 @@ impl<S: Service> Server<Replica<S>> {
     /// then choose an instance with [`Shards`]. `count` cannot change once a cluster exists; see
     /// `paxos/book/library/placement.md`.
     ///
+    /// Call this before you add routes, listeners, tasks, metrics or flags. Those that were added earlier expect one
+    /// replica instead of shards, so the server refuses to start.
+    ///
     /// # Panics
     ///
-    /// `count` is not between 2 and 1,023, or routes, tasks, metrics or flags have been added already.
+    /// `count` is not between 2 and 1,023.
     pub fn sharded(self, count: u16) -> Server<Shards<S>> {
         self.into_shards(count)
     }
@@ -119,21 +124,18 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
             extras: Extras::default(),
             extensions: Extensions::default(),
             is_witness: false,
+            is_sharded_late: false,
         }
     }
 
     pub(crate) fn into_shards<S: Service>(self, count: u16) -> Server<Shards<S>> {
         let Self { program, contents, extras, extensions, .. } = self;
         assert!((2..MAX_GROUPS).contains(&count), "a service has 2 to {} shards", MAX_GROUPS - 1);
-        let is_first = extras.is_empty() && extensions.flags.is_empty();
-        assert!(
-            is_first,
-            "call `sharded` before `routes`, `listen`, `task`, `leader_task`, `metrics` and `flags`"
-        );
         let Contents::Service(state) = contents else { panic!("an application is sharded by its `Layout`") };
         let announce = Replica::<S>::announce;
         let state = State::Sharded { count, open: state.open_machine(), connect: Shards::new, announce };
         let mut sharded = Server::with_contents(program, Contents::Service(state));
+        sharded.is_sharded_late = !(extras.is_empty() && extensions.flags.is_empty());
         sharded.extensions.subcommands = extensions.subcommands;
         sharded
     }
@@ -258,6 +260,11 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     }
 
     pub(crate) fn define(self, config: &Config) -> Result<Definition<R>, Failure> {
+        if self.is_sharded_late {
+            return Err(Failure::error(
+                "this program must call `sharded` before `routes`, `listen`, `task`, `leader_task`, `metrics` and `flags`",
+            ));
+        }
         if config.import.is_some()
             && matches!(&self.contents, Contents::Service(state) if !state.can_import())
         {
