@@ -13,7 +13,7 @@
 //! time, and is readable only by the user who owns it.
 //!
 //! These backends store the log. To replicate a service whose own state is a SQLite database, see the module
-//! `sql` (feature `sql`).
+//! `sql` (feature `sql`, not `sqlite`), whose callers use a `sql::Handle`.
 //!
 //! A full disk is not fatal: a batch that does not fit is returned to the caller
 //! ([`NoRoom`](paxos::StorageError::NoRoom)), reads continue, and the store can still be opened. The

@@ -64,7 +64,7 @@ pub(crate) fn wrong_backend(directory: &Path, found: &str, expected: &str) -> St
         directory: directory.display().to_string(),
         found: format!("of backend {found}"),
         expected: format!(
-            "that of backend {expected}; to change the backend, see paxos/book/plugins/choosing.md#change-the-backend"
+            "that of backend {expected}; to change the backend, see paxos/book/operations/backends.md#change-the-backend"
         ),
     }
 }

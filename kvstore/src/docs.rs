@@ -8,7 +8,7 @@ pub mod deploying {}
 /// See `paxos/book/kvstore/migrating.md`.
 pub mod migrating {}
 
-/// See `paxos/book/kvstore/operating.md`.
+/// See `paxos/book/operations/start.md`.
 pub mod operating {}
 
 /// See `paxos/book/kvstore/memory.md`.
@@ -17,19 +17,19 @@ pub mod memory {}
 /// See `paxos/book/kvstore/tiering.md`.
 pub mod tiering {}
 
-/// See `paxos/book/kvstore/recovery.md`.
+/// See `paxos/book/operations/recovery.md`.
 pub mod recovery {}
 
 /// See `paxos/book/redis/commands.md`.
 pub mod redis {}
 
-/// See `paxos/book/kvstore/performance.md`.
+/// See `paxos/book/performance.md`.
 pub mod performance {}
 
-/// See `paxos/book/kvstore/comparison.md`.
+/// See `paxos/book/comparison.md`.
 pub mod comparison {}
 
-/// See `paxos/book/kvstore/faq.md`.
+/// See `paxos/book/guarantees.md`.
 pub mod faq {}
 
 /// See `paxos/book/internals/kvstore.md`.

@@ -1,7 +1,8 @@
 //! A replicated key-value store that ordinary Redis clients use unchanged.
 //!
 //! Most users run the `kvstore` program, and need only the manual, which is in `paxos/book/` in the
-//! repository. To embed a node in another program, start with [`node`]. To build `kvstore` with your own
+//! repository. To embed a node in another program, start with [`node::Node`], and reach it with
+//! any Redis client. To build `kvstore` with your own
 //! backend or transport, call [`cli::main_with`].
 //!
 //! | Module | Contents |
@@ -41,7 +42,7 @@ mod values;
 #[doc(hidden)]
 #[allow(deprecated, reason = "these are the paths of earlier releases")]
 pub use compat::{bench, client, command, commands, http, machine, shards, tls};
-#[deprecated = "the page is `paxos/book/kvstore/performance.md`"]
+#[deprecated = "the page is `paxos/book/performance.md`"]
 pub use docs::performance;
 #[doc(inline)]
 pub use {kvstore_engine as engine, kvstore_lua as lua, kvstore_rdb as rdb, kvstore_resp as resp};

@@ -13,7 +13,8 @@
 //!
 //! # For authors of services
 //!
-//! Start with [`service`], which has an example.
+//! Start with [`service`], which has an example. Send commands and queries through a [`service::Handle`]: the other
+//! handles and clients are the parts that it is built from.
 //!
 //! | module | contents |
 //! |---|---|

@@ -7,6 +7,9 @@
 //! | `tcp` | [`client::Client`] | processes outside the cluster |
 //! | `tls` | [`tcp::Security`] | TCP with mutual TLS |
 //!
+//! Outside the cluster, call `client::connect`, which returns the same `paxos::service::Handle` that a node has.
+//! `Client` and `TypedClient` are for state machines that are not services.
+//!
 //! Both transports pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.
 
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-# The manual page for this chart is paxos/book/kvstore/kubernetes.md.
+# The manual page for this chart is paxos/book/operations/kubernetes.md.
 
 image:
   # Both are required. The image's entry point must be the program.

@@ -15,6 +15,38 @@
 //! | `run` | one run, and its final checks |
 //! | `sharding` | a run in which a sharded cluster grows, loses a machine and shrinks |
 //! | `pipelines` | counts the round trips of long pipelines between distant nodes |
+//!
+//! | Part | Contents |
+//! |---|---|
+//! | Features | sharding, a witness, automatic membership, lease reads, values on disk, the change stream, skips, an archive, a start from a restore, an upgrade from cluster version 1 |
+//! | Clusters | 3 or 5 voters, 1 to 6 groups, with and without a memory limit |
+//! | Workloads | counters, registers, `MULTI`, `WATCH`, scripts, functions, pipelines, a lock with a TTL, blocking pops, a cache; the chaos tests run most of them against real processes |
+//! | Faults | partitions, lost and delayed messages, broken connections, slow disks, wrong clocks, crashes and power failures, wiped disks, full disks, damaged and lost values, poison commands, and an object store that is down, throttles, denies requests or loses objects. They overlap, but only one at a time destroys a copy. |
+//! | Operations | graceful restarts, leader transfers, replacements, a repeated `--restore`; if sharded, growth, a repair and drains |
+//! | Checks | linearizability and strict serializability; no node gives up the last copy, is ready before it may vote, or is promoted without the data; consumers get every change or a gap; `status` counts no stopped node toward the failures that it tolerates; no panic or exit |
+//! | Final checks | every node accepts writes, has the same digest and raises no alarm; the archive's latest point, and four that `status` has called restorable, restore to the right state |
+//!
+//! ```sh
+//! export RUSTFLAGS='--cfg tokio_unstable'   # lets the seed determine tokio's random choices too
+//! # Search 100 seeds. Each takes about 4 s in a debug build.
+//! KVSTORE_SIMULATION_SEED=1000 KVSTORE_SIMULATION_SEEDS=100 cargo test -p kvstore --all-features --lib random_runs
+//! # Replay one with the nodes' logs. The level `trace` adds all traffic.
+//! KVSTORE_SIMULATION_SEED=1042 KVSTORE_SIMULATION_LOG=info cargo test -p kvstore --all-features --lib random_runs -- --nocapture
+//! ```
+//!
+//! Without these variables, the tests run a few seeds that together reach every kind of incident and use every
+//! supported pair of features. They also compare the traces of two runs of one seed, and search for the bugs in
+//! `planted`, which exist only in unit tests.
+//!
+//! Code that a node runs must follow these rules, or seeds stop being reproducible:
+//!
+//! - Use `Platform` for the wall clock, blocking work, sockets, stores and resource limits, `tokio::time` for
+//!   elapsed time, and `fastrand` for randomness.
+//! - Never act in the order of a `HashMap`.
+//!
+//! The simulation replaces TCP, TLS, the log backends, the snapshot files, the blob engines and all threads. It
+//! does not run the command line, backup files, S3, the archive's expiry, a sharded service, imports, Pub/Sub,
+//! client tracking, ACLs, Sentinel, the cgroup's limit or earlier releases. Tests with real processes cover those.
 
 mod archive;
 mod changes;

@@ -46,3 +46,54 @@ fn the_deployment_guide_works_as_written() {
     assert!(stdout.contains("3 of 3 voters are up, 1 failure is tolerated"), "{stdout}");
     assert!(stdout.lines().any(|line| line == "yes"), "the restored cluster has the value: {stdout}");
 }
+
+/// The flags of other programs that the manual names, such as cargo, Helm and the simulator.
+const FOREIGN_FLAGS: [&str; 14] = [
+    "appendonly",
+    "baseline",
+    "bench",
+    "features",
+    "force-conflicts",
+    "no-hooks",
+    "on-disk",
+    "release",
+    "save-baseline",
+    "set",
+    "shrink",
+    "snapshot-",
+    "timeout",
+    "flag",
+];
+
+#[test]
+fn every_flag_in_the_manual_exists() {
+    let kvstore = Path::new(env!("CARGO_BIN_EXE_kvstore"));
+    // Completions list the flags of all subcommands.
+    let programs = [kvstore.to_owned(), kvstore.with_file_name("examples/orders")];
+    let completions = programs.map(|program| {
+        let output = Command::new(&program).args(["completions", "bash"]).output();
+        output.unwrap_or_else(|error| panic!("{program:?}: {error}; run `.ci/test`, which builds it")).stdout
+    });
+    let completions = String::from_utf8(completions.concat()).expect("a shell script");
+    let known: Vec<_> = completions
+        .split([' ', '"'])
+        .filter_map(|word| word.strip_prefix("--"))
+        .chain(FOREIGN_FLAGS)
+        .collect();
+
+    let (mut paths, mut checked) = (vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../paxos/book")], 0);
+    while let Some(path) = paths.pop() {
+        paths.extend(fs::read_dir(&path).into_iter().flatten().map(|entry| entry.expect("an entry").path()));
+        let Ok(page) = fs::read_to_string(&path) else { continue };
+        for code in page.split("`--").skip(1) {
+            let flag =
+                code.split(|it: char| !it.is_ascii_lowercase() && it != '-').next().unwrap_or_default();
+            assert!(
+                flag.is_empty() || known.contains(&flag),
+                "{path:?} names --{flag}, which no program has"
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 200, "only {checked} flags were found");
+}

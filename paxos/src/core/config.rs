@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use super::lease::Lease;
 
-/// Limits and timeouts of one replica. Every limit applies per group.
+/// Limits and timeouts of one replica: the field `replica` of a node's `Config`. Every limit applies per group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// The interval between a leader's heartbeats.

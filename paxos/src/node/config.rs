@@ -5,7 +5,8 @@ use std::{format, string::String, time::Duration};
 use super::admission::Weight;
 use crate::core;
 
-/// The configuration of a node. Limits apply per group unless stated otherwise.
+/// The configuration of a [`Node`](super::Node) that a program assembles itself; `paxos-server` derives it from its own
+/// `Config`. Limits apply per group unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The limits and timeouts of every replica.

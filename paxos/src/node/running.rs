@@ -38,7 +38,7 @@ use crate::{
     wire::Outgoing,
 };
 
-/// A running node.
+/// A running node, which hosts groups. The `Node`s of `paxos-server` and of `kvstore` each contain one.
 ///
 /// [`shutdown`](Self::shutdown) stops it gracefully. Dropping it stops it abruptly, like a crash, and the
 /// store may stay open for a moment afterwards.

@@ -28,6 +28,67 @@
 //! | `commands` | one module per command family |
 //! | `dispatch` | the registry and the dispatcher; transactions, scripts, the blocking probe |
 //! | `machine` | the state machine, snapshots, typed reads |
+//!
+//! # Design
+//!
+//! **Where state lives.** A `Store` holds a group's replicated state, including its clock and revision. It is
+//! copy-on-write, so a snapshot or a backup starts with a clone that takes microseconds. A `Context` borrows the
+//! store for one command and holds the rest: the selected database, the timestamp, the PRNG, the cost meter and the
+//! event buffer. Handlers that only read receive `&Context`. Log entries, queries, the commands of a transaction
+//! and `redis.call` all go through the same dispatcher.
+//!
+//! **Strings.** A string of up to 16 KiB shares one allocation with its key. From cluster version 4 on, a longer
+//! one is a radix tree of 4 KiB chunks, in which chunks that were never written take no memory. The string's
+//! digest, which replicas compare to detect divergence, is a sum over 64-byte blocks, so a write hashes only what
+//! it changes. Commands read either form through `StringRef`.
+//!
+//! **Script memory.** The Lua collector marks and sweeps objects, and compacts strings. It runs between
+//! instructions and before large allocations, and costs no steps. Its schedule depends only on the bytes charged to
+//! the run, so every replica reaches the limit on live data at the same step; changing the schedule needs a new
+//! cluster version. Tests also collect at every opportunity, and require the same replies and costs.
+//!
+//! **Functions.** A library's top-level code runs once, in a Lua heap of its own. After each call, the heap is
+//! reset to its state at the end of that code, so a snapshot needs only the sources. The first group executes
+//! `FUNCTION`. The node then copies all libraries to the other groups with a revision number, and a group accepts
+//! only a newer copy. Leaders check every second for a copy that their group has missed.
+//!
+//! **Memory and eviction.** A record's memory usage is computed from the lengths of its parts, so it is equal on
+//! all replicas. The state machines of a node add their totals to one `UsageTracker`, which also holds the access
+//! history: a set-associative table keyed by key hash. The history is not replicated and must never affect the
+//! result of a log entry. The coordinator's evictor samples keys, ranks them by this history, and proposes `EVICT`
+//! for the coldest. The proposal carries the revision at the time of sampling, so keys that were written since are
+//! kept.
+//!
+//! The limit covers all groups, but a log entry may depend only on its own. Before a node proposes writes, it
+//! therefore updates their group's part with `LIMIT_MEMORY`, if that is outdated: a *ceiling*, which is the limit
+//! minus the other groups' memory, and a *credit*, which is the group's share of the free memory.
+//! `machine/memory.rs` computes them, and `dispatch/memory.rs` enforces them for each entry.
+//!
+//! **The change stream.** It is a stream record in the `Store`, outside the databases. `Context::notify` stages
+//! each selected keyspace event, a rollback truncates the staged changes, and the end of the log entry appends
+//! them. Recording costs no units, so it never makes a command exceed its budget. The settings are stored in the
+//! first group, and copied into every group's log with their revision, like functions.
+//!
+//! **Replicated behavior.** Opcodes, replies (including error texts, which scripts can see), costs, keyspace
+//! events, digests and snapshots must be identical on all replicas, so a change to any of them needs a new cluster
+//! version. A golden test runs a fixed random workload at each version and compares hashes of these outputs with
+//! recorded values. Every command has a budget of cost units. Prices are in `exec/cost.rs`. Limits, and everything
+//! else that differs between versions, are in the table in `spec/behavior.rs`: add a field there instead of
+//! comparing versions.
+//!
+//! **Adding a command.** Add a row to the `operations!` table of its family and write the handler in the same file:
+//!
+//! ```text
+//! /// Prepends elements to a list and returns its length.
+//! LPUSH = writes(427, lpush).named("lpush", -3, Keys::ONE).deny_oom().fast().access(key::INSERT)
+//!     .loads(Loads::FIRST);
+//! ```
+//!
+//! The row gives the opcode, arity, key positions, flags, ACL key specification and the values that it loads from
+//! disk. Its comment is the summary in `COMMAND DOCS`. Routing, transactions, scripts, the memory limit and the
+//! cluster version check are all driven by the row. Mark a write as `light` if its reply is short and it changes
+//! little, so that thousands of them may share a commit. Use the next free opcode from 700 on; those require
+//! cluster version 5. A duplicate opcode is a compile error.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]

@@ -11,7 +11,7 @@ use crate::everything;
 #[test]
 fn the_manual_undoes_a_flushall() {
     if ["redis-cli", "curl"].into_iter().all(has_tool) {
-        let page = include_str!("../../../../paxos/book/kvstore/point-in-time.md");
+        let page = include_str!("../../../../paxos/book/operations/point-in-time.md");
         let output = manual::run_section(page, "Undo a `FLUSHALL`", Path::new(program()));
         assert!(output.ends_with("hello\n"), "{output}");
     }

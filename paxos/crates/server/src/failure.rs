@@ -4,7 +4,7 @@ use std::{fmt::Display, process::ExitCode};
 
 /// The advice for a data directory that another backend has written.
 pub(crate) const CHANGE_BACKEND: &str =
-    "to change it, rebuild the node as in paxos/book/plugins/choosing.md#change-the-backend";
+    "to change it, rebuild the node as in paxos/book/operations/backends.md#change-the-backend";
 
 /// The outcome of a subcommand, or of a part of one.
 pub(crate) type Result<T = Exit, E = Failure> = std::result::Result<T, E>;

@@ -23,8 +23,10 @@
 //! | [`Admin`] | administer a cluster from Rust |
 //! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
 //!
+//! Routes and tasks send commands through the [`paxos::service::Handle`] of the replica that they receive.
+//!
 //! The manual describes the program in `paxos/book/library/server.md`, and its operation in
-//! `paxos/book/library/operating.md`.
+//! `paxos/book/operations/`.
 
 #![forbid(unsafe_code)]
 

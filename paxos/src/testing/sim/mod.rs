@@ -98,6 +98,26 @@
 //! | L1 | After a period without faults, every node answers writes and reads. |
 //! | L2 | At the end, all replicas have applied the same log. |
 //! | L3 | A leader with a hung disk, a slow link or too little CPU time is replaced in bounded time. Noise, load and a flapping link do not rotate leaders. |
+//!
+//! # Coverage of the project's own runs
+//!
+//! Passing seeds mean little if they reach nothing, so two flags also fail a search. `--coverage` requires each of
+//! about 120 rare situations ten times. `--paths` requires every variant of the replica's and the host's inputs,
+//! outputs, messages and jobs; a new variant does not compile until it is counted.
+//!
+//! Many runs also check liveness: a majority stays healthy and must serve, while the other nodes stay crashed,
+//! paused or cut off, or their disks hang. These situations are left out:
+//!
+//! | left out | reason |
+//! |---|---|
+//! | losing a disk, a state or a record without which no quorum has the data; lost disks and membership changes in one storm | The group must stop then. Scenarios check that it does. |
+//! | losing a disk before a quorum has recorded its id | The new disk cannot be distinguished from the old one. |
+//! | a forced membership change together with damage or a witness | Force skips the checks that keep a quorum with data. |
+//! | `join_group` after `remove_group` with stale voters | That needs `rejoin_group`, which is simulated there. |
+//! | with witnesses: permanent faults, skips, removed groups and restored images | A majority that includes a witness need not have the data. These runs fail the nodes with data in turn instead. |
+//! | a moved node, with several groups or fewer than three voters | Groups must agree on an address, and two voters learn each other's from a third. |
+//! | other faults during the agreement to skip, apart from a node that hears nothing | The operator would only repeat it. A storm follows the decision. |
+//! | a power failure that loses the unsynced progress or evidence | The simulated snapshot store keeps both. |
 
 mod clients;
 mod cluster;

@@ -60,7 +60,7 @@ fn a_service_survives_a_kill_a_replacement_and_restores() {
     survives_a_kill_a_replacement_and_restores(Program::Service);
 }
 
-/// The procedure of `paxos/book/plugins/choosing.md#change-the-backend`.
+/// The procedure of `paxos/book/operations/backends.md#change-the-backend`.
 fn changes_its_backend_node_by_node(program: Program) {
     let mut cluster = Cluster::new(program);
     cluster.bootstrap("--storage wal");

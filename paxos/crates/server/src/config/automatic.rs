@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) const MAX_INITIAL_MEMBERS: u8 = 7;
 
 /// How a node finds its cluster and maintains the membership by itself; by default it does neither. Each field
-/// corresponds to a flag of `serve`. See `paxos/book/kvstore/membership.md`.
+/// corresponds to a flag of `serve`. See `paxos/book/operations/automatic.md`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Automatic {

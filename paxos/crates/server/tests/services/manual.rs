@@ -1,4 +1,4 @@
-//! Runs the commands of the page on operating a service, with a directory and a loopback address for each machine.
+//! Runs the commands of the pages on operating a cluster for a service, with a directory and a loopback address for each machine.
 
 use std::{env, process::Command};
 
@@ -6,7 +6,12 @@ use kvstore_testkit::has_tool;
 
 use crate::processes::Cluster;
 
-const PAGE: &str = include_str!("../../../../book/library/operating.md");
+const PAGES: &str = concat!(
+    include_str!("../../../../book/operations/start.md"),
+    include_str!("../../../../book/operations/recovery.md"),
+    include_str!("../../../../book/operations/backup.md"),
+    include_str!("../../../../book/operations/membership.md"),
+);
 
 /// `serve N FILE COMMAND...` starts machine N, and `stop N` also moves its data away.
 const MACHINES: &str = r#"
@@ -20,11 +25,15 @@ stop() { kill "${pids[$1]}"; wait "${pids[$1]}"; mv "m$1/data" "$(mktemp -d -p .
 healthy() { for _ in $(seq 300); do [[ $(orders status) == "3 of 3 voters are up, 1 failure is tolerated"$'\n'* ]] && return; sleep 0.2; done; false; }
 "#;
 
-/// The code block that contains `text`, without its comments.
+/// The first code block that contains `text`, for `orders` and without its comments.
 fn block(text: &str) -> String {
-    let mut blocks = PAGE.split("```").skip(1).step_by(2);
+    let mut blocks = PAGES.split("```").skip(1).step_by(2);
     let lines = blocks.find(|block| block.contains(text)).unwrap().lines().skip(1);
-    lines.map(|line| line.split(" #").next().unwrap().trim_end()).collect::<Vec<_>>().join("\n")
+    lines
+        .map(|line| line.split(" #").next().unwrap().trim_end())
+        .collect::<Vec<_>>()
+        .join("\n")
+        .replace("kvstore", "orders")
 }
 
 #[test]
@@ -60,4 +69,25 @@ fn a_cluster_is_started_rebuilt_replaced_and_restored_as_written() {
     let output = bash.args(["-c", &script]).current_dir(cluster.path("")).env("PATH", path).output().unwrap();
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{said}");
+}
+
+#[test]
+fn sharding_after_a_task_is_an_error_that_names_the_order() {
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Nothing;
+
+    impl paxos::typed::TypedStateMachine for Nothing {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn query(&self, (): ()) {}
+    }
+
+    let server = paxos_server::Server::in_memory("late", Nothing).task(async |_| ()).sharded(2);
+    let error = server.check(&paxos_server::Config::new(1, "unused")).unwrap_err().to_string();
+    assert!(error.contains("`sharded` before `routes`"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! The procedures of `paxos/book/library/operating.md`, on real processes.
+//! The procedures of `paxos/book/operations/`, on real processes.
 
 use std::{fs, path::Path, process::Command};
 

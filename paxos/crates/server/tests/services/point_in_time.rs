@@ -33,7 +33,7 @@ fn before(cluster: &Cluster, url: &str, text: &str) -> String {
 #[test]
 fn the_manual_undoes_a_command_in_sqlite() {
     if has_tool("curl") {
-        let page = include_str!("../../../../book/kvstore/point-in-time.md");
+        let page = include_str!("../../../../book/operations/point-in-time.md");
         let output = manual::run_section(page, "Undo a command in SQLite", &Cluster::new("orders").program);
         assert!(output.ends_with("\n500"), "{output}");
     }
