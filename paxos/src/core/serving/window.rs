@@ -112,14 +112,14 @@ impl Window {
             usize::try_from(scaled / u128::from(nanos(round_trip)))
                 .map_or(doubled, |scaled| scaled.saturating_add(oversize).min(doubled))
         };
-        let is_full_message = bytes >= self.message_bytes(limits) / 2;
+        let is_sender_limited = doubled <= self.bytes && bytes >= self.message_bytes(limits) / 3;
         // A sender with a fixed delay per message keeps little in flight, however large the window is. Smaller
         // messages would not lower that delay, and only larger ones raise the throughput.
         let least = match round_trip.saturating_sub(self.min_round_trip) {
-            delay if is_full_message && delay <= target / 4 => {
+            delay if is_sender_limited && delay <= target / 4 => {
                 self.bytes.saturating_add(bytes.min(self.message_bytes(limits)))
             }
-            delay if is_full_message && delay <= target => self.bytes,
+            delay if is_sender_limited && delay <= target => self.bytes,
             // One late acknowledgement must not empty the pipe.
             _ => self.bytes - self.bytes.div_ceil(MESSAGES_PER_WINDOW),
         };
