@@ -70,7 +70,7 @@ fn changes_its_backend_node_by_node(program: Program) {
         cluster.count_at(other);
         let refusal = cluster.refusal(node, REDB);
         assert_says(&refusal, "was created with --storage wal, not redb-log");
-        assert_says(&refusal, "choosing.md#change-the-backend");
+        assert_says(&refusal, "backends.md#change-the-backend");
 
         fs::rename(cluster.path(&node.to_string()), cluster.path(&format!("{node}.old"))).unwrap();
         cluster.start(node, &format!("{REDB} --join {} --peer {}", cluster.peer(other), cluster.peer(node)));
