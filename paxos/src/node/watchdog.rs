@@ -10,6 +10,8 @@
 //! protocol tolerates: they carry an old round, so they confirm no later read and extend no leader's lease.
 
 use std::{
+    any::Any,
+    boxed::Box,
     collections::BTreeMap,
     convert::Infallible,
     io, mem,
@@ -25,7 +27,7 @@ use std::{
 
 use tokio::runtime;
 
-use super::{environment::Environment, outbox::Outbox, worker::Parked};
+use super::{environment::Environment, outbox::Outbox};
 use crate::{
     host::unwind::lock,
     types::{GroupId, NodeId},
@@ -42,6 +44,13 @@ const MAX_STALLED_CHECKS: u32 = 10 * CHECKS_PER_ELECTION_TIMEOUT;
 /// How often the groups are checked for an `apply` that does not return.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A worker whose task is in a call that may not return soon.
+pub(super) trait Parked: Any + Send {
+    /// Continues the worker in a new task, without the group that has `stalled` the old one. Returns the activity of
+    /// the new task.
+    fn resume(self: Box<Self>, stalled: &Activity) -> Arc<Activity>;
+}
+
 /// The state that a worker shares with the watchdog.
 #[derive(Default)]
 pub(super) struct Activity {
@@ -52,7 +61,7 @@ pub(super) struct Activity {
     /// The last heartbeat or heartbeat reply to each peer, under the group's current leader.
     heartbeats: Mutex<BTreeMap<GroupId, BTreeMap<NodeId, Outgoing>>>,
     /// The worker, while its task calls a state machine on a runtime with other threads.
-    pub(super) parked: Mutex<Option<Parked>>,
+    pub(super) parked: Mutex<Option<Box<dyn Parked>>>,
 }
 
 impl Activity {

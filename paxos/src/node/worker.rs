@@ -8,6 +8,7 @@
 //! that worker in a new task, and leaves the blocked group behind until its call returns.
 
 use std::{
+    any::Any,
     boxed::Box,
     collections::{BTreeMap, VecDeque},
     convert::Infallible,
@@ -34,7 +35,7 @@ use super::{
     request::UserRequest,
     shared::{Mail, Mailbox, Shared},
     storage::Job,
-    watchdog::{Activity, Watchdog},
+    watchdog::{Activity, Parked, Watchdog},
 };
 use crate::{
     host::{
@@ -117,6 +118,7 @@ impl WorkerHandle {
             left_behind: BTreeMap::new(),
             iteration: Iteration::new(environment.clock.now()),
             spare: None,
+            calling: GroupId::default(),
             environment,
             is_closing: false,
             has_one_thread: threads() == 1,
@@ -175,28 +177,6 @@ impl Workers {
     }
 }
 
-/// A worker whose task is in a call that may not return soon. The [`Activity`] of that task holds it meanwhile.
-pub(super) struct Parked {
-    worker: Box<Worker>,
-    calling: Arc<Registration>,
-}
-
-impl Parked {
-    /// Continues the worker in a new task, without the group that has `stalled` the old one. Returns the activity of
-    /// the new task.
-    pub(super) fn resume(self, stalled: &Activity) -> Arc<Activity> {
-        let Self { mut worker, calling } = self;
-        let (id, activity) = (calling.shared.id, worker.iteration.activity.clone());
-        worker.groups.remove(&id);
-        worker
-            .left_behind
-            .insert(id, LeftBehind { group: calling, events: Vec::new(), requests: Vec::new() });
-        stalled.move_heartbeats(&activity, id);
-        tokio::spawn(worker.run());
-        activity
-    }
-}
-
 /// A group that is blocked in an earlier task, and its input since then. Its inbox and its admission limit that.
 struct LeftBehind {
     group: Arc<Registration>,
@@ -219,6 +199,8 @@ struct Worker {
     iteration: Iteration,
     /// Takes the place of `iteration` while the worker is [`Parked`].
     spare: Option<Iteration>,
+    /// The group whose call the worker is parked for.
+    calling: GroupId,
     /// No more groups will be added.
     is_closing: bool,
     has_one_thread: bool,
@@ -346,10 +328,12 @@ impl Worker {
     ) -> Option<(Box<Self>, Driven<T>)> {
         let spare = self.spare.take().unwrap_or_else(|| Iteration::new(self.iteration.now));
         let mut iteration = mem::replace(&mut self.iteration, spare);
-        *lock(&iteration.activity.parked) = Some(Parked { worker: self, calling: group.clone() });
+        self.calling = group.shared.id;
+        *lock(&iteration.activity.parked) = Some(self);
         let result = call(&mut iteration);
         let parked = lock(&iteration.activity.parked).take();
-        let Some(Parked { mut worker, .. }) = parked else {
+        let Some(mut worker) = parked.and_then(|parked| (parked as Box<dyn Any>).downcast::<Self>().ok())
+        else {
             debug_assert!(iteration.outbox.frames.is_empty() && iteration.writes.is_empty());
             let returned = Mail::Returned(group.shared.id, result.transpose().map(drop));
             // Fails only if the runtime has ended.
@@ -525,6 +509,21 @@ impl Worker {
             Ok(rest) => _ = tokio::spawn(rest),
             Err(why) => tracing::error!(group = %id, why),
         }
+    }
+}
+
+impl Parked for Worker {
+    fn resume(mut self: Box<Self>, stalled: &Activity) -> Arc<Activity> {
+        let (id, activity) = (self.calling, self.iteration.activity.clone());
+        let blocked = self.groups.remove(&id).map(|group| LeftBehind {
+            group,
+            events: Vec::new(),
+            requests: Vec::new(),
+        });
+        self.left_behind.extend(blocked.map(|blocked| (id, blocked)));
+        stalled.move_heartbeats(&activity, id);
+        tokio::spawn(self.run());
+        activity
     }
 }
 
