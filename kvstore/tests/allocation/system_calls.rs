@@ -37,6 +37,8 @@ fn a_write_costs_few_system_calls() {
     let mut client = cluster.connect(1);
     let write = || (0..COMMANDS).for_each(|n| redis::cmd("SET").arg("key").arg(n).exec(&mut client).unwrap());
     let Some(trace) = trace(&cluster, 1, &["-f"], write) else { return };
+    // Evidence is saved by the clock, not per write.
+    let trace = trace.lines().filter(|call| !call.contains("addressee")).collect::<Vec<_>>().join("\n");
     // One `pwrite64` is the log frame, and the other is the commit marker.
     for (call, each) in [("recvfrom", 1), ("pwrite64", 2), ("fdatasync", 1), ("sendto", 1)] {
         let calls = trace.matches(&format!(" {call}(")).count();
