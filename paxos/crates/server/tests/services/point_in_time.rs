@@ -80,9 +80,15 @@ fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
     cluster.expect(&cluster.remote("backup save halted"), 0, "before the poison command");
     cluster.kill(3);
     cluster.expect("backup save offline --data-dir 3", 0, "the rest is omitted");
+    (1..=3).for_each(|node| cluster.start(node, ""));
     eventually("paused", || {
-        (1..=3).for_each(|node| cluster.start(node, ""));
-        let listed = eventually("Panic", || cluster.run(&cluster.remote("skip")).1);
+        let listed = cluster.run(&cluster.remote("skip")).1;
+        // A paused node would try the command again after a restart, so only those that have failed get one.
+        for line in listed.lines().filter(|line| line.contains("Panic") && !line.contains("paused")) {
+            let node =
+                (1..=3).find(|node| line.contains(&cluster.http(*node))).expect("the line names its node");
+            cluster.start(node, "");
+        }
         if listed.matches("paused").count() >= 3 { listed } else { String::new() }
     });
     cluster.expect(&cluster.remote("backup save paused"), 0, "before the poison command");
