@@ -182,7 +182,7 @@ impl<'a> Connection<'a> {
         let Some(Command { connection, status, .. }) = &self.command else {
             return execute(sql).map(|(Executed::Completely(it) | Executed::UpToFirstRow(it))| it);
         };
-        watch::unwind_if_expired(connection.hooks().check_timer());
+        watch::unwind_if_expired(connection.hooks().check_timer()).map_err(|why| from_sqlx(why.into()))?;
         let digest = status.borrow_mut().start(connection, sql).map_err(from_sqlx)?;
         let result = match connection.on_this_thread(|| execute(status::before_nul(sql))) {
             Ok(Executed::Completely(output)) => status::reject_nul(connection, sql).map(|()| Ok(output)),

@@ -46,8 +46,8 @@ impl Transaction {
         self.connection.hooks().now_ms = Some(unix_ms);
     }
 
-    /// The [synchronous interface](super::rusqlite), which is several times faster for small statements. A command
-    /// may use both.
+    /// The [synchronous interface](super::rusqlite), which saves a thread switch per statement. A command may use
+    /// both.
     #[cfg(feature = "rusqlite")]
     pub fn rusqlite(&mut self) -> super::rusqlite::Connection<'_> {
         super::rusqlite::Connection::of_command(&self.connection, &mut self.status, self.max_result_bytes)

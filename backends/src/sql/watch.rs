@@ -87,11 +87,14 @@ impl fmt::Debug for Timer {
 /// The payload with which a synchronous command is unwound.
 struct Expired(io::Error);
 
-/// Ends a synchronous command, which has no future that could be dropped, and may ignore errors endlessly.
+/// Ends a synchronous command, which has no future that could be dropped, and may ignore errors endlessly. If
+/// unwinding would abort the process, it returns the error instead. The command fails either way, because its timer
+/// is checked again at the end.
 #[cfg(feature = "rusqlite")]
-pub(super) fn unwind_if_expired(checked: io::Result<()>) {
-    if let Err(why) = checked {
-        panic::resume_unwind(Box::new(Expired(why)));
+pub(super) fn unwind_if_expired(checked: io::Result<()>) -> io::Result<()> {
+    match checked {
+        Err(why) if cfg!(panic = "unwind") => panic::resume_unwind(Box::new(Expired(why))),
+        checked => checked,
     }
 }
 

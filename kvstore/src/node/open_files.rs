@@ -9,6 +9,8 @@ use crate::{server::http, settings::Route};
 
 /// Standard streams, listeners, the runtime, and snapshots that are being written, read or sent.
 const OTHER_FILES: usize = 64;
+/// The snapshot store keeps one file open per active group, up to this many. The number of groups is not known yet.
+const EVIDENCE_FILES: usize = 128;
 /// The limit on open files is not raised for more clients than this.
 const MAX_CLIENTS: u64 = 1_000_000;
 
@@ -44,7 +46,7 @@ pub(super) fn peer_connections(config: &Config) -> usize {
 
 fn reserved(config: &Config) -> u64 {
     // There are as many outgoing peer connections as incoming ones.
-    (OTHER_FILES + 2 * peer_connections(config) + http::MAX_CONNECTIONS) as u64
+    (OTHER_FILES + EVIDENCE_FILES + 2 * peer_connections(config) + http::MAX_CONNECTIONS) as u64
         + config.storage.max_open_files()
         + if config.value_cache > 0 { kvstore_blobs::Engine::MAX_OPEN_FILES } else { 0 }
 }

@@ -16,10 +16,14 @@ impl Base {
         self.log.pending_bytes() >= self.config.max_window_bytes
     }
 
+    /// For how long a write may be pending before the disk counts as stalled.
+    pub(super) fn stall_timeout(&self) -> Duration {
+        (self.config.election_timeout * 2).max(MIN_STALL)
+    }
+
     /// When the disk counts as stalled, unless it completes a write first. `None` if no write is pending.
     pub(super) fn disk_stalls_at(&self) -> Option<Time> {
-        let since = self.log.gate.waiting_since()?;
-        Some(since.plus((self.config.election_timeout * 2).max(MIN_STALL)))
+        Some(self.log.gate.waiting_since()?.plus(self.stall_timeout()))
     }
 
     /// See [`Replica::is_disk_stalled`](super::Replica::is_disk_stalled).

@@ -94,7 +94,7 @@ impl<C> Host<C> {
             .then(|| Screen::new(identity.node, settings.is_strict, config.election_timeout));
         let mut replica =
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
-        if let Some(evidence) = guard.take_evidence() {
+        if let Some(evidence) = guard.take_restored_evidence() {
             replica.restore_evidence(evidence);
         }
         replica.propose_identity(proposed);

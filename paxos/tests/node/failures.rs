@@ -240,6 +240,26 @@ async fn a_machine_that_blocks_delays_its_group_only() {
     node.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_fails_after_it_has_blocked_answers_the_requests_that_waited() {
+    let config = Config { storage_thread: true, ..config() };
+    let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
+    let (machine, gate) = List::gated();
+    let slow = node.add_group(GroupId(0), members([1]), machine).await.unwrap();
+    node.add_group(GroupId(1), members([1]), List::default()).await.unwrap();
+    let neighbor = node.add_group(GroupId(2), members([1]), List::default()).await.unwrap();
+    slow.propose(text("ready")).await.unwrap();
+    let blocked = tokio::spawn(slow.propose_all(vec![text("wait"), text("fail")], None));
+    gate.until_blocked().await;
+    neighbor.propose(text("meanwhile")).await.unwrap();
+    let later = tokio::spawn(slow.propose(text("later")));
+    gate.open();
+    assert!(blocked.await.unwrap()[1].is_err() && later.await.unwrap().is_err());
+    assert!(slow.wait_halted().await.contains("asked to fail"));
+    neighbor.propose(text("afterwards")).await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_group_with_damaged_entries_is_repaired_from_its_peers() {
     let mut cluster = Cluster::start().await;

@@ -7,6 +7,7 @@ use crate::core::{
     Base,
     placement::{Disk, HandoverReason, Offense, Signal, Trial, View, Voter},
 };
+use crate::planted;
 use crate::types::{Member, NodeId, Slot, Time};
 
 impl Leader {
@@ -100,15 +101,34 @@ impl Leader {
             return Disk::Working;
         }
         // The other disks may hang too, and not know it yet. They must have stored what this one has not.
-        let stuck = self.own_matched.next().min(self.next.previous());
-        let works = |voter: &Member| match self.counting_voter(voter) {
-            Some(peer) if voter.is_witness() => peer.contact.is_alive(base) && peer.holds() >= stuck,
-            _ => self.may_succeed(base, voter.node).is_ok_and(|holds| holds >= stuck),
-        };
-        if base.is_disk_stalled() && base.log.members().is_quorum(works) {
+        if base.is_disk_stalled() && self.others_hold(base, self.stuck_slot()) {
             Disk::Stalled
         } else {
             Disk::Suspect
         }
+    }
+
+    /// Whether only another ballot lets the group proceed: this disk hangs, and the voters that could replace it
+    /// cannot be sent entries until they have caught up, possibly from this disk. No successor is ready for a
+    /// handover then, but a new leader needs no votes for earlier slots.
+    pub(super) fn is_blocked_by_disk(&self, base: &Base) -> bool {
+        // By then, a voter whose own disk hangs has reported that.
+        base.disk_stalls_at().is_some_and(|at| at.plus(base.stall_timeout()) <= base.now)
+            && self.others_hold(base, Slot::ZERO)
+            && !self.others_hold(base, self.stuck_slot())
+            && !planted::is("stalled_leader_stays")
+    }
+
+    /// The first slot that this node's disk has not stored, or else the last one.
+    fn stuck_slot(&self) -> Slot {
+        self.own_matched.next().min(self.next.previous())
+    }
+
+    /// Whether a quorum of working voters other than this node holds the log up to `slot`.
+    fn others_hold(&self, base: &Base, slot: Slot) -> bool {
+        base.log.members().is_quorum(|voter| match self.counting_voter(voter) {
+            Some(peer) if voter.is_witness() => peer.contact.is_alive(base) && peer.holds() >= slot,
+            _ => self.may_succeed(base, voter.node).is_ok_and(|holds| holds >= slot),
+        })
     }
 }

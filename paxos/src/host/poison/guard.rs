@@ -82,9 +82,9 @@ pub(crate) struct Guard {
     /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
     is_stored_exact: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
-    /// At first the evidence that an earlier incarnation saved, until the replica takes it. Later, the evidence
-    /// that waits to be saved.
-    evidence: Mutex<Option<Evidence>>,
+    /// The evidence that an earlier incarnation saved, until the replica takes it.
+    restored_evidence: Mutex<Option<Evidence>>,
+    unsaved_evidence: Mutex<Option<Evidence>>,
 }
 
 struct State {
@@ -145,7 +145,8 @@ impl Guard {
         let evidence = metadata.and_then(|store| store.read_metadata(group, Metadata::Evidence).ok()?);
         Ok(Self {
             gate: Gate::new(!skips.decided.is_empty()),
-            evidence: Mutex::new(evidence.and_then(|bytes| poison::decode(&bytes))),
+            restored_evidence: Mutex::new(evidence.and_then(|bytes| poison::decode(&bytes))),
+            unsaved_evidence: Mutex::default(),
             group,
             node,
             store: store.map(Arc::downgrade),
@@ -471,20 +472,20 @@ impl Guard {
         self.store.is_some()
     }
 
-    pub(crate) fn take_evidence(&self) -> Option<Evidence> {
-        lock(&self.evidence).take()
+    pub(crate) fn take_restored_evidence(&self) -> Option<Evidence> {
+        lock(&self.restored_evidence).take()
     }
 
     /// Replaces the evidence that waits to be saved. If none did, returns `true`, and the caller must arrange a call
     /// of [`save_evidence`](Self::save_evidence).
     pub(crate) fn queue_evidence(&self, evidence: Evidence) -> bool {
-        lock(&self.evidence).replace(evidence).is_none()
+        lock(&self.unsaved_evidence).replace(evidence).is_none()
     }
 
     /// Blocks. Without this record a rollback is less likely to be detected, so an error is not fatal.
     pub(crate) fn save_evidence(&self) {
         let is_open = lock(&self.is_open);
-        let Some(evidence) = self.take_evidence() else { return };
+        let Some(evidence) = lock(&self.unsaved_evidence).take() else { return };
         if let Err(error) = self.write(*is_open, Metadata::Evidence, &poison::encode(&evidence)) {
             tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the evidence");
         }

@@ -95,26 +95,27 @@ impl Executor {
             });
             sent_bytes
         };
-        if kind == JobKind::LoadChunk {
-            let (environment, mut has_ended) = (self.environment.clone(), self.shared.has_ended.subscribe());
-            self.jobs.spawn(async move {
-                let ended = async { _ = has_ended.wait_for(|has_ended| *has_ended).await };
-                let read = async { environment.blocking(run).await.unwrap_or_default() };
-                environment.throttle.run(environment.clock, ended, read).await;
-            });
-        } else if self.environment.config.storage_thread && kind == JobKind::SaveEvidence {
-            self.jobs.spawn(self.environment.evidence.run(move || _ = run()));
-        } else if self.environment.config.storage_thread && kind == JobKind::ComputeDigest {
-            let permits = self.environment.digests.clone();
-            self.jobs.spawn(async move {
-                let _permit = timeout(MAX_DIGEST_WAIT, permits.acquire()).await;
-                let _ = spawn_blocking(run).await;
-            });
-        } else if self.environment.config.storage_thread {
-            self.jobs.spawn_blocking(move || _ = run());
-        } else {
-            self.jobs.spawn(async move { _ = run() });
-        }
+        match kind {
+            JobKind::LoadChunk => {
+                let (environment, mut has_ended) =
+                    (self.environment.clone(), self.shared.has_ended.subscribe());
+                self.jobs.spawn(async move {
+                    let ended = async { _ = has_ended.wait_for(|has_ended| *has_ended).await };
+                    let read = async { environment.blocking(run).await.unwrap_or_default() };
+                    environment.throttle.run(environment.clock, ended, read).await;
+                })
+            }
+            _ if !self.environment.config.storage_thread => self.jobs.spawn(async move { _ = run() }),
+            JobKind::SaveEvidence => self.jobs.spawn(self.environment.evidence.run(move || _ = run())),
+            JobKind::ComputeDigest => {
+                let permits = self.environment.digests.clone();
+                self.jobs.spawn(async move {
+                    let _permit = timeout(MAX_DIGEST_WAIT, permits.acquire()).await;
+                    let _ = spawn_blocking(run).await;
+                })
+            }
+            _ => self.jobs.spawn_blocking(move || _ = run()),
+        };
     }
 
     fn encode(&self, message: Message) -> Option<Outgoing> {

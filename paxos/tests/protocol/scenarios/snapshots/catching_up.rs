@@ -298,3 +298,18 @@ fn a_fetch_reaches_the_leader_if_every_follower_offers_a_snapshot_but_sends_none
     rig.pass_for_where(&[1, 2, 3, 4, 5], 20_000, |packet| !is_chunk(packet) || packet.from == 1);
     assert!(in_sync(&rig, 5, 1) && rig.snapshot(5) > Slot::ZERO);
 }
+
+#[test]
+fn a_leader_whose_disk_hangs_steps_down_if_its_quorum_waits_for_a_snapshot() {
+    let mut rig = behind_the_trim_point(on_request());
+    for node in [1, 2] {
+        rig.slow_down_reads(node, std::time::Duration::from_hours(1));
+    }
+    rig.hold_disk(1);
+    let command = rig.propose(2, b"needs n3");
+    rig.pass(1_500);
+    assert_eq!((rig.leader(), rig.ending(command)), (Some(1), None), "n3 cannot vote in this ballot");
+    rig.pass(3_000);
+    assert_eq!(rig.leader(), Some(2));
+    assert!(matches!(rig.ending(command), Some(Ending::Applied(_))));
+}

@@ -77,3 +77,24 @@ proptest! {
         prop_assert_eq!(space.digest(), space.iter().map(digest).fold(0, u64::wrapping_add));
     }
 }
+
+#[test]
+fn the_loader_accepts_keys_in_any_order() {
+    let mut expected = Keyspace::default();
+    for key in 0..300 {
+        expected.insert_with_expiry(format!("{{{}}}{key}", key % 3).as_bytes(), b"value", 7, None);
+    }
+    let sorted: Vec<&[u8]> = expected.iter().map(Record::key).collect();
+    let reversed = sorted.iter().rev().copied().collect();
+    let slots_twice = sorted.iter().step_by(2).chain(sorted.iter().skip(1).step_by(2)).copied().collect();
+    for keys in [sorted.clone(), reversed, slots_twice] {
+        let mut space = Keyspace::default();
+        let mut loader = Loader::new(&mut space);
+        for key in keys {
+            loader.insert(key, b"value", 7, None);
+        }
+        loader.finish();
+        assert!(space.iter().map(Record::key).eq(sorted.iter().copied()));
+        assert_eq!((space.len(), space.digest()), (300, expected.digest()));
+    }
+}
