@@ -6,6 +6,27 @@
 //!
 //! The manual has a tutorial, the rules for deterministic SQL, and the procedures for backup and repair:
 //! `paxos/book/library/sqlite.md`.
+//!
+//! Without `paxos-server`, call `Database::migrate` at every start, or `Database::migrate_at` if a script reads the
+//! clock, or if release 0.2.1 imported the orphans.
+//!
+//! # Errors
+//!
+//! Deferred foreign keys are checked at the end of each command, exactly as SQLite checks them at `COMMIT`. SQLite
+//! only counts violations, so it also rejects a few valid transactions, such as one that inserts a child before a
+//! parent that an old orphan row refers to as well.
+//!
+//! SQLite reports some errors in the data with the codes for a full disk or a corrupt file. Such an error becomes a
+//! reply only if no write has failed, or if all virtual tables pass an integrity check, which delays other
+//! commands. Otherwise, and for errors that depend on the query plan (`SQLITE_LOCKED_VTAB`), the replica halts.
+//!
+//! # Commands that do not end
+//!
+//! A replica halts at a command that exceeds a limit in [`Options`]. It cannot just fail the command, because a
+//! faster replica, or one whose SQLite chooses another query plan, may already have committed it.
+//!
+//! `Node::shutdown` interrupts commands that have run for a second; they run again after the restart. Rust code
+//! that loops or blocks without running a statement cannot be interrupted.
 
 mod database;
 mod digest;

@@ -3,6 +3,16 @@
 //! Client libraries look for another node when they lose a connection, but after an error reply most of them
 //! pass it to the application and stay connected. So a node that is cut off or removed closes its connections
 //! and names no master. It still accepts connections, for operators and liveness probes.
+//!
+//! | Command sent to an unavailable node | Reply |
+//! |---|---|
+//! | `PING`, `INFO`, `CONFIG`, `CLIENT`, `KV.STATUS` and other administrative commands | The usual reply. |
+//! | `ROLE`, `INFO replication` | `slave`, with the link down. |
+//! | `SENTINEL GET-MASTER-ADDR-BY-NAME`, `SENTINEL MASTERS` | Null and an empty list, respectively. |
+//! | `SENTINEL MASTER`, `SENTINEL REPLICAS`, `CLUSTER SLOTS`, `CLUSTER SHARDS` | An error, so that clients ask the next node. |
+//! | Data commands, `PUBLISH` | `-LOADING`, and the connection is closed. With `--route redirect`, the error is `-CLUSTERDOWN` instead, or `-MOVED` if the node was removed. |
+//! | `SUBSCRIBE` and its variants | The confirmation, and the connection is closed. |
+//! | `CLIENT SETINFO` from Jedis or node-redis | None. The connection is closed. |
 
 use std::{
     sync::atomic::{AtomicU8, Ordering::Relaxed},

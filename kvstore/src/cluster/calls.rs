@@ -3,6 +3,11 @@
 //! A peer message starts with a kind byte. A request or a reply continues with an 8-byte call ID and its body
 //! in RESP. Pub/Sub uses kinds 1, 2 and 6, and eviction uses kind 5. Nodes that run 0.2.0 ignore unknown
 //! kinds, and are never called.
+//!
+//! A node sends requests such as `CLIENT KILL` to its live peers through [`Calls`], and `handlers::peer` answers
+//! them. Subscriber counts are pushed to all peers as they change, so `PUBLISH` needs no round trip. It waits only
+//! while a peer's backlog of messages is full. Each node regularly reports to its peers how many messages it has
+//! published, so that they can detect a loss and disconnect the affected subscribers.
 
 use std::{
     collections::BTreeMap,

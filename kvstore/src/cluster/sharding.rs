@@ -1,4 +1,16 @@
 //! Whether the cluster is sharded, and where its groups are according to this node's copy of the placement map.
+//!
+//! Group 0 is the home group, and its `Store` holds the map. `Enable` lists every node as a possible voter of every
+//! other group, and nothing moves or is deleted before a group's leader has sealed and reported its real voters.
+//!
+//! | Concern | Design |
+//! |---|---|
+//! | Replicas come and go | `cluster::Replicas` is a table of optional replicas, and runs each one's tasks while it is present. The number of groups comes from the manifest. |
+//! | Routing | A node serves a group if both the map and its replica say that it votes. Otherwise it redirects to the leader, which nodes announce in their heartbeats, or else to any live voter. Leadership leaves a move's source before the `Replace`. |
+//! | Commands for all groups | A `coordinator::Job` runs on a node that serves the group. A write is repeated only if it definitely was not executed. |
+//! | Bootstrapping a group again | Before its first deletion, a node raises its manifest's format, and from then on only joins. An initial member with an empty disk holds no first election while another one is up and silent about the group, and serves no group that the map does not assign to it. |
+//! | A node that joins | It asks a member whether the cluster is sharded, and then opens only group 0. Without an answer it opens all groups, may fetch their logs, and reports them as strays once it has read the map. |
+//! | Restore | The map names one node and disk for each group. Only that disk loads it, so a node that starts again empty cannot bring back old data. |
 
 use std::sync::{
     Arc, OnceLock,

@@ -1,6 +1,9 @@
 //! The memory limit of the process's control group, as set by a container runtime or systemd.
 //!
 //! The program compiles this file too, for its allocator, so it must import nothing from the library.
+//!
+//! With a value cache, the node also disables transparent huge pages for its process, because they would add up to
+//! 100 MB.
 
 use std::{
     fs,

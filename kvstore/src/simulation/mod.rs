@@ -1,5 +1,4 @@
-//! Runs whole nodes on one thread and on virtual time, so that a seed determines everything that happens. See
-//! `paxos/book/internals/kvstore.md#simulation`.
+//! Runs whole nodes on one thread and on virtual time, so that a seed determines everything that happens.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -7,6 +7,12 @@
 //! 2. The log after the snapshot is *pinned*: it is not trimmed until the peer has fetched both.
 //! 3. A checkpoint follows every full snapshot, whether taken or installed. When that checkpoint is durable
 //!    and no peer is fetching, the snapshot is obsolete.
+//!
+//! The header holds the membership, the filter that detects duplicate commands, and the running hash.
+//!
+//! The sender stops answering while writing has made no progress for 20 election timeouts. It unpins the log if the
+//! peer stops responding, or if the pinned entries exceed 1 GiB or four times the snapshot's size, whichever is
+//! more.
 
 use alloc::{boxed::Box, collections::BTreeMap};
 use core::{mem, time::Duration};

@@ -3,6 +3,14 @@
 //! [`Message`] is exhaustive, and 0.2.1 rejects unknown kinds. An extension therefore travels as a
 //! [`Message::Forward`] at [`Ballot::ZERO`], which no leader has, so that 0.2.1 ignores it. `first` holds the
 //! kind, and `commands` the payload. Every extension must be optional, because its receiver may ignore it.
+//!
+//! | extensions | purpose |
+//! |---|---|
+//! | evidence | detects rolled-back disks |
+//! | endorsement | precedes a `ReadIndex` |
+//! | `Window`, `Wait` | flow control of a transfer |
+//! | survey, fitness, ping, pong, handover | leader placement |
+//! | `AskStored`, `Stored` | confirm to a witness how much of the log is durable |
 
 use alloc::vec::Vec;
 

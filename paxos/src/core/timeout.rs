@@ -2,6 +2,14 @@
 //!
 //! A fixed timeout collapses on a link that needs longer than that for one message: every message is then
 //! sent several times, and the copies delay the next one further.
+//!
+//! No timer sends these messages again while they are in flight:
+//!
+//! | message | instead |
+//! |---|---|
+//! | `Accept` | Heartbeats queue behind it, and only their replies reveal a loss. The leader sends *keepalives*, heartbeats of round zero, on the bulk connection, which prevent an election. |
+//! | `Forward` | The follower retries with an empty `Forward`, which queues behind it, and retransmits only if the reply shows a loss. Replies to keepalives use the bulk connection too. |
+//! | `Promise` | The acceptor answers a repeated `Prepare` with "wait", and the candidate keeps its ballot. |
 
 use core::time::Duration;
 

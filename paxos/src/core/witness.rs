@@ -10,6 +10,11 @@
 //!
 //! A confirmation is itself a header. A witness that needs trimmed entries *skips ahead* to one instead of
 //! fetching a snapshot.
+//!
+//! At the end of each snapshot interval, it keeps the header in memory and sends `AskStored`. Each data voter syncs
+//! its commit index, and answers `Stored`. Accepted entries would not be enough, because after a restart only a
+//! peer could tell it that they are chosen. A witness that skips ahead continues from the lowest header that is
+//! ahead of it.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -9,6 +9,10 @@
 //!
 //! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is
 //! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
+//!
+//! If digests are slow to compute, the interval grows to 200 times the slowest replica's computation time, so
+//! comparisons take under 1% of the time. Nodes that run 0.2.0 or older do not take part, and nothing is compared
+//! while one of them leads.
 
 mod rounds;
 

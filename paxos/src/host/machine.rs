@@ -1,4 +1,15 @@
 //! A group's state machine, and who may use it when.
+//!
+//! A state machine is in one of six states:
+//!
+//! | state | the machine | reads | the next run, snapshot or digest |
+//! |---|---|---|---|
+//! | distrusted | has a database from another log | fail | waits for a peer's snapshot |
+//! | idle | is available | run | starts |
+//! | yielding | is back from a batch of reads | run, but a second batch waits for the next step | starts |
+//! | lent | is in a job | wait, unless a parallel reader accepts them | waits |
+//! | draining | is due for a restore, but jobs still read its state | run, except on a parallel reader | waits |
+//! | restoring | is in a job that replaces its state | wait | waits |
 
 use std::{boxed::Box, cell::OnceCell, mem};
 

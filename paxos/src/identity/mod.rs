@@ -13,6 +13,32 @@
 //! [`belongs_to_group`].
 //!
 //! All are pure, and work with peers of earlier releases.
+//!
+//! # Rules
+//!
+//! The first leader records the identity in the membership, together with the members' storage ids. A group from an
+//! earlier release acquires one as soon as a node of this release leads it. `bootstrap_group` creates it with the
+//! group.
+//!
+//! | replica | obeys |
+//! |---|---|
+//! | knows a chosen membership | the disks that this membership lists, and disks that present a membership with the same identity |
+//! | empty, started with `add_group` | nodes that have echoed a heartbeat that it sent to the addresses in the initial membership; it adopts their identity |
+//! | empty, started with `join_group` | the first group that contacts it, or with `node::NodeBuilder::strict_bootstrap` only a group that its discovery finds |
+//!
+//! An empty replica asks each initial member whether the group exists, and takes no part in a first election if one
+//! says so. A majority of empty nodes that can reach no member with data is indistinguishable from a new cluster,
+//! and bootstraps one, with a new identity.
+//!
+//! These cases are not covered:
+//!
+//! - A group has no identity for up to one election timeout after its first election, and never without
+//!   `core::Config::pin_storages`.
+//! - Nodes of earlier releases preserve the identity, but do not check it.
+//! - A copy of a disk has the identity of the original: see `Node::duplicates`.
+//! - Clients check only the cluster id.
+//! - A follower's messages name a ballot, and two bootstraps can use the same one. A node that is bootstrapped
+//!   again can therefore accept a command that was still on its way to its previous process.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

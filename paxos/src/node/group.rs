@@ -521,6 +521,17 @@ impl Group {
 
     /// Watches the poison command (`paxos/book/library/service.md#poison-commands`) that this node's state
     /// machine is stuck at, if any. [`skip`](Self::skip) gets the group past it.
+    ///
+    /// | `apply` | the node | pauses after |
+    /// |---|---|---|
+    /// | panics or returns an error | halts the group, and names the slot and the command | 2 restarts |
+    /// | runs for more than 10 s | raises an alarm that names the slot and the command. `Node::shutdown` no longer waits for it | 2 restarts |
+    /// | kills the process | notices that during the next replay, and names the slots and then the command | 3 restarts, or 2 if it `may_be_slow` |
+    ///
+    /// A *paused* node has applied everything before the command's slot. It votes and serves stale reads, and
+    /// rejects other requests with `Stopped`. Its status (`node::GroupStatus::halted`) says that it has halted, but
+    /// `Group::wait_halted` does not return, so your administration interface stays up. A restart tries the command
+    /// again. So does the node itself 30 s after an error, which may have had a local cause.
     pub fn poison(&self) -> watch::Receiver<Option<Poison>> {
         self.0.guard.poison()
     }

@@ -6,14 +6,13 @@
 //! heartbeats.
 //!
 //! The state machine also runs in the event loop, unless it is slow
-//! (`paxos/book/library/service.md#slow-commands-and-queries`). On tokio's current-thread runtime all groups
-//! share one worker. On a multi-thread runtime each group has its own.
+//! (`paxos/book/library/service.md#slow-commands-and-queries`). The groups share one worker per thread of the runtime.
 //!
 //! # The life of a write
 //!
 //! 1. [`Group::propose`] checks with [`admission`] control that the group has capacity, and
 //!    [submits](shared::Shared::submit) the command to the group's [`worker`].
-//! 2. The worker starts an iteration (`Worker::run_iteration`) with all pending input. The group's [`driver`]
+//! 2. The worker starts an iteration with all pending input. The group's [`driver`]
 //!    passes the command to its [host](crate::host), which makes all of the group's decisions.
 //! 3. The host [emits](crate::host::Host::flush) the replica's outputs: an `Accept` for the peers, and a
 //!    [write](storage::Write), which carries the messages to send once it is durable.

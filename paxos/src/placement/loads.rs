@@ -3,6 +3,10 @@
 //! The imbalance is the sum, over all nodes, of the squared number of replicas and their weighted squared size, where a
 //! group of the mean size counts as one. A move must lower it by more than the usual fluctuation of the sizes could, so
 //! balancing ends, and does not start again by itself.
+//!
+//! The weight is four. Sizes are in units of the mean group, or of 16 MiB if that is more, and a group within a
+//! quarter of a unit of the mean counts as exactly one. Such groups are therefore balanced by count alone. The
+//! fluctuation is taken to be a sixteenth.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,9 @@
 //! The commands of the home group, and how they change the [`Map`].
 //!
 //! A record may be applied twice or very late, so each one states what it assumes.
+//!
+//! A pin is an optional field of `Planned`, and is left out of the digest. Release 0.2.2 ignores it, so pins need
+//! no cluster version.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,29 @@
-//! Routes frames around a broken link, through one node that has working links to both ends. For the design,
-//! see `paxos/book/internals/protocol.md#broken-links`.
+//! Routes frames around a broken link, through one node that has working links to both ends.
 //!
 //! Pure, like the [failure detector](crate::peers), whose view of the links it follows. Both ends of a broken
 //! link notice it, and send each other a *probe* through each of their other peers, once per tick. A probe that
 //! arrives proves that its path works in both directions and that all three nodes can relay, so it needs no
 //! reply.
+//!
+//! # Routes
+//!
+//! 1. A link is broken when either node has missed the other's heartbeats for three election timeouts. Heartbeats
+//!    echo each other, so both ends notice, even if only one direction fails.
+//! 2. Each end then sends the other a probe through each of its other peers, once per heartbeat interval.
+//! 3. Each end uses the relay through which a probe arrived first, until no probe has come that way for an election
+//!    timeout. `PeerHealth::relay` and `paxos_peer_relayed` report it.
+//! 4. The heartbeats keep trying the direct link, which is used again as soon as they pass in both directions.
+//!
+//! A relay forwards only frames that came straight from their origin, and only over a working direct link, so a
+//! route has at most two hops. It keeps no state and no queue of its own. Each hop is authenticated by the
+//! transport. All three nodes must have the same addresses for the two ends, so a frame never reaches a member at
+//! an address that it has left. To the protocol, a change of route is only loss and reordering.
+//!
+//! | never relayed | consequence |
+//! |---|---|
+//! | pre-votes | Only a node with direct links to a quorum wins an election. |
+//! | heartbeats between nodes, and their announcements | The failure detector describes direct links. A group with a relayed member does not quiesce. An empty node needs a direct link to the leader to join. |
+//! | broadcasts (`Node::broadcast`) | They keep their order, but do not cross the broken link. |
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

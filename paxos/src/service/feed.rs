@@ -21,6 +21,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// The service must set [`FEED_BYTES`](Service::FEED_BYTES). A feed works with any [`Handle`], and never delays the
 /// service.
+///
+/// While an upgrade is not yet active, snapshots omit the feed, so a replica that loads one cannot serve older
+/// positions.
 pub struct Feed<S> {
     handle: Handle<S>,
     after: Position,

@@ -45,6 +45,40 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Without `paxos-server`
+//!
+//! With TLS, call `ServerConfig::with_tls` too. Either issue client certificates from a separate CA, or give
+//! `Security::tls` a host name that only node certificates contain. If you do neither, `accept_clients` fails.
+//!
+//! | task | how |
+//! |---|---|
+//! | add a node | On the new node, start the replica with `Origin::Join`, also after a restart. On any existing member, add the node as a learner with `Group::change_membership`, and call `Group::promote`, which waits until the node has caught up and makes it a voter. |
+//! | remove a node | Call `change_membership`. The node sees its removal in `Group::membership` and can exit. |
+//! | stop a node | `Node::shutdown` answers pending requests and transfers leadership. Killing the leader causes an election, but loses no acknowledged write. |
+//! | handle a failed disk or state machine | The group halts on that node. Await `Group::wait_halted` and exit with an error. |
+//!
+//! Snapshots are taken automatically, and the log entries that they cover are trimmed.
+//! `node::GroupStatus::snapshots_off` and `paxos_alarms_total` report when the log cannot be trimmed.
+//!
+//! # Parts
+//!
+//! A `Replica` is itself built from parts that you can use directly, as `kvstore` does for its own command format.
+//!
+//! | part | what it adds |
+//! |---|---|
+//! | `StateMachine`, `Group` | commands and queries as bytes, executed at most once per proposal |
+//! | `typed::Typed`, `typed::TypedGroup` | typed commands |
+//! | `sessions::Sessions`, `sessions::SessionClient`, `client::TypedClient` | retries that execute exactly once |
+//!
+//! A proposal waits indefinitely for a leader, unless you use `Group::propose_within`. After an error, retry it
+//! only if `ProposeError::is_definite`, or if the command is idempotent. Put the time and random numbers into the
+//! command yourself.
+//!
+//! A node that cannot decode a command halts its group and reports the slot, because skipping the command would
+//! make it diverge. It continues from that slot once it is upgraded. To avoid the halt, add each command in two
+//! releases: the first can apply it, and the second proposes it. A command that no version can decode is a poison
+//! command.
 
 mod clock;
 mod envelope;

@@ -66,8 +66,8 @@ use crate::types::Slot;
 /// # Concurrency
 ///
 /// Calls never overlap, but may come from different threads. By default they run in the group's event loop,
-/// and move to a blocking thread for a while after a slow one
-/// (`paxos/book/library/service.md#slow-commands-and-queries`). A machine that has to block declares that
+/// and move to a blocking thread for a while after a [slow one](#slow-calls).
+/// A machine that has to block declares that
 /// with [`may_block`](Self::may_block), and a machine with only a few expensive commands identifies them with
 /// [`may_be_slow`](Self::may_be_slow). To answer queries in parallel, it provides a [`reader`](Self::reader).
 ///
@@ -91,6 +91,37 @@ use crate::types::Slot;
     note = "a service with typed commands (`TypedStateMachine`) is wrapped: `paxos::typed::Typed::new(service)`",
     note = "or implement `paxos::StateMachine` itself, for commands and snapshots of your own format"
 )]
+///
+/// # Slow calls
+///
+/// A call that is moved to a blocking thread costs two thread switches, but delays only its group's commands
+/// and queries on that node. A *run* is the batch of commands passed to one `apply` call.
+///
+/// | the state machine | calls moved to a blocking thread |
+/// |---|---|
+/// | any | every run of 256 commands or more |
+/// | took 50 ms or more for a run of commands | all its runs, until 10 s after the last slow one |
+/// | took 50 ms or more for a query | all its queries, until 10 s after the last slow one |
+/// | says that a command `may_be_slow` | the run with that command |
+/// | says that a query may be slow (`query_may_be_slow`) | that query. If the state machine can freeze a copy of its state (`freeze_reader`), the query runs on the copy and delays nothing else |
+/// | declares `may_block` | all its runs and queries, one call at a time; runs alternate with queries |
+/// | has a `reader` | its queries, in parallel with each other and with `apply`. Only a snapshot restore has to wait for these queries. At most `ParallelReader::max_views` run at once, and further queries wait |
+///
+/// A slow call that matches none of these rows blocks the event loop. The node keeps sending heartbeats from
+/// another thread, so the call causes no election, but there are limits:
+///
+/// - Until the call returns, the node processes no messages or requests for that group. On a current-thread
+///   runtime this also stalls all other groups and tasks. On a multi-thread runtime, the other groups of its
+///   worker move to another thread within 0.4 election timeouts.
+/// - Followers usually apply a command after the leader, so writes may pause for twice the command's duration.
+/// - After ten election timeouts (5 s by default) the node is presumed hung: the heartbeats stop, and other
+///   nodes take over. TCP peers may close their connections sooner, after their `silence_timeout` (4 s by
+///   default).
+/// - These heartbeats get through a custom transport only if it writes to the network directly in
+///   `Transport::send_all`, or from a thread of its own.
+///
+/// Both the blocking threads and the background heartbeats require `node::Config::storage_thread`, which is on
+/// by default.
 pub trait StateMachine: Send + 'static {
     // Required.
 

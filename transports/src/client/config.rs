@@ -62,7 +62,8 @@ pub struct ServerConfig {
     pub max_connections: usize,
     /// The largest command (including a session header of about 20 bytes) or query. Default 4 MiB.
     pub max_request_bytes: usize,
-    /// The largest reply or answer. The client gets an error in place of a larger one. Default 16 MiB.
+    /// The largest reply or answer. In place of a larger one, the client gets `Rejected` for a query, and
+    /// `ReplyLost` for a command, which was executed. Default 16 MiB.
     pub max_response_bytes: usize,
     /// The maximum number of unanswered requests per connection. Further requests wait in the client. Default
     /// 256.

@@ -87,8 +87,8 @@
 //! The row gives the opcode, arity, key positions, flags, ACL key specification and the values that it loads from
 //! disk. Its comment is the summary in `COMMAND DOCS`. Routing, transactions, scripts, the memory limit and the
 //! cluster version check are all driven by the row. Mark a write as `light` if its reply is short and it changes
-//! little, so that thousands of them may share a commit. Use the next free opcode from 700 on; those require
-//! cluster version 5. A duplicate opcode is a compile error.
+//! little, so that thousands of them may share a commit. Its opcode must require the next,
+//! unreleased cluster version. A duplicate opcode is a compile error.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]

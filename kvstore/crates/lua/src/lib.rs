@@ -43,6 +43,13 @@
 //! | `library`, `options` | the standard library and its per-run state |
 //! | `host`, `replies` | the interface to the store, and converting between Lua values and RESP |
 //! | `budget`, `memory`, `fault` | step and memory limits, the schedule of collections, and why a run stops |
+//!
+//! # Why not another interpreter
+//!
+//! In C Lua, pattern matching and coroutines escape the instruction hook, a deep pattern overflows the native
+//! stack, table order can depend on addresses, and `^` uses the platform's `pow`. The Rust interpreters that we
+//! evaluated either lack parts of Lua 5.1 that Redis scripts need, or abort on such patterns. Ours meters
+//! everything, including its libraries, and has no `unsafe` code.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]

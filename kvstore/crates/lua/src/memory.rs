@@ -2,6 +2,11 @@
 //!
 //! Only a collection can measure how much data is live, so the schedule of collections decides where a run fails.
 //! The schedule is therefore replicated behavior, and depends only on the bytes that the run has been charged.
+//!
+//! Live data is what the script can still reach, its `KEYS` and `ARGV`, and the result or reply that it is
+//! building. A string counts with its length, a table as 160 bytes, a list item as 32 and any other field as 96.
+//! Garbage may add a quarter to the limit, and data that was dropped since the last collection still counts while a
+//! function such as `cjson.encode` builds its result. The arguments of all of a script's calls may total 2 GiB.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 

@@ -3,6 +3,9 @@
 //! An RDB file starts with a magic string and a version. Keys and their values follow, interleaved with
 //! opcodes that apply to the keys after them, such as the database number or an expiry time. The file ends
 //! with a checksum of everything before it.
+//!
+//! It is not a third-party library, because `DUMP` and `RESTORE` run inside the state machine, so their bytes,
+//! their errors and their memory limits are replicated behavior. They must not change with a dependency's version.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::cast_possible_wrap, reason = "lengths and counts are far below 2^63")]

@@ -5,6 +5,8 @@
 //! limit, so that writes normally do not wait for it.
 //!
 //! In a sharded cluster, each leader evicts its group's proportional share of the largest excess among its voters.
+//!
+//! The margin is 1.6% of the limit, but at most 32 MiB. A key that is written after it was sampled is kept.
 
 use std::{
     collections::{BTreeMap, VecDeque},

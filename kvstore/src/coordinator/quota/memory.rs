@@ -1,5 +1,23 @@
 //! The memory limit. Above it, a command that adds data waits for eviction, or is rejected if nothing can be
 //! evicted.
+//!
+//! Every replica builds the replies to writes, but keeps at most 32 MiB of them per batch for the clients of other
+//! nodes. In a container, a node's own clients get at most an eighth of the container's memory per batch. Further
+//! large replies, as in a long pipeline of `GETEX` or `LPOP`, are replaced with an `-UNKNOWN` error that says that
+//! the command was executed.
+//!
+//! # In a container
+//!
+//! If the typical size of values changes, the allocator keeps the pages of the old size until their last key is
+//! gone, and the process could need twice the limit. When a voter uses more than seven eighths of its cgroup's
+//! memory, the cluster therefore logs a warning and lowers the limit until that node recovers, but never below a
+//! quarter of the configured value. A node measures itself while its own clients write; the others learn of it
+//! within a few hundred milliseconds. A node that is catching up, or that has a value cache, never lowers the
+//! limit.
+//!
+//! With a derived limit, that threshold is also at least 64 MiB below 90% of the cgroup, so that a burst of large
+//! writes stays under 90% in a container of 256 MiB or more. Each replication queue is limited to a 64th of the
+//! cgroup or 4 MiB, and up to 2 GiB the node disables transparent huge pages.
 
 use std::{
     sync::{

@@ -2,6 +2,11 @@
 //!
 //! A connection reserves its input before it reads it. While it waits, the data stays in the kernel's
 //! buffers, and TCP flow control slows the client down.
+//!
+//! A node receives at most 8 MiB of commands that are larger than 64 KiB at a time, plus one command of any size,
+//! and has at most 8 MiB of writes waiting to be committed. It does not read from the other clients that send large
+//! commands until there is capacity, so they wait instead of failing. A client that needs more than half a second
+//! to send an argument continues outside this budget.
 
 use std::{pin::Pin, time::Duration};
 

@@ -4,6 +4,15 @@
 //! group, and other clients wait behind it. The size therefore follows the latency, such that a window takes less
 //! time to execute than to replicate. Windows above the base size share one budget. Nobody waits for it: a
 //! connection that gets nothing continues with the base size.
+//!
+//! A node takes up to 1,024 commands of a pipeline per round trip, with up to 128 reads between the writes of one
+//! commit. When a round trip takes more than 5 ms, it takes up to 200 commands per millisecond, and at most 12,288
+//! commands or 1 MiB. Connections that send long pipelines at the same time share those commands equally.
+//!
+//! A commit exceeds the smaller limits only if its writes have short replies and change little: `SET` without
+//! `GET`, `SETEX`, `PSETEX`, `SETNX`, `MSET`, `DEL`, `UNLINK`, `INCR`, `INCRBY`, `DECR`, `DECRBY`, the `EXPIRE`
+//! family, `PERSIST`, `HSET`, `HMSET`, `HSETNX`, `HDEL`, `HINCRBY`, `LPUSH`, `RPUSH`, `SADD`, `SREM`, `ZADD`,
+//! `ZREM`, `ZINCRBY`, `GEOADD`, `XADD`, and transactions of these. They must not need a value that is on disk.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},

@@ -27,6 +27,24 @@
 //!
 //! The manual describes the program in `paxos/book/library/server.md`, and its operation in
 //! `paxos/book/operations/`.
+//!
+//! # Source layout
+//!
+//! Each module of `paxos-server` imports only those listed before it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `duration`, `failure`, `program`, `tasks`, `terminal` | durations in flags, exit codes, the program's name, tasks that drain, and output |
+//! | `net`, `platform` | listeners and TLS; the clock, threads, sockets and stores, which a simulation replaces |
+//! | `archive` | the object store, its format, and the uploader |
+//! | `restore` | the phases of a restore, its sources, and the replay of an archive |
+//! | `error`, `config`, `manifest` | why a node cannot start, its settings, and what its data directory records |
+//! | `backup` | backup formats, and the walk over the directories of stopped nodes |
+//! | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
+//! | `cluster` | bootstrap, join, discovery, automatic membership, and the promotions that complete a restore |
+//! | `node` | startup and shutdown, around an `Application`; the witness |
+//! | `service` | the application of a typed service |
+//! | `server`, `cli` | the builder, and the command line |
 
 #![forbid(unsafe_code)]
 

@@ -23,7 +23,12 @@
 //! After a fork, the voter that caused it is named in an alarm, but remains a voter. Its side may have
 //! acknowledged writes too, and excluding it would stop that side without recovering anything.
 //!
-//! For what remains undetectable, see `paxos/book/internals/protocol.md#rolled-back-disks`.
+//! For what remains undetectable, see `paxos/book/internals/protocol.md#rolled-back-disks`. In addition:
+//!
+//! - A fork can no longer be told from a local fault once the new side has had about 30 more changes of leader or
+//!   membership. The old side is then quarantined for its running hash, or overwritten by a snapshot.
+//! - A voter that has regained as many slots as it lost, and then restarts, is not named. Nor is one whose image
+//!   holds unchosen entries of an earlier leader in all the slots that it lost.
 
 mod lineage;
 mod voters;

@@ -1,4 +1,8 @@
 //! Validates the membership changes that clients request, and derives the automatic ones.
+//!
+//! A voter may hold unchosen entries of an earlier leader beyond the end of the log. The leader overwrites them
+//! with no-ops before a requested change, because fewer voters might have no quorum of intact records for those
+//! slots.
 
 use alloc::vec::Vec;
 

@@ -5,6 +5,16 @@
 //! All queued reads share one round, and [rounds may overlap](ReadRounds). A round goes to a quorum of fast
 //! voters, and to all peers if that quorum is slow to reply. A follower's read needs no round if its
 //! [`Endorsement`] completes a quorum. For the safety argument, see `paxos/book/internals/protocol.md#reads`.
+//!
+//! That argument also covers these cases:
+//!
+//! | case | why the argument holds |
+//! |---|---|
+//! | A message is delayed, duplicated or retransmitted. | An endorsement names its ballot and its request, whose reads are fixed before it is first sent. Request ids are not reused after a restart. |
+//! | A promise is not durable yet. | It already stops the voter from confirming lower ballots. If a crash loses it, nobody has counted it. |
+//! | The follower is a learner, has a disk that is not admitted, or is excluded. | The leader decides by its own membership and evidence whether the sender counts, as for a vote. A quarantined replica sends nothing. |
+//! | A membership change is pending. | Both the old and the new voters must confirm. From when it is chosen until the new voters have promised, no read gets a commit index, by (1). |
+//! | A disk is lost before its storage id is recorded, or is rolled back unnoticed. | It does not hold: the voter has forgotten its promise, which endangers writes too. |
 
 use alloc::vec::Vec;
 use core::{mem, time::Duration};

@@ -3,6 +3,9 @@
 //!
 //! A read can join only a round that has not been sent. On a fast network it waits for the round in flight, so
 //! that many reads share the next one. On a slow network that wait would double its latency, so rounds overlap.
+//!
+//! That happens if a round trip takes over a hundredth of the heartbeat interval: about 16 start per round trip,
+//! and at most 48.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;

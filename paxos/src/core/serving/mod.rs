@@ -8,6 +8,15 @@
 //! |---|---|---|
 //! | `Window` | the receiver, before each request | It takes this many bytes beyond the requested position. Without this, as from releases before 0.2.2, one message is in flight at a time. |
 //! | `Wait` | the sender | The answer is in flight, so asking another node would only add load. This overtakes the answer, which uses the bulk lane. |
+//!
+//! | concern | mechanism |
+//! |---|---|
+//! | filling the link | The window starts at 32 KiB and doubles per round trip until messages queue. Messages grow with it, from 8 KiB to 1 MiB. |
+//! | heartbeats and commits on the same link | The window shrinks when messages queue for more than a quarter to a half of a heartbeat interval, whether in a socket, the network or the receiver. A fixed delay per message is no queue: the window then grows, so that fewer messages are needed. |
+//! | memory | The window is at most half of `core::Config::max_peer_inflight_bytes`. A receiver stops acknowledging while its disk lags. |
+//! | loss | The receiver retries, but the sender retransmits only after a timeout that follows the message's size and the measured progress, or after a broken connection. Until then it answers "wait", and the receiver does not turn to another peer. |
+//! | a sender that hangs | After five unanswered requests for a snapshot, the receiver turns to the peer that has failed least recently. |
+//! | releases before 0.2.2 | They send and receive one message at a time. Their retries are not answered twice. |
 
 mod promise;
 mod stream;

@@ -51,6 +51,18 @@ impl Group {
     /// Returns when the decision is durable on this node and the voters that confirmed have acknowledged it,
     /// or have had three seconds to. Paused replicas continue at once; halted ones after a restart. The call
     /// is idempotent.
+    ///
+    /// A member has that evidence if it has run since before the command was chosen, or each of its processes since
+    /// then has ended with a record of its progress. A graceful shutdown, a pause, a panic, an error and a stall
+    /// leave one. An abort leaves one only in a command that the state machine says `may_be_slow`, or soon after a
+    /// restart. The records are not synced, so they do not count after a reboot. Only Linux reveals a reboot: on
+    /// other systems, treat a skip after a power failure as forced. A membership change after the command usually
+    /// needs `force`, because a former member cannot be asked.
+    ///
+    /// The other commands in the slot are applied. A caller that still waits, or retries in its session
+    /// (`paxos::sessions`), gets `ProposeError::Skipped`. The decision is permanent: it reaches every replica that
+    /// joins or returns, and an offline replay (`paxos::replay`) follows it. From then on, all members need release
+    /// 0.2.2 or later. A skip does not fix the bug, so stop the client that sent the command first.
     pub async fn skip(&self, command: &ApplyCommand, force: bool) -> Result<(), SkipError> {
         let group = &self.0;
         let (membership, skip) = (group.membership.borrow().clone(), Skip::of(command));

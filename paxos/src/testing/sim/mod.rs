@@ -1,6 +1,6 @@
 //! A deterministic cluster simulator.
 //!
-//! It runs the same code as a node (`paxos/book/library/testing.md#the-simulator`) on a network that drops,
+//! It runs the same code as a node on a network that drops,
 //! duplicates, delays and reorders frames, with disks that lose unsynced writes, clocks that drift, jobs that
 //! finish late or never, and nodes that crash or pause. It checks the protocol's invariants after every
 //! write, message and applied run. A seed always gives the same run. Time is virtual, so one CPU second
@@ -12,6 +12,13 @@
 //! let report = run(7, &Options::default(), &Checking);
 //! assert!(report.failure.is_none(), "{}", report.failure.unwrap());
 //! ```
+//!
+//! | production code in a run | replaced by the simulator |
+//! |---|---|
+//! | the protocol core, the failure detector, the relays and the address book | the tokio event loop, admission control and routing |
+//! | the host: applying, reads, snapshots, checkpoints, digest comparison, the agreement to skip a poison command | the snapshot store |
+//! | the recovery of a state machine at startup | the log store, unless you supply one (see below), and loading the log at startup |
+//! | the wire codec | the transport and discovery |
 //!
 //! # Testing your state machine
 //!
@@ -37,7 +44,9 @@
 //! | an older copy of the database is put back | [`Fault::Damage`] |
 //! | the database is lost but not the log, or the log but not the database | [`Fault::LostDisk`] |
 //!
-//! [`OnDisk`] runs the built-in workloads this way.
+//! [`OnDisk`] runs the built-in workloads this way. For your own database, return a
+//! `testing::database::InDirectory`. A simulated crash does not discard unsynced writes to real files, so a missing
+//! sync is detected only if you implement `Database::lose_unsynced`.
 //!
 //! # Testing your storage
 //!

@@ -3,6 +3,24 @@
 //! As in Redis, a command that may add data does not start while the group is full, and one that has started
 //! may exceed the limit. Unlike in Redis, that overdraft is bounded, because every replica would run out of
 //! memory at the same entry.
+//!
+//! - A script, a transaction, or a command that creates a value from others (`COPY`, `RESTORE`, `BITOP`, the
+//!   `STORE` forms) may exceed the limit by an eighth, plus 16 MiB and twice the size of the request. Beyond
+//!   that, it is rolled back and fails with `-OOM`.
+//! - The reply to a write, the messages that a script publishes, and the unpacked payload of `RESTORE` can each be
+//!   at most a quarter of the limit plus 64 MiB.
+//! - With `n` groups, such commands can fill only `1/n` of the free memory in one group at once, because groups
+//!   cannot see each other's writes. The rest of that burst is treated as if memory were full. The share is renewed
+//!   before the next batch of writes, so one group can still use all memory over time.
+//!
+//! With a memory limit, only two scripts on a node use more than 2 MiB at a time: one from the log and one
+//! read-only script. Others wait when they reach that size.
+//!
+//! If writes that were already accepted exceed the limit by a sixteenth plus 16 MiB, or exceed their group's share,
+//! the replicas evict before each further write. They choose the least recently written of a few keys that the
+//! policy may remove, because the access history is not replicated.
+//!
+//! A `COPY` counts in full, although with a limit it shares memory with its source until the node restarts.
 
 use kvstore_lua::Flags as ScriptFlags;
 

@@ -2,6 +2,12 @@
 //!
 //! Code asks this table instead of comparing versions. The row of a released version must never change, because
 //! logs are replayed under it. Prices and new operations carry their versions in their own tables.
+//!
+//! Outside this table, before version 4: `BITOP` takes at most 256 MiB of input; `APPEND`, `SETRANGE`, `SETBIT`,
+//! `BITFIELD` and `EXPIRE` copy the whole string; `CONFIG SET` changes only the node that receives it, until that
+//! restarts; a script's write needs both read and write permission for all its keys, and a command with subcommands
+//! the permission for all of them; there is no `redis.acl_check_cmd`. Before version 5, the memory limit is checked
+//! only when a node receives a command, and `CLIENT KILL` accepts an address that matches on several nodes.
 
 use kvstore_lua::Dialect as ScriptDialect;
 use kvstore_rdb::Dialect as DumpDialect;

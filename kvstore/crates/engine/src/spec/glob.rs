@@ -1,4 +1,7 @@
 //! Redis' glob patterns: `*`, `?`, `[abc]`, `[a-z]`, `[^a]`, and `\` to escape a byte.
+//!
+//! No library fits: `KEYS`, `SCAN` and ACLs need Redis' exact dialect on arbitrary bytes, and matching is charged
+//! to the command's budget.
 
 /// Whether all of `text` matches `pattern`. The time is at most proportional to the product of the lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {

@@ -1,4 +1,7 @@
 //! Redis Cluster's hash slots, and their assignment to groups in contiguous ranges.
+//!
+//! Every command hashes its key several times. The table-driven CRC16 here processes four bytes per step, and is
+//! faster than the `crc` crate for most keys shorter than 48 bytes (23 ns against 41 ns at 14 bytes).
 
 use std::ops::Range;
 

@@ -1,4 +1,11 @@
 //! Finds the groups whose archive ends before the others'.
+//!
+//! An idle group uploads nothing, and neither does one whose uploader has failed. To tell them apart, each segment
+//! records the commit indexes of all groups. A group can be restored up to the time of the last segment that saw it
+//! at its last archived slot. The uploader knows these indexes from heartbeats, and omits groups without a leader.
+//! If it has just lost contact with a leader whose uploads fail too, the group can lack the writes of up to two
+//! election timeouts before that time. The same indexes show that a group's archive ends early. Nothing is known
+//! about the time after a cluster's last segment, nor whether later segments were deleted.
 
 use std::{cmp::Reverse, fmt};
 

@@ -6,6 +6,27 @@
 //! | run your own state machines, in your own files | [`Server::application`](crate::Server::application), with an [`Application`] |
 //!
 //! `paxos/book/library/extending.md` describes both.
+//!
+//! # Startup and shutdown
+//!
+//! A node validates the configuration, binds the client ports, starts answering the HTTP probes, and reads the data
+//! directory's manifest, which records the node's id, its cluster, the backend and the number of groups. A manifest
+//! that contradicts the configuration is an error, so a directory is never used for another node or cluster; only
+//! addresses may change.
+//!
+//! Without a manifest, the node gets its cluster id in one of three ways:
+//!
+//! - An initial member derives it from `--cluster`, and checks that no other listed node has a different one.
+//! - With `--join`, the node asks a running node.
+//! - With `--restore`, the node with the lowest id loads the backup under a new random cluster id, and the others
+//!   join it.
+//!
+//! The node then binds its peer port, opens and locks the log and the snapshots, writes the manifest, starts its
+//! groups, and serves, without waiting for a majority. A background task sends the membership changes that the node
+//! needs for itself: being added as a learner, updating its address, and being promoted after a restore.
+//!
+//! Shutdown runs in reverse order: background tasks stop, clients get the replies to commands already received,
+//! leadership is handed over, the store is closed, and HTTP stops last, so that `/readyz` reports the shutdown.
 
 mod application;
 mod commit_indexes;

@@ -8,6 +8,9 @@
 //!
 //! No client's write is accepted before `Complete`, because fewer voters than intended would acknowledge it. A node
 //! that is not an initial member of a restored cluster is `Complete` from the start.
+//!
+//! The member with the lowest ID loads the data, and is the only voter. The others catch up from it, and are
+//! promoted. The restore is complete once a majority of the initial members votes, in every shard.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

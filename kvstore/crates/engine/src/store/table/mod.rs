@@ -1,4 +1,7 @@
 //! The counted, copy-on-write B-tree from which collections are built.
+//!
+//! Collections need access by rank and by key, copy-on-write clones, and a digest that is maintained incrementally
+//! and does not depend on the shape of the tree. One table type provides all of that for the five collection types.
 
 mod node;
 mod rebuild;

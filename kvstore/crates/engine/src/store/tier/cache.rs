@@ -1,4 +1,7 @@
 //! The cache of values that all groups of a node share, and the thread that keeps it within its capacity.
+//!
+//! No library fits, because it must write new blobs to disk in batches before it evicts them, without blocking the
+//! thread that inserts them.
 
 use std::{
     collections::BTreeMap,

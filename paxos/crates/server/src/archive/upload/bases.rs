@@ -1,4 +1,7 @@
 //! Uploads a group's base snapshots, and deletes the objects that have expired.
+//!
+//! Every 40 s, it checks that the store still has what the newest point needs. With more than 1,000 segments since
+//! the last base, it checks the base and the first segment that often, and lists the rest once in 40 s per 1,000.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,13 @@
 //! When this node applied which slot. Log entries carry no time, and may be uploaded hours after they were chosen.
+//!
+//! An entry gets the first noted time that covers it, which is an upper bound:
+//!
+//! | situation | an entry's time |
+//! |---|---|
+//! | The upload is delayed by more than a minute. | is late, but within the same second |
+//! | The uploader was a follower. | is when that node applied it, usually within a heartbeat |
+//! | The uploader was starting, paused, without its leader or more than 0.5 s behind, or the delay exceeds 18 hours. | may be much later, and is marked as late |
+//! | The uploader's clock is behind the median of the nodes' clocks, or more than 1 s ahead. | comes from that median |
 
 use std::collections::VecDeque;
 
