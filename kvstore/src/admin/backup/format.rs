@@ -96,7 +96,7 @@ fn summary(header: &Header) -> Summary {
     (summary.id, summary.caveats) = (header.id.clone(), header.caveats.clone());
     summary.groups = header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16;
     summary.line =
-        format!("{}, {} bytes, as of {}", keys(header.keys()), header.bytes(), utc(header.taken_at));
+        format!("{}, {} bytes, saved at {}", keys(header.keys()), header.bytes(), utc(header.taken_at));
     summary.json = to_json(header).to_string();
     summary
 }

@@ -213,7 +213,10 @@ impl<'a> Voters<'a> {
             )
         } else if !unreachable.is_empty() {
             let nodes = list(unreachable, "and");
-            let advice = format!("check --advertise-{}, firewalls and the password", program.admin_flag);
+            let advice = format!(
+                "if this persists, check --advertise-{}, firewalls and the password",
+                program.admin_flag
+            );
             (Health::Warning, format!("{status}, but clients cannot reach {nodes} from here: {advice}"))
         } else if let Some((node, group)) = replicas.iter().find(|(_, group)| !group.in_sync) {
             let why = group.out_of_sync.as_deref().unwrap_or("it is catching up");

@@ -85,7 +85,8 @@ impl History {
             [] => "holds no archive".into(),
             several => {
                 let list: Vec<_> = several.iter().map(Self::describe).collect();
-                format!("holds several histories; select one of {}", list.join(", "))
+                let flags = "--history, or --restore-history for serve";
+                format!("holds several histories; select one of {} with {flags}", list.join(", "))
             }
         };
         Err(Error::Unrestorable(format!("{} {why}", store.url(""))))

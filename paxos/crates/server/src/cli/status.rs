@@ -298,7 +298,9 @@ fn archive_summary(nodes: &[&FullReport]) -> Option<String> {
         None => nodes.iter().flat_map(|it| &it.report.groups).map(|it| it.group).collect(),
     };
     if let Some(unknown) = all.iter().find(|group| !led.contains_key(group)) {
-        return Some(format!("archive: no restorable time is known for group {unknown} in {url}"));
+        return Some(format!(
+            "archive: no restorable time is known for group {unknown} in {url}; run 'archive list'"
+        ));
     }
     // A group that is up to date does not limit the others.
     let behind = led.values().filter(|it| it.lag_ms > 0).map(|it| it.time).min();

@@ -130,8 +130,8 @@ fn counted(to: Box<dyn Write + Send>) -> impl Write + Send {
 fn summary(header: BackupHeader) -> Summary {
     let taken_at = utc(header.taken_at);
     let (line, size) = match header.shards {
-        0 => (format!("slot {}, as of {taken_at}", header.slot), format!("slot      {}", header.slot)),
-        shards => (format!("{shards} shards, as of {taken_at} or later"), format!("shards    {shards}")),
+        0 => (format!("slot {}, saved at {taken_at}", header.slot), format!("slot      {}", header.slot)),
+        shards => (format!("{shards} shards, saved at {taken_at}"), format!("shards    {shards}")),
     };
     let mut details = vec![
         format!("cluster   {}, taken at node {}", header.cluster, header.node),

@@ -72,8 +72,10 @@ pub(crate) fn run(
         return Err(Failure::new(Exit::NotFound, "no archived command matches"));
     }
     if matches!(options.source.output, OutputFormat::Table) {
+        let history = options.source.history.as_ref().map(|id| format!("--restore-history {id} "));
         print_line!(
-            "\nTo restore the state before all of these: --restore-to {}",
+            "\nTo restore the state before all of these: {}--restore-to {}",
+            history.unwrap_or_default(),
             RestorePoint::at(search.first)
         );
     }
