@@ -291,6 +291,14 @@ impl Guard {
 
     #[cold]
     fn fail(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
+        if cause == Cause::Error && error.needs_upgrade() {
+            // No command is at fault, so the next start must not count this attempt as a failure.
+            let mut state = lock(&self.state);
+            (state.running, state.progress.attempt) = (None, None);
+            drop(state);
+            self.save_progress();
+            return error;
+        }
         // A machine may end a stall with an error, at a timeout of its own.
         let has_stalled = lock(&self.state).running.is_some_and(|(_, took)| took >= STALL);
         let Some(place) = self.record(if has_stalled { Cause::Stall } else { cause }) else { return error };

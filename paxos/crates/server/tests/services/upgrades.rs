@@ -61,8 +61,13 @@ async fn a_node_can_be_rolled_back_only_until_the_last_one_is_upgraded() {
 
     upgrade(&mut cluster, 1).await;
     upgrade(&mut cluster, 3).await;
-    cluster.restart(1).await;
-    let why = cluster.replica(1).group().wait_halted().await;
-    assert!(why.contains("this node runs version 1: upgrade it"), "{why}");
+    // A poison command would be paused before at the third start.
+    for _ in 0..4 {
+        cluster.restart(1).await;
+        let group = cluster.replica(1).group().clone();
+        let why = group.wait_halted().await;
+        assert!(why.contains("this node runs version 1: upgrade it"), "{why}");
+        assert!(group.poison().borrow().is_none());
+    }
     assert_eq!(upgrade(&mut cluster, 1).await.handle().call(&Command2::Double).await, Ok(2));
 }
