@@ -47,4 +47,5 @@ pub static PLUGINS: Plugins = Plugins::new(&[&LOG, &SNAPSHOTS, &SOCKETS, &VALUES
 /// Runs the examples in the manual as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../../paxos/book/plugins/overview.md")]
+#[doc = include_str!("../../../../paxos/book/plugins/storage.md")]
 pub struct Manual;
