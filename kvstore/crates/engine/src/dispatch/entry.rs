@@ -24,7 +24,7 @@ pub(crate) fn apply_entry(
         if codec::is_newer(entry) {
             let format = entry.first().copied().unwrap_or_default();
             return Err(format!(
-                "a log entry has format {format}; this node runs an older version: upgrade it"
+                "a log entry has format {format}; if this node runs an older version, upgrade it"
             ));
         }
         store.advance(None);
@@ -86,5 +86,5 @@ pub(crate) fn answer_query(
 }
 
 fn unknown_opcode(code: Opcode) -> String {
-    format!("unknown operation {code}; this node runs an older version: upgrade it")
+    format!("unknown operation {code}; if this node runs an older version, upgrade it")
 }
