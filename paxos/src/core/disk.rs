@@ -1,4 +1,4 @@
-//! The health of the local disk, as far as a replica can tell from its own writes.
+//! The health of the local disk, as far as a replica can tell from its own reads and writes.
 
 use core::time::Duration;
 
@@ -16,14 +16,17 @@ impl Base {
         self.log.pending_bytes() >= self.config.max_window_bytes
     }
 
-    /// For how long a write may be pending before the disk counts as stalled.
+    /// For how long a read or write may be pending before the disk counts as stalled.
     pub(super) fn stall_timeout(&self) -> Duration {
         (self.config.election_timeout * 2).max(MIN_STALL)
     }
 
-    /// When the disk counts as stalled, unless it completes a write first. `None` if no write is pending.
+    /// When the disk counts as stalled, unless it makes progress first. `None` if nothing is pending.
+    ///
+    /// A read counts too: a leader that cannot apply stops admitting commands, and then has nothing to write.
     pub(super) fn disk_stalls_at(&self) -> Option<Time> {
-        Some(self.log.gate.waiting_since()?.plus(self.stall_timeout()))
+        let since = self.log.gate.waiting_since().into_iter().chain(self.loading.waiting_since()).min()?;
+        Some(since.plus(self.stall_timeout()))
     }
 
     /// See [`Replica::is_disk_stalled`](super::Replica::is_disk_stalled).

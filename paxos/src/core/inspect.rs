@@ -17,7 +17,7 @@ impl Replica {
         self.role.leader()?.lease(&self.base)
     }
 
-    /// Whether writes were pending at the last step, and none had become durable for two election timeouts,
+    /// Whether, at the last step, pending writes or a read of the log had made no progress for two election timeouts,
     /// or for one second if that is longer. Such a replica does not start elections. If it leads, it transfers
     /// leadership, provided that the other voters form a quorum without it.
     pub fn is_disk_stalled(&self) -> bool {

@@ -4,7 +4,7 @@
 use alloc::{collections::VecDeque, vec::Vec};
 
 use super::{Base, alarm::Alarm, io::Output, message::Message};
-use crate::types::{Accepted, NodeId, Slot};
+use crate::types::{Accepted, NodeId, Slot, Time};
 
 /// Maximum number of peer requests queued for a storage read, at most one per peer. Further requests are
 /// dropped, and the peers retry.
@@ -24,6 +24,8 @@ enum Purpose {
 pub(super) struct Loading {
     /// The first slot and the consumer of the outstanding read.
     open: Option<(Slot, Purpose)>,
+    /// When that read began.
+    opened_at: Time,
     /// Queued requests: the peer, the first slot, the last slot and the maximum bytes.
     waiting: VecDeque<(NodeId, Slot, Slot, usize)>,
 }
@@ -31,6 +33,10 @@ pub(super) struct Loading {
 impl Loading {
     pub(super) fn is_idle(&self) -> bool {
         self.open.is_none() && self.waiting.is_empty()
+    }
+
+    pub(super) fn waiting_since(&self) -> Option<Time> {
+        self.open.map(|_| self.opened_at)
     }
 
     /// Discards the result of the outstanding read, because a snapshot was installed.
@@ -44,7 +50,7 @@ impl Loading {
 impl Base {
     /// Queues a storage read for a peer, unless one is queued or outstanding.
     pub(super) fn load_for_peer(&mut self, peer: NodeId, first: Slot, upto: Slot, max_bytes: usize) {
-        let Loading { open, waiting } = &self.loading;
+        let Loading { open, waiting, .. } = &self.loading;
         let is_served = open.is_some_and(|(_, purpose)| purpose == Purpose::SendLearned(peer))
             || waiting.iter().any(|(other, ..)| *other == peer);
         let may_wait = !is_served && waiting.len() < MAX_SERVED_PEERS;
@@ -123,7 +129,7 @@ impl Base {
     }
 
     fn load(&mut self, from: Slot, upto: Slot, max_bytes: usize, purpose: Purpose) {
-        self.loading.open = Some((from, purpose));
+        (self.loading.open, self.loading.opened_at) = (Some((from, purpose)), self.now);
         // Stop before the first damaged slot.
         let damaged = self.log.damage.first_from(from);
         let upto = damaged.map_or(upto, |damaged| upto.min(damaged.previous()));

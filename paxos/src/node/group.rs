@@ -474,9 +474,9 @@ impl Group {
         sync
     }
 
-    /// Whether the group has log writes pending on this node, and none has completed for two election
-    /// timeouts, or for one second if that is longer. The disk hangs or is full. The node then transfers its
-    /// leadership if the other voters form a quorum, and recovers by itself when a write completes.
+    /// Whether the group's pending log writes on this node, or a read of its log, have made no progress for two
+    /// election timeouts, or for one second if that is longer. The disk hangs or is full. The node then transfers its
+    /// leadership if the other voters form a quorum, and recovers by itself when the disk does.
     pub fn is_disk_stalled(&self) -> bool {
         self.0.metrics.disk_stalled.get() > 0
     }

@@ -25,6 +25,21 @@ fn a_leader_whose_disk_hangs_hands_over_although_it_was_chosen_explicitly() {
 }
 
 #[test]
+fn a_leader_whose_read_hangs_hands_over_although_it_has_nothing_to_write() {
+    let mut rig = led_by_1_with(3, Config { max_cache_bytes: 0, ..Config::default() });
+    rig.isolate(3);
+    for _ in 0..3 {
+        rig.propose(1, b"missed");
+        rig.pass(100);
+    }
+    rig.take(|_| true);
+    rig.slow_down_reads(1, Duration::from_hours(1));
+    rig.heal();
+    rig.pass(5_000);
+    assert!(matches!(rig.leader(), Some(2 | 3)));
+}
+
+#[test]
 fn a_leader_whose_disk_is_only_slow_keeps_leading() {
     let mut rig = led_by_1(3);
     let ballot = rig.status(1).leader;
