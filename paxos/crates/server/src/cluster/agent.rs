@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use paxos::{
     ClusterId, Group, Member, Membership, NodeId, Role,
-    placement::voters::{self as planner, Health, Observed, Observer, Plan, Policy},
+    placement::voters::{self as planner, Health, Observed, Observer, Plan, Policy, Step},
     storage::Owner,
 };
 use tokio::time::{Instant, sleep};
@@ -104,9 +104,17 @@ impl Agent<'_> {
             });
         let mut steps: Vec<_> = following.collect();
         if steps.is_empty() {
+            // Without discovery, a removed node does not rejoin. A restore, whose initial members begin as learners,
+            // would never complete.
+            let needs_all = members.len() <= policy.voters && !self.setup.config.automatic.discovers();
             match planner::plan(policy, &members) {
                 Plan::Steady => return line.set("nothing to do".into()),
                 Plan::Wait(why) => return line.set(format!("waiting, because {why}")),
+                Plan::Take(Step::Remove(node), _) if needs_all => {
+                    return line.set(format!(
+                        "waiting, because node {node} is dead, and is needed as a voter: start it, or add a node"
+                    ));
+                }
                 Plan::Take(step, why) => steps.push((first, now.version, step, why)),
             }
         }

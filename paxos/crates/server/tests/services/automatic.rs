@@ -139,3 +139,25 @@ fn dead_spares_are_removed_and_a_voter_in_maintenance_is_not_replaced() {
     cluster.admin("member maintenance 3 --cancel");
     await_members(&cluster, "1 2 6");
 }
+
+#[test]
+fn without_discovery_a_dead_learner_is_removed_only_if_it_is_a_spare() {
+    let mut cluster = Cluster::new("ledger");
+    let (flags, seed) = ("--voters 3 --replace-after 3s", cluster.peer(1));
+    let join = |cluster: &mut Cluster, node| {
+        cluster.start(node, &format!("--join {seed} --peer {} {flags}", cluster.peer(node)));
+    };
+    cluster.start(1, &format!("--cluster 1={seed} {flags}"));
+    await_members(&cluster, "1");
+    join(&mut cluster, 2);
+    await_members(&cluster, "1 (2)");
+    cluster.kill(2);
+    eventually("node 2 is dead, and is needed as a voter", || cluster.run(&cluster.remote("status")).1);
+
+    (2..=3).for_each(|node| join(&mut cluster, node));
+    await_members(&cluster, "1 2 3");
+    join(&mut cluster, 4);
+    await_members(&cluster, "1 2 3 (4)");
+    cluster.kill(4);
+    await_members(&cluster, "1 2 3");
+}
