@@ -144,9 +144,8 @@ impl<S: Service> Machine<S> {
 
     fn supported(version: u32) -> Result<u32, MachineError> {
         if version > S::VERSION {
-            return Err(MachineError(format!(
-                "the group has moved on to version {version} of the service, and this node runs version {}: \
-                 upgrade it",
+            return Err(MachineError::outdated(format!(
+                "the group has moved on to version {version} of the service, and this node runs version {}",
                 S::VERSION
             )));
         }

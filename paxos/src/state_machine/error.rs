@@ -2,13 +2,14 @@
 
 use alloc::string::String;
 
+/// Marks an [outdated](MachineError::outdated) program. The error has no other field, and wrappers of a state machine
+/// pass on only its text.
+const OUTDATED: &str = ": upgrade it (this program is too old)";
+
 /// A fatal error: the replica can no longer follow the log. It halts with this reason and applies nothing
 /// more.
 ///
 /// Do not use it to reject a command. A rejection is a *reply*, which is the same on every replica.
-///
-/// If this node is merely too old for the log, end the text with `: upgrade it`. The node then does not treat the
-/// entry as a poison command, which an operator would be advised to skip.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("state machine failed: {0}")]
 pub struct MachineError(pub String);
@@ -19,10 +20,16 @@ impl MachineError {
         Self(why.into())
     }
 
+    /// This program is too old for the log, and `why` names both versions. The node advises an upgrade, and does not
+    /// treat the entry as a poison command, which an operator would be advised to skip.
+    pub fn outdated(why: impl Into<String>) -> Self {
+        Self(why.into() + OUTDATED)
+    }
+
     /// Wrappers of a state machine may add text on both sides.
     #[cfg(feature = "runtime")]
-    pub(crate) fn needs_upgrade(&self) -> bool {
-        self.0.contains(": upgrade it")
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.0.contains(OUTDATED)
     }
 }
 

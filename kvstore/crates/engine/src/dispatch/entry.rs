@@ -1,6 +1,7 @@
 //! Runs a log entry or a query from its encoded form.
 
 use bytes::BytesMut;
+use paxos::MachineError;
 
 use super::{dispatcher::Dispatcher, import, memory, registry};
 use crate::exec::{Context, Dispatch, EventBuffer, LookupCounters, cost};
@@ -19,19 +20,19 @@ pub(crate) fn apply_entry(
     events: &mut EventBuffer,
     entry: &[u8],
     reply: &mut BytesMut,
-) -> Result<u64, String> {
+) -> Result<u64, MachineError> {
     let Ok((header, code, operands)) = codec::decode_with_header(entry) else {
         if codec::is_newer(entry) {
             let format = entry.first().copied().unwrap_or_default();
-            return Err(format!(
+            return Err(MachineError(format!(
                 "a log entry has format {format}; if this node runs an older version, upgrade it"
-            ));
+            )));
         }
         store.advance(None);
         finish_reply(Err(CommandError::Malformed), reply);
         return Ok(0);
     };
-    let operation = registry::by_opcode(code).ok_or_else(|| unknown_opcode(code))?;
+    let operation = registry::by_opcode(code).ok_or_else(|| MachineError(unknown_opcode(code)))?;
     store.advance(header.time);
     if let Err(error) = import::admit(store, operation, &operands) {
         finish_reply(Err(error), reply);

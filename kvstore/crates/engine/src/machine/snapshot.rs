@@ -285,7 +285,7 @@ fn read_sections(
         u16::try_from(from.take_varint()?).map_err(|_| invalid("invalid cluster version in the snapshot"))?,
     );
     if version > ClusterVersion::NEWEST {
-        return Err(invalid(&version.unsupported()));
+        return Err(invalid(&version.unsupported().0));
     }
     store.upgrade(version, None);
     store.shards = u16::try_from(from.take_varint()?)

@@ -228,9 +228,7 @@ impl Machine {
             }
             for command in commands {
                 self.events.drops_messages = publisher.is_some_and(|node| node != command.id.node);
-                command
-                    .track(|| apply_entry(&mut self.store, &mut self.events, &command.payload, buffer))
-                    .map_err(MachineError::new)?;
+                command.track(|| apply_entry(&mut self.store, &mut self.events, &command.payload, buffer))?;
                 replies.push(if buffer[..] == *write::OK {
                     // `OK`, the most common reply, needs no allocation.
                     buffer.clear();

@@ -8,6 +8,8 @@
 
 use std::fmt;
 
+use paxos::MachineError;
+
 /// A cluster version. The version of a group never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(pub u16);
@@ -28,12 +30,12 @@ impl ClusterVersion {
     /// The newest version that this release knows.
     pub const NEWEST: Self = Self::V5;
 
-    /// The message with which a node halts if its group reaches this version and the node does not know it.
-    pub(crate) fn unsupported(self) -> String {
-        format!(
-            "the group is at cluster version {self}, but this node knows versions up to {}: upgrade it",
+    /// The error with which a node halts if its group reaches this version and the node does not know it.
+    pub(crate) fn unsupported(self) -> MachineError {
+        MachineError::outdated(format!(
+            "the group is at cluster version {self}, but this node knows versions up to {}",
             Self::NEWEST
-        )
+        ))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The machine's contract with the log: replies, revisions, cluster versions and snapshots.
 
 use bytes::{Bytes, BytesMut};
-use paxos::{ApplyCommand, Ballot, Chosen, ProposalId, Slot, StateMachine};
+use paxos::{ApplyCommand, Ballot, Chosen, MachineError, ProposalId, Slot, StateMachine};
 use proptest::prelude::*;
 
 use crate::{
@@ -257,7 +257,8 @@ fn the_cluster_version_enables_operations_and_an_unknown_one_halts_the_machine()
     let mut payload = BytesMut::new();
     codec::encode(&mut payload, op::UPGRADE.code, [&b"6"[..]]);
     let error = restored.try_apply_one(payload.freeze()).unwrap_err();
-    assert!(error.to_string().contains("knows versions up to 5: upgrade it"), "{error}");
+    let why = "the group is at cluster version 6, but this node knows versions up to 5";
+    assert_eq!(error, MachineError::outdated(why));
 }
 
 #[test]
