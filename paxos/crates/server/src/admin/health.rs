@@ -171,6 +171,17 @@ impl<'a> Voters<'a> {
         self.all.saturating_sub(self.down.len() + self.behind.len() + self.all / 2 + 1)
     }
 
+    /// What to do about those that are down. One that answers is running, and has halted.
+    fn remedy(&self, conjunction: &str) -> String {
+        let (halted, stopped): (Vec<u64>, Vec<u64>) =
+            self.down.iter().partition(|voter| self.replicas.iter().any(|(node, _)| node == *voter));
+        let steps = [("start", stopped), ("fix what has halted", halted)];
+        let needed = steps.iter().filter(|(_, nodes)| !nodes.is_empty());
+        let needed: Vec<_> =
+            needed.map(|(step, nodes)| format!("{step} {}", list(nodes, conjunction))).collect();
+        needed.join(&format!(", {conjunction} "))
+    }
+
     /// `spare` is that of the whole cluster.
     fn assess(&self, program: Program, spare: usize) -> (Health, String) {
         let Self { replicas, newest, all, down, unreachable, behind } = self;
@@ -188,13 +199,13 @@ impl<'a> Voters<'a> {
                 "or, if they are permanently lost, bootstrap a new cluster from a survivor: {program} backup save \
                       FILE --data-dir DIR, then {program} serve --restore FILE"
             );
-            (Health::Down, format!("{status}, {needed} are needed: start {}; {advice}", list(down, "or")))
+            (Health::Down, format!("{status}, {needed} are needed: {}; {advice}", self.remedy("or")))
         } else if replicas.iter().all(|(_, group)| group.leader.is_none()) {
             let lags = replicas.iter().all(|(_, group)| group.lag > 0);
             let advice = if lags && !down.is_empty() && newest.members.iter().any(MemberReport::is_witness) {
                 &format!(
-                    "no running node has the latest data; unless one catches up from the witness, start {}",
-                    list(down, "or")
+                    "no running node has the latest data; unless one catches up from the witness, {}",
+                    self.remedy("or")
                 )
             } else {
                 "an election takes a moment; if this persists, check that the nodes can reach each other"
@@ -207,10 +218,7 @@ impl<'a> Voters<'a> {
             } else {
                 format!(", and wait for {}", list(behind, "and"))
             };
-            (
-                Health::Warning,
-                format!("degraded, {status} and {tolerance}: start {}{wait}", list(down, "and")),
-            )
+            (Health::Warning, format!("degraded, {status} and {tolerance}: {}{wait}", self.remedy("and")))
         } else if !unreachable.is_empty() {
             let nodes = list(unreachable, "and");
             let advice = format!(
@@ -292,6 +300,16 @@ mod tests {
         }
         all[2].groups[0].group = 1;
         check(&all, Health::Good, "2 of 2 voters are up, no failure is tolerated");
+    }
+
+    #[test]
+    fn a_halted_node_needs_a_fix_instead_of_a_start() {
+        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
+        all[1].groups[0].halted = true;
+        let degraded = "degraded, 2 of 3 voters are up and one more failure stops writes";
+        check(&all, Health::Warning, &format!("{degraded}: fix what has halted node 2"));
+        let down = "1 of 3 voters is up, 2 are needed: start node 3, or fix what has halted node 2;";
+        check(&all[..2], Health::Down, down);
     }
 
     #[test]
