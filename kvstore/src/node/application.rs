@@ -72,7 +72,8 @@ impl Application for Store {
 
     fn listen(&mut self, ports: &mut Ports<Arc<Serving>>) -> Result<()> {
         let (bound, listeners) = Bound::bind(ports, &self.config)?;
-        (self.bound, self.config.max_clients) = (bound, open_files::reserve(&self.config)?);
+        self.bound = bound;
+        open_files::raise_limit(&self.config)?;
         let drain = self.config.node().request_timeout() + FLUSH_TIMEOUT;
         let quorum_loss_timeout = self.config.quorum_loss_timeout;
         ports.serve("Redis clients", drain, |clients| serve(clients, listeners, quorum_loss_timeout));
@@ -86,6 +87,7 @@ impl Application for Store {
 
     /// Applies a change of `--value-cache` first.
     fn open(&mut self, opening: &mut Opening<'_>) -> Result<()> {
+        self.config.max_clients = open_files::max_clients(&self.config, opening.groups)?;
         let (config, engine, startup) = (&self.config, self.config.value_engine()?, opening.startup);
         let failed = |error| Cause::Values(config.data_dir.clone(), error);
         if config.storage.is_durable() {

@@ -63,7 +63,8 @@ impl Serving {
         };
         let mut tuning = Tuning::new(&settings, &config.server);
         tuning.eviction_policy.set(config.max_memory_policy as u64);
-        tuning.client_capacity = open_files::capacity(&config).ok().map(|clients| clients as u64);
+        tuning.client_capacity =
+            open_files::capacity(&config, starting.groups).ok().map(|clients| clients as u64);
         let (options, platform) = (config.server.clone(), Arc::clone(&config.platform));
         let server = Arc::new(Server::with_tuning(settings, options, tuning, groups, platform));
         let Server { cluster, services, .. } = &*server;
