@@ -116,7 +116,10 @@ fn a_restored_cluster_starts_its_own_history_at_the_same_url() {
     let new = archive.restore("latest", &archive.flags()).unwrap();
     ask::<()>(&new, "SET a 2");
     eventually("a second history", || (archive.objects("0/base").len() == 2).then_some(()).ok_or(()));
-    assert!(archive.restore("latest", &[]).err().unwrap().contains(history));
+    let error = archive.restore("latest", &[]).err().unwrap();
+    assert!(error.contains(history) && error.contains("--restore-history"), "{error}");
+    let log = archive.run(&["log", "--history", history]).unwrap();
+    assert!(log.contains(&format!("--restore-history {history} --restore-to ")), "{log}");
     assert_eq!(ask::<u8>(&archive.restore("latest", &["--restore-history", history]).unwrap(), "GET a"), 1);
 }
 

@@ -313,3 +313,32 @@ fn a_leader_whose_disk_hangs_steps_down_if_its_quorum_waits_for_a_snapshot() {
     assert_eq!(rig.leader(), Some(2));
     assert!(matches!(rig.ending(command), Some(Ending::Applied(_))));
 }
+
+#[test]
+fn a_leader_of_five_whose_disk_hangs_is_replaced_while_two_voters_wait_for_a_snapshot() {
+    for witness in [None, Some(3)] {
+        let mut rig = Rig::with(5, on_request());
+        witness.into_iter().for_each(|node| rig.make_witness(node));
+        rig.elect(1);
+        write(&mut rig, 1, 2);
+        (4..=5).for_each(|node| rig.isolate(node));
+        write(&mut rig, 1, 10);
+        rig.pass(200);
+        for node in (1..=3).filter(|node| witness != Some(*node)) {
+            take_snapshot(&mut rig, node);
+            rig.slow_down_reads(node, std::time::Duration::from_hours(1));
+        }
+        rig.take(|_| true);
+        rig.heal();
+        rig.hold_disk(1);
+        let command = rig.propose(2, b"needs n4 or n5");
+        rig.pass(900);
+        assert!(
+            witness.is_some() || rig.ending(command).is_none(),
+            "only a witness has retained the entries"
+        );
+        rig.pass(5_000);
+        assert!(matches!(rig.leader(), Some(2..=5)), "{witness:?}");
+        assert!(matches!(rig.ending(command), Some(Ending::Applied(_))), "{}", rig.transcript());
+    }
+}
