@@ -3,8 +3,14 @@
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
 use super::{
-    Base, alarm::Alarm, io::Output, log::NewlyChosen, message::Message, rejection::Rejection,
-    report::AcceptorId, status::Standing,
+    Base,
+    alarm::Alarm,
+    io::{Output, Receivers},
+    log::NewlyChosen,
+    message::Message,
+    rejection::Rejection,
+    report::AcceptorId,
+    status::Standing,
 };
 use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot};
 
@@ -194,18 +200,27 @@ impl Base {
         }
     }
 
+    /// Sends the chosen membership, if there is one, to peers that may not know the members.
+    pub(super) fn hint_membership(&mut self, to: Receivers) {
+        let ChosenMembership { at, membership, .. } = self.log.membership();
+        if *at > Slot::ZERO && !to.is_empty() {
+            self.send_all(to, Message::Members { at: *at, membership: membership.clone() });
+        }
+    }
+
     /// Sends a peer the commit index, which prompts it to catch up.
     pub(super) fn hint_commit_index(&mut self, to: NodeId) {
         self.send_learned(to, self.log.chosen().next(), Vec::new());
     }
 
-    /// The peers that can be asked for entries: the members, the leader and `source`. If all the members
-    /// known here have since been replaced, only the leader and `source` may have the entries.
+    /// The peers that can be asked for entries: the members, those of a newer hinted membership, the leader
+    /// and `source`. All the members in this node's log may have been replaced since.
     pub(super) fn catch_up_sources(&self, source: Option<NodeId>) -> Vec<NodeId> {
-        let mut catch_up_sources: Vec<NodeId> = match self.log.members().version {
-            0 => self.hints.members.1.members.iter().map(|member| member.node).collect(),
-            _ => self.other_members().collect(),
-        };
+        let mut catch_up_sources: Vec<NodeId> = self.other_members().collect();
+        let (at, hinted) = &self.hints.members;
+        if self.log.members().version == 0 || *at > self.log.membership().at {
+            catch_up_sources.extend(hinted.members.iter().map(|member| member.node));
+        }
         catch_up_sources.extend(source.into_iter().chain(self.leader().map(|ballot| ballot.node)));
         catch_up_sources.retain(|node| *node != self.identity.node);
         catch_up_sources.sort_unstable();

@@ -6,7 +6,7 @@ use core::time::Duration;
 use super::Leader;
 use crate::core::{Base, io::Receivers, message::Message};
 use crate::planted;
-use crate::types::{Ballot, Member, NodeId, Slot, Time};
+use crate::types::{Ballot, Member, NodeId, Time};
 
 /// The number of recent heartbeats whose send times are retained.
 const MAX_REMEMBERED: usize = 64;
@@ -91,11 +91,7 @@ impl Leader {
         // A silent peer may not know the membership or the current addresses, or may have lost them with its
         // disk. Send the membership before the heartbeat, because the peer may hold a different history of
         // the group.
-        let latest = base.log.membership();
-        if latest.at > Slot::ZERO {
-            let (at, membership) = (latest.at, latest.membership.clone());
-            base.send_all(silent, Message::Members { at, membership });
-        }
+        base.hint_membership(silent);
         (receivers, round)
     }
 

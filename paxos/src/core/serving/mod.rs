@@ -106,6 +106,10 @@ impl Base {
     }
 
     pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {
+        if offset == 0 && self.leads() {
+            // The peer may know no other member, and needs one if this node cannot supply a snapshot.
+            self.hint_membership(from.into());
+        }
         let Some(upto) = self.snapshot_for(from, upto) else { return };
         self.note_reader(from, upto, true);
         if let Some(stream) = self.on_request(from, Subject::Snapshot(upto), offset) {

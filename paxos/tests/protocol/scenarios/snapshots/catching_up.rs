@@ -54,6 +54,26 @@ fn a_peer_with_an_unreadable_snapshot_does_not_block_the_transfer() {
 }
 
 #[test]
+fn an_emptied_node_that_knows_only_the_leader_gets_a_snapshot_from_a_follower() {
+    let mut rig = Rig::with_storage_pinning(3, on_request());
+    rig.elect(1);
+    rig.pass(1_000);
+    write(&mut rig, 1, 10);
+    rig.pass(200);
+    (1..=2).for_each(|node| _ = take_snapshot(&mut rig, node));
+    rig.make_snapshots_unreadable(1);
+    // It returns before the leader has noticed its silence.
+    rig.lose_disk(3);
+    rig.join(3);
+    let is_hint = |packet: &Packet| matches!(packet.message, Message::Members { .. });
+    rig.pass_for_where(&[1, 2, 3], 1_000, |packet| !is_hint(packet));
+    rig.take(is_hint);
+    assert!(!in_sync(&rig, 3, 1));
+    rig.pass(10_000);
+    assert!(in_sync(&rig, 3, 1), "{}", rig.transcript());
+}
+
+#[test]
 fn fetches_from_peers_with_unreadable_snapshots_back_off() {
     let mut rig = behind_the_trim_point(on_request());
     rig.make_snapshots_unreadable(1);
