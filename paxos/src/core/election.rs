@@ -47,9 +47,12 @@ impl PreVote {
         if !base.could_lead() {
             return None;
         }
-        if is_retry {
-            // This node may have been removed without knowing it. Peers can reply only after it has sent them
-            // its address.
+        // A voter that has no record of this disk ignores it until it presents the group's identity. That cannot wait
+        // for a retry, because another candidate may interrupt every pre-vote, and need this node's entries to win.
+        let has_identity = base.config.pin_storages && base.log.membership().at > Slot::ZERO;
+        // This node may also have been removed without knowing it. Peers can reply only after it has sent them its
+        // address.
+        if has_identity || is_retry {
             base.announce_membership();
         }
         let ballot = base.next_ballot()?;

@@ -6,7 +6,7 @@
 //!
 //! Any other replica obeys a disk that its membership does not list only after that disk has presented a
 //! membership with the same identity. Leaders send theirs to every silent peer, and candidates with every
-//! repeated pre-vote, so a dropped message causes the presentation.
+//! pre-vote, so a dropped message causes the presentation.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;

@@ -44,3 +44,16 @@ fn a_joining_node_learns_that_a_member_has_moved() {
     rig.pass(1_000);
     assert_eq!(rig.status(2).standing, Standing::Learner);
 }
+
+#[test]
+fn a_voter_presents_its_membership_before_its_first_pre_vote() {
+    let mut rig = with_pinning(1, 3);
+    rig.crash(1);
+    rig.pass_for_where(&[2], 2_000, |_| false);
+    let sent = rig.take(|packet| {
+        (packet.from, packet.to) == (2, 3)
+            && matches!(packet.message, Message::Members { .. } | Message::Canvass { .. })
+    });
+    let sent: Vec<_> = sent.iter().map(|packet| &packet.message).collect();
+    assert!(matches!(sent[..], [Message::Members { .. }, Message::Canvass { .. }, ..]), "{sent:?}");
+}
