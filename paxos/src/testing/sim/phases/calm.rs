@@ -136,23 +136,36 @@ pub(super) fn admissible_command(cluster: &mut Cluster<'_>) -> Result<Bytes, Vio
 }
 
 pub(super) fn probe_group(sim: &mut Simulation<'_>, group: usize) -> Check {
-    let mut tokens: Vec<(Token, bool)> = Vec::new();
+    let mut tokens: Vec<(Token, usize, bool)> = Vec::new();
+    let statuses = || {
+        sim.cluster
+            .data_members(group)
+            .into_iter()
+            .filter_map(|it| Some((it, sim.cluster.nodes[it].status(group)?)))
+    };
+    let trimmed = statuses().map(|(_, status)| status.trimmed).max();
+    let behind: Vec<_> =
+        statuses().filter(|(_, status)| Some(status.chosen) < trimmed).map(|(node, _)| node).collect();
     for node in sim.cluster.data_members(group) {
         let command = admissible_command(&mut sim.cluster)?;
-        tokens.extend(sim.cluster.request(node, group, Request::Write(command)).map(|token| (token, true)));
-        tokens.extend(sim.cluster.request(node, group, Request::Read).map(|token| (token, false)));
+        tokens.extend(
+            sim.cluster.request(node, group, Request::Write(command)).map(|token| (token, node, true)),
+        );
+        tokens.extend(sim.cluster.request(node, group, Request::Read).map(|token| (token, node, false)));
     }
-    sim.run_until(|cluster| tokens.iter().all(|(token, _)| cluster.outcome(*token).is_some()))?;
+    sim.run_until(|cluster| tokens.iter().all(|(token, ..)| cluster.outcome(*token).is_some()))?;
     let (cluster, config) = (&sim.cluster, &sim.cluster.world.plan.config);
     let cancels = cluster.world.has(Fault::Oddities);
     let mut answered = [0, 0];
-    for (token, is_write) in tokens {
+    for (token, node, is_write) in tokens {
         match cluster.outcome(token) {
             Some(Outcome::Answered) => answered[usize::from(is_write)] += 1,
             Some(_) if cancels => {}
             // If no entries are kept behind a snapshot, a follower that lags at all is sent a snapshot, and
             // the outcome of its proposals is then unknown.
             Some(Outcome::Unknown) if config.snapshots && config.keep_entries == 0 => {}
+            // The same holds for a node that has just returned, and is behind a peer's trim point.
+            Some(Outcome::Unknown) if is_write && behind.contains(&node) => {}
             Some(Outcome::Rejected) if !config.forward => {}
             _ => {
                 let (what, operation) = (if is_write { "write" } else { "read" }, cluster.operation(token));
