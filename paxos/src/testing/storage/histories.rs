@@ -5,6 +5,7 @@ use std::{env, vec, vec::Vec};
 use fastrand::Rng;
 
 use super::{Failure, Fixture, Model, Outcome, support::*};
+use crate::storage::Finding;
 use crate::types::{GroupId, Slot, WriteOp};
 
 /// The default number of histories.
@@ -57,6 +58,10 @@ async fn history(fixture: &mut Fixture<'_>, seed: u64) -> Outcome {
                 let newest = newest.unwrap_or_default();
                 return Err(Failure(newest).when(std::format_args!("reopened after batch {batch}")));
             };
+            if allowed.len() > 1 {
+                // The store may report the unsynced batches that it has discarded.
+                opened.recovered.findings.retain(|finding| !matches!(finding, Finding::TornTail { .. }));
+            }
             opened.is_like(&held).await?;
             allowed = vec![held];
         }
