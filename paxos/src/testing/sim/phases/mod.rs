@@ -1,6 +1,7 @@
 //! The course of a run: storms, each followed by a calm period, then the faults that need a healthy cluster.
 
 mod alteration;
+mod bounded_reads;
 mod calm;
 mod cut_link;
 mod divergence;
@@ -82,7 +83,8 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
     }
     cut_link::serve_through_relay(sim)?;
     if has_witness {
-        return calm::converge(sim);
+        // These runs omit the long phases below, which leaves time for this one.
+        return calm::converge(sim).and_then(|()| bounded_reads::read_during_catch_up(sim));
     }
     permanent_faults(sim)?;
     finale(sim)?;
