@@ -45,6 +45,8 @@ pub(super) async fn grow_and_shrink(cluster: &Cluster, archive: &Archive) -> Res
     sleep(Duration::from_millis(fastrand::u64(3_000..8_000))).await;
     let end = Instant::now() + FAULTS_FOR;
     tokio::join!(biased; cause_incidents(cluster, archive, end), disturb(cluster, end)).0?;
+    // Until a node has reported its free space again, a disk that was nearly full is a reason to move replicas.
+    sleep(Duration::from_secs(3)).await;
     settle(cluster).await?;
 
     // A node that has deleted replicas starts without them.
