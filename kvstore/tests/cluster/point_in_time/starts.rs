@@ -124,6 +124,26 @@ fn a_restored_cluster_starts_its_own_history_at_the_same_url() {
 }
 
 #[test]
+fn a_restored_cluster_starts_no_history_before_a_majority_has_the_data() {
+    let (old, archive) = (Archive::new(), Archive::new());
+    drop(old.cluster(1, &[]));
+    let mut new = Cluster::new(3, &[&archive.flags()[..], &["--restore", &old.url]].concat());
+    new.start_node(1);
+    let status = eventually("node 1 leads alone", || {
+        new.status(1).ok().filter(|it| it["groups"][0]["is_leader"] == true).ok_or(())
+    });
+    assert!(status["archive"]["url"].is_string() && status["archive"]["history"].is_null(), "{status}");
+    assert!(new.terminate(1).success());
+    assert_eq!(fs::read_dir(archive.path("archive")).into_iter().flatten().count(), 0);
+
+    (1..=2).for_each(|node| new.start_node(node));
+    new.wait_until_it_reads(1);
+    ask::<()>(&new, "SET a 1");
+    archive.catch_up(&new);
+    assert_eq!(ask::<u8>(&archive.restore("latest", &[]).unwrap(), "GET a"), 1);
+}
+
+#[test]
 fn an_encrypted_backup_is_restored_from_its_url() {
     let (archive, old) = (Archive::new(), Cluster::start(1, &["--groups", "2"]));
     let (key, endpoint) = (archive.path("key"), format!("{HOST}:{}", old.resp[0]));

@@ -245,8 +245,11 @@ impl Start<'_> {
             created_at: 0,
         };
         let platform = Arc::clone(&setup.prober.platform);
-        let _ =
-            local.0.archiver.set(Archiver::new((store, &setup.config.archive), described, node, platform));
+        let phase = local.0.restore.watch();
+        let is_provisional = Box::new(move || *phase.borrow() == Phase::AwaitingMajority);
+        let archiver =
+            Archiver::new((store, &setup.config.archive), described, node, platform, is_provisional);
+        let _ = local.0.archiver.set(archiver);
         Ok(())
     }
 }

@@ -104,9 +104,13 @@ impl Status {
         self.phase.send_replace(phase);
     }
 
+    pub(crate) fn watch(&self) -> watch::Receiver<Phase> {
+        self.phase.subscribe()
+    }
+
     pub(crate) async fn reached(&self, phase: Phase) {
         // Cannot fail, since `self` holds the sender.
-        let _ = self.phase.subscribe().wait_for(|now| *now >= phase).await;
+        let _ = self.watch().wait_for(|now| *now >= phase).await;
     }
 }
 

@@ -48,6 +48,9 @@ pub(crate) struct Archiver {
     store: Store,
     cluster: ClusterId,
     manifest: Manifest,
+    /// Whether the cluster may still turn out to be one node that has repeated an old restore. Its history would
+    /// hold old data, and be listed as the newest.
+    is_provisional: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Archiver {
@@ -57,6 +60,7 @@ impl Archiver {
         manifest: Manifest,
         node: &Arc<Node>,
         platform: Arc<dyn Platform>,
+        is_provisional: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Arc<Self> {
         let store = store.on(Arc::clone(&platform));
         let shared = Arc::new(Shared {
@@ -69,7 +73,7 @@ impl Archiver {
             counters: Counters::default(),
         });
         let (first, cluster) = (node.groups().into_iter().min_by_key(Group::id), node.identity().cluster);
-        Arc::new(Self { shared, first, sources: Mutex::default(), store, cluster, manifest })
+        Arc::new(Self { shared, first, sources: Mutex::default(), store, cluster, manifest, is_provisional })
     }
 
     /// Needed if this node may lack some groups.
@@ -139,6 +143,9 @@ impl Archiver {
 
     /// Every bootstrap has a new identity, even under the same name, so it never writes into an older history.
     fn history(&self) -> Option<History> {
+        if (self.is_provisional)() {
+            return None;
+        }
         let id = format!("{}-{}", self.cluster, self.first.as_ref()?.identity()?);
         Some(History { store: self.store.clone(), id, manifest: self.manifest.clone() })
     }
