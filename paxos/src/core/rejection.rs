@@ -41,8 +41,10 @@ pub enum TransferRejection {
         /// The target.
         node: NodeId,
     },
-    /// The target is not ready to lead, usually because it is still replaying its log, or its disk is stalled.
-    #[error("node {node} is still starting, or its disk is stalled; retry later or choose another node")]
+    /// The target is not ready to lead, usually because it is still replaying its log, or its disk is new or stalled.
+    #[error(
+        "node {node} is still starting, or its disk is new or stalled; retry later or choose another node"
+    )]
     NotReady {
         /// The target.
         node: NodeId,

@@ -134,9 +134,11 @@ impl Leader {
         if voter.is_witness() {
             return Err(TransferRejection::Witness { node });
         }
-        match self.peers.get(node).filter(|peer| peer.contact.is_alive(base) && peer.is_admitted_as(voter)) {
+        match self.peers.get(node).filter(|peer| peer.contact.is_alive(base)) {
             None => Err(TransferRejection::NotAlive { node }),
-            Some(peer) if !peer.contact.is_ready => Err(TransferRejection::NotReady { node }),
+            Some(peer) if !peer.contact.is_ready || !peer.is_admitted_as(voter) => {
+                Err(TransferRejection::NotReady { node })
+            }
             Some(peer) => Ok(peer.holds()),
         }
     }

@@ -105,6 +105,19 @@ fn a_node_that_lost_its_disk_has_no_vote_until_it_is_readmitted() {
 }
 
 #[test]
+fn a_successor_whose_new_disk_is_not_admitted_is_reported_as_not_ready() {
+    let mut rig = with_pinning(1, 3);
+    rig.lose_disk(3);
+    rig.hold_disk(2);
+    rig.restart(3);
+    rig.pass(300);
+    assert_eq!(rig.status(3).standing, Standing::NotAdmitted);
+    let token = rig.transfer(1, Some(3));
+    let not_ready = paxos::core::TransferRejection::NotReady { node: NodeId(3) };
+    assert_eq!(rig.ending(token), Some(Ending::Transferred(Err(not_ready))));
+}
+
+#[test]
 fn a_node_with_a_new_disk_reuses_no_ballot_of_the_old_one() {
     let mut rig = with_pinning(1, 3);
     rig.lose_disk(3);
