@@ -258,10 +258,15 @@ impl LocalNode {
                 "the restored groups have not all been loaded and copied yet; see '{program} placement show'"
             ));
         }
-        (!self.0.is_serving.load(Relaxed))
-            .then(|| self.0.startup.stage().to_string())
-            .or_else(|| view.obstacle())
-            .or_else(|| self.0.readiness.obstacle())
+        if self.0.is_serving.load(Relaxed) {
+            return view.obstacle().or_else(|| self.0.readiness.obstacle());
+        }
+        let has_halted = view.groups().first().is_some_and(|group| group.halted().is_some());
+        Some(if has_halted {
+            "this node has halted during its startup".into()
+        } else {
+            self.0.startup.stage().to_string()
+        })
     }
 
     fn context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {

@@ -4,7 +4,10 @@ use paxos::service::{Error, Machine, Replica};
 use paxos_server::testing::Cluster;
 use tokio::time::sleep;
 
-use crate::tally::{Command, Command2, Tally, Tally2};
+use crate::{
+    processes::{self, eventually},
+    tally::{Command, Command2, Tally, Tally2},
+};
 
 async fn upgrade(cluster: &mut Cluster<Tally>, node: u64) -> Replica<Tally2> {
     let replica = cluster.restart_with(node, |_| Ok(Machine::new(Tally2::default()))).await;
@@ -70,4 +73,17 @@ async fn a_node_can_be_rolled_back_only_until_the_last_one_is_upgraded() {
         assert!(group.poison().borrow().is_none());
     }
     assert_eq!(upgrade(&mut cluster, 1).await.handle().call(&Command2::Double).await, Ok(2));
+}
+
+#[test]
+fn an_outdated_node_that_halts_at_startup_is_not_reported_as_catching_up() {
+    let mut cluster = processes::Cluster::new("ledger");
+    cluster.release = "2";
+    cluster.bootstrap("");
+    cluster.destroy(3);
+    cluster.release = "1";
+    cluster.start(3, &cluster.members());
+    let status =
+        eventually("upgrade it", || cluster.run(&format!("status --endpoints {}", cluster.http(3))).1);
+    assert!(!status.contains("catching up with a leader"), "{status}");
 }
