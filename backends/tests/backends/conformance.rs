@@ -1,16 +1,19 @@
 //! Runs the `Storage` conformance suite against every backend.
 
-use std::path::Path;
+use std::{ops::Range, path::Path};
 
+use async_trait::async_trait;
 use paxos::{
-    GroupId, Slot, Storage,
-    storage::{Owner, StorageError},
+    Accepted, GroupId, Slot, Storage,
+    storage::{Finding, Owner, Recovered, StorageError, WriteBatch},
     testing::storage::{Place, flip_in_files},
 };
 use paxos_backends::{LevelDb, Memory, MemoryDisk, Sqlite, Wal, WalOptions};
 use tempfile::TempDir;
 
 paxos::storage_conformance!(memory, InMemory::default);
+
+paxos::storage_conformance!(memory_with_torn_tails, TornTails::default);
 
 paxos::storage_conformance!(leveldb, LevelDbPlace::default);
 
@@ -41,6 +44,51 @@ impl Place for InMemory {
 
     fn damage(&mut self, group: GroupId, slot: Slot, _: &[u8]) -> bool {
         self.0.damage(group, slot)
+    }
+}
+
+/// A memory disk that discards its unsynced batches whenever it is opened, and reports that.
+#[derive(Default)]
+struct TornTails(MemoryDisk);
+
+impl Place for TornTails {
+    fn open(&mut self, owner: Owner) -> Result<Box<dyn Storage>, StorageError> {
+        let finding =
+            (self.0.unsynced_batches() > 0).then(|| Finding::TornTail { detail: "unsynced".into() });
+        self.0.crash(0);
+        Ok(Box::new(WithFinding(Memory::open(&self.0, owner)?, finding)))
+    }
+
+    fn damage(&mut self, group: GroupId, slot: Slot, _: &[u8]) -> bool {
+        self.0.damage(group, slot)
+    }
+}
+
+struct WithFinding(Memory, Option<Finding>);
+
+#[async_trait]
+impl Storage for WithFinding {
+    async fn recover(&mut self) -> Result<Recovered, StorageError> {
+        let mut recovered = self.0.recover().await?;
+        recovered.findings.extend(self.1.take());
+        Ok(recovered)
+    }
+
+    async fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
+        self.0.write(batch).await
+    }
+
+    async fn read(
+        &mut self,
+        group: GroupId,
+        slots: Range<Slot>,
+        max_bytes: usize,
+    ) -> Result<Vec<(Slot, Accepted)>, StorageError> {
+        self.0.read(group, slots, max_bytes).await
+    }
+
+    async fn close(&mut self) -> Result<(), StorageError> {
+        self.0.close().await
     }
 }
 
