@@ -20,7 +20,7 @@ pub enum Alarm {
         /// The missing slot.
         slot: Slot,
     },
-    /// So many voters have a damaged record for a slot that it is impossible to determine whether a value was
+    /// So many voters have a damaged or lost record for a slot that it is impossible to determine whether a value was
     /// chosen. The leader never guesses: it proposes nothing at or above the slot, and keeps asking those
     /// voters. It resumes when enough records are readable again, usually after a restart. If they are lost
     /// permanently, the group must be bootstrapped again.

@@ -103,6 +103,11 @@ impl Promises {
         self.reports.contains_key(&node)
     }
 
+    /// Whether `node` has reported completely, even if from a disk that has no vote.
+    pub(super) fn has_complete(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.covered == Slot::MAX)
+    }
+
     /// Whether a quorum of `members` has reported completely, and the local commit index `chosen` has reached
     /// that of every complete report.
     pub(super) fn are_complete(&self, members: &Membership, chosen: Slot) -> bool {

@@ -257,8 +257,10 @@ impl Leader {
         let mut asked = promises.missing(base.log.members(), base.log.chosen());
         if let Stage::Undecided { since, .. } = stage {
             let timeout = base.config.election_timeout * 4;
+            // A voter that answers from a new disk has lost its record too.
+            let have_reported = asked.iter().all(|(voter, _)| promises.has_complete(*voter));
             // While the log lags, the slot may still be learned from a peer.
-            let is_undecidable = asked.is_empty() && !base.log.lags() && base.now.since(*since) >= timeout;
+            let is_undecidable = have_reported && !base.log.lags() && base.now.since(*since) >= timeout;
             asked.extend(promises.damaged_at(self.next).map(|voter| (voter, self.next)));
             if is_undecidable && base.catch_up.mark_undecidable(self.next) {
                 // Every voter has reported and the slot is still undecided, so an operator must be alerted.

@@ -33,8 +33,24 @@ pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usiz
             })
     };
     oracle.membership().is_quorum(is_intact)
+        && stays_decidable(cluster, victim, group, slot)
         && has_other_copy(cluster, victim, group)
         && oracle.proposed_memberships().all(|next| next.is_quorum(is_intact))
+}
+
+/// A slot that no node knows to be chosen must be chosen again by its own voters, whatever membership follows it. If
+/// a majority of them has lost its record, the leader cannot tell which value that must be.
+fn stays_decidable(cluster: &Cluster<'_>, victim: usize, group: usize, slot: Slot) -> bool {
+    let can_report = |voter: &Member| {
+        cluster.node(voter.node).is_some_and(|node| {
+            node.hardware.index() != victim
+                && voter.admits(node.hardware.storage)
+                && !node.durable(group).damaged.contains(&slot)
+        })
+    };
+    let earlier = cluster.groups[group].oracle.memberships().filter(|(at, _)| *at < slot);
+    cluster.nodes.iter().any(|node| node.durable(group).hard.chosen >= slot)
+        || earlier.last().is_none_or(|(_, membership)| membership.is_quorum(can_report))
 }
 
 /// Whether every damaged record and lost state of the group can still be repaired if this node loses its disk.

@@ -177,6 +177,26 @@ fn an_unrecoverable_slot_raises_an_alarm_and_is_never_guessed() {
 }
 
 #[test]
+fn a_lost_disk_and_a_damaged_record_of_its_readmission_raise_the_alarm() {
+    let mut rig = Rig::with_storage_pinning(3, Config::default());
+    rig.elect(2);
+    rig.pass(1_000);
+    let slot = rig.chosen().next();
+    rig.lose_disk(1);
+    rig.restart(1);
+    // n3 accepts the readmission only after the leader has crashed, so no node knows that it is chosen.
+    rig.hold_disk(3);
+    rig.pass(400);
+    rig.crash(2);
+    rig.release_disk(3);
+    assert_eq!(rig.chosen(), slot);
+    restart_damaged(&mut rig, 2, &[slot.0]);
+    rig.pass(9_000);
+    assert!((1..=3).all(|node| rig.status(node).chosen < slot));
+    assert_eq!(rig.undecidable(), Some(slot));
+}
+
+#[test]
 fn an_unrecoverable_slot_is_decided_once_its_record_is_restored() {
     let (mut rig, slot) = the_choosing_quorum_is_damaged();
     let whole = rig.copy_disk(1);
