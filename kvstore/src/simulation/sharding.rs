@@ -23,6 +23,12 @@ const HASH_TAGS: u64 = 8;
 
 pub(super) async fn grow_and_shrink(cluster: &Cluster, archive: &Archive) -> Result<(), String> {
     cluster.wait_until_ready().await?;
+    for node in cluster.members() {
+        let held = cluster.processes.store(node).map(|server| server.cluster.replicas.local().len());
+        if held != Some(cluster.world.plan.groups.into()) {
+            return Err(format!("node {node} of three is ready with only {held:?} groups"));
+        }
+    }
     if cluster.world.plan.has(Feature::Upgrade) {
         upgrade(cluster).await?;
     }

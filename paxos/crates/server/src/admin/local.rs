@@ -252,7 +252,7 @@ impl LocalNode {
 
     /// Why the node is not ready, apart from the state of its replicas.
     pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
-        if self.0.restore.phase() == Phase::Copying {
+        if self.0.restore.phase() == Phase::Copying || self.0.restore.awaits_replicas() {
             let program = self.0.program;
             return Some(format!(
                 "the restored groups have not all been loaded and copied yet; see '{program} placement show'"

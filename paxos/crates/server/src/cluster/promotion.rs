@@ -41,12 +41,19 @@ pub(super) async fn finish_restore(
         if status.phase() == Phase::Copying {
             if let Some(sharding) = local.sharding() {
                 let mut map = sharding.placement.watch();
-                if map.wait_for(|map| is_copied(&sharding, map, manifest.members.len())).await.is_err() {
+                if map.wait_for(|map| is_copied(&sharding, map, manifest)).await.is_err() {
                     return;
                 }
-                record(requests, Phase::Copying);
+                status.set_awaits_replicas(true);
             }
             status.enter(Phase::Complete);
+        }
+        if let Some(sharding) = local.sharding().filter(|_| status.awaits_replicas()) {
+            let mut map = sharding.placement.watch();
+            if map.wait_for(|map| !sharding.is_on(map) || !may_be_needed(map, manifest)).await.is_ok() {
+                record(requests, Phase::Copying);
+                status.set_awaits_replicas(false);
+            }
         }
     };
     tokio::join!(advance, report_missing_members(requests, groups));
@@ -86,10 +93,20 @@ fn record(Requests { setup, .. }: &Requests, finished: Phase) {
 }
 
 /// Whether every shard is on a majority of its intended voters.
-fn is_copied(sharding: &Sharding, map: &Map, initial_members: usize) -> bool {
-    let intended = map.policy.voters.min(initial_members).min(map.nodes.len());
+fn is_copied(sharding: &Sharding, map: &Map, manifest: &Manifest) -> bool {
+    let intended = intended_voters(map, manifest);
     let has_majority = map.groups.values().all(|it| !it.is_unconfirmed && it.voters.len() > intended / 2);
     !sharding.is_on(map) || map.groups.len() == sharding.shards().len() && has_majority
+}
+
+/// Whether some shard lacks a voter, and is not on this node.
+fn may_be_needed(map: &Map, manifest: &Manifest) -> bool {
+    let (intended, own) = (intended_voters(map, manifest), NodeId(manifest.node));
+    map.groups.values().any(|it| it.voters.len() < intended && !it.voters.contains(&own))
+}
+
+fn intended_voters(map: &Map, manifest: &Manifest) -> usize {
+    map.policy.voters.min(manifest.members.len()).min(map.nodes.len())
 }
 
 /// Waits until `holds` has been true of every group's membership.

@@ -41,7 +41,7 @@ pub(crate) struct Record {
     /// Cleared by the first member after [`Phase::AwaitingMajority`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_only_copy: bool,
-    /// Set after [`Phase::Copying`].
+    /// Set after [`Phase::Copying`], once the node [awaits no replicas](Status::awaits_replicas).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_copied: bool,
 }
@@ -84,11 +84,16 @@ pub(crate) struct Status {
     phase: watch::Sender<Phase>,
     /// A copy that every write can read without a lock.
     is_complete: AtomicBool,
+    awaits_replicas: AtomicBool,
 }
 
 impl Status {
     pub(crate) fn new(phase: Phase) -> Self {
-        Self { phase: watch::Sender::new(phase), is_complete: (phase == Phase::Complete).into() }
+        Self {
+            phase: watch::Sender::new(phase),
+            is_complete: (phase == Phase::Complete).into(),
+            awaits_replicas: false.into(),
+        }
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -97,6 +102,16 @@ impl Status {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.is_complete.load(Relaxed)
+    }
+
+    /// Whether a restored shard may still need this node as a voter. The node serves, but is not ready: operators
+    /// stop or rebuild a node once all are ready, which a shard with two voters does not survive.
+    pub(crate) fn awaits_replicas(&self) -> bool {
+        self.awaits_replicas.load(Relaxed)
+    }
+
+    pub(crate) fn set_awaits_replicas(&self, awaits: bool) {
+        self.awaits_replicas.store(awaits, Relaxed);
     }
 
     pub(crate) fn enter(&self, phase: Phase) {
