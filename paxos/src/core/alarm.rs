@@ -20,8 +20,8 @@ pub enum Alarm {
         /// The missing slot.
         slot: Slot,
     },
-    /// So many voters have a damaged or lost record for a slot that it is impossible to determine whether a value was
-    /// chosen. The leader never guesses: it proposes nothing at or above the slot, and keeps asking those
+    /// Too few voters have an intact record of a slot to determine whether a value was chosen.
+    /// The leader never guesses: it proposes nothing at or above the slot, and keeps asking the other
     /// voters. It resumes when enough records are readable again, usually after a restart. If they are lost
     /// permanently, the group must be bootstrapped again.
     Undecidable {

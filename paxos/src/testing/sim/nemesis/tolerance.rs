@@ -39,7 +39,7 @@ pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usiz
 }
 
 /// A slot that no node knows to be chosen must be chosen again by its own voters, whatever membership follows it. If
-/// a majority of them has lost its record, the leader cannot tell which value that must be.
+/// a majority of them have lost their records, the leader cannot determine the value.
 fn stays_decidable(cluster: &Cluster<'_>, victim: usize, group: usize, slot: Slot) -> bool {
     let can_report = |voter: &Member| {
         cluster.node(voter.node).is_some_and(|node| {
