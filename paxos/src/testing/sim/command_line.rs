@@ -126,7 +126,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--storms" => args.options.storms = Some(within(&word, &value()?, 99)? as u32),
             "--shrink" => args.shrink = true,
             "--faults" => args.options.faults = fault_set(&value()?)?,
-            "--trace" => args.options.trace = Some(|line| println!("{line}")),
+            "--trace" => args.options.trace = Some(print_trace),
             "--first" => args.first = true,
             "--coverage" => args.coverage = true,
             "--paths" => args.paths = true,
@@ -137,6 +137,14 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         return Err("--trace and --shrink need one --seed".into());
     }
     Ok(Some(args))
+}
+
+/// Ends the program if the reader of the trace has, as `head` does. The run has not passed then.
+fn print_trace(line: &str) {
+    use std::io::Write;
+    if writeln!(std::io::stdout(), "{line}").is_err() {
+        std::process::exit(1);
+    }
 }
 
 fn number(option: &str, text: &str) -> Result<u64, String> {

@@ -9,7 +9,7 @@
 //!
 //! This is the last phase, because a forked group has no single history left to check.
 
-use std::{format, vec::Vec};
+use std::{collections::BTreeMap, format, vec::Vec};
 
 use crate::{
     testing::sim::{
@@ -87,11 +87,11 @@ fn fork(sim: &mut Simulation<'_>, side: &[usize], holders: &[usize]) -> Check {
     cluster.world.coverage.record_machine(MachineEvent::LossExcused);
     cluster.world.altered.extend(cluster.nodes.iter().map(Node::id));
     cluster.world.is_forked = true;
-    let logs = |cluster: &Cluster<'_>| -> Vec<_> {
+    let logs = |cluster: &Cluster<'_>| -> Vec<BTreeMap<_, _>> {
         holders
             .iter()
-            .map(|node| cluster.nodes[*node].durable(GROUP).entries.last_key_value())
-            .map(|last| last.map(|(slot, held)| (*slot, held.entry.clone())))
+            .map(|node| cluster.nodes[*node].durable(GROUP).entries.iter())
+            .map(|log| log.map(|(slot, held)| (*slot, held.entry.clone())).collect())
             .collect()
     };
     let before = logs(cluster);
@@ -110,7 +110,11 @@ fn fork(sim: &mut Simulation<'_>, side: &[usize], holders: &[usize]) -> Check {
             node + 1
         );
     }
-    let is_kept = before.iter().zip(logs(cluster)).all(|(before, now)| now.is_none() || *before == now);
+    // A holder may learn later entries from another holder before either is quarantined.
+    let is_kept = before.iter().zip(logs(cluster)).all(|(own, now)| {
+        let is_held = |(slot, entry)| before.iter().any(|log| log.get(slot) == Some(entry));
+        now.is_empty() || (now.keys().next_back() >= own.keys().next_back() && now.iter().all(is_held))
+    });
     ensure!(is_kept, "rollback", "a log with the only copy of acknowledged writes was changed");
     let stopped = side.iter().find(|node| quarantine(cluster, **node).is_some());
     ensure!(stopped.is_none(), "rollback", "the side with a quorum has lost the node at index {stopped:?}");
