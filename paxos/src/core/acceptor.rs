@@ -34,10 +34,11 @@ impl Base {
 
     /// Answers a pre-vote request.
     pub(super) fn on_pre_vote(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
-        let is_free = !self.hears_leader() && self.bound_until(None).is_none();
+        let is_free = !self.hears_leader() && self.bound_until(None).is_none() && !self.is_sending_promise();
         // Refuse a candidate that needs entries that this node has trimmed: it would first have to fetch a
         // snapshot, whereas this node could lead immediately.
-        let granted = is_free && ballot > self.min_ballot() && self.log.trimmed() <= chosen;
+        let is_better = self.log.trimmed() > chosen && !self.lacks_snapshot();
+        let granted = is_free && ballot > self.min_ballot() && !is_better;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send_evidence(from);
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });

@@ -5,6 +5,9 @@
 //! win from disrupting the group. If a quorum agrees, the replica becomes a [`Candidate`] with a ballot above
 //! any it has seen, and collects promises (phase 1 of Paxos). It becomes leader once it has a quorum of
 //! promises and has learned every entry that those voters know to be chosen.
+//!
+//! A replica with a damaged chosen entry runs phase 1 only to repair it. Its peers may hold the entry without knowing
+//! that it is chosen, and be unable to lead until they have this replica's state.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -44,7 +47,7 @@ impl PreVote {
             base.schedule_early_election();
             return None;
         }
-        if !base.could_lead() {
+        if !base.could_lead() && base.repairable_by_promises().is_none() {
             return None;
         }
         // A voter that has no record of this disk ignores it until it presents the group's identity. That cannot wait
@@ -84,6 +87,8 @@ pub(super) struct Candidate {
     /// The promises received so far, including this node's own once it is durable.
     pub(super) promises: Promises,
     retry_at: Time,
+    /// The damaged chosen slot at which the promises begin, if they are collected for a repair.
+    repairs_from: Option<Slot>,
     /// The ballot of the leader that is transferring leadership to this candidate.
     released: Option<Ballot>,
     /// A client explicitly asked for this node to lead.
@@ -108,12 +113,18 @@ impl Candidate {
         let moved = base.log.accepted_membership().filter(|next| next.version > base.log.members().version);
         let reaches_accepted = moved.is_some();
         base.outputs.extend(moved.map(Output::Peers));
-        let from = base.log.chosen().next();
+        let repairs_from = base.repairable_by_promises();
+        let from = repairs_from.unwrap_or(base.log.chosen().next());
         let voters = base.log.members().voters().map(|voter| (voter, from)).collect();
         base.ask_for_promises(ballot, voters, released);
         let promises = Promises::default();
         let retry_at = base.retry_at();
-        Some(Self { ballot, promises, retry_at, released, by_hand, reaches_accepted })
+        Some(Self { ballot, promises, retry_at, repairs_from, released, by_hand, reaches_accepted })
+    }
+
+    /// The last slot on which the voters need not report.
+    fn known(&self, base: &Base) -> Slot {
+        self.repairs_from.map_or(base.log.chosen(), Slot::previous)
     }
 
     /// Counts this node's own promise, which is now durable.
@@ -132,7 +143,7 @@ impl Candidate {
         reported: Reported,
         deadline: Time,
     ) -> Transition {
-        if self.promises.take(from, chosen, base.log.chosen(), reported) {
+        if self.promises.take(from, chosen, self.known(base), reported) {
             self.retry_at = base.retry_at();
             base.wait_until(Some(deadline));
         }
@@ -143,7 +154,10 @@ impl Candidate {
     /// Becomes leader once a quorum has reported completely and the local commit index has reached the
     /// highest one reported.
     pub(super) fn conclude(&self, base: &mut Base) -> Transition {
-        if !self.promises.are_complete(base.log.members(), base.log.chosen()) {
+        if let Some(first) = self.repairs_from {
+            return self.repair(base, first);
+        }
+        if !self.promises.are_complete(base.log.members(), base.log.chosen()) || self.misses_chosen(base) {
             return Transition::Stay;
         }
         let is_too_low = self.ballot < base.log.membership().ballot || self.ballot.round < base.first_round();
@@ -154,6 +168,26 @@ impl Candidate {
             return Transition::Follow(None);
         }
         Transition::Lead
+    }
+
+    /// Whether a peer knows that the next slot is chosen, but no voter has reported an entry there. Either a higher
+    /// ballot has chosen it, or these voters have discarded their logs and are replaying an obsolete membership.
+    fn misses_chosen(&self, base: &Base) -> bool {
+        let next = base.log.chosen().next();
+        base.log.lags() && base.log.get(next).is_none() && !self.promises.mention(next)
+    }
+
+    /// Rewrites the damaged chosen entries from `first` on that the promises determine.
+    fn repair(&self, base: &mut Base, first: Slot) -> Transition {
+        let (log, mut next) = (&mut base.log, Transition::StepDown);
+        let lost: Vec<Slot> = log.damage.lost_from(first).take_while(|slot| *slot <= log.chosen()).collect();
+        for slot in lost {
+            match self.promises.value_of_chosen(slot, log.members()) {
+                Some(accepted) => _ = log.repair(slot, accepted.clone()),
+                None => next = Transition::Stay,
+            }
+        }
+        next
     }
 
     /// Retries missing promises or chunks. Starts a new pre-vote if the election timer has expired.
@@ -168,7 +202,7 @@ impl Candidate {
         }
         if base.now >= self.retry_at {
             self.retry_at = base.retry_at();
-            let missing = self.promises.missing(base.log.members(), base.log.chosen());
+            let missing = self.promises.missing(base.log.members(), self.known(base));
             base.ask_for_promises(self.ballot, missing, self.released);
         }
         Transition::Stay
@@ -184,6 +218,17 @@ impl Candidate {
 }
 
 impl Base {
+    /// The first damaged slot that the current voters have chosen, if the others could determine its value, and no
+    /// snapshot is about to replace it.
+    fn repairable_by_promises(&self) -> Option<Slot> {
+        let log = &self.log;
+        let first = log.damage.lost_from(log.membership().at.next()).next()?;
+        let is_possible = first <= log.chosen()
+            && log.members().is_quorum(|voter| voter.node != self.identity.node)
+            && !(self.lacks_snapshot() || self.fetch_status().is_some() || self.is_disk_stalled());
+        is_possible.then_some(first)
+    }
+
     /// A ballot above every ballot seen, or `None` if the rounds are exhausted.
     fn next_ballot(&mut self) -> Option<Ballot> {
         let Some(round) = self.log.highest_ballot().round.checked_add(1) else {

@@ -128,9 +128,21 @@ impl Promises {
     /// count.
     pub(super) fn quorum_reported(&self, slot: Slot, members: &Membership) -> bool {
         let is_whole = self.reports.values().all(|report| report.damaged.is_empty());
-        if is_whole || planted::is("damaged_slot_counts") {
-            return true;
-        }
+        is_whole || planted::is("damaged_slot_counts") || self.quorum_covers(slot, members)
+    }
+
+    /// The value of a slot that `members` had chosen before these promises were requested, once a quorum has reported
+    /// on it. That quorum includes a voter of the choosing ballot, and all higher ballots have the same value.
+    pub(super) fn value_of_chosen(&self, slot: Slot, members: &Membership) -> Option<&Accepted> {
+        self.found.get(&slot).filter(|_| self.quorum_covers(slot, members))
+    }
+
+    /// Whether any acceptor has reported an entry or a damaged record in `slot`.
+    pub(super) fn mention(&self, slot: Slot) -> bool {
+        self.found.contains_key(&slot) || self.damaged_at(slot).next().is_some()
+    }
+
+    fn quorum_covers(&self, slot: Slot, members: &Membership) -> bool {
         let covers = |report: &&Report| {
             report.covered == Slot::MAX && report.chosen < slot && !report.damaged.contains(&slot)
         };

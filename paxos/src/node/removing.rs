@@ -45,8 +45,9 @@ impl Node {
     /// again with the old membership. A voter that has forgotten its promises can violate safety.
     ///
     /// For the same reason, a former voter returns with [`rejoin_group`](Self::rejoin_group). A stale replica
-    /// still counts this disk as a voter, and could form a quorum with an empty replica, so
-    /// [`join_group`](Self::join_group) is safe only once every other replica knows that this node left.
+    /// still counts this disk as a voter, and could form a quorum with an empty replica. So could the empty replica
+    /// alone, if it was once the only voter and restarts while it replays that part of the log.
+    /// [`join_group`](Self::join_group) protects against neither.
     ///
     /// Once started, the removal completes even if the future is dropped.
     ///

@@ -25,6 +25,9 @@ const MAX_UNANSWERED: u8 = 4;
 /// The backoff after a failed fetch starts at one election timeout and doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 7;
 
+/// The limit instead of [`MAX_DOUBLINGS`] if the peer had nothing to send. Asking the next one costs little.
+const MAX_DOUBLINGS_WITHOUT_DATA: u32 = 2;
+
 /// Maximum number of peers whose failures are remembered.
 const MAX_FAILED: usize = 64;
 
@@ -289,6 +292,9 @@ impl Base {
         if total == 0 && (upto == fetch.upto || fetch.upto == Slot::ZERO) {
             if upto == fetch.gone {
                 // The peer has no newer snapshot, so this one must be unreadable there.
+                if fetching.partial.bytes == 0 {
+                    fetching.failures = fetching.failures.min(MAX_DOUBLINGS_WITHOUT_DATA);
+                }
                 return self.fail_fetch();
             }
             *fetch = Fetch { gone: upto, ..Fetch::new(from, Slot::ZERO, 0) };

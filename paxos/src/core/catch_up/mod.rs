@@ -17,7 +17,7 @@
 //!   Until then it waits and retries.
 //! - **At or below the commit index**, the chosen value is requested from peers like a missing entry, or
 //!   arrives in a snapshot if they have trimmed it. Until then this node answers `Learn` for the slot with no
-//!   entries, and its state machine waits.
+//!   entries, and its state machine waits. Without a leader, it also runs [phase 1](super::election) for the slot.
 //! - **At or below the newest local snapshot**, the slot is not needed, and the log is trimmed past it.
 //! - **If no snapshot covers the trimmed part of the log**, because all snapshots are damaged or missing, one
 //!   is fetched from a peer. Until then this node still votes on the slots in its log, but cannot serve the

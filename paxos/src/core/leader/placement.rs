@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::Leader;
+use super::{Leader, progress::Progress};
 use crate::core::{
     Base,
     placement::{Disk, HandoverReason, Offense, Signal, Trial, View, Voter},
@@ -101,7 +101,7 @@ impl Leader {
             return Disk::Working;
         }
         // The other disks may hang too, and not know it yet. They must have stored what this one has not.
-        if base.is_disk_stalled() && self.others_hold(base, self.stuck_slot()) {
+        if base.is_disk_stalled() && self.others_are_quorum(base, |peer| peer.holds() >= self.stuck_slot()) {
             Disk::Stalled
         } else {
             Disk::Suspect
@@ -112,11 +112,25 @@ impl Leader {
     /// cannot be sent entries until they have caught up, possibly from this disk. No successor is ready for a
     /// handover then, but a new leader needs no votes for earlier slots.
     pub(super) fn is_blocked_by_disk(&self, base: &Base) -> bool {
+        let keeps_up = |peer: &Progress| {
+            (self.stuck_slot()..peer.known_chosen.plus(base.max_ahead())).contains(&peer.holds())
+        };
         // By then, a voter whose own disk hangs has reported that.
         base.disk_stalls_at().is_some_and(|at| at.plus(base.stall_timeout()) <= base.now)
-            && self.others_hold(base, Slot::ZERO)
-            && !self.others_hold(base, self.stuck_slot())
+            && self.others_are_quorum(base, |_| true)
+            && !self.others_are_quorum(base, keeps_up)
             && !planted::is("stalled_leader_stays")
+    }
+
+    /// Keeps a write pending while entries may be waiting for a peer that needs this node's snapshot. Only the log
+    /// shows whether the disk hangs, and a leader whose window is full writes nothing else.
+    pub(super) fn probe_disk(&self, base: &mut Base) {
+        if base.log.chosen().next() < self.next
+            && base.disk_stalls_at().is_none()
+            && base.is_snapshot_being_fetched()
+        {
+            base.log.write_hard_state();
+        }
     }
 
     /// The first slot that this node's disk has not stored, or else the last one.
@@ -124,11 +138,14 @@ impl Leader {
         self.own_matched.next().min(self.next.previous())
     }
 
-    /// Whether a quorum of working voters other than this node holds the log up to `slot`.
-    fn others_hold(&self, base: &Base, slot: Slot) -> bool {
-        base.log.members().is_quorum(|voter| match self.counting_voter(voter) {
-            Some(peer) if voter.is_witness() => peer.contact.is_alive(base) && peer.holds() >= slot,
-            _ => self.may_succeed(base, voter.node).is_ok_and(|holds| holds >= slot),
+    /// Whether a quorum of working voters other than this node satisfies `condition`.
+    fn others_are_quorum(&self, base: &Base, condition: impl Fn(&Progress) -> bool) -> bool {
+        base.log.members().is_quorum(|voter| {
+            self.counting_voter(voter).is_some_and(|peer| {
+                peer.contact.is_alive(base)
+                    && (peer.contact.is_ready || voter.is_witness())
+                    && condition(peer)
+            })
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps a large `Promise` from being sent again while it is in flight.
+//! Keeps a large `Promise` from being sent again, or made obsolete by another candidate, while it is in flight.
 
 use core::time::Duration;
 
@@ -18,14 +18,22 @@ pub(super) struct SentPromise {
     /// The time allowed for the largest chunk.
     timeout: Duration,
     progress_at: Time,
+    asked_at: Time,
 }
 
 impl Base {
+    /// Whether a candidate is still collecting this node's promise. The voters with smaller promises time out
+    /// meanwhile, and each new ballot would restart the transfer.
+    pub(crate) fn is_sending_promise(&self) -> bool {
+        self.serving.promise.is_some_and(|sent| self.now.since(sent.asked_at) < self.config.election_timeout)
+    }
+
     /// Whether the answer to a `Prepare` is in flight. If so, the candidate is asked to wait for it.
     pub(crate) fn is_promise_in_flight(&mut self, ballot: Ballot, first: Slot) -> bool {
         let covers =
             |sent: &&mut SentPromise| sent.ballot == ballot && (sent.first..=sent.last).contains(&first);
         let Some(sent) = self.serving.promise.as_mut().filter(covers) else { return false };
+        sent.asked_at = self.now;
         if first > sent.first {
             (sent.first, sent.progress_at) = (first, self.now);
         }
@@ -49,9 +57,17 @@ impl Base {
             }
             (count, total, largest, last) = (count + 1, total + bytes, largest.max(bytes), chunk.last);
         }
-        self.serving.promise = chunks.first().filter(|_| total > limits.initial_window()).map(|chunk| {
+        let is_large = total > limits.initial_window() || count < chunks.len();
+        self.serving.promise = chunks.first().filter(|_| is_large).map(|chunk| {
             let timeout = Timeout::default().duration(limits.min_timeout(), largest);
-            SentPromise { ballot, first: chunk.first, last, timeout, progress_at: self.now }
+            SentPromise {
+                ballot,
+                first: chunk.first,
+                last,
+                timeout,
+                progress_at: self.now,
+                asked_at: self.now,
+            }
         });
         count
     }

@@ -241,6 +241,25 @@ fn a_large_promise_is_sent_once_and_its_candidate_waits_for_it() {
 }
 
 #[test]
+fn a_voter_whose_promise_was_small_does_not_interrupt_the_transfer_of_a_large_one() {
+    let mut rig = led_by(1, 5);
+    for _ in 0..3 {
+        rig.propose(1, &vec![b'x'; MIB]);
+    }
+    rig.settle_where(|packet| packet.to == 2);
+    rig.crash(1);
+    rig.crash(5);
+    rig.take(|_| true);
+    rig.shape_link(2, 3, 5 * MBIT, ROUND_TRIP);
+    rig.shape_link(2, 4, 5 * MBIT, ROUND_TRIP);
+    while rig.status(3).phase != Phase::Candidate {
+        rig.pass_for_where(&[3], 1, |packet| packet.from == 3 || packet.message.name() != "canvass");
+    }
+    rig.take(|packet| packet.message.name() == "canvass");
+    within_bounds(&mut rig, 5, 3 * MIB, pass, |rig| rig.leader() == Some(3));
+}
+
+#[test]
 fn a_large_command_crosses_each_link_once_and_causes_no_election() {
     let mut rig = far_apart();
     let ballot = rig.status(1).leader;

@@ -145,3 +145,52 @@ fn a_value_known_chosen_only_by_a_node_that_lost_its_snapshots_is_recovered_from
         assert!(!rig.status(node).lacks_snapshot);
     }
 }
+
+#[test]
+fn a_node_that_lost_its_snapshots_grants_the_pre_vote_of_a_candidate_behind_its_trim_point() {
+    let mut rig = after_commands(1, with_snapshots());
+    rig.isolate(2);
+    write(&mut rig, 1);
+    rig.pass(300);
+    rig.step(3, Input::TakeSnapshot);
+    rig.crash(1);
+    restart_without_snapshots(&mut rig, 3);
+    rig.take(|_| true);
+    rig.heal();
+    rig.pass_for_where(&[2], 2_000, |packet| packet.to == 3);
+    let grants = rig.take(|packet| matches!(packet.message, Message::CanvassReply { granted: true, .. }));
+    assert!(!grants.is_empty(), "n3 cannot lead instead");
+}
+
+#[test]
+fn a_node_that_found_no_snapshot_for_a_long_time_fetches_one_soon_after_a_peer_returns() {
+    let mut rig = after_snapshots(6, &[1, 2, 3]);
+    rig.crash(1);
+    rig.make_snapshots_unreadable(2);
+    restart_without_snapshots(&mut rig, 3);
+    rig.pass(60_000);
+    assert!(rig.status(3).lacks_snapshot);
+    rig.restart(1);
+    rig.pass(6_000);
+    assert!(!rig.status(3).lacks_snapshot);
+}
+
+#[test]
+fn a_damaged_entry_that_no_peer_knows_to_be_chosen_is_repaired_although_no_peer_can_lead() {
+    let mut rig = after_snapshots(2, &[2, 3]);
+    rig.propose(1, b"known to n1 only");
+    rig.settle();
+    rig.pass_for_where(&[1], 150, |packet| packet.from != 1);
+    rig.flush(1);
+    rig.crash(1);
+    rig.take(|_| true);
+    rig.damage(1, 3);
+    for node in [2, 3] {
+        rig.hold_snapshots(node);
+        restart_without_snapshots(&mut rig, node);
+    }
+    rig.restart(1);
+    assert_eq!([1, 2, 3].map(|node| rig.status(node).chosen.0), [3, 2, 2]);
+    rig.pass(5_000);
+    assert_eq!((rig.leader(), rig.applied(1).last()), (Some(1), Some(&"known to n1 only")));
+}

@@ -252,8 +252,10 @@ fn a_leader_that_restarts_with_damage_does_not_lead_until_it_is_repaired() {
     restart_damaged(&mut rig, 1, &[1, 3]);
     rig.take(|_| true);
     rig.step(1, Input::Tick);
-    rig.pass_for_where(&[1], 2_000, |_| false);
-    assert_eq!(rig.status(1).phase, Phase::Follower, "its repair requests were not delivered");
+    for _ in 0..2_000 {
+        rig.pass_for_where(&[1], 1, |packet| !matches!(packet.message, Message::Learn { .. }));
+        assert_ne!(rig.status(1).phase, Phase::Leader, "its repair requests were not delivered");
+    }
     rig.pass(3_000);
     assert_eq!(rig.applied(1), rig.applied(2));
     assert!(is_intact(&mut rig, 1));

@@ -108,3 +108,62 @@ fn a_stalled_follower_is_refused_as_leader_and_starts_no_election() {
     rig.pass_for(&[2], 3_000);
     assert_eq!((rig.status(2).phase, rig.status(2).promised), (Phase::Follower, promised));
 }
+
+/// n1 leads at a new ballot. Only it knows that the first slots are chosen, and its reads hang.
+fn with_followers_behind_a_gap(has_trimmed: bool) -> Rig {
+    let config = Config {
+        max_window_entries: 4,
+        max_cache_bytes: 0,
+        snapshots: true,
+        keep_entries: 0,
+        max_laggard_entries: 0,
+        ..Config::default()
+    };
+    let mut rig = led_by_1_with(3, config);
+    (0..4).for_each(|_| _ = rig.propose(1, b"known to n1 only"));
+    rig.settle_where(|packet| is_accept(packet) || packet.to == 1);
+    rig.pass_for_where(&[1], 150, |_| false);
+    if has_trimmed {
+        rig.step(1, Input::TakeSnapshot);
+    }
+    rig.flush(1);
+    rig.crash(1);
+    rig.take(|_| true);
+    rig.restart(1);
+    rig.slow_down_reads(1, Duration::from_hours(1));
+    rig.elect(1);
+    assert!(rig.status(2).chosen < rig.chosen() && rig.status(3).chosen < rig.chosen());
+    rig
+}
+
+fn fill_windows(rig: &mut Rig) {
+    for _ in 0..12 {
+        rig.propose(1, b"later");
+        rig.settle();
+    }
+}
+
+fn others_serve(rig: &mut Rig) -> bool {
+    rig.pass(10_000);
+    let command = rig.propose(2, b"served");
+    rig.pass(1_000);
+    happened(rig, command)
+}
+
+#[test]
+fn a_stalled_leader_steps_down_if_its_followers_can_accept_no_more_until_they_catch_up() {
+    let mut rig = with_followers_behind_a_gap(false);
+    rig.hold_disk(1);
+    fill_windows(&mut rig);
+    assert!(others_serve(&mut rig));
+}
+
+#[test]
+fn a_leader_notices_that_its_disk_hangs_although_only_a_snapshot_is_being_read() {
+    let mut rig = with_followers_behind_a_gap(true);
+    fill_windows(&mut rig);
+    rig.pass(300);
+    rig.flush(1);
+    rig.hold_disk(1);
+    assert!(others_serve(&mut rig));
+}

@@ -57,3 +57,29 @@ fn a_voter_presents_its_membership_before_its_first_pre_vote() {
     let sent: Vec<_> = sent.iter().map(|packet| &packet.message).collect();
     assert!(matches!(sent[..], [Message::Members { .. }, Message::Canvass { .. }, ..]), "{sent:?}");
 }
+
+#[test]
+fn a_former_sole_voter_that_joins_again_does_not_lead_under_its_old_membership() {
+    let mut rig = Rig::with_storage_pinning(1, Config { max_message_bytes: 64, ..Config::default() });
+    rig.elect(1);
+    rig.pass(1_000);
+    rig.propose(1, &[b'a'; 64]);
+    rig.join(2);
+    for change in [add(2), promote(2), remove(1)] {
+        let token = rig.change(1, &[change], false);
+        rig.pass(2_000);
+        assert!(changed(&rig, token));
+    }
+    rig.crash(1);
+    rig.remove_group(1);
+    rig.restart(1);
+    rig.change(2, &[add(1)], false);
+    let is_late = |packet: &Packet| matches!(packet.message, Message::Learned { from, .. } if from.0 > 1);
+    while rig.status(1).standing != Standing::Voter {
+        rig.pass_for_where(&[1, 2], 1, |packet| !is_late(packet));
+    }
+    rig.pass_for_where(&[1, 2], 3_000, |_| false);
+    assert_ne!(rig.status(1).phase, Phase::Leader);
+    rig.pass(5_000);
+    assert_eq!((rig.status(1).standing, rig.applied(1)), (Standing::Learner, rig.applied(2)));
+}
