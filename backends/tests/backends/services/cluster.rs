@@ -210,6 +210,8 @@ async fn imported_state_of_either_kind_is_rejected_without_a_bootstrap() {
 async fn a_sqlite_replica_whose_file_was_altered_is_quarantined_until_it_is_rebuilt() {
     let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
     cluster.expect(100).await;
+    // Until its first checkpoint, a node restarts from the snapshot that it has fetched, which would undo the change.
+    cluster.nodes[&3].1.save_snapshot().await.unwrap();
     cluster.stop(3).await;
     let file = cluster.path(3, "state").join("db");
     let trigger =
