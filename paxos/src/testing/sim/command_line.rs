@@ -2,8 +2,7 @@
 
 use std::{
     env, eprint, eprintln, format,
-    io::{IsTerminal, stderr},
-    print, println,
+    io::{IsTerminal, Write, stderr, stdout},
     process::ExitCode,
     string::String,
     sync::{
@@ -25,6 +24,15 @@ use super::{
     report::{Failure, Report},
     shrink::{Progress, shrink_with_progress},
 };
+
+/// Like the standard macro, but exits instead of panicking if the reader has closed the pipe, as `head` does.
+macro_rules! println {
+    ($($argument:tt)*) => {
+        if writeln!(stdout(), $($argument)*).is_err() {
+            std::process::exit(1);
+        }
+    };
+}
 
 /// The help text of [`command_line`].
 pub const HELP: &str = "\
@@ -126,7 +134,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--storms" => args.options.storms = Some(within(&word, &value()?, 99)? as u32),
             "--shrink" => args.shrink = true,
             "--faults" => args.options.faults = fault_set(&value()?)?,
-            "--trace" => args.options.trace = Some(print_trace),
+            "--trace" => args.options.trace = Some(|line| println!("{line}")),
             "--first" => args.first = true,
             "--coverage" => args.coverage = true,
             "--paths" => args.paths = true,
@@ -137,14 +145,6 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         return Err("--trace and --shrink need one --seed".into());
     }
     Ok(Some(args))
-}
-
-/// Ends the program if the reader of the trace has, as `head` does. The run has not passed then.
-fn print_trace(line: &str) {
-    use std::io::Write;
-    if writeln!(std::io::stdout(), "{line}").is_err() {
-        std::process::exit(1);
-    }
 }
 
 fn number(option: &str, text: &str) -> Result<u64, String> {
@@ -270,7 +270,7 @@ fn summary(args: &Arguments, mut totals: Totals, begin: Instant, is_on_disk: boo
     );
     let mut good = totals.failed.is_empty();
     if args.coverage {
-        print!("{}", totals.coverage.table());
+        println!("{}", totals.coverage.table().trim_end());
         for event in totals.coverage.below(10) {
             good = false;
             println!("reached fewer than 10 times: {}", event.name());

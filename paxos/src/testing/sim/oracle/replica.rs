@@ -23,8 +23,9 @@ impl Oracle {
         let Some(claims) = claims else {
             return Ok(());
         };
+        // A checkpoint that does not reach the log is of no use, and is not reopened.
         ensure!(
-            snapshot >= claims.snapshot,
+            snapshot >= claims.snapshot || claims.snapshot < disk.trimmed,
             "I7",
             "{node} restarted with a snapshot of {snapshot}, it had one of {}",
             claims.snapshot

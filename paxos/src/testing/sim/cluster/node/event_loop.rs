@@ -47,6 +47,8 @@ pub(super) struct EventLoop {
     pub(super) timers: Timers<Timer>,
     is_round_due: bool,
     pub(super) is_paused: bool,
+    /// The events that wait for the end of a pause.
+    pub(super) postponed: Vec<Timer>,
     /// A slow call into a state machine blocks the node until this time.
     pub(super) blocked_until: u64,
     pub(super) outbox: Vec<Sent>,
@@ -63,6 +65,7 @@ impl EventLoop {
             timers: Timers::default(),
             is_round_due: false,
             is_paused: false,
+            postponed: Vec::new(),
             blocked_until: 0,
             outbox: Vec::new(),
             peers: Peers::new(incarnation, config.heartbeat_interval, config.election_timeout, now),
@@ -74,6 +77,9 @@ impl EventLoop {
 
     pub(super) fn resume(&mut self, world: &mut World<'_>) {
         if core::mem::take(&mut self.is_paused) {
+            for event in self.postponed.drain(..) {
+                self.timers.push(world.within(200), event);
+            }
             self.wake(world);
         }
     }

@@ -419,9 +419,7 @@ impl Process {
         beat: Beat,
     ) -> Check {
         if self.is_paused() {
-            // A fixed interval could miss every short time slice of a starved process.
-            let retry_at = world.now + MS + world.random.below(9 * MS);
-            self.event_loop.timers.push(retry_at, Timer::Heard(sender, beat));
+            self.event_loop.postponed.push(Timer::Heard(sender, beat));
             return Ok(());
         }
         let ((from, storage), now) = (sender, hardware.clock.read(world.now));
