@@ -39,6 +39,8 @@ pub(crate) struct Opened {
     /// Set if the machine's state, which reaches this slot, came from another log of the group. The machine
     /// must not be queried or given commands until a peer's snapshot has replaced that state.
     pub(crate) distrusted: Option<Slot>,
+    /// The database's slot if it records that it was written from this log, and otherwise zero.
+    pub(crate) applied_earlier: Slot,
     /// The membership in this log's checkpoint. It is valid even if the database is behind the checkpoint.
     pub(crate) checkpointed: Option<ChosenMembership>,
 }
@@ -111,7 +113,8 @@ pub(crate) fn open(
             checkpoints.remove_snapshots(own.group, header.upto)?;
         }
     }
-    let mut opened = Opened { checkpointed, ..open_snapshot(store, own, found, machine)? };
+    let applied_earlier = if stored == Some(own) { reaches } else { Slot::ZERO };
+    let mut opened = Opened { applied_earlier, checkpointed, ..open_snapshot(store, own, found, machine)? };
     if opened.found.newest.is_none() {
         opened.is_checkpoint = checkpoint.is_some();
         opened.found.newest = checkpoint;

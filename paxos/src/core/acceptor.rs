@@ -36,8 +36,9 @@ impl Base {
     pub(super) fn on_pre_vote(&mut self, from: NodeId, ballot: Ballot, chosen: Slot) {
         let is_free = !self.hears_leader() && self.bound_until(None).is_none() && !self.is_sending_promise();
         // Refuse a candidate that needs entries that this node has trimmed: it would first have to fetch a
-        // snapshot, whereas this node could lead immediately.
-        let is_better = self.log.trimmed() > chosen && !self.lacks_snapshot();
+        // snapshot, whereas this node could lead immediately. If it has lost the start of the log, its grant may be
+        // needed to choose that again: empty voters grant nothing while they know of a peer with data.
+        let is_better = self.log.trimmed() > chosen && !(self.lacks_snapshot() && chosen == Slot::ZERO);
         let granted = is_free && ballot > self.min_ballot() && !is_better;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send_evidence(from);

@@ -27,6 +27,8 @@ pub(super) struct Applying {
     is_held: bool,
     /// See [`Replica::apply_after_first_write`](super::Replica::apply_after_first_write).
     pub(super) needs_log: bool,
+    /// The state machine's database shows that an earlier incarnation applied the slots up to this one.
+    pub(super) applied_earlier: Slot,
     /// On a leader: the peers whose clients are waiting for commands that have just been applied here.
     awaited_at: Vec<NodeId>,
 }
@@ -36,7 +38,15 @@ impl Applying {
     pub(super) fn new(group: GroupId, SnapshotHeader { upto, origins, hash, .. }: SnapshotHeader) -> Self {
         let hash = if upto == Slot::ZERO { super::hash::begin(group) } else { hash };
         let history = History::after(LogHash { slot: upto, hash });
-        Self { origins, history, is_stuck: false, is_held: false, needs_log: false, awaited_at: Vec::new() }
+        Self {
+            origins,
+            history,
+            is_stuck: false,
+            is_held: false,
+            needs_log: false,
+            applied_earlier: Slot::ZERO,
+            awaited_at: Vec::new(),
+        }
     }
 
     pub(super) const fn hold(&mut self, is_held: bool) {

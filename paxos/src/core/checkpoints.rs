@@ -265,6 +265,13 @@ impl Replica {
         self.base.applying.needs_log = true;
     }
 
+    /// Declares that the database has applied this log up to `slot`, which the stored commit index may not have
+    /// reached. Call this before the first [`step`](Self::step).
+    #[cfg(feature = "runtime")]
+    pub(crate) const fn note_applied_earlier(&mut self, slot: Slot) {
+        self.base.applying.applied_earlier = slot;
+    }
+
     /// Makes this replica trim its log up to checkpoints, and take full snapshots only for peers. Call this
     /// before the first [`step`](Self::step); `starts_from_checkpoint` says whether
     /// [`Start::snapshot`](super::Start::snapshot) was the header of a checkpoint.

@@ -103,6 +103,7 @@ impl<C> Host<C> {
         }
         if machine.persistent().is_some() {
             replica.apply_after_first_write();
+            replica.note_applied_earlier(opened.applied_earlier);
             if has_checkpoints {
                 replica.use_checkpoints(opened.is_checkpoint);
             }

@@ -125,7 +125,7 @@ impl Leader {
         if self.is_quiesced() || base.now < self.heartbeats.next_at {
             return Transition::Stay;
         }
-        if !self.was_followed(base) || self.is_blocked_by_disk(base) {
+        if !self.was_followed(base) || self.is_blocked_by_disk(base) || self.yield_to_voter_ahead(base) {
             return Transition::StepDown;
         }
         if let Some(next) = self.own_change(base) {

@@ -4,7 +4,7 @@
 use super::{Leader, progress::Progress};
 use crate::core::{
     Base,
-    report::{AcceptorId, DurableState, HeartbeatState},
+    report::{AcceptorId, DurableState, HeartbeatState, LogHash},
     transition::Transition,
 };
 use crate::types::NodeId;
@@ -17,7 +17,9 @@ impl Leader {
         from: AcceptorId,
         pulse: &HeartbeatState,
     ) -> bool {
-        let votes = base.log.members().may_vote(from.0, from.1);
+        // It may have left in a membership that this node has not learned, and have rejoined at a fence.
+        let may_have_rejoined = pulse.chosen > base.log.chosen() && pulse.checkpoint == LogHash::NO_STATE;
+        let votes = base.log.members().may_vote(from.0, from.1) && !may_have_rejoined;
         let peer = self.peers.sender(from).map(|peer| &mut peer.reported);
         let Some(reported) = peer.filter(|reported| votes && pulse.round > reported.since) else {
             return false;

@@ -6,6 +6,8 @@ mod host;
 mod link;
 mod network;
 mod snapshots;
+#[cfg(test)]
+mod tests;
 
 use core::{fmt::Write, time::Duration};
 use std::{

@@ -147,8 +147,8 @@ fn a_value_known_chosen_only_by_a_node_that_lost_its_snapshots_is_recovered_from
 }
 
 #[test]
-fn a_node_that_lost_its_snapshots_grants_the_pre_vote_of_a_candidate_behind_its_trim_point() {
-    let mut rig = after_commands(1, with_snapshots());
+fn a_node_that_lost_its_snapshots_grants_the_pre_vote_of_a_candidate_at_the_start_of_the_log() {
+    let mut rig = after_commands(0, with_snapshots());
     rig.isolate(2);
     write(&mut rig, 1);
     rig.pass(300);
@@ -193,4 +193,26 @@ fn a_damaged_entry_that_no_peer_knows_to_be_chosen_is_repaired_although_no_peer_
     assert_eq!([1, 2, 3].map(|node| rig.status(node).chosen.0), [3, 2, 2]);
     rig.pass(5_000);
     assert_eq!((rig.leader(), rig.applied(1).last()), (Some(1), Some(&"known to n1 only")));
+}
+
+#[test]
+fn a_leader_that_cannot_catch_up_yields_to_a_voter_that_is_ahead() {
+    let mut rig = after_commands(1, with_snapshots());
+    rig.isolate(2);
+    write(&mut rig, 1);
+    rig.pass(300);
+    rig.step(1, Input::TakeSnapshot);
+    rig.make_snapshots_unreadable(1);
+    rig.flush(1);
+    rig.crash(1);
+    rig.flush(3);
+    restart_damaged(&mut rig, 3, &[2]);
+    rig.take(|_| true);
+    rig.heal();
+    rig.elect(2);
+    rig.restart(1);
+    rig.pass(3_000);
+    let command = rig.propose(1, b"later");
+    rig.pass(500);
+    assert_eq!((rig.leader(), rig.ending(command)), (Some(1), Some(Ending::Applied(Slot(3)))));
 }
