@@ -255,9 +255,14 @@ impl<'w> Cluster<'w> {
                 host::Request::Read { read, query: node::draw_query(world), deadline }
             }
             Request::BoundedRead(age) => {
-                // The node's clock may be 5% slow.
-                let read = Read::Bounded { max_staleness: Duration::from_micros(age * 94 / 100) };
-                host::Request::Read { read, query: node::draw_query(world), deadline }
+                let query = node::draw_query(world);
+                let read = match query {
+                    // `Group::read_barrier` has no bounded form.
+                    host::Query::Barrier => Read::Linearizable,
+                    // The node's clock may be 5% slow.
+                    _ => Read::Bounded { max_staleness: Duration::from_micros(age * 94 / 100) },
+                };
+                host::Request::Read { read, query, deadline }
             }
             Request::StaleRead => {
                 let at_least = world.random.pick(&[Slot::ZERO, self.groups[group].oracle.chosen()]);

@@ -5,12 +5,14 @@ use std::{format, vec::Vec};
 use super::calm::{align, all_admitted, probe};
 use crate::testing::sim::{
     cluster::{Cluster, Node},
+    coverage::Event,
     faults::MS,
     history::Outcome,
     nemesis::can_lose_disk,
     oracle::{Check, Violation, ensure},
     simulation::{Simulation, TIMEOUT_STEPS},
 };
+use crate::types::Quarantine;
 
 /// A random running node whose disk every group can lose, and without which this group has a running quorum.
 pub(super) fn dispensable_node(cluster: &mut Cluster<'_>, group: usize) -> Option<usize> {
@@ -28,10 +30,14 @@ pub(super) fn dispensable_node(cluster: &mut Cluster<'_>, group: usize) -> Optio
 
 /// No other replica is quarantined, and the group makes progress without this one.
 pub(super) fn others_continue(sim: &mut Simulation<'_>, victim: usize, group: usize) -> Check {
+    // Reused incarnation numbers can reveal the rollback of a disk even in a group that has lost nothing.
+    let reuses_incarnations = sim.cluster.world.coverage.count(Event::LivesNumberedAgain) > 0;
     for (index, node) in sim.cluster.nodes.iter().enumerate() {
         for other in 0..sim.cluster.groups.len() {
+            let is_revealed =
+                reuses_incarnations && matches!(node.quarantine(other), Some(Quarantine::RolledBack { .. }));
             ensure!(
-                (index, other) == (victim, group) || node.quarantine(other).is_none(),
+                (index == victim && (other == group || is_revealed)) || node.quarantine(other).is_none(),
                 "quarantine",
                 "{} is quarantined in group {}, but nothing is wrong with it",
                 node.id(),
