@@ -10,6 +10,7 @@
 //! that it is chosen, and be unable to lead until they have this replica's state.
 
 use alloc::{collections::BTreeMap, vec::Vec};
+use core::ops::RangeInclusive;
 
 use super::{
     Base,
@@ -50,12 +51,9 @@ impl PreVote {
         if !base.could_lead() && base.repairable_by_promises().is_none() {
             return None;
         }
-        // A voter that has no record of this disk ignores it until it presents the group's identity. That cannot wait
-        // for a retry, because another candidate may interrupt every pre-vote, and need this node's entries to win.
-        let has_identity = base.config.pin_storages && base.log.membership().at > Slot::ZERO;
-        // This node may also have been removed without knowing it. Peers can reply only after it has sent them its
-        // address.
-        if has_identity || is_retry {
+        // A voter cannot reply until it knows this node's address and disk: it may be new, or have removed this node.
+        // That cannot wait for a retry, because every pre-vote may be interrupted, or succeed without that voter.
+        if base.log.membership().at > Slot::ZERO || is_retry {
             base.announce_membership();
         }
         let ballot = base.next_ballot()?;
@@ -87,8 +85,9 @@ pub(super) struct Candidate {
     /// The promises received so far, including this node's own once it is durable.
     pub(super) promises: Promises,
     retry_at: Time,
-    /// The damaged chosen slot at which the promises begin, if they are collected for a repair.
-    repairs_from: Option<Slot>,
+    /// For a repair: from the first damaged slot to the commit index when the promises were requested. They do not
+    /// determine a value that was chosen later.
+    repairs: Option<RangeInclusive<Slot>>,
     /// The ballot of the leader that is transferring leadership to this candidate.
     released: Option<Ballot>,
     /// A client explicitly asked for this node to lead.
@@ -113,18 +112,19 @@ impl Candidate {
         let moved = base.log.accepted_membership().filter(|next| next.version > base.log.members().version);
         let reaches_accepted = moved.is_some();
         base.outputs.extend(moved.map(Output::Peers));
-        let repairs_from = base.repairable_by_promises();
-        let from = repairs_from.unwrap_or(base.log.chosen().next());
+        let damaged = base.repairable_by_promises();
+        let repairs = damaged.map(|first| first..=base.log.chosen());
+        let from = damaged.unwrap_or(base.log.chosen().next());
         let voters = base.log.members().voters().map(|voter| (voter, from)).collect();
         base.ask_for_promises(ballot, voters, released);
         let promises = Promises::default();
         let retry_at = base.retry_at();
-        Some(Self { ballot, promises, retry_at, repairs_from, released, by_hand, reaches_accepted })
+        Some(Self { ballot, promises, retry_at, repairs, released, by_hand, reaches_accepted })
     }
 
     /// The last slot on which the voters need not report.
     fn known(&self, base: &Base) -> Slot {
-        self.repairs_from.map_or(base.log.chosen(), Slot::previous)
+        self.repairs.as_ref().map_or(base.log.chosen(), |slots| slots.start().previous())
     }
 
     /// Counts this node's own promise, which is now durable.
@@ -154,8 +154,8 @@ impl Candidate {
     /// Becomes leader once a quorum has reported completely and the local commit index has reached the
     /// highest one reported.
     pub(super) fn conclude(&self, base: &mut Base) -> Transition {
-        if let Some(first) = self.repairs_from {
-            return self.repair(base, first);
+        if let Some(slots) = &self.repairs {
+            return self.repair(base, slots);
         }
         if !self.promises.are_complete(base.log.members(), base.log.chosen()) || self.misses_chosen(base) {
             return Transition::Stay;
@@ -198,10 +198,11 @@ impl Candidate {
         changes_members
     }
 
-    /// Rewrites the damaged chosen entries from `first` on that the promises determine.
-    fn repair(&self, base: &mut Base, first: Slot) -> Transition {
+    /// Rewrites the damaged chosen entries in `slots` that the promises determine.
+    fn repair(&self, base: &mut Base, slots: &RangeInclusive<Slot>) -> Transition {
         let (log, mut next) = (&mut base.log, Transition::StepDown);
-        let lost: Vec<Slot> = log.damage.lost_from(first).take_while(|slot| *slot <= log.chosen()).collect();
+        let lost: Vec<Slot> =
+            log.damage.lost_from(*slots.start()).take_while(|slot| slot <= slots.end()).collect();
         for slot in lost {
             match self.promises.value_of_chosen(slot, None, log.members()) {
                 Some(accepted) => _ = log.repair(slot, accepted),

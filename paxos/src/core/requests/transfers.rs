@@ -18,9 +18,10 @@ pub(super) struct TransferRequest {
     to: NodeId,
     /// The ballot of the leader that was asked.
     of: Ballot,
-    /// The retry time, if `to` is already the leader. No leader change will confirm such a request, so it
-    /// needs a reply.
+    /// When to send the request to that leader again.
     retry_at: Option<Time>,
+    /// A repeated request may reach the leader after an earlier copy has made it step down.
+    may_trail_handover: bool,
     give_up_at: Time,
 }
 
@@ -52,10 +53,11 @@ impl Base {
     /// Queues a request that completes when `to` becomes leader.
     pub(crate) fn await_transfer(&mut self, token: Token, to: NodeId) {
         let of = self.leader().unwrap_or_default();
-        let retry_at = (to == of.node).then_some(self.retry_at());
+        let retry_at = (of.node != self.identity.node).then_some(self.retry_at());
         // Wait longer than the leader, which gives up one election timeout after it receives the request.
         let give_up_at = self.now.plus(self.config.election_timeout * 2);
-        self.requests.transfers.push(TransferRequest { token, to, of, retry_at, give_up_at });
+        let request = TransferRequest { token, to, of, retry_at, may_trail_handover: false, give_up_at };
+        self.requests.transfers.push(request);
     }
 
     pub(crate) fn end_transfer(&mut self, token: Token, result: Result<NodeId, TransferRejection>) {
@@ -90,7 +92,11 @@ impl Base {
     }
 
     pub(crate) fn on_transfer_refused(&mut self, from: NodeId, request: u64, reason: TransferRejection) {
-        self.end_transfers(|open| open.token.0 == request && open.of.node == from, Err(reason));
+        let is_refused = |open: &TransferRequest| {
+            (open.token.0, open.of.node) == (request, from)
+                && !(open.may_trail_handover && reason == TransferRejection::NoLeader)
+        };
+        self.end_transfers(is_refused, Err(reason));
     }
 
     /// Fails the requests made to the local leader at ballot `of`, whose successor did not take over in time.
@@ -106,9 +112,12 @@ impl Base {
         let (now, again_at) = (self.now, self.retry_at());
         for open in &mut self.requests.transfers {
             if open.retry_at.is_some_and(|at| at <= now) {
-                open.retry_at = Some(again_at);
+                open.may_trail_handover = open.to != open.of.node;
+                // A handover must not outlast the request.
+                let is_in_time = again_at.plus(self.config.election_timeout) < open.give_up_at;
+                open.retry_at = (is_in_time || !open.may_trail_handover).then_some(again_at);
                 let message = Message::TransferLeadership { request: open.token.0, to: open.to };
-                self.outputs.push_back(Output::Send { to: open.to.into(), message });
+                self.outputs.push_back(Output::Send { to: open.of.node.into(), message });
             }
         }
         self.end_transfers(|open| open.give_up_at <= now, Err(TransferRejection::TimedOut));

@@ -187,3 +187,21 @@ fn reads_continue_during_a_transfer() {
     rig.settle_where(|packet| !is_take_over(packet));
     assert!(rig.ending(own).is_some() && rig.ending(others).is_some());
 }
+
+#[test]
+fn a_lost_transfer_request_is_sent_again() {
+    let mut rig = led_by_1(3);
+    let token = rig.transfer(2, Some(3));
+    rig.take(|_| true);
+    rig.pass(500);
+    assert_eq!((transferred(&rig, token), rig.leader()), (Some(Ok(3)), Some(3)));
+}
+
+#[test]
+fn a_repeated_request_that_arrives_after_the_handover_does_not_fail_the_transfer() {
+    let mut rig = led_by_1(3);
+    let token = rig.transfer(2, Some(3));
+    rig.pass_for_where(&[2], 300, |packet| (packet.from, packet.to) != (3, 2));
+    rig.settle();
+    assert_eq!(transferred(&rig, token), Some(Ok(3)));
+}

@@ -47,15 +47,20 @@ fn a_joining_node_learns_that_a_member_has_moved() {
 
 #[test]
 fn a_voter_presents_its_membership_before_its_first_pre_vote() {
-    let mut rig = with_pinning(1, 3);
-    rig.crash(1);
-    rig.pass_for_where(&[2], 2_000, |_| false);
-    let sent = rig.take(|packet| {
-        (packet.from, packet.to) == (2, 3)
-            && matches!(packet.message, Message::Members { .. } | Message::Canvass { .. })
-    });
-    let sent: Vec<_> = sent.iter().map(|packet| &packet.message).collect();
-    assert!(matches!(sent[..], [Message::Members { .. }, Message::Canvass { .. }, ..]), "{sent:?}");
+    let mut unpinned = led_by(1, 3);
+    unpinned.join(4);
+    unpinned.change(1, &[add(4)], false);
+    unpinned.pass(500);
+    for mut rig in [with_pinning(1, 3), unpinned] {
+        rig.crash(1);
+        rig.pass_for_where(&[2], 2_000, |_| false);
+        let sent = rig.take(|packet| {
+            (packet.from, packet.to) == (2, 3)
+                && matches!(packet.message, Message::Members { .. } | Message::Canvass { .. })
+        });
+        let sent: Vec<_> = sent.iter().map(|packet| &packet.message).collect();
+        assert!(matches!(sent[..], [Message::Members { .. }, Message::Canvass { .. }, ..]), "{sent:?}");
+    }
 }
 
 #[test]
