@@ -131,6 +131,7 @@ impl Leader {
         if let Some(next) = self.own_change(base) {
             self.propose_membership(base, &next, None);
         }
+        self.overwrite_stale_tails(base);
         self.probe_disk(base);
         self.send_keepalives(base);
         let due = self.heartbeats.next_at;

@@ -11,7 +11,7 @@ use crate::core::{
     message::Message,
 };
 use crate::snapshot::Origins;
-use crate::types::{Entry, ProposalId};
+use crate::types::{Entry, Membership, ProposalId, Slot};
 
 /// The queue of forwarded commands. Local commands are queued in [`requests`](crate::core::requests).
 #[derive(Clone, Debug, Default, Hash)]
@@ -67,6 +67,33 @@ impl Leader {
         if self.next > before {
             base.acknowledge();
         }
+    }
+
+    /// Overwrites the entries that voters hold from earlier leaders, if no commands do. A voter whose record of such
+    /// a slot is damaged does not count there in phase 1, so the group would tolerate one failure fewer.
+    pub(super) fn overwrite_stale_tails(&mut self, base: &mut Base) {
+        if self.next == base.log.chosen().next() && self.is_established(base) && !self.is_in_transition() {
+            self.propose_no_ops(base, self.last_stored(base, base.log.members()));
+        }
+    }
+
+    /// The last slot for which a voter of `members` has a record. A voter that is ahead is a source to catch up from.
+    pub(super) fn last_stored(&self, base: &Base, members: &Membership) -> Slot {
+        let peers = members.voters().filter_map(|voter| self.peers.get(voter));
+        let behind = peers.filter(|peer| peer.known_chosen <= base.log.chosen());
+        behind.map(|peer| peer.last_stored).max().unwrap_or_default()
+    }
+
+    /// Fills the free slots up to `last` with no-ops. Returns false if the window is too small for all of them.
+    pub(super) fn propose_no_ops(&mut self, base: &mut Base, last: Slot) -> bool {
+        let before = self.next;
+        while self.next <= last.min(base.log.chosen().plus(base.config.max_window_entries as u64)) {
+            self.assign(base, Entry::NOOP);
+        }
+        if self.next > before {
+            base.acknowledge();
+        }
+        self.next > last
     }
 
     /// Takes the commands for the next entry and encodes them. `None` if there are none.

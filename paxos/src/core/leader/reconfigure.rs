@@ -38,7 +38,8 @@ impl Leader {
             Ok(next) => next,
             Err(refusal) => return base.answer_change(requester, Err(refusal)),
         };
-        if !self.overwrite_stale_tails(base, &next) {
+        // The next entry, usually the membership itself, overwrites the last stale one.
+        if !self.propose_no_ops(base, self.last_stored(base, &next).previous()) {
             return base.answer_change(requester, Err(ChangeRejection::NotReady));
         }
         self.reconfiguration.requester = Some(requester);
@@ -50,21 +51,6 @@ impl Leader {
             let drain = Drain::begin(base, self.ballot, self.reconfiguration.drains, &leaving);
             self.reconfiguration.stage = Stage::Draining(drain, change);
         }
-    }
-
-    /// Proposes no-ops up to the last slot that a voter of `next` holds from an earlier leader. If its record of
-    /// such a slot is damaged, the new voters may have no quorum that can report on it. Returns false if the window
-    /// is too small for all of them.
-    fn overwrite_stale_tails(&mut self, base: &mut Base, next: &Membership) -> bool {
-        let held = next.voters().filter_map(|voter| Some(self.peers.get(voter)?.last_stored));
-        let Some(last) = held.max().filter(|last| *last > self.next) else { return true };
-        // The next entry, usually the membership itself, overwrites the last one.
-        while self.next < last && self.next.since(base.log.chosen()) <= base.config.max_window_entries as u64
-        {
-            self.assign(base, Entry::NOOP);
-        }
-        base.acknowledge();
-        self.next == last
     }
 
     pub(crate) fn on_drained(&mut self, from: NodeId, number: u64) {

@@ -412,8 +412,8 @@ fn damage_covered_by_the_nodes_own_snapshot_is_trimmed() {
     assert_eq!(rig.applied(3), rig.applied(1));
 }
 
-#[test]
-fn going_from_three_voters_to_two_first_overwrites_a_damaged_tail() {
+/// n2 leads, and has just heard from n1, which has a damaged record far above the commit index.
+fn with_a_damaged_tail() -> Rig {
     let mut rig = after_commands(1, Config::default());
     rig.isolate(1);
     write(&mut rig, 8);
@@ -422,8 +422,25 @@ fn going_from_three_voters_to_two_first_overwrites_a_damaged_tail() {
     rig.elect(2);
     rig.take(|_| true);
     rig.heal();
-    rig.pass(1_000);
+    rig.pass(100);
     assert_eq!(rig.status(1).damaged, 1);
+    rig
+}
+
+#[test]
+fn an_idle_leader_overwrites_a_damaged_tail_so_that_the_group_survives_its_loss() {
+    let mut rig = with_a_damaged_tail();
+    rig.pass(1_000);
+    rig.crash(2);
+    rig.pass(3_000);
+    rig.propose(3, b"after");
+    rig.pass(1_000);
+    assert_eq!(rig.applied(1), ["command 0", "after"]);
+}
+
+#[test]
+fn going_from_three_voters_to_two_first_overwrites_a_damaged_tail() {
+    let mut rig = with_a_damaged_tail();
     rig.change(2, &[Change::Remove { node: NodeId(3) }], false);
     rig.pass(2_000);
     rig.propose(2, b"after");
