@@ -161,7 +161,7 @@ impl Candidate {
             return Transition::Stay;
         }
         let is_too_low = self.ballot < base.log.membership().ballot || self.ballot.round < base.first_round();
-        if is_too_low || !base.is_voter() || self.relearn_applied(base) {
+        if is_too_low || !base.is_voter() {
             // The ballot was picked before this node learned the current membership.
             base.reset_election_timer();
             base.schedule_early_election();
@@ -177,34 +177,13 @@ impl Candidate {
         base.log.lags() && base.log.get(next).is_none() && !self.promises.mention(next)
     }
 
-    /// Advances the commit index over the slots that the database has applied, whose values the promises determine.
-    /// Phase 2 may be impossible: a voter may first need a snapshot, and none can be taken while the database is
-    /// ahead of the commit index. Returns whether it stopped at a new membership, which voids the promises.
-    fn relearn_applied(&self, base: &mut Base) -> bool {
-        let (before, mut changes_members) = (base.log.chosen(), false);
-        while base.log.chosen() < base.applying.applied_earlier && !changes_members {
-            let slot = base.log.chosen().next();
-            let own = base.log.get(slot);
-            let Some(value) = self.promises.value_of_chosen(slot, own, base.log.members()) else { break };
-            if own != Some(&value) {
-                base.log.put(slot, value);
-            }
-            changes_members = base.advance_chosen().changes_members;
-        }
-        if base.log.chosen() > before {
-            // In the same write as the entries, which must not look like votes after a crash.
-            base.log.write_hard_state();
-        }
-        changes_members
-    }
-
     /// Rewrites the damaged chosen entries in `slots` that the promises determine.
     fn repair(&self, base: &mut Base, slots: &RangeInclusive<Slot>) -> Transition {
         let (log, mut next) = (&mut base.log, Transition::StepDown);
         let lost: Vec<Slot> =
             log.damage.lost_from(*slots.start()).take_while(|slot| slot <= slots.end()).collect();
         for slot in lost {
-            match self.promises.value_of_chosen(slot, None, log.members()) {
+            match self.promises.value_of_chosen(slot, log.members()) {
                 Some(accepted) => _ = log.repair(slot, accepted),
                 None => next = Transition::Stay,
             }

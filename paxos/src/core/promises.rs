@@ -133,15 +133,8 @@ impl Promises {
 
     /// The value of a slot that `members` had chosen before these promises were requested, once a quorum has reported
     /// on it. That quorum includes a voter of the choosing ballot, and all higher ballots have the same value.
-    /// `own` is the candidate's entry.
-    pub(super) fn value_of_chosen(
-        &self,
-        slot: Slot,
-        own: Option<&Accepted>,
-        members: &Membership,
-    ) -> Option<Accepted> {
-        let highest = self.found.get(&slot).into_iter().chain(own).max_by_key(|accepted| accepted.ballot);
-        highest.filter(|_| self.quorum_covers(slot, members)).cloned()
+    pub(super) fn value_of_chosen(&self, slot: Slot, members: &Membership) -> Option<Accepted> {
+        self.found.get(&slot).filter(|_| self.quorum_covers(slot, members)).cloned()
     }
 
     /// Whether any acceptor has reported an entry or a damaged record in `slot`.

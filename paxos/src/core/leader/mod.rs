@@ -295,6 +295,11 @@ impl Leader {
         if slot >= self.next {
             return false;
         }
+        // It was chosen before this incarnation began, so phase 1 has found its value. Votes may never come: a voter
+        // may first need a snapshot, and none can be taken while the database is ahead of the commit index.
+        if own_voted && slot <= base.applying.applied_earlier.min(self.inherited) {
+            return true;
+        }
         let members = base.log.electorate();
         let mut votes = 0;
         members.is_quorum(|voter| {

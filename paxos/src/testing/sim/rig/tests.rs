@@ -47,3 +47,19 @@ fn an_applied_slot_gets_the_chosen_value_although_the_log_has_an_older_one() {
     restart_with_database(&mut rig);
     assert_eq!(rig.applied(1), ["applied"]);
 }
+
+#[test]
+fn an_applied_slot_needs_no_votes_if_only_a_late_promise_decides_it() {
+    let mut rig = Rig::new(3);
+    rig.elect(1);
+    rig.propose(1, b"applied");
+    rig.settle_where(is_accept);
+    rig.crash(2);
+    rig.damage(2, 1);
+    rig.restart(2);
+    restart_with_database(&mut rig);
+    assert!(rig.applied(1).is_empty());
+    rig.restart(3);
+    rig.pass_for_where(&[1], 1_000, |packet| !is_accept(packet));
+    assert_eq!(rig.applied(1), ["applied"]);
+}
