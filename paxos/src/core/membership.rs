@@ -214,8 +214,9 @@ impl Base {
     }
 
     /// The peers that can be asked for entries: the members, those of a newer hinted membership, the leader
-    /// and `source`. All the members in this node's log may have been replaced since.
-    pub(super) fn catch_up_sources(&self, source: Option<NodeId>) -> Vec<NodeId> {
+    /// and the peer that announced what is missing. All the members in this node's log may have been replaced since.
+    pub(super) fn catch_up_sources(&self) -> Vec<NodeId> {
+        let source = self.log.source().filter(|_| self.log.lags() || self.lacks_snapshot());
         let mut catch_up_sources: Vec<NodeId> = self.other_members().collect();
         let (at, hinted) = &self.hints.members;
         if self.log.members().version == 0 || *at > self.log.membership().at {

@@ -207,7 +207,7 @@ impl Base {
     pub(super) fn skip_ahead(&mut self, source: NodeId) {
         let has_data = |peer: &NodeId| self.log.members().member(*peer).is_none_or(|it| !it.is_witness());
         let peers: BTreeSet<_> =
-            self.catch_up_sources(None).into_iter().filter(has_data).chain([source]).collect();
+            self.catch_up_sources().into_iter().filter(has_data).chain([source]).collect();
         self.send_all(peers.iter().copied().collect(), Extension::AskStored.message(Vec::new()));
         if let Some(witness) = &mut self.witness {
             witness.skip = Some(Skip::Asking {

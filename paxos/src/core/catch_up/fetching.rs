@@ -195,7 +195,7 @@ impl Base {
         {
             return;
         }
-        let catch_up_sources = self.catch_up_sources(None);
+        let catch_up_sources = self.catch_up_sources();
         let later = catch_up_sources.iter().find(|peer| Some(**peer) > fetching.sought);
         let Some(peer) = later.or(catch_up_sources.first()).copied() else {
             return;

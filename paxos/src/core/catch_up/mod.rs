@@ -146,7 +146,7 @@ impl Base {
     /// then the other members.
     fn next_to_ask(&self) -> Option<NodeId> {
         let (source, missing) = (self.log.source(), &self.catch_up.missing);
-        let members = self.catch_up_sources(source);
+        let members = self.catch_up_sources();
         let leader = self.leader().map(|ballot| ballot.node);
         let first = [missing.supplier, source, leader].into_iter().flatten();
         let untried = |peer: &NodeId| {
@@ -207,7 +207,7 @@ impl Base {
             return Transition::Stay;
         }
         self.catch_up.damaged.expire(|peer| self.nodes.is_alive(peer));
-        let (catch_up_sources, damaged) = (self.catch_up_sources(None), &self.catch_up.damaged);
+        let (catch_up_sources, damaged) = (self.catch_up_sources(), &self.catch_up.damaged);
         let mut in_order = damaged.supplier.into_iter().chain(catch_up_sources.iter().copied());
         let untried = in_order.find(|peer| !damaged.tried.contains(peer));
         let Some(peer) = untried.or(catch_up_sources.first().copied()) else {
@@ -246,7 +246,7 @@ impl Base {
 
     /// Skips a peer that cannot repair the damage, so that the next one, if any, is asked immediately.
     fn skip_repair_source(&mut self, peer: NodeId) {
-        let catch_up_sources = self.catch_up_sources(None);
+        let catch_up_sources = self.catch_up_sources();
         let all_tried = catch_up_sources.iter().all(|peer| self.catch_up.damaged.tried.contains(peer));
         if !all_tried || !self.catch_up.damaged.offers.is_empty() {
             self.catch_up.damaged.skip(peer);

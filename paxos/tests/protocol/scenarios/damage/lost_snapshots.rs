@@ -216,3 +216,24 @@ fn a_leader_that_cannot_catch_up_yields_to_a_voter_that_is_ahead() {
     rig.pass(500);
     assert_eq!((rig.leader(), rig.ending(command)), (Some(1), Some(Ending::Applied(Slot(3)))));
 }
+
+#[test]
+fn a_new_sole_voter_that_lost_its_snapshots_fetches_one_from_the_former_voter() {
+    let mut rig = Rig::with(1, with_snapshots());
+    rig.elect(1);
+    rig.join(2);
+    rig.change(1, &[Change::AddLearner { node: NodeId(2), address: "n2".into() }], false);
+    write(&mut rig, 2);
+    rig.pass(1_000);
+    [1, 2].into_iter().for_each(|node| rig.step(node, Input::TakeSnapshot));
+    rig.pass(300);
+    rig.flush(2);
+    rig.isolate(2);
+    rig.change(1, &[Change::Replace { node: NodeId(1), by: NodeId(2), address: "n2".into() }], true);
+    rig.pass(5_000);
+    restart_without_snapshots(&mut rig, 2);
+    rig.take(|_| true);
+    rig.heal();
+    rig.pass(5_000);
+    assert_eq!((rig.leader(), rig.status(2).lacks_snapshot), (Some(2), false));
+}
