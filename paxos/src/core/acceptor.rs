@@ -37,8 +37,9 @@ impl Base {
         let is_free = !self.hears_leader() && self.bound_until(None).is_none() && !self.is_sending_promise();
         // Refuse a candidate that needs entries that this node has trimmed: it would first have to fetch a
         // snapshot, whereas this node could lead immediately. If it has lost the start of the log, its grant may be
-        // needed to choose that again: empty voters grant nothing while they know of a peer with data.
-        let is_better = self.log.trimmed() > chosen && !(self.lacks_snapshot() && chosen == Slot::ZERO);
+        // needed to choose that again: until a membership is chosen, voters grant nothing while a peer is ahead.
+        let is_new = chosen == Slot::ZERO || self.log.membership().at == Slot::ZERO;
+        let is_better = self.log.trimmed() > chosen && !(self.lacks_snapshot() && is_new);
         let granted = is_free && ballot > self.min_ballot() && !is_better;
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send_evidence(from);

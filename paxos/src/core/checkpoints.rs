@@ -190,8 +190,10 @@ impl Base {
     /// Selects the snapshot to send to a peer that requested slot `upto`, where zero means any snapshot. If
     /// none is available yet, replies to the peer and returns `None`.
     pub(super) fn snapshot_on_demand(&mut self, peer: NodeId, upto: Slot) -> Option<Slot> {
-        let (applied, trimmed, lacks_state) =
-            (self.applying.applied(), self.log.trimmed(), self.lacks_snapshot());
+        let (applied, trimmed) = (self.applying.applied(), self.log.trimmed());
+        // The peer must not wait for a repair, which may need its vote.
+        let awaits_repair = self.log.damage.reaches(self.log.chosen()) && self.applied_header().is_none();
+        let lacks_state = self.lacks_snapshot() || awaits_repair;
         let checkpoints = self.snapshots.checkpoints.as_mut()?;
         let served = match checkpoints.full {
             // An older snapshot may still be in the store. If not, reading the chunk reports that.

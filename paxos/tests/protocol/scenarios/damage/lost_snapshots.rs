@@ -147,19 +147,21 @@ fn a_value_known_chosen_only_by_a_node_that_lost_its_snapshots_is_recovered_from
 }
 
 #[test]
-fn a_node_that_lost_its_snapshots_grants_the_pre_vote_of_a_candidate_at_the_start_of_the_log() {
-    let mut rig = after_commands(0, with_snapshots());
-    rig.isolate(2);
-    write(&mut rig, 1);
-    rig.pass(300);
-    rig.step(3, Input::TakeSnapshot);
-    rig.crash(1);
-    restart_without_snapshots(&mut rig, 3);
-    rig.take(|_| true);
-    rig.heal();
-    rig.pass_for_where(&[2], 2_000, |packet| packet.to == 3);
-    let grants = rig.take(|packet| matches!(packet.message, Message::CanvassReply { granted: true, .. }));
-    assert!(!grants.is_empty(), "n3 cannot lead instead");
+fn a_node_that_lost_its_snapshots_grants_pre_votes_until_a_membership_is_chosen() {
+    for shared in [0, 2] {
+        let mut rig = after_commands(shared, with_snapshots());
+        rig.isolate(2);
+        write(&mut rig, 1);
+        rig.pass(300);
+        rig.step(3, Input::TakeSnapshot);
+        rig.crash(1);
+        restart_without_snapshots(&mut rig, 3);
+        rig.take(|_| true);
+        rig.heal();
+        rig.pass_for_where(&[2], 2_000, |packet| packet.to == 3);
+        let grants = rig.take(|packet| matches!(packet.message, Message::CanvassReply { granted: true, .. }));
+        assert!(!grants.is_empty(), "n3 cannot lead instead");
+    }
 }
 
 #[test]

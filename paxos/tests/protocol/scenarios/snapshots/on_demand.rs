@@ -22,11 +22,11 @@ struct Pair {
     chunk_reads: Vec<Slot>,
 }
 
-fn replica(node: usize, upto: Slot) -> Replica {
+fn start(node: usize, upto: Slot) -> Start {
     let members = Membership::new((1..=3).map(|node| Member::voter(NodeId(node), "")));
     let membership = ChosenMembership::first(members);
     let header = SnapshotHeader { upto, membership: membership.clone(), ..SnapshotHeader::default() };
-    let start = Start {
+    Start {
         group: GroupId::default(),
         identity: Identity { node: NodeId(node as u64 + 1), ..Identity::default() },
         incarnation: Incarnation(1),
@@ -37,7 +37,10 @@ fn replica(node: usize, upto: Slot) -> Replica {
         tail: Vec::new(),
         damaged: Vec::new(),
         snapshot: (upto > Slot::ZERO).then_some(header),
-    };
+    }
+}
+
+fn replica(start: Start) -> Replica {
     let mut replica = Replica::new(super::on_request(), start, Time::default());
     replica.use_checkpoints(true);
     replica
@@ -45,7 +48,7 @@ fn replica(node: usize, upto: Slot) -> Replica {
 
 impl Pair {
     fn new() -> Self {
-        let replicas = [replica(DONOR, CHECKPOINT), replica(FETCHER, Slot::ZERO)];
+        let replicas = [start(DONOR, CHECKPOINT), start(FETCHER, Slot::ZERO)].map(replica);
         let mut pair = Self { replicas, now: Time::default(), saves: Vec::new(), chunk_reads: Vec::new() };
         pair.deliver(
             DONOR,
@@ -115,7 +118,7 @@ fn a_snapshot_is_kept_for_a_silent_peer_in_proportion_to_the_length_of_its_trans
 
 #[test]
 fn nothing_is_applied_to_a_database_before_the_first_write_of_its_log_is_durable() {
-    let (mut replica, now) = (replica(FETCHER, Slot::ZERO), Time::default());
+    let (mut replica, now) = (replica(start(FETCHER, Slot::ZERO)), Time::default());
     replica.apply_after_first_write();
     let entries = vec![Accepted { ballot: Ballot { round: 1, node: NodeId(1) }, entry: Entry::NOOP }];
     let message = Message::Learned { from: Slot(1), entries, chosen: Slot(1) };
@@ -127,4 +130,20 @@ fn nothing_is_applied_to_a_database_before_the_first_write_of_its_log_is_durable
     let write = replica.awaits().expect("the replica waits for the write");
     replica.step(now, Input::Persisted(write));
     assert_eq!(applies(&mut replica), 1);
+}
+
+#[test]
+fn a_donor_that_needs_a_repair_before_it_can_take_a_snapshot_reports_that_it_has_none() {
+    let mut damaged = start(DONOR, CHECKPOINT);
+    let slot = CHECKPOINT.next();
+    (damaged.hard_state.chosen, damaged.membership.at, damaged.damaged) = (slot, slot, vec![slot]);
+    damaged.membership.membership = Membership::default();
+    let mut donor = replica(damaged);
+    let message = Message::FetchSnapshot { upto: CHECKPOINT, offset: 0 };
+    donor.step(Time::default(), Input::Message { from: NodeId(2), storage: StorageId::default(), message });
+    let total = std::iter::from_fn(|| donor.poll()).find_map(|output| match output {
+        Output::Send { message: Message::SnapshotChunk { total, .. }, .. } => Some(total),
+        _ => None,
+    });
+    assert_eq!(total, Some(0));
 }
