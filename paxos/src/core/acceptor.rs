@@ -215,6 +215,7 @@ impl Base {
             }
             return;
         }
+        self.review_address_trial(from);
         self.requests.heartbeat_came();
         let checkpoint = self.compare_with_leader(ballot, checkpoint);
         let leased = self.grant(ballot, lease);

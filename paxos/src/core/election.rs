@@ -15,7 +15,6 @@ use core::ops::RangeInclusive;
 use super::{
     Base,
     alarm::Alarm,
-    io::Output,
     message::Message,
     promises::{Promises, is_quorum},
     report::{AcceptorId, Reported},
@@ -92,9 +91,6 @@ pub(super) struct Candidate {
     released: Option<Ballot>,
     /// A client explicitly asked for this node to lead.
     pub(super) by_hand: bool,
-    /// The driver was given the addresses of a membership that is accepted but may never be chosen. They must
-    /// be reset when the candidacy ends.
-    pub(super) reaches_accepted: bool,
 }
 
 impl Candidate {
@@ -107,11 +103,7 @@ impl Candidate {
         base.reset_election_timer();
         let ballot = base.next_ballot()?;
         base.log.promise_own(ballot);
-        // An accepted membership may already be chosen and may have moved a voter, whose promise must then
-        // come from its new address.
-        let moved = base.log.accepted_membership().filter(|next| next.version > base.log.members().version);
-        let reaches_accepted = moved.is_some();
-        base.outputs.extend(moved.map(Output::Peers));
+        base.try_accepted_addresses();
         let damaged = base.repairable_by_promises();
         let repairs = damaged.map(|first| first..=base.log.chosen());
         let from = damaged.unwrap_or(base.log.chosen().next());
@@ -119,7 +111,7 @@ impl Candidate {
         base.ask_for_promises(ballot, voters, released);
         let promises = Promises::default();
         let retry_at = base.retry_at();
-        Some(Self { ballot, promises, retry_at, repairs, released, by_hand, reaches_accepted })
+        Some(Self { ballot, promises, retry_at, repairs, released, by_hand })
     }
 
     /// The last slot on which the voters need not report.

@@ -12,7 +12,7 @@ use super::{
     report::AcceptorId,
     status::Standing,
 };
-use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot};
+use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot, Time};
 
 /// Hints from peers about memberships that this node has not learned from the log yet.
 #[derive(Clone, Debug, Default, Hash)]
@@ -24,6 +24,8 @@ pub(super) struct MembershipHints {
     members: (Slot, Membership),
     /// The voters known to have the latest membership. A removed node no longer needs to send it to them.
     informed: BTreeSet<NodeId>,
+    /// Since when an election has used the addresses in a membership that is only accepted.
+    tried_since: Option<Time>,
 }
 
 fn standing_in(members: &Membership, (node, storage): AcceptorId) -> Standing {
@@ -117,6 +119,51 @@ impl Base {
             // The leader is no longer a voter and is about to step down.
             self.set_leader(None);
             self.schedule_early_election();
+        }
+    }
+}
+
+/// An accepted membership may already be chosen and may have moved a voter, which then answers only at its new
+/// address. It may also never be chosen, so its addresses are only tried.
+impl Base {
+    fn next_membership(&self) -> Option<Membership> {
+        self.log.accepted_membership().filter(|next| next.version > self.log.members().version)
+    }
+
+    fn may_have_moved(&self, node: NodeId) -> bool {
+        let moves =
+            |next: Membership| next.member(node).is_some() && next.has_moved(node, self.log.members());
+        self.hints.members.0 <= self.log.membership().at && self.next_membership().is_some_and(moves)
+    }
+
+    pub(super) fn try_accepted_addresses(&mut self) {
+        if let Some(next) = self.next_membership() {
+            self.hints.tried_since = Some(self.now);
+            self.outputs.push_back(Output::Peers(next));
+        }
+    }
+
+    pub(super) fn end_address_trial(&mut self) {
+        if self.hints.tried_since.take().is_some() {
+            self.reset_peer_addresses();
+        }
+    }
+
+    /// Called at each election timeout, since no pre-vote may succeed without the voter that has moved.
+    pub(super) fn alternate_addresses(&mut self) {
+        if self.hints.tried_since.is_none() && self.other_members().any(|node| self.may_have_moved(node)) {
+            self.try_accepted_addresses();
+        } else {
+            self.end_address_trial();
+        }
+    }
+
+    /// Ends the trial on a follower, unless `leader` may still need its vote to complete its own move.
+    pub(super) fn review_address_trial(&mut self, leader: NodeId) {
+        if let Some(since) = self.hints.tried_since
+            && (self.now.since(since) > self.config.election_timeout * 3 || !self.may_have_moved(leader))
+        {
+            self.end_address_trial();
         }
     }
 }

@@ -64,8 +64,8 @@ impl Replica {
             Transition::Follow(leader) => {
                 match mem::replace(&mut self.role, Role::Follower) {
                     Role::Leader(ended) => ended.end(&mut self.base),
-                    Role::Candidate(ended) if ended.reaches_accepted => self.base.reset_peer_addresses(),
-                    Role::Candidate(_) | Role::Follower | Role::PreVote(_) => {}
+                    Role::Candidate(_) => self.base.end_address_trial(),
+                    Role::Follower | Role::PreVote(_) => {}
                 }
                 self.base.set_leader(leader);
             }
@@ -76,6 +76,7 @@ impl Replica {
             Transition::PreVote => {
                 let is_retry = matches!(self.role, Role::PreVote(_));
                 self.transition(Transition::StepDown);
+                self.base.alternate_addresses();
                 if let Some(pre_vote) = PreVote::begin(&mut self.base, is_retry) {
                     let next = pre_vote.conclude(&self.base);
                     self.role = Role::PreVote(pre_vote);
@@ -94,10 +95,8 @@ impl Replica {
             }
             Transition::Lead => {
                 if let Role::Candidate(elected) = mem::replace(&mut self.role, Role::Follower) {
-                    let Candidate { ballot, promises, by_hand, reaches_accepted, .. } = elected;
-                    if reaches_accepted {
-                        self.base.reset_peer_addresses();
-                    }
+                    let Candidate { ballot, promises, by_hand, .. } = elected;
+                    self.base.end_address_trial();
                     let leader = Leader::begin(&mut self.base, ballot, promises, by_hand);
                     self.role = Role::Leader(Box::new(leader));
                 }

@@ -71,3 +71,33 @@ fn a_new_leader_ignores_addresses_that_it_accepted_but_were_never_chosen() {
     assert_eq!(rig.applied(3), ["a", "b"]);
     assert!(!rig.transcript()[led..].contains("does not know where"), "{}", rig.transcript());
 }
+
+#[test]
+fn two_voters_elect_a_leader_if_one_has_moved_before_either_knew_that_the_move_is_chosen() {
+    let mut rig = led_by(1, 2);
+    rig.pass(200);
+    rig.change(1, &[moved(1, "elsewhere")], true);
+    rig.relocate(1, "elsewhere");
+    rig.pass(10_000);
+    let token = rig.propose(2, b"a");
+    rig.pass(500);
+    assert!(happened(&rig, token));
+}
+
+#[test]
+fn a_follower_returns_to_the_chosen_address_of_a_leader_that_has_not_moved() {
+    for absence in (3_000..5_000).step_by(400) {
+        let mut rig = led_by(1, 3);
+        rig.pass(200);
+        rig.relocate(2, "");
+        rig.isolate(1);
+        rig.change(1, &[moved(2, "elsewhere")], true);
+        rig.elect(2);
+        rig.pass(absence);
+        rig.heal();
+        rig.pass(3_000);
+        let token = rig.propose(1, b"a");
+        rig.pass(500);
+        assert!(happened(&rig, token), "after {absence} ms");
+    }
+}
