@@ -3,7 +3,7 @@ use core::time::Duration;
 
 use super::*;
 use crate::{
-    core::{Config, Input, Message, Replica, Start},
+    core::{Config, Input, Message, Output, Replica, Start},
     peers::{Beat, Echo},
     types::{
         Ballot, ChosenMembership, GroupId, GroupIdentity, HardState, Identity, Incarnation, Member,
@@ -237,4 +237,17 @@ fn only_admitted_disks_can_show_that_a_database_is_foreign() {
         }
         assert_eq!(replica.is_state_foreign(), is_foreign);
     }
+}
+
+#[test]
+fn an_unlisted_disk_presents_the_identity_to_a_peer_that_asks_for_entries() {
+    let [mut donor, mut lagging] = [5, 1].map(|slot| Node::with(slot, members([10, 0, 0], Some(7)), false));
+    assert!(!lagging.obeys((2, 20)));
+    donor.receive((1, 10), Message::Learn { from: Slot(2), upto: Slot(5) });
+    while let Some(output) = donor.1.poll() {
+        if let Output::Send { message, .. } = output {
+            lagging.receive((2, 20), message);
+        }
+    }
+    assert!(lagging.obeys((2, 20)));
 }

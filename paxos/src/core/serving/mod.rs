@@ -98,6 +98,12 @@ impl Base {
         if first > upto || first == Slot::ZERO {
             return;
         }
+        let members = self.log.members();
+        let is_recorded = members.member(self.identity.node).is_none_or(|own| own.storage.is_some());
+        if !is_recorded && members.identity().is_some() {
+            // The peer ignores a disk that no membership lists until it has presented the group's identity.
+            self.hint_membership(from.into());
+        }
         self.note_reader(from, first.previous(), false);
         if let Some(stream) = self.on_request(from, Subject::Log, first.0) {
             stream.end = upto.next().0;
