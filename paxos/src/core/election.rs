@@ -51,7 +51,7 @@ impl PreVote {
             return None;
         }
         // A voter cannot reply until it knows this node's address and disk: it may be new, or have removed this node.
-        // That cannot wait for a retry, because every pre-vote may be interrupted, or succeed without that voter.
+        // Announce them on the first attempt too: a pre-vote that succeeds or is interrupted has no retry.
         if base.log.membership().at > Slot::ZERO || is_retry {
             base.announce_membership();
         }

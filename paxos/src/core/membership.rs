@@ -149,7 +149,7 @@ impl Base {
         }
     }
 
-    /// Called at each election timeout, since no pre-vote may succeed without the voter that has moved.
+    /// Called at each election timeout, because a pre-vote may need the voter that has moved.
     pub(super) fn alternate_addresses(&mut self) {
         if self.hints.tried_since.is_none() && self.other_members().any(|node| self.may_have_moved(node)) {
             self.try_accepted_addresses();

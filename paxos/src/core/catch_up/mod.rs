@@ -14,7 +14,7 @@
 //! - **Above the commit index**, this node's vote may have helped to choose a value. Its promises list the
 //!   slot as damaged and do not count towards phase 1 for that slot. A new leader proposes there only after a
 //!   quorum of voters with intact records has promised, so it finds any value that may have been chosen.
-//!   Until then it waits and retries. A leader without commands overwrites the slot with a no-op.
+//!   Until then it waits and retries. If the slot is free, an idle leader fills it with a no-op.
 //! - **At or below the commit index**, the chosen value is requested from peers like a missing entry, or
 //!   arrives in a snapshot if they have trimmed it. Until then this node answers `Learn` for the slot with no
 //!   entries, and its state machine waits. Without a leader, it also runs [phase 1](super::election) for the slot.

@@ -295,7 +295,7 @@ impl Leader {
         if slot >= self.next {
             return false;
         }
-        // It was chosen before this incarnation began, so phase 1 has found its value. Votes may never come: a voter
+        // An earlier incarnation applied this slot, so phase 1 found the chosen value. Votes may never come: a voter
         // may first need a snapshot, and none can be taken while the database is ahead of the commit index.
         if own_voted && slot <= base.applying.applied_earlier.min(self.inherited) {
             return true;

@@ -77,7 +77,7 @@ impl Leader {
         }
     }
 
-    /// The last slot for which a voter of `members` has a record. A voter that is ahead is a source to catch up from.
+    /// The last slot for which a voter of `members` has a record, ignoring voters with a higher commit index.
     pub(super) fn last_stored(&self, base: &Base, members: &Membership) -> Slot {
         let peers = members.voters().filter_map(|voter| self.peers.get(voter));
         let behind = peers.filter(|peer| peer.known_chosen <= base.log.chosen());
