@@ -26,7 +26,9 @@ const SECOND: &str = "debf896";
 /// Release 0.2.1, which has cluster version 4.
 const THIRD: &str = "8fe12f38";
 /// Release 0.2.2, which has cluster version 5.
-const LAST: &str = "5ef03584";
+const FOURTH: &str = "5ef03584";
+/// Release 0.2.3, which has cluster version 5 too.
+const LAST: &str = "518f83f3";
 
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
@@ -459,6 +461,7 @@ fn catching_up_works_with_the_last_release() {
 #[test]
 fn catching_up_works_with_an_older_release() {
     each_catches_up_from_the_other_by_log_and_by_snapshot(THIRD);
+    each_catches_up_from_the_other_by_log_and_by_snapshot(FOURTH);
 }
 
 macro_rules! with_storage {
@@ -475,6 +478,7 @@ macro_rules! with_storage {
             #[test]
             fn all_types_survive_an_upgrade_from_an_older_release_and_a_rollback() {
                 types_in_both_releases(THIRD, $feature);
+                types_in_both_releases(FOURTH, $feature);
             }
 
             #[test]
