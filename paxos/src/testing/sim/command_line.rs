@@ -18,11 +18,13 @@ use super::{
     coverage::Coverage,
     faults::{Fault, FaultSet},
     machine::Workload,
+    oracle::Violation,
     paths::is_required,
-    phases::run,
-    plan::Options,
+    phases::run_in,
+    plan::{Mode, Options},
     report::{Failure, Report},
     shrink::{Progress, shrink_with_progress},
+    sweep::{Case, Schedule, Search},
 };
 
 /// Like the standard macro, but exits instead of panicking if the reader has closed the pipe, as `head` does.
@@ -41,12 +43,16 @@ Runs simulated clusters under faults and checks the protocol's invariants.
     [--seeds N] [--from S]    run N seeds (default 100), starting at S (default 1)
     --seed S [--trace]        run one seed; --trace prints every event
     --seed S --shrink         find a smaller run that fails in the same way as seed S
+    --sweep NAME [--sample N] try every two faults and a death at the messages of the operations whose names start
+                              with NAME, or of `all`; --sample tries only about one of N schedules
+    --schedule S [--trace]    run one schedule of the sweep
 
     --nodes N        always N nodes instead of 1 to 5
     --groups N       always N groups on the nodes' disks instead of 1 to 3
     --clients N      always N clients instead of 1 to 6
     --storms N       always N periods of faults, each followed by a calm period, instead of 1 or 2
     --faults A,B,..  inject only these fault classes, or `none` (default: all)
+    --safety-only    exceed the fault tolerance: a group may stop, but must not fork
     --threads N      default: one per core
     --first          stop at the first failure
     --coverage       count rare events; exit with 1 if a protocol event occurred fewer than 10 times
@@ -82,6 +88,7 @@ pub fn command_line_with<W: Workload>(
     workload: &W,
 ) -> ExitCode {
     match parse(arguments) {
+        Ok(Some(args)) if args.sweep.is_some() || args.schedule.is_some() => sweep(program, &args, workload),
         Ok(Some(args)) if args.shrink => shrink(program, &args, workload),
         Ok(Some(args)) => simulate(program, &args, workload),
         Ok(None) => {
@@ -103,6 +110,10 @@ struct Arguments {
     coverage: bool,
     paths: bool,
     shrink: bool,
+    mode: Mode,
+    sweep: Option<Vec<Case>>,
+    sample: u64,
+    schedule: Option<Schedule>,
     options: Options,
 }
 
@@ -115,6 +126,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         coverage: false,
         paths: false,
         shrink: false,
+        mode: Mode::Tolerable,
+        sweep: None,
+        sample: 1,
+        schedule: None,
         options: Options::default(),
     };
     while let Some(word) = words.next() {
@@ -133,6 +148,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--clients" => args.options.clients = Some(within(&word, &value()?, 99)?),
             "--storms" => args.options.storms = Some(within(&word, &value()?, 99)? as u32),
             "--shrink" => args.shrink = true,
+            "--safety-only" => args.mode = Mode::SafetyOnly,
+            "--sweep" => args.sweep = Some(Case::select(&value()?)?),
+            "--sample" => args.sample = within(&word, &value()?, 1_000_000)? as u64,
+            "--schedule" => (args.schedule, args.seeds) = (Some(value()?.parse()?), 1),
             "--faults" => args.options.faults = fault_set(&value()?)?,
             "--trace" => args.options.trace = Some(|line| println!("{line}")),
             "--first" => args.first = true,
@@ -143,6 +162,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
     }
     if (args.options.trace.is_some() || args.shrink) && args.seeds != 1 {
         return Err("--trace and --shrink need one --seed".into());
+    }
+    if args.shrink && args.mode == Mode::SafetyOnly {
+        return Err(
+            "--shrink does not support --safety-only; narrow the run with --faults and --nodes".into()
+        );
     }
     Ok(Some(args))
 }
@@ -203,6 +227,28 @@ fn shrink<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitCod
     ExitCode::SUCCESS
 }
 
+fn sweep<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitCode {
+    let search = Search { workload, seed: args.from, sample: args.sample, threads: args.threads };
+    let replayed =
+        args.schedule.iter().map(|schedule| (schedule.case, search.replay(schedule, args.options.trace)));
+    let swept = args.sweep.iter().flatten().map(|case| (*case, search.sweep(*case)));
+    let (mut passed, mut failed) = (0, 0);
+    for (case, outcome) in replayed.chain(swept) {
+        println!("{:>8} {case}", outcome.passed);
+        passed += outcome.passed;
+        if let Some((schedule, Violation { oracle, detail })) = outcome.failure {
+            println!("{schedule} failed: {oracle}: {detail}");
+            println!("    replay: {program} --seed {} --schedule {schedule} --trace", args.from);
+            failed += 1;
+            if args.first {
+                break;
+            }
+        }
+    }
+    println!("{passed} passed, {failed} failed");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 #[derive(Default)]
 struct Totals {
     passed: u64,
@@ -228,7 +274,7 @@ fn simulate<W: Workload>(program: &str, args: &Arguments, workload: &W) -> ExitC
                     if seed >= end || stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    let report = run(seed, &args.options, workload);
+                    let report = run_in(args.mode, seed, &args.options, workload);
                     if report.failure.is_some() && args.first {
                         stop.store(true, Ordering::Relaxed);
                     }
@@ -250,7 +296,11 @@ fn count(program: &str, args: &Arguments, totals: &mut Totals, report: Report) {
     totals.virtual_seconds += report.virtual_micros / 1_000_000;
     if let Some(failure) = report.failure {
         let command = replay_command(program, failure.seed, &args.options);
-        println!("{failure}\n    replay: {command} --trace\n    smaller: {command} --shrink");
+        if args.mode == Mode::SafetyOnly {
+            println!("{failure}\n    replay: {command} --safety-only --trace");
+        } else {
+            println!("{failure}\n    replay: {command} --trace\n    smaller: {command} --shrink");
+        }
         totals.failed.push(failure);
     } else {
         totals.passed += 1;
@@ -318,6 +368,8 @@ mod tests {
             ("--nodes 12", "--nodes is from 1 to 9"),
             ("--faults Rain", "unknown fault \"Rain\""),
             ("--shrink", "need one --seed"),
+            ("--sweep rain", "unknown operation \"rain\""),
+            ("--schedule write,3:restart9", "invalid step \"3:restart9\""),
         ] {
             let problem = parse_line(words).err().unwrap();
             assert!(problem.contains(expected), "{problem}");

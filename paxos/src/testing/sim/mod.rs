@@ -152,6 +152,7 @@ mod sessions;
 mod shrink;
 mod simulation;
 mod store;
+mod sweep;
 mod timers;
 pub mod trace;
 mod typed;

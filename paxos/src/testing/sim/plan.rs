@@ -54,9 +54,21 @@ impl Options {
     }
 }
 
+/// How a run chooses its faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// At random, within the fault tolerance.
+    Tolerable,
+    /// At random, beyond the fault tolerance. A group may stop permanently, but must not fork.
+    SafetyOnly,
+    /// By a schedule of the [sweep](super::sweep).
+    Sweep,
+}
+
 /// The parameters of a run. Times are in microseconds of virtual time.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
+    pub(super) mode: Mode,
     pub(super) nodes: usize,
     /// Nodes that are not initial members.
     pub(super) spares: usize,
@@ -105,7 +117,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Draws every value, even those that the options override, so that overriding a parameter with the value
     /// that it would have had gives the same run.
-    pub(super) fn draw(random: &mut Random, options: &Options) -> Self {
+    pub(super) fn draw(random: &mut Random, options: &Options, mode: Mode) -> Self {
         let drawn = random.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 5]);
         let nodes = options.nodes.unwrap_or(drawn).max(1);
         let drawn = random.pick(&[1, 1, 1, 2, 2, 3]);
@@ -118,7 +130,7 @@ impl Plan {
             }
         }
         let takes_nodes = faults.has(Fault::Reconfiguration) || faults.has(Fault::LostDisk);
-        if faults.has(Fault::Damage) && takes_nodes {
+        if faults.has(Fault::Damage) && takes_nodes && mode == Mode::Tolerable {
             // When damage is combined with faults that remove nodes or disks, injections must often be
             // skipped to preserve the last copy of an entry. Two thirds of these runs therefore keep only one
             // of the two kinds.
@@ -151,6 +163,7 @@ impl Plan {
         let chunk_damage_permille = rate(random, Fault::SnapshotDamage, 200);
         let slow_install = random.pick(&[50 * MS, SECOND, 4 * SECOND, 4 * SECOND]);
         let mut plan = Self {
+            mode,
             nodes,
             spares,
             witnesses: 0,

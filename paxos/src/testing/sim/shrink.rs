@@ -7,7 +7,7 @@ use super::{
     faults::Fault,
     machine::Workload,
     phases::{run, run_unexplained},
-    plan::{Options, Plan},
+    plan::{Mode, Options, Plan},
     report::Failure,
 };
 
@@ -81,7 +81,7 @@ pub fn shrink_with_progress<W: Workload>(
 
 /// Options that fix everything the seed would draw, and so give the same run.
 fn drawn(seed: u64, options: &Options) -> Options {
-    let plan = Plan::draw(&mut Random::new(seed), options);
+    let plan = Plan::draw(&mut Random::new(seed), options, Mode::Tolerable);
     Options {
         nodes: Some(plan.nodes),
         groups: Some(plan.groups),

@@ -3,13 +3,13 @@
 use super::{
     Random,
     clients::Clients,
-    cluster::{Cluster, Notice, World},
+    cluster::{Arrival, Cluster, Notice, World},
     erased::AnyWorkload,
     faults::MS,
     nemesis::Nemesis,
     operator::{Operator, changes},
-    oracle::{Check, ensure},
-    plan::{Options, Plan},
+    oracle::{Check, Violation, ensure},
+    plan::{Mode, Options, Plan},
 };
 
 /// More events than any healthy run has.
@@ -26,19 +26,41 @@ pub(super) struct Simulation<'w> {
 }
 
 impl<'w> Simulation<'w> {
-    pub(super) fn new(seed: u64, options: &Options, workload: &'w dyn AnyWorkload) -> Self {
+    pub(super) fn new(seed: u64, options: &Options, mode: Mode, workload: &'w dyn AnyWorkload) -> Self {
         let mut random = Random::new(seed);
-        let mut plan = Plan::draw(&mut random, options);
+        let mut plan = Plan::draw(&mut random, options, mode);
         plan.draw_witnesses(&mut Random::new(!seed));
         plan.fit_commands(largest_sampled_command(workload));
-        let cluster = Cluster::new(World::new(workload, plan, random, options.trace));
+        Self::of(World::new(workload, plan, random, options.trace))
+    }
+
+    pub(super) fn of(world: World<'w>) -> Self {
+        let cluster = Cluster::new(world);
         let clients = Clients::new(&cluster.world);
         Self { cluster, clients, operator: Operator::default(), nemesis: Nemesis::default() }
     }
 
     /// Processes the events of the next `duration` microseconds.
     pub(super) fn run_for(&mut self, duration: u64) -> Check {
-        let end = self.cluster.world.now + duration;
+        self.run(self.cluster.world.now + duration, |_| None).map(drop)
+    }
+
+    /// Processes events until `end`, or until a message is about to arrive. That must be [delivered](Self::deliver)
+    /// before the next one can be returned.
+    pub(super) fn run_to_arrival(&mut self, end: u64) -> Result<Option<Arrival>, Violation> {
+        self.run(end, |cluster| cluster.network.next_arrival())
+    }
+
+    pub(super) fn deliver(&mut self) -> Check {
+        self.cluster.world.events += 1;
+        self.cluster.step(None)
+    }
+
+    fn run(
+        &mut self,
+        end: u64,
+        stops_at: impl Fn(&Cluster<'_>) -> Option<Arrival>,
+    ) -> Result<Option<Arrival>, Violation> {
         loop {
             while let Some(notice) = self.cluster.world.notices.pop_front() {
                 self.react(notice)?;
@@ -48,7 +70,13 @@ impl<'w> Simulation<'w> {
             let next = in_cluster.min(clients.due()).min(operator.due()).min(nemesis.due());
             cluster.world.now = next.min(end);
             if next > end {
-                return Ok(());
+                return Ok(None);
+            }
+            if next == in_cluster
+                && node.is_none()
+                && let Some(arrival) = stops_at(cluster)
+            {
+                return Ok(Some(arrival));
             }
             cluster.world.events += 1;
             ensure!(
@@ -82,6 +110,22 @@ impl<'w> Simulation<'w> {
             self.run_for(100 * MS)?;
         }
         Ok(())
+    }
+
+    /// Processes events for at most `duration`, and returns true soon after the condition has become true.
+    pub(super) fn runs_into(
+        &mut self,
+        duration: u64,
+        condition: impl Fn(&Cluster<'_>) -> bool,
+    ) -> Result<bool, Violation> {
+        let end = self.cluster.world.now + duration;
+        while !condition(&self.cluster) {
+            if self.cluster.world.now >= end {
+                return Ok(false);
+            }
+            self.run_for(10 * MS)?;
+        }
+        Ok(true)
     }
 
     fn react(&mut self, notice: Notice) -> Check {

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use self::{
     group::Group,
     network::{Network, Packet},
-    node::{Caller, Item, Process, Sent, Then},
+    node::{Caller, Content, Item, Process, Sent, Then},
 };
 pub(super) use self::{
     group::group_id,
-    network::Lag,
+    network::{Arrival, Lag, Partition},
     node::{Instance, Node, Startup},
     world::{Exposure, Notice, World, index_of},
 };
@@ -322,7 +322,7 @@ impl<'w> Cluster<'w> {
 
     /// Sends a frame from a process outside the cluster that runs at the address of `from`.
     pub(super) fn inject(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
-        let packet = Packet { from: index_of(from), to: index_of(to), frame, sent_under: None };
+        let packet = Packet { from: index_of(from), to: index_of(to), frame, sent_under: None, name: None };
         let _ = self.network.send(&mut self.world, packet);
     }
 
@@ -336,7 +336,7 @@ impl<'w> Cluster<'w> {
         sent.into_iter().try_for_each(|sent| self.transmit(from, sent))
     }
 
-    fn transmit(&mut self, from: usize, Sent { to: receiver, hop, group, frame }: Sent) -> Check {
+    fn transmit(&mut self, from: usize, Sent { to: receiver, hop, content, frame }: Sent) -> Check {
         let sender = self.nodes[from].id();
         ensure!(
             self.node(receiver).is_some(),
@@ -344,13 +344,18 @@ impl<'w> Cluster<'w> {
             "{sender} sends to {receiver}, which does not exist"
         );
         let to = index_of(hop);
+        let (group, name) = match content {
+            Content::Message { group, name } => (Some(group), Some(name)),
+            Content::Skip => (None, Some("skip")),
+            Content::Other => (None, None),
+        };
         let is_known = self.knows(from, to);
         let is_down = !self.nodes[to].is_running();
         let sent_under = group.map(|group| self.groups[group].oracle.highest_ballot());
         let world = &mut self.world;
         let is_refused = !is_known
             || (is_down && world.has(Fault::Refusal) && world.random.chance(500))
-            || self.network.send(world, Packet { from, to, frame, sent_under }).is_err();
+            || self.network.send(world, Packet { from, to, frame, sent_under, name }).is_err();
         let Some(group) = group else { return Ok(()) };
         self.messages += 1;
         if is_refused {

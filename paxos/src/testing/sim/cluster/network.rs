@@ -22,6 +22,30 @@ pub(super) struct Packet {
     pub(super) frame: Bytes,
     /// The highest ballot of the frame's group when it was sent. Only copies that arrive much later keep it.
     pub(super) sent_under: Option<Ballot>,
+    /// The name of the message, if it belongs to the protocol or to the agreement to skip.
+    pub(super) name: Option<&'static str>,
+}
+
+/// A message that is about to arrive, unless its link is cut.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(crate) struct Arrival {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    pub(crate) name: &'static str,
+}
+
+/// A split of the network in two, with one bit for the side of each node. The default splits nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Partition(pub(crate) u32);
+
+impl Partition {
+    pub(crate) const fn isolating(node: usize) -> Self {
+        Self(1 << node)
+    }
+
+    pub(crate) const fn separates(self, one: usize, other: usize) -> bool {
+        self.0 != 0 && (self.0 >> one ^ self.0 >> other) & 1 == 1
+    }
 }
 
 /// The transport has refused a frame, which its sender notices.
@@ -58,11 +82,18 @@ pub(crate) struct Network {
     nodes: usize,
     links: Vec<Link>,
     in_flight: Timers<Packet>,
+    /// Unlike a cut, it loses a packet only on arrival, so it can end between any two messages.
+    pub(crate) partition: Partition,
 }
 
 impl Network {
     pub(super) fn new(nodes: usize) -> Self {
-        Self { nodes, links: vec![Link::default(); nodes * nodes], in_flight: Timers::default() }
+        Self {
+            nodes,
+            links: vec![Link::default(); nodes * nodes],
+            in_flight: Timers::default(),
+            partition: Partition::default(),
+        }
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
@@ -110,6 +141,7 @@ impl Network {
 
     pub(crate) fn heal_all(&mut self) {
         self.links.fill(Link::default());
+        self.partition = Partition::default();
     }
 
     pub(crate) fn has_cuts(&self) -> bool {
@@ -122,7 +154,7 @@ impl Network {
     }
 
     pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.links[from * self.nodes + to].cuts > 0
+        self.links[from * self.nodes + to].cuts > 0 || self.partition.separates(from, to)
     }
 
     /// Decides when, and how many times, a packet arrives.
@@ -174,6 +206,12 @@ impl Network {
 
     pub(super) const fn due(&self) -> u64 {
         self.in_flight.due()
+    }
+
+    /// The next packet, if it is a message that has a name.
+    pub(crate) fn next_arrival(&self) -> Option<Arrival> {
+        let &Packet { from, to, name, .. } = self.in_flight.iter().next()?;
+        Some(Arrival { from, to, name: name? })
     }
 
     /// Takes the next packet out of the network. `None` if its link has been cut since it was sent.

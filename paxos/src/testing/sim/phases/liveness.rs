@@ -27,7 +27,7 @@ pub(super) fn after_storm(sim: &mut Simulation<'_>) -> Check {
     sim.operator.reconfigures = false;
     let group = sim.cluster.any_group();
     let healthy = fail_minority(&mut sim.cluster, group, None)?;
-    serves(sim, group, &healthy)
+    serves_if_majority(sim, group, &healthy).map(drop)
 }
 
 /// A minority fails just as a follower returns that has missed enough for a snapshot.
@@ -41,7 +41,7 @@ pub(super) fn during_catch_up(sim: &mut Simulation<'_>) -> Check {
     }
     sim.cluster.network.heal_all();
     let healthy = fail_minority(&mut sim.cluster, group, Some(absent))?;
-    serves(sim, group, &healthy)
+    serves_if_majority(sim, group, &healthy).map(drop)
 }
 
 /// The leader's disk hangs just before the voters change.
@@ -61,7 +61,7 @@ pub(super) fn during_change(sim: &mut Simulation<'_>) -> Check {
     changes::request(cluster, (leader, group), version, vec![change], false);
     let healthy: Vec<usize> = (0..cluster.nodes.len()).filter(|node| *node != leader).collect();
     sim.run_for_elections(1)?;
-    serves(sim, group, &healthy)
+    serves_if_majority(sim, group, &healthy).map(drop)
 }
 
 /// Gives a fault to as many nodes as the group can spare, but none to `spared`. Returns the other nodes.
@@ -129,13 +129,27 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
         && oracle.proposed_memberships().all(|next| is_quorum(&next))
 }
 
-/// Checks that the `healthy` nodes answer a write and a read, unless a pending change leaves them in the minority.
-fn serves(sim: &mut Simulation<'_>, group: usize, healthy: &[usize]) -> Check {
+/// Checks that the `healthy` nodes serve. Returns false if they are in the minority, also after a pending change.
+pub(crate) fn serves_if_majority(
+    sim: &mut Simulation<'_>,
+    group: usize,
+    healthy: &[usize],
+) -> Result<bool, Violation> {
+    serves(sim, group, healthy, |cluster| is_majority(cluster, group, healthy))
+}
+
+/// Checks that the `healthy` nodes answer a write and a read. Returns false once that is no longer required.
+pub(crate) fn serves(
+    sim: &mut Simulation<'_>,
+    group: usize,
+    healthy: &[usize],
+    is_required: impl Fn(&Cluster<'_>) -> bool,
+) -> Result<bool, Violation> {
     let (mut writes, mut reads) = (Vec::new(), Vec::new());
     for _ in 0..MAX_ELECTIONS / 2 {
         let cluster = &mut sim.cluster;
-        if !is_majority(cluster, group, healthy) {
-            return Ok(());
+        if !is_required(cluster) {
+            return Ok(false);
         }
         for &node in healthy {
             // Without forwarding, a client follows the redirection.
@@ -146,13 +160,15 @@ fn serves(sim: &mut Simulation<'_>, group: usize, healthy: &[usize]) -> Check {
             writes.extend(cluster.request_within(2 * SECOND, node, group, Request::Write(command)));
             reads.extend(cluster.request_within(2 * SECOND, node, group, Request::Read));
         }
-        sim.run_for_elections(2)?;
-        let is_answered = |token: &_| sim.cluster.outcome(*token) == Some(Outcome::Answered);
-        if writes.iter().any(is_answered) && reads.iter().any(is_answered) {
+        let is_served = |cluster: &Cluster<'_>| {
+            let is_answered = |token: &_| cluster.outcome(*token) == Some(Outcome::Answered);
+            writes.iter().any(is_answered) && reads.iter().any(is_answered)
+        };
+        if sim.runs_into(2 * sim.cluster.world.plan.election(), is_served)? {
             if healthy.len() < sim.cluster.nodes.len() {
                 sim.cluster.world.coverage.record_machine(MachineEvent::PermanentFaultSurvived);
             }
-            return Ok(());
+            return Ok(true);
         }
     }
     let ids: Vec<usize> = healthy.iter().map(|node| node + 1).collect();

@@ -5,9 +5,9 @@ mod bounded_reads;
 mod calm;
 mod cut_link;
 mod divergence;
-mod liveness;
+pub(super) mod liveness;
 mod placement;
-mod poison;
+pub(super) mod poison;
 mod recovery;
 mod removal;
 mod restored_image;
@@ -27,7 +27,7 @@ use super::{
     faults::{Fault, SECOND},
     machine::Workload,
     oracle::{Check, Violation},
-    plan::Options,
+    plan::{Mode, Options},
     report::{Failure, Report},
     simulation::Simulation,
 };
@@ -42,17 +42,27 @@ enum Explain {
 
 /// Runs one seed. A panic in the code under test is reported as a failure.
 pub fn run<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, Explain::Commands)
+    run_in(Mode::Tolerable, seed, options, workload)
+}
+
+pub(super) fn run_in<W: Workload>(mode: Mode, seed: u64, options: &Options, workload: &W) -> Report {
+    run_and(mode, seed, options, workload, Explain::Commands)
 }
 
 /// Like [`run`], without the search for an explanation.
 pub(super) fn run_unexplained<W: Workload>(seed: u64, options: &Options, workload: &W) -> Report {
-    run_and(seed, options, workload, Explain::Nothing)
+    run_and(Mode::Tolerable, seed, options, workload, Explain::Nothing)
 }
 
-fn run_and(seed: u64, options: &Options, workload: &dyn erased::AnyWorkload, explain: Explain) -> Report {
+fn run_and(
+    mode: Mode,
+    seed: u64,
+    options: &Options,
+    workload: &dyn erased::AnyWorkload,
+    explain: Explain,
+) -> Report {
     let attempt = catch_unwind(AssertUnwindSafe(|| {
-        let mut sim = Simulation::new(seed, options, workload);
+        let mut sim = Simulation::new(seed, options, mode, workload);
         let violation = run_phases(&mut sim).and_then(|()| workload::has_succeeded(&sim)).err();
         let violation =
             violation.map(|found| if explain == Explain::Commands { explained(&sim, found) } else { found });

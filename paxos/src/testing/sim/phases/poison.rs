@@ -124,7 +124,7 @@ pub(super) fn fail_on_replay(sim: &mut Simulation<'_>) -> Check {
     becomes_healthy(sim)
 }
 
-fn set_poison(cluster: &Cluster<'_>, group: usize, slot: Slot) {
+pub(crate) fn set_poison(cluster: &Cluster<'_>, group: usize, slot: Slot) {
     cluster.nodes.iter().for_each(|node| node.hardware.defects[group].set_poison(slot));
 }
 
@@ -136,7 +136,11 @@ fn restart_all(cluster: &mut Cluster<'_>, group: usize, poison: Slot) -> Check {
 
 /// Restarts each node on which the group has halted, until every member that can be reached has paused or is past
 /// `slot`. Returns whether one has paused.
-fn restart_until_paused(sim: &mut Simulation<'_>, group: usize, slot: Slot) -> Result<bool, Violation> {
+pub(crate) fn restart_until_paused(
+    sim: &mut Simulation<'_>,
+    group: usize,
+    slot: Slot,
+) -> Result<bool, Violation> {
     let is_paused = |node: &Node| node.instance(group).is_some_and(|it| it.guard.pause_reason().is_some());
     for _ in 0..TIMEOUT_STEPS {
         let cluster = &mut sim.cluster;

@@ -33,13 +33,19 @@ pub(super) enum Timer {
     Heard((NodeId, StorageId), Beat),
 }
 
+#[derive(Clone, Copy)]
+pub(crate) enum Content {
+    Message { group: usize, name: &'static str },
+    Skip,
+    Other,
+}
+
 /// A frame that a node has passed to its transport.
 pub(crate) struct Sent {
     pub(crate) to: NodeId,
     /// The first hop: `to`, or a relay.
     pub(crate) hop: NodeId,
-    /// `None` unless the frame holds a protocol message.
-    pub(crate) group: Option<usize>,
+    pub(crate) content: Content,
     pub(crate) frame: Bytes,
 }
 
@@ -101,7 +107,7 @@ impl EventLoop {
     pub(super) fn send(
         &mut self,
         to: &[NodeId],
-        group: Option<usize>,
+        content: Content,
         frame: Result<Outgoing, WireError>,
     ) -> Check {
         let frame =
@@ -110,7 +116,7 @@ impl EventLoop {
         for &to in to {
             let relayed = self.relays.wrap(to, &frame).map(|(relay, frame)| (relay, frame.to_bytes()));
             let (hop, frame) = relayed.unwrap_or_else(|| (to, direct.clone()));
-            self.outbox.push(Sent { to, hop, group, frame });
+            self.outbox.push(Sent { to, hop, content, frame });
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use crate::{
         faults::{MS, SECOND},
         files::Directory,
         oracle::{Acceptor, Check, Violation},
+        plan::Mode,
         store::Store,
         timers::NEVER,
     },
@@ -228,7 +229,7 @@ impl Hardware {
         }
         let (disk, coverage) = (&self.disk, &mut world.coverage);
         let unsynced = disk.unsynced().len();
-        let mut keep = world.random.index(unsynced + 1);
+        let mut keep = if world.plan.mode == Mode::Sweep { 0 } else { world.random.index(unsynced + 1) };
         if let Some(store) = &mut self.store {
             keep = store.crash(&disk.durable, disk.unsynced().iter().take(keep))?;
         }

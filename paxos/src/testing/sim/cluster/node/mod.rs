@@ -16,7 +16,7 @@ use std::format;
 use bytes::Bytes;
 
 pub(super) use self::{
-    event_loop::Sent,
+    event_loop::{Content, Sent},
     instance::Item,
     process::{Process, Then},
     requests::{Caller, draw_query},

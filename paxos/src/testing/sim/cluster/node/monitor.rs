@@ -20,6 +20,9 @@ use crate::{
     types::{Ballot, Incarnation, NodeId, Slot, WriteOp},
 };
 
+/// The check for undone work clones the replica, so it runs in only one of this many events.
+const UNDONE_CHECK_INTERVAL: u64 = 16;
+
 /// The origin of the current snapshot transfer, used to detect that it resumed after its sender was down.
 struct Source {
     peer: NodeId,
@@ -294,8 +297,11 @@ impl Monitor {
 
     /// Checks the replica after all its outputs have been executed.
     pub(super) fn flushed(&mut self, cx: &mut Context<'_, '_>, replica: &Replica) -> Check {
-        let (id, group, undone) = (cx.hardware.id, cx.group.index, replica.left_undone());
-        ensure!(undone.is_none(), "contract", "{id} left work undone: {undone:?}");
+        let (id, group) = (cx.hardware.id, cx.group.index);
+        if cx.world.events.is_multiple_of(UNDONE_CHECK_INTERVAL) {
+            let undone = replica.left_undone();
+            ensure!(undone.is_none(), "contract", "{id} left work undone: {undone:?}");
+        }
         let before = core::mem::replace(&mut self.status, replica.status(cx.now()));
         let status = &self.status;
         if cx.world.is_altered(id) {

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::{collections::VecDeque, vec::Vec};
 
 use super::{
-    event_loop::Context,
+    event_loop::{Content, Context},
     jobs::Jobs,
     monitor::Monitor,
     requests::{Caller, Requests},
@@ -55,8 +55,9 @@ impl Outputs {
     fn send(&mut self, cx: &mut Context<'_, '_>, to: &[NodeId], message: Message) -> Check {
         self.monitor.sent(cx, to, &message)?;
         let Identity { cluster, node: from, storage } = cx.hardware.identity();
+        let content = Content::Message { group: cx.group.index, name: message.name() };
         let frame = Outgoing::encode(&Envelope { cluster, from, storage, group: cx.group.id(), message });
-        cx.event_loop.send(to, Some(cx.group.index), frame)
+        cx.event_loop.send(to, content, frame)
     }
 }
 
@@ -94,7 +95,7 @@ impl Io for Port<'_, '_, '_> {
             cx.trace(|| std::format!("  -> {to:?} {message:?}"));
             cx.event_loop.send(
                 to,
-                None,
+                Content::Other,
                 Outgoing::encode_audit(cx.hardware.identity(), cx.group.id(), message),
             )
         });

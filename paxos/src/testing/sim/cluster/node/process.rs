@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, format, vec, vec::Vec};
 
 use super::{
-    event_loop::{Context, EventLoop, Sent, Timer},
+    event_loop::{Content, Context, EventLoop, Sent, Timer},
     hardware::{Hardware, Startup},
     instance::{Instance, Item, Stop},
 };
@@ -156,7 +156,7 @@ impl Process {
         if to == own.node {
             return self.receive_skip(world, own, (to, own.storage), frame);
         }
-        self.event_loop.send(&[to], None, Outgoing::encode_skip(own, frame))
+        self.event_loop.send(&[to], Content::Skip, Outgoing::encode_skip(own, frame))
     }
 
     pub(super) fn receive_skip(
@@ -343,7 +343,11 @@ impl Process {
         if !self.is_paused() {
             let (beats, changes) = self.event_loop.peers.tick(hardware.clock.read(world.now));
             for (to, beat) in beats {
-                self.event_loop.send(&[to], None, Outgoing::encode_beat(hardware.identity(), &beat))?;
+                self.event_loop.send(
+                    &[to],
+                    Content::Other,
+                    Outgoing::encode_beat(hardware.identity(), &beat),
+                )?;
             }
             self.notify_groups(world, changes);
             self.spread_decisions(world, hardware.identity())?;
@@ -370,7 +374,7 @@ impl Process {
                 self.push(world, group, Item::Event(event));
             }
         }
-        probes.into_iter().try_for_each(|(to, probe)| self.event_loop.send(&[to], None, Ok(probe)))
+        probes.into_iter().try_for_each(|(to, probe)| self.event_loop.send(&[to], Content::Other, Ok(probe)))
     }
 
     /// Forwards a relayed frame, or returns the frame in it if this node is its target.
@@ -387,7 +391,7 @@ impl Process {
         {
             Arrival::Deliver(enclosed) => return Ok(Some(enclosed)),
             Arrival::Forward(to, frame) if !self.is_paused() => {
-                self.event_loop.send(&[to], None, Ok(frame))?;
+                self.event_loop.send(&[to], Content::Other, Ok(frame))?;
             }
             Arrival::Forward(..) | Arrival::Ignore => {}
         }
@@ -432,7 +436,7 @@ impl Process {
             self.notify_groups(world, changes);
         }
         heard.echo.map_or(Ok(()), |echo| {
-            self.event_loop.send(&[from], None, Outgoing::encode_beat(hardware.identity(), &echo))
+            self.event_loop.send(&[from], Content::Other, Outgoing::encode_beat(hardware.identity(), &echo))
         })
     }
 

@@ -1,0 +1,25 @@
+//! A systematic search for bugs that need a fault after one particular message, which random runs rarely reach.
+//!
+//! A *schedule* runs one [operation](operations) on an otherwise fault-free cluster:
+//!
+//! 1. Just before some message arrives, the network is partitioned anew, or the sender or the receiver restarts and
+//!    loses its unsynced writes.
+//! 2. The same happens before a later message.
+//! 3. One node dies permanently: after its next message has arrived, or else when the network heals.
+//! 4. If the others are a majority, they must serve. Otherwise the node returns, and then the group must serve.
+//!
+//! All safety oracles apply throughout. The search tries every schedule with at most two faults, with two reductions:
+//!
+//! - A partition begins only at a message whose fate it changes. Beginning earlier would lose the same messages.
+//! - A fault is tried once per *situation*: the state of the replicas and their logs, the partition, and the message.
+//!   Timers and the other messages in flight are not part of it. They follow from the seed, so another seed tries
+//!   other orders.
+
+mod case;
+mod operations;
+mod run;
+mod schedule;
+mod search;
+mod skipping;
+
+pub(super) use self::{case::Case, schedule::Schedule, search::Search};

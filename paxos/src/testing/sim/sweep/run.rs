@@ -1,0 +1,184 @@
+//! Runs one schedule.
+
+use core::hash::{Hash, Hasher};
+use std::{
+    format,
+    hash::DefaultHasher,
+    panic::{AssertUnwindSafe, catch_unwind},
+    vec::Vec,
+};
+
+use super::{
+    operations::set_up,
+    schedule::{Fault, Schedule},
+    skipping::Skipping,
+};
+use crate::{
+    testing::sim::{
+        Random,
+        cluster::{Arrival, Cluster, Partition, World},
+        erased::AnyWorkload,
+        oracle::{Check, Violation, ensure},
+        phases::liveness::{serves, serves_if_majority},
+        simulation::Simulation,
+    },
+    types::Ballot,
+};
+
+/// How many election timeouts a run continues after a fault: enough for an election and its consequences.
+const ELECTIONS_PER_FAULT: u64 = 3;
+
+/// A fault by which a schedule can be extended.
+pub(super) struct Branch {
+    pub(super) message: usize,
+    pub(super) fault: Fault,
+    /// A hash of the fault and of the situation in which it occurs.
+    pub(super) situation: u64,
+}
+
+/// Returns the faults that can follow the last one, unless the schedule has a victim.
+pub(super) fn run(
+    schedule: &Schedule,
+    seed: u64,
+    workload: &dyn AnyWorkload,
+    trace: Option<fn(&str)>,
+) -> Result<Vec<Branch>, Violation> {
+    let attempt = catch_unwind(AssertUnwindSafe(|| {
+        let mut sim = Simulation::of(World::new(workload, schedule.case.plan(), Random::new(seed), trace));
+        set_up(&mut sim)?;
+        let operator = (schedule.case.operation.begin)(&mut sim)?;
+        let mut run = Run { sim, operator, messages: 0, ballot: None };
+        run.inject(&schedule.faults)?;
+        let branches = match schedule.victim {
+            Some(victim) => run.kill(victim).map(|()| Vec::new())?,
+            None => run.branches()?,
+        };
+        run.recover().map(|()| branches)
+    }));
+    attempt.unwrap_or_else(|panic| Err(Violation::of_panic(&*panic)))
+}
+
+struct Run<'w> {
+    sim: Simulation<'w>,
+    operator: Option<Skipping>,
+    /// The number of the message that is about to arrive.
+    messages: usize,
+    /// The highest ballot that has led.
+    ballot: Option<Ballot>,
+}
+
+impl Run<'_> {
+    fn horizon(&self) -> u64 {
+        self.sim.cluster.world.now + ELECTIONS_PER_FAULT * self.sim.cluster.world.plan.election()
+    }
+
+    /// Delivers the message, and lets the clients and the operator react.
+    fn deliver(&mut self) -> Check {
+        self.messages += 1;
+        self.sim.deliver()?;
+        let cluster = &mut self.sim.cluster;
+        let ballot = cluster.nodes.iter().filter_map(|node| node.status(0)?.leader).max();
+        if ballot > self.ballot {
+            // Rival leaders get different commands to disagree on.
+            self.ballot = ballot;
+            for node in 0..cluster.nodes.len() {
+                if cluster.nodes[node].leads(0) {
+                    cluster.propose(node, 0);
+                }
+            }
+        }
+        self.operator.as_mut().map_or(Ok(()), |operator| operator.act(cluster))
+    }
+
+    /// Runs until the message that the last fault precedes.
+    fn inject(&mut self, faults: &[(usize, Fault)]) -> Check {
+        for &(message, fault) in faults {
+            let end = self.horizon();
+            while self.sim.run_to_arrival(end)?.is_some() && self.messages < message {
+                self.deliver()?;
+            }
+            ensure!(self.messages == message, "sweep", "the run has no message {message}");
+            let cluster = &mut self.sim.cluster;
+            cluster.world.trace(|| format!("-- {fault:?} (counted from 0)"));
+            match fault {
+                Fault::Split(partition) => cluster.network.partition = partition,
+                Fault::Restart(node) => cluster.crash(node).and_then(|()| cluster.start(node))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn branches(&mut self) -> Result<Vec<Branch>, Violation> {
+        let (end, mut branches) = (self.horizon(), Vec::new());
+        while let Some(arrival) = self.sim.run_to_arrival(end)? {
+            let situation = situation(&self.sim.cluster, arrival);
+            branches.extend(faults_at(&self.sim.cluster, arrival).map(|fault| {
+                let mut hasher = situation.clone();
+                fault.hash(&mut hasher);
+                Branch { message: self.messages, fault, situation: hasher.finish() }
+            }));
+            self.deliver()?;
+        }
+        Ok(branches)
+    }
+
+    /// Kills `victim` after its next message has arrived. A partition lasts until the horizon.
+    fn kill(&mut self, victim: usize) -> Check {
+        let (end, partition) = (self.horizon(), self.sim.cluster.network.partition);
+        while (self.sim.cluster.nodes[victim].is_running() || partition != Partition::default())
+            && let Some(Arrival { from, to, .. }) = self.sim.run_to_arrival(end)?
+        {
+            self.deliver()?;
+            if from == victim && !partition.separates(from, to) {
+                self.sim.cluster.crash(victim)?;
+            }
+        }
+        self.sim.cluster.crash(victim)
+    }
+
+    /// Heals the network, and checks that the group serves: without the dead nodes if it can spare them.
+    fn recover(&mut self) -> Check {
+        let Self { sim, operator, .. } = self;
+        sim.cluster.world.trace(|| "-- the network heals".into());
+        sim.cluster.network.heal_all();
+        if let Some(operator) = operator {
+            operator.finish(sim)?;
+        }
+        let all: Vec<usize> = (0..sim.cluster.nodes.len()).collect();
+        let healthy: Vec<usize> =
+            all.iter().copied().filter(|node| sim.cluster.nodes[*node].is_running()).collect();
+        if !serves_if_majority(sim, 0, &healthy)? {
+            all.iter().try_for_each(|node| sim.cluster.start(*node))?;
+            serves(sim, 0, &all, |_| true)?;
+        }
+        Ok(())
+    }
+}
+
+/// The partitions that change whether the message arrives, and the restarts of its sender and its receiver.
+fn faults_at(cluster: &Cluster<'_>, Arrival { from, to, .. }: Arrival) -> impl Iterator<Item = Fault> {
+    let is_lost = cluster.network.partition.separates(from, to);
+    let partitions = (0..1 << cluster.nodes.len()).step_by(2).map(Partition);
+    let splits = partitions.filter(move |it| it.separates(from, to) != is_lost).map(Fault::Split);
+    let restarts =
+        [from, to].into_iter().filter(|node| cluster.nodes[*node].is_running()).map(Fault::Restart);
+    splits.chain(restarts)
+}
+
+fn situation(cluster: &Cluster<'_>, arrival: Arrival) -> DefaultHasher {
+    let mut hasher = DefaultHasher::new();
+    cluster.network.partition.hash(&mut hasher);
+    if std::env::var("MSG").is_ok() {
+        arrival.hash(&mut hasher);
+    }
+    for node in &cluster.nodes {
+        let disk = node.durable(0);
+        (disk.hard, disk.trimmed, disk.entries.len(), disk.damaged.len()).hash(&mut hasher);
+        if let Some(it) = node.status(0) {
+            (it.phase as u8, it.standing as u8, it.leader, it.promised, it.draining).hash(&mut hasher);
+            (it.chosen, it.known, it.last, it.snapshot, it.fetch.as_ref().map(|fetch| fetch.done_bytes))
+                .hash(&mut hasher);
+        }
+    }
+    hasher
+}
