@@ -1,9 +1,8 @@
-//! Lets a node join a group again after it has deleted its replica.
+//! Lets a new replica start at a slot that the group's members name.
 //!
-//! The node has forgotten its votes, but its disk has the same id. A replica that lags, and still counts it as a
-//! voter, could form a quorum with it and choose other entries for the same slots. The new replica therefore starts
-//! at a *fence*, as if it had lost only its snapshots: it knows that the earlier slots are chosen, and waits for a
-//! peer's snapshot of them.
+//! The replica starts at a *fence*, as if it had lost only its snapshots: it knows that the earlier slots are chosen,
+//! and waits for a peer's snapshot of them. It therefore never votes in them, even if its node has deleted an earlier
+//! replica under a release before 0.2.4, which left no tombstone.
 
 use alloc::{vec, vec::Vec};
 

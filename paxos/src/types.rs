@@ -43,7 +43,7 @@ id! {
 }
 id! {
     /// Identifies a group: an independent Paxos log with its own members, leader and state machine. A node
-    /// can host many groups.
+    /// can host many groups. The id `0xffff_dead` is reserved.
     GroupId(u32)
 }
 

@@ -40,7 +40,8 @@ impl Base {
         // needed to choose that again: until a membership is chosen, voters grant nothing while a peer is ahead.
         let is_new = chosen == Slot::ZERO || self.log.membership().at == Slot::ZERO;
         let is_better = self.log.trimmed() > chosen && !(self.lacks_snapshot() && is_new);
-        let granted = is_free && ballot > self.min_ballot() && !is_better;
+        let granted =
+            is_free && ballot > self.min_ballot() && !is_better && !self.has_forgotten_after(chosen);
         let (highest, chosen) = (self.log.highest_ballot(), self.log.chosen());
         self.send_evidence(from);
         self.send(from, Message::CanvassReply { ballot, granted, highest, chosen });
@@ -51,15 +52,15 @@ impl Base {
             self.send(ballot.node, Message::Refuse { ballot, promised: self.min_ballot() });
             return Transition::Stay;
         }
+        self.release_grant(released);
         let is_new = ballot > self.log.promised();
+        let is_bound =
+            self.bound_until(Some(ballot)).is_some() && (is_new || !planted::is("rival_ends_grant"));
+        if is_bound || self.has_forgotten_after(first.previous()) {
+            // The candidate will retry.
+            return Transition::Stay;
+        }
         if is_new {
-            // The lease does not block its own holder: a leader sends `Prepare` to new voters at its current
-            // ballot.
-            let holder = if self.has_granted(ballot) { Some(ballot) } else { released };
-            if self.bound_until(holder).is_some() {
-                // The candidate will retry.
-                return Transition::Stay;
-            }
             self.log.promise(ballot);
         }
         self.reset_election_timer();
@@ -215,7 +216,9 @@ impl Base {
             }
             return;
         }
-        self.review_address_trial(from);
+        if self.awaits_identity() {
+            return;
+        }
         self.requests.heartbeat_came();
         let checkpoint = self.compare_with_leader(ballot, checkpoint);
         let leased = self.grant(ballot, lease);

@@ -127,7 +127,7 @@ impl Base {
         lost: DurableState,
     ) -> Transition {
         let is_addressee = self.leader() == Some(ballot) && incarnation == self.incarnation;
-        if is_addressee && self.log.began().lacks(lost) {
+        if is_addressee && self.incarnation_state().began.lacks(lost) {
             Transition::Quarantine(Quarantine::RolledBack { slot: lost.slot })
         } else {
             Transition::Stay

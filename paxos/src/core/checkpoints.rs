@@ -102,10 +102,6 @@ impl Checkpoints {
         self.transfers.values().map(|transfer| transfer.has).filter(|has| *has >= trimmed).min()
     }
 
-    pub(super) fn has_transfers(&self) -> bool {
-        !self.transfers.is_empty()
-    }
-
     /// The slot of the full snapshot, if no entry after it has been trimmed.
     pub(super) fn usable_full(&self, trimmed: Slot) -> Option<Slot> {
         self.full.map(|full| full.upto).filter(|upto| *upto >= trimmed)

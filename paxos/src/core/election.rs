@@ -35,11 +35,10 @@ pub(super) struct PreVote {
 }
 
 impl PreVote {
-    /// Starts a pre-vote if this node is eligible to lead. `is_retry` means that the previous pre-vote did
-    /// not produce a leader.
-    pub(super) fn begin(base: &mut Base, is_retry: bool) -> Option<Self> {
+    /// Starts a pre-vote if this node is eligible to lead.
+    pub(super) fn begin(base: &mut Base) -> Option<Self> {
+        base.introduce_to_voters();
         if !base.is_voter() || base.is_witness() {
-            base.announce_membership();
             base.repeat_evidence_of_fork();
             return None;
         }
@@ -49,11 +48,6 @@ impl PreVote {
         }
         if !base.could_lead() && base.repairable_by_promises().is_none() {
             return None;
-        }
-        // A voter cannot reply until it knows this node's address and disk: it may be new, or have removed this node.
-        // Announce them on the first attempt too: a pre-vote that succeeds or is interrupted has no retry.
-        if base.log.membership().at > Slot::ZERO || is_retry {
-            base.announce_membership();
         }
         let ballot = base.next_ballot()?;
         let others = base.log.members().voters().filter(|voter| *voter != base.identity.node).collect();
@@ -97,13 +91,14 @@ impl Candidate {
     /// Starts phase 1 at a new ballot, unless a granted lease forbids it. For `released` and `by_hand`, see
     /// the fields of the same names.
     pub(super) fn campaign(base: &mut Base, released: Option<Ballot>, by_hand: bool) -> Option<Self> {
-        if base.bound_until(released).is_some() {
+        base.release_grant(released);
+        if base.bound_until(None).is_some() {
             return None;
         }
         base.reset_election_timer();
         let ballot = base.next_ballot()?;
         base.log.promise_own(ballot);
-        base.try_accepted_addresses();
+
         let damaged = base.repairable_by_promises();
         let repairs = damaged.map(|first| first..=base.log.chosen());
         let from = damaged.unwrap_or(base.log.chosen().next());
@@ -149,7 +144,7 @@ impl Candidate {
         if let Some(slots) = &self.repairs {
             return self.repair(base, slots);
         }
-        if !self.promises.are_complete(base.log.members(), base.log.chosen()) || self.misses_chosen(base) {
+        if !self.promises.are_complete(base.log.members(), base.log.chosen()) {
             return Transition::Stay;
         }
         let is_too_low = self.ballot < base.log.membership().ballot || self.ballot.round < base.first_round();
@@ -160,13 +155,6 @@ impl Candidate {
             return Transition::Follow(None);
         }
         Transition::Lead
-    }
-
-    /// Whether a peer knows that the next slot is chosen, but no voter has reported an entry there. Either a higher
-    /// ballot has chosen it, or these voters have discarded their logs and are replaying an obsolete membership.
-    fn misses_chosen(&self, base: &Base) -> bool {
-        let next = base.log.chosen().next();
-        base.log.lags() && base.log.get(next).is_none() && !self.promises.mention(next)
     }
 
     /// Rewrites the damaged chosen entries in `slots` that the promises determine.
@@ -218,6 +206,7 @@ impl Base {
         let first = log.damage.lost_from(log.membership().at.next()).next()?;
         let is_possible = first <= log.chosen()
             && log.members().is_quorum(|voter| voter.node != self.identity.node)
+            && !self.has_forgotten_after(log.chosen())
             && !(self.lacks_snapshot() || self.fetch_status().is_some() || self.is_disk_stalled());
         is_possible.then_some(first)
     }

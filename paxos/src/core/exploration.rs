@@ -42,12 +42,14 @@ impl Replica {
     /// Call this only after [`Self::poll`] has returned `None`, from a driver that keeps the time constant.
     pub fn normalize(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.forget_times();
+            leader.forget_times(&self.base);
         }
         self.base
             .following
             .forget_times(self.base.now, self.base.now.plus(self.base.config.election_timeout));
         self.base.log.renumber_writes();
+        self.base.introductions.forget_times();
+        self.base.addresses.forget_times(self.base.now.plus(self.base.config.election_timeout));
         self.base.serving = Serving::default();
         self.base.observer = Observer::new(self.base.log.members());
     }

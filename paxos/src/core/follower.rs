@@ -84,6 +84,12 @@ impl Base {
         self.following.election_at = Some(self.random_election_deadline());
     }
 
+    /// Sets the election timer to fire after those of all peers.
+    pub(super) fn sit_out_election(&mut self) {
+        self.following.election_at =
+            Some(self.random_election_deadline().plus(self.config.election_timeout * 2));
+    }
+
     /// When the election timer fires. `None` while quiesced.
     pub(super) const fn election_at(&self) -> Option<Time> {
         self.following.election_at

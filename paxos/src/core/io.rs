@@ -336,7 +336,8 @@ pub enum Output {
     MembershipChanged {
         /// The token of the request.
         token: Token,
-        /// The new, chosen membership, or the reason why the change will never take effect.
+        /// The new membership, which a quorum of its voters has stored as chosen, or the reason why the change will
+        /// never take effect.
         result: Result<Membership, ChangeRejection>,
     },
     /// These nodes are members or may soon be. The driver should make them reachable too.

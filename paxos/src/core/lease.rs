@@ -1,17 +1,18 @@
 //! Leader leases, which let a leader serve reads locally for a limited time (Chandra, Griesemer and Redstone,
 //! *Paxos Made Live*, section 5.2).
 //!
-//! Every heartbeat requests a lease. For [`Lease::duration`] on its own clock, a follower that grants it does
-//! not promise another ballot, grant a pre-vote or start an election. Any new leader needs a promise from a
-//! member of the granting quorum. A leader whose heartbeat a quorum has granted is therefore the only leader
-//! for that duration, measured *from when the heartbeat was sent*, however long the replies took. The leader
-//! relies on a shorter period to allow for clock drift ([`Lease::usable`]).
+//! Every heartbeat requests a lease. For [`Lease::duration`] on its own clock, a follower that grants it sends no
+//! `Promise` for another ballot, grants no pre-vote and starts no election. The leader measures that duration *from
+//! when the heartbeat was sent*, however long the replies took, and relies on a shorter period to allow for clock
+//! drift ([`Lease::usable`]). For the argument, see `paxos/book/internals/protocol.md#why-leases-are-safe`.
 //!
 //! Safety rests on these rules:
 //!
 //! - Only intervals on a single node's monotonic clock are used. Bounded drift is the only assumption.
 //! - Grants are not persisted. A previous incarnation may have granted a lease, so a node makes no promises
 //!   for one lease duration after it starts.
+//! - A grant binds even after the node has begun to follow a higher ballot, whose leader may have been elected by
+//!   former voters that granted nothing.
 //! - A leader gives up its lease *before* it sends `TakeOver`, and that ballot never holds a lease again.
 //!   During a grant, an acceptor promises another ballot only if the `Prepare` names the lease holder as
 //!   `released`.
@@ -52,7 +53,7 @@ impl Lease {
 pub(super) struct Granted {
     to: Ballot,
     until: Time,
-    /// A previous incarnation may have granted a lease, to any node, that lasts until this time.
+    /// A grant to an earlier ballot, or by a previous incarnation, may last until this time.
     inherited_until: Time,
 }
 
@@ -71,25 +72,31 @@ impl Base {
         let able = !duration.is_zero() && self.config.lease.is_some_and(|lease| duration <= lease.duration);
         if able {
             let (granted, until) = (&mut self.following.granted, self.now.plus(duration));
+            if granted.to != ballot && !planted::is("rival_ends_grant") {
+                granted.inherited_until = granted.inherited_until.max(granted.until);
+            }
             granted.until = if granted.to == ballot { granted.until.max(until) } else { until };
             granted.to = ballot;
         }
         able
     }
 
-    /// Whether the latest lease was granted to `ballot`.
-    pub(super) fn has_granted(&self, ballot: Ballot) -> bool {
-        self.following.granted.to == ballot
+    /// Ends the grant to a leader that has given up its lease.
+    pub(super) fn release_grant(&mut self, released: Option<Ballot>) {
+        let granted = &mut self.following.granted;
+        if released == Some(granted.to) {
+            granted.until = granted.until.min(self.now);
+        }
     }
 
     /// The time until which a grant forbids this node to support another leader, or `None` if it is free. A
-    /// grant to the ballot `released` is ignored.
-    pub(super) fn bound_until(&self, released: Option<Ballot>) -> Option<Time> {
+    /// grant does not bind against its own holder, so one to `supported` is ignored.
+    pub(super) fn bound_until(&self, supported: Option<Ballot>) -> Option<Time> {
         if planted::is("promise_during_grant") {
             return None;
         }
         let Granted { to, until, inherited_until } = self.following.granted;
-        let bound = if released == Some(to) { inherited_until } else { inherited_until.max(until) };
+        let bound = if supported == Some(to) { inherited_until } else { inherited_until.max(until) };
         (self.now < bound).then_some(bound)
     }
 }

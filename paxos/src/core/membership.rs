@@ -1,16 +1,10 @@
 //! This node's standing in its group, and the handling of nodes that are joining, removed or not admitted.
 
-use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 
 use super::{
-    Base,
-    alarm::Alarm,
-    io::{Output, Receivers},
-    log::NewlyChosen,
-    message::Message,
-    rejection::Rejection,
-    report::AcceptorId,
-    status::Standing,
+    Base, alarm::Alarm, io::Output, log::NewlyChosen, message::Message, rejection::Rejection,
+    report::AcceptorId, status::Standing,
 };
 use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot, Time};
 
@@ -19,13 +13,10 @@ use crate::types::{ChosenMembership, Membership, NodeId, Role, Slot, Time};
 pub(super) struct MembershipHints {
     /// The slot of a later membership that bars this node from voting, and this node's standing in it.
     barred: Option<(Slot, Standing)>,
+    barred_since: Time,
     /// The newest membership that a peer has sent, and its slot. A lagging or joining node uses it to find
     /// its peers.
     members: (Slot, Membership),
-    /// The voters known to have the latest membership. A removed node no longer needs to send it to them.
-    informed: BTreeSet<NodeId>,
-    /// Since when an election has used the addresses in a membership that is only accepted.
-    tried_since: Option<Time>,
 }
 
 fn standing_in(members: &Membership, (node, storage): AcceptorId) -> Standing {
@@ -49,13 +40,18 @@ impl Base {
         }
     }
 
-    /// Acts as a voter again if `silent` has reported this node's removal, but has not supplied that entry. It may
-    /// have been the only node to know that the entry is chosen, so the former voters must be able to choose it again.
-    pub(super) fn doubt_removal(&mut self, silent: NodeId) {
-        let log = &self.log;
-        self.hints
-            .barred
-            .take_if(|(at, _)| *at > log.chosen() && log.get(*at).is_some() && log.source() == Some(silent));
+    /// Forgets a reported membership whose slot this node may have to help choose again, because the only peer that
+    /// knew the outcome is gone. Called at each election timeout.
+    pub(super) fn expire_hints(&mut self) {
+        if self.now.since(self.hints.barred_since) >= self.config.election_timeout * 2 {
+            self.hints.barred.take_if(|(at, _)| self.log.get(*at).is_some());
+        }
+    }
+
+    /// The newest chosen membership that this node has learned or has been sent, and its slot.
+    pub(super) fn newest_membership(&self) -> (Slot, &Membership) {
+        let ((at, hinted), own) = (&self.hints.members, self.log.membership());
+        if *at > own.at || own.membership.version == 0 { (*at, hinted) } else { (own.at, &own.membership) }
     }
 
     pub(super) fn is_voter(&self) -> bool {
@@ -68,17 +64,9 @@ impl Base {
         // Peers may need the chosen entries or the snapshot that this node has lost, so a peer should lead
         // instead. That does not apply to a sole member.
         let has_lost = self.log.damage.reaches(self.log.chosen()) || self.lacks_snapshot();
-        let has_log = !has_lost || self.other_members().next().is_none();
+        let has_log = (!has_lost || self.other_members().next().is_none())
+            && !self.has_forgotten_after(self.log.chosen());
         self.is_voter() && !self.is_witness() && !self.is_replaying() && has_log && !self.is_disk_stalled()
-    }
-
-    /// Resets the driver's peer addresses to the newest known chosen membership, because a membership that is
-    /// only accepted may never be chosen. If a leader re-proposes the accepted membership, its addresses are
-    /// emitted again.
-    pub(super) fn reset_peer_addresses(&mut self) {
-        let (at, hinted) = &self.hints.members;
-        let members = if *at > self.log.membership().at { hinted } else { self.log.members() };
-        self.outputs.push_back(Output::Peers(members.clone()));
     }
 
     /// Advances the commit index by one slot. A membership in that slot takes effect from the next slot on.
@@ -109,61 +97,17 @@ impl Base {
 
     /// Reacts to a new membership taking effect.
     pub(super) fn on_new_membership(&mut self) {
-        self.hints.informed.clear();
         self.observer.on_membership(self.log.members());
         let ChosenMembership { at, membership, .. } = self.log.membership().clone();
         let leads_no_more = |leader: NodeId| !membership.voters().any(|voter| voter == leader);
         let has_to_go = self.leader_elsewhere().is_some_and(|leader| leads_no_more(leader.node));
         self.outputs.push_back(Output::Membership { at, membership });
+        self.update_addresses();
+        self.restart_introductions();
         if has_to_go {
             // The leader is no longer a voter and is about to step down.
             self.set_leader(None);
             self.schedule_early_election();
-        }
-    }
-}
-
-/// An accepted membership may already be chosen and may have moved a voter, which then answers only at its new
-/// address. It may also never be chosen, so its addresses are only tried.
-impl Base {
-    fn next_membership(&self) -> Option<Membership> {
-        self.log.accepted_membership().filter(|next| next.version > self.log.members().version)
-    }
-
-    fn may_have_moved(&self, node: NodeId) -> bool {
-        let moves =
-            |next: Membership| next.member(node).is_some() && next.has_moved(node, self.log.members());
-        self.hints.members.0 <= self.log.membership().at && self.next_membership().is_some_and(moves)
-    }
-
-    pub(super) fn try_accepted_addresses(&mut self) {
-        if let Some(next) = self.next_membership() {
-            self.hints.tried_since = Some(self.now);
-            self.outputs.push_back(Output::Peers(next));
-        }
-    }
-
-    pub(super) fn end_address_trial(&mut self) {
-        if self.hints.tried_since.take().is_some() {
-            self.reset_peer_addresses();
-        }
-    }
-
-    /// Called at each election timeout, because a pre-vote may need the voter that has moved.
-    pub(super) fn alternate_addresses(&mut self) {
-        if self.hints.tried_since.is_none() && self.other_members().any(|node| self.may_have_moved(node)) {
-            self.try_accepted_addresses();
-        } else {
-            self.end_address_trial();
-        }
-    }
-
-    /// Ends the trial on a follower, unless `leader` may still need its vote to complete its own move.
-    pub(super) fn review_address_trial(&mut self, leader: NodeId) {
-        if let Some(since) = self.hints.tried_since
-            && (self.now.since(since) > self.config.election_timeout * 3 || !self.may_have_moved(leader))
-        {
-            self.end_address_trial();
         }
     }
 }
@@ -227,37 +171,27 @@ impl Base {
         self.log.note_commit_index(from, at);
         let standing = standing_in(membership, self.own());
         if matches!(standing, Standing::NotAdmitted | Standing::Removed) {
-            self.hints.barred = Some((at, standing));
+            (self.hints.barred, self.hints.barred_since) = (Some((at, standing)), self.now);
         }
         standing == Standing::Voter
     }
 
     /// Handles a peer's `Members` message.
     pub(super) fn on_members(&mut self, from: NodeId, at: Slot, membership: Membership) {
+        if at == Slot::ZERO {
+            self.note_empty_peer(from);
+        }
         let latest = self.log.membership();
         if at <= latest.at && latest.membership.version > 0 {
-            return self.hint_commit_index(from);
+            return self.confirm_to(from);
         }
         self.log.note_commit_index(from, at);
         // Former members may have the only copies of the log, and the first one to announce it may hang.
         self.log.note_source(from);
         if at > self.hints.members.0 {
-            self.hints.members = (at, membership.clone());
-            self.outputs.push_back(Output::Peers(membership));
+            self.hints.members = (at, membership);
+            self.update_addresses();
         }
-    }
-
-    /// Sends the chosen membership, if there is one, to peers that may not know the members.
-    pub(super) fn hint_membership(&mut self, to: Receivers) {
-        let ChosenMembership { at, membership, .. } = self.log.membership();
-        if *at > Slot::ZERO && !to.is_empty() {
-            self.send_all(to, Message::Members { at: *at, membership: membership.clone() });
-        }
-    }
-
-    /// Sends a peer the commit index, which prompts it to catch up.
-    pub(super) fn hint_commit_index(&mut self, to: NodeId) {
-        self.send_learned(to, self.log.chosen().next(), Vec::new());
     }
 
     /// The peers that can be asked for entries: the members, those of a newer hinted membership, the leader
@@ -274,30 +208,6 @@ impl Base {
         catch_up_sources.sort_unstable();
         catch_up_sources.dedup();
         catch_up_sources
-    }
-
-    /// Sends the membership to the voters when there is no leader and this node cannot become leader. The
-    /// receivers may not know yet that they are voters, or this node may have been removed without being
-    /// told.
-    pub(super) fn announce_membership(&mut self) {
-        let ChosenMembership { at, membership, .. } = self.log.membership();
-        let own = self.identity.node;
-        let knows_better = |(hinted, standing)| hinted > *at && standing == Standing::Removed;
-        if self.hints.barred.is_some_and(knows_better) {
-            return;
-        }
-        let has_left = membership.member(own).is_none();
-        let asked = |node: &NodeId| *node != own && !(has_left && self.hints.informed.contains(node));
-        let to = membership.voters().filter(asked).collect();
-        let message = Message::Members { at: *at, membership: membership.clone() };
-        self.send_all(to, message);
-    }
-
-    /// Records that `node` knows the current membership if its commit index `chosen` covers it.
-    pub(super) fn note_informed(&mut self, node: NodeId, chosen: Slot) {
-        if chosen >= self.log.membership().at {
-            self.hints.informed.insert(node);
-        }
     }
 }
 

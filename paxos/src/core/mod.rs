@@ -57,6 +57,8 @@
 //! | applied index and duplicate detection | `apply` |
 //! | local snapshots, and peers that still need the log they cover | `snapshots`, `checkpoints` |
 //! | pending reads from storage, and transfers to peers | `loading`, `serving` |
+//! | the votes that this node has deleted | `tombstone` |
+//! | the addresses in use, and the peers that have the membership | `addresses`, `introductions` |
 //! | hints about memberships not yet learned from the log | `membership` |
 //! | requests to peers for missing or damaged entries | `catch_up` |
 //! | on a witness: how much of the log the other voters have stored | `witness` |
@@ -79,6 +81,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod acceptor;
+mod addresses;
 mod alarm;
 mod apply;
 mod audit;
@@ -97,6 +100,7 @@ mod hash;
 #[cfg(feature = "runtime")]
 mod identity;
 mod inspect;
+mod introductions;
 mod io;
 mod leader;
 mod lease;
@@ -118,6 +122,8 @@ mod status;
 #[cfg(feature = "runtime")]
 mod tail;
 mod timeout;
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+mod tombstone;
 mod transition;
 mod waking;
 mod witness;
@@ -129,8 +135,28 @@ use core::time::Duration;
 pub(crate) use self::evidence::Evidence;
 #[cfg(feature = "testing")]
 pub use self::exploration::Timer;
-#[cfg(feature = "runtime")]
-pub(crate) use self::tail::Tail;
+use self::{
+    addresses::Addresses,
+    apply::Applying,
+    catch_up::CatchUp,
+    evidence::Observer,
+    follower::Following,
+    introductions::Introductions,
+    leader::{ChangeRequest, Leader},
+    loading::Loading,
+    log::{Deferred, Log},
+    membership::MembershipHints,
+    nodes::Nodes,
+    placement::Placement,
+    report::AcceptorId,
+    requests::{Requester, Requests},
+    role::Role,
+    serving::Serving,
+    snapshots::Snapshots,
+    tombstone::Forgotten,
+    transition::Transition,
+    witness::Witness,
+};
 pub use self::{
     alarm::Alarm,
     batch::Command,
@@ -143,25 +169,8 @@ pub use self::{
     report::{DurableState, HeartbeatState, IncarnationState, LogHash, Reported},
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
 };
-use self::{
-    apply::Applying,
-    catch_up::CatchUp,
-    evidence::Observer,
-    follower::Following,
-    leader::{ChangeRequest, Leader},
-    loading::Loading,
-    log::{Deferred, Log},
-    membership::MembershipHints,
-    nodes::Nodes,
-    placement::Placement,
-    report::AcceptorId,
-    requests::{Requester, Requests},
-    role::Role,
-    serving::Serving,
-    snapshots::Snapshots,
-    transition::Transition,
-    witness::Witness,
-};
+#[cfg(feature = "runtime")]
+pub(crate) use self::{tail::Tail, tombstone::Tombstone};
 use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};
 
 #[doc(hidden)]
@@ -214,6 +223,9 @@ struct Base {
     placement: Placement,
     observer: Observer,
     hints: MembershipHints,
+    addresses: Addresses,
+    introductions: Introductions,
+    forgotten: Forgotten,
     applying: Applying,
     catch_up: CatchUp,
     loading: Loading,
@@ -242,6 +254,7 @@ impl Replica {
         }
         let mut base = Base::new(config, start, now);
         base.reset_election_timer();
+        base.restart_introductions();
         base.report_quarantine();
         Self { base, role: Role::Follower }
     }
@@ -346,6 +359,7 @@ impl Replica {
                     self.transition(next);
                 }
             }
+            Deferred::MembershipStored { at } => self.base.on_membership_stored(at),
             Deferred::Quarantined => self.base.report_quarantine(),
         }
     }
@@ -406,8 +420,8 @@ impl Replica {
         });
         self.base.forward_waiting();
         self.base.apply_chosen();
-        let next = self.base.catch_up();
-        self.transition(next);
+        self.base.catch_up();
+        self.base.poll_changes();
         self.base.end_proposals_of_removed();
         self.base.answer_drain();
         self.base.ask_for_reads();
@@ -416,6 +430,7 @@ impl Replica {
             leader.send_commit_index(base);
             Transition::Stay
         });
+        self.base.poll_addresses();
         self.base.poll_checkpoints();
         if self.base.snapshots.take_trim_due() {
             let peers = self.role.leader().map(|leader| leader.laggards(&self.base));
@@ -438,6 +453,8 @@ impl Replica {
             base.forward_deadline(),
             base.read_index_deadline(),
             base.transfers_deadline(),
+            base.changes_deadline(),
+            base.addresses.deadline(),
             base.probe_deadline(),
             base.catch_up_deadline(),
             base.checkpoints_deadline(),
@@ -465,6 +482,9 @@ impl Base {
             placement: Placement::default(),
             observer: Observer::new(log.members()),
             hints: MembershipHints::default(),
+            addresses: Addresses::default(),
+            introductions: Introductions::default(),
+            forgotten: Forgotten::default(),
             applying: Applying::new(group, snapshot),
             catch_up: CatchUp::default(),
             loading: Loading::default(),

@@ -137,11 +137,6 @@ impl Promises {
         self.found.get(&slot).filter(|_| self.quorum_covers(slot, members)).cloned()
     }
 
-    /// Whether any acceptor has reported an entry or a damaged record in `slot`.
-    pub(super) fn mention(&self, slot: Slot) -> bool {
-        self.found.contains_key(&slot) || self.damaged_at(slot).next().is_some()
-    }
-
     fn quorum_covers(&self, slot: Slot, members: &Membership) -> bool {
         let covers = |report: &&Report| {
             report.covered == Slot::MAX && report.chosen < slot && !report.damaged.contains(&slot)

@@ -62,10 +62,8 @@ impl Replica {
         match next {
             Transition::Stay => {}
             Transition::Follow(leader) => {
-                match mem::replace(&mut self.role, Role::Follower) {
-                    Role::Leader(ended) => ended.end(&mut self.base),
-                    Role::Candidate(_) => self.base.end_address_trial(),
-                    Role::Follower | Role::PreVote(_) => {}
+                if let Role::Leader(ended) = mem::replace(&mut self.role, Role::Follower) {
+                    ended.end(&mut self.base);
                 }
                 self.base.set_leader(leader);
             }
@@ -73,11 +71,14 @@ impl Replica {
                 self.base.reset_election_timer();
                 self.transition(Transition::Follow(None));
             }
+            Transition::Yield => {
+                self.transition(Transition::Follow(None));
+                self.base.sit_out_election();
+            }
             Transition::PreVote => {
-                let is_retry = matches!(self.role, Role::PreVote(_));
                 self.transition(Transition::StepDown);
-                self.base.alternate_addresses();
-                if let Some(pre_vote) = PreVote::begin(&mut self.base, is_retry) {
+                self.base.expire_hints();
+                if let Some(pre_vote) = PreVote::begin(&mut self.base) {
                     let next = pre_vote.conclude(&self.base);
                     self.role = Role::PreVote(pre_vote);
                     self.transition(next);
@@ -96,7 +97,7 @@ impl Replica {
             Transition::Lead => {
                 if let Role::Candidate(elected) = mem::replace(&mut self.role, Role::Follower) {
                     let Candidate { ballot, promises, by_hand, .. } = elected;
-                    self.base.end_address_trial();
+
                     let leader = Leader::begin(&mut self.base, ballot, promises, by_hand);
                     self.role = Role::Leader(Box::new(leader));
                 }
@@ -186,8 +187,10 @@ impl Replica {
     /// Handles a peer's notice that its answer is in flight. A new ballot would only request it again.
     pub(super) fn on_wait(&mut self, from: NodeId) {
         self.base.on_wait(from);
-        if let Role::Candidate(_) = self.role {
-            self.base.reset_election_timer();
+        match &mut self.role {
+            Role::Candidate(_) => self.base.reset_election_timer(),
+            Role::Leader(leader) => leader.restart_wait(),
+            Role::Follower | Role::PreVote(_) => {}
         }
     }
 
@@ -257,7 +260,7 @@ impl Replica {
             return base.alarm(Alarm::HeldFromBefore { peer: from });
         }
         match at.cmp(&latest.at) {
-            Ordering::Less => base.hint_commit_index(from),
+            Ordering::Less => base.confirm_to(from),
             Ordering::Equal => {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.on_removal_acknowledged(base, sender);

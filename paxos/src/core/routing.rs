@@ -19,6 +19,7 @@ impl Replica {
         if from == base.identity.node {
             return;
         }
+        base.addresses.note_message(from, &message);
         let is_barred = base.is_barred(sender, &message);
         if let Some((kind, payload)) = message.as_extension() {
             if !is_barred || kind.serves_catch_up() {
@@ -107,6 +108,7 @@ impl Replica {
             }
             Message::Learn { from: first, upto } => base.on_learn(from, first, upto),
             Message::Learned { from: first, entries, chosen } => {
+                base.note_confirmation(sender, first, chosen);
                 self.on_learned(from, first, entries, chosen);
             }
             Message::Trimmed { snapshot } => base.on_trimmed(from, snapshot),

@@ -335,11 +335,6 @@ impl Base {
         self.config.snapshots && (is_wanted || self.snapshots.saving.is_some_and(|saving| slot <= saving))
     }
 
-    pub(super) fn is_snapshot_being_fetched(&self) -> bool {
-        self.snapshots.readers.values().any(|reader| reader.fetches && self.is_recent(reader))
-            || self.snapshots.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.has_transfers())
-    }
-
     /// Whether a peer is fetching the newest snapshot. The next snapshot is then postponed by up to
     /// `max_laggard_entries`. Otherwise the peer could repeatedly finish a fetch only to find the following
     /// entries trimmed.

@@ -13,6 +13,8 @@ pub(super) enum Transition {
     Follow(Option<Ballot>),
     /// Become a follower with no known leader, and reset the election timer.
     StepDown,
+    /// Like `StepDown`, but let the other voters run for election first.
+    Yield,
     /// Start a pre-vote.
     PreVote,
     /// Become a candidate. `released` is the leader that is transferring leadership, and `by_hand` means that

@@ -54,6 +54,7 @@ impl Replica {
     /// wakes to send it the membership.
     pub(super) fn on_connected(&mut self, peer: NodeId) {
         self.base.send_evidence(peer);
+        self.base.introductions.on_connected(peer);
         self.base.serving.suspect_loss(peer);
         if planted::is("unheard_peer_is_excused") {
             return;
@@ -87,7 +88,7 @@ impl Replica {
 
     pub(super) fn on_peer_silent(&mut self, peer: NodeId) {
         self.base.nodes.on_silent(peer);
-        self.base.doubt_removal(peer);
+
         if !self.is_quiesced() {
             return;
         }

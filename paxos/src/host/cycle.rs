@@ -32,7 +32,7 @@ use super::{
     waiting::{Waiter, Waiting},
 };
 use crate::{
-    core::{Alarm, Input, Message, Output, PersistId, Replica, Start},
+    core::{Alarm, Input, Message, Output, PersistId, Replica, Start, Tombstone},
     fence::Fence,
     identity::{Screen, Verdict},
     metrics::GroupMetrics,
@@ -47,6 +47,7 @@ use crate::{
 pub(crate) struct Setup<'a> {
     pub(crate) settings: Settings,
     pub(crate) start: Start,
+    pub(crate) tombstone: Tombstone,
     pub(crate) machine: Box<dyn AnyMachine>,
     /// The result of matching `machine` with the log.
     pub(crate) opened: &'a Opened,
@@ -79,7 +80,8 @@ struct Parts {
 impl<C> Host<C> {
     /// Fails if the recovered state contradicts itself.
     pub(crate) fn new(now: Time, setup: Setup<'_>) -> Result<Self, String> {
-        let Setup { settings, mut start, mut machine, opened, has_checkpoints, guard, metrics } = setup;
+        let Setup { settings, mut start, tombstone, mut machine, opened, has_checkpoints, guard, metrics } =
+            setup;
         let (id, identity) = (start.group, start.identity);
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
@@ -97,6 +99,7 @@ impl<C> Host<C> {
         if let Some(evidence) = guard.take_restored_evidence() {
             replica.restore_evidence(evidence);
         }
+        replica.inherit(tombstone);
         replica.propose_identity(proposed);
         if identity.storage.is_witness() {
             guard.set_witness();

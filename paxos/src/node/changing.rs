@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use super::error::NodeError;
+use super::{error::NodeError, tombstones};
 use crate::{host::unwind::lock, types::GroupId};
 
 /// Groups whose addition or removal is in progress, or whose removal failed.
@@ -35,6 +35,7 @@ impl Changing {
         group: GroupId,
         removing: bool,
     ) -> Result<Self, NodeError> {
+        tombstones::check_id(group)?;
         let mut all = lock(changes);
         match all.get(&group) {
             Some(Unfinished::UnderWay) => Err(NodeError::Configuration(format!(

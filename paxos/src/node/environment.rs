@@ -1,6 +1,7 @@
 //! The resources that all groups of a node share.
 
 use std::{
+    collections::BTreeSet,
     string::String,
     sync::{Arc, Mutex},
     vec::Vec,
@@ -18,7 +19,7 @@ use crate::{
     host::unwind::lock,
     snapshot::SnapshotStore,
     transport::{Peer, Transport},
-    types::{Identity, NodeId},
+    types::{Identity, NodeId, Slot},
 };
 
 pub(super) struct Environment {
@@ -38,6 +39,8 @@ pub(super) struct Environment {
     pub(super) evidence: super::serial::Serial,
     /// One permit. The digests of all groups are due together, and most take less time than starting a thread.
     pub(super) digests: Arc<Semaphore>,
+    /// The slots that hold a tombstone, so that starting any other group costs no read.
+    pub(super) tombstones: Mutex<BTreeSet<Slot>>,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) liveness: Arc<Liveness>,
     pub(super) routes: Arc<Routes>,

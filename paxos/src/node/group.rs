@@ -370,7 +370,9 @@ impl Group {
     /// [`Unknown`](ProposeError::Unknown) outcomes. Nodes that the leader cannot reach are removed
     /// immediately.
     ///
-    /// Returns the new membership once it is in effect.
+    /// Returns the new membership once a quorum of its voters has stored it, so that the former members can be retired.
+    /// [`membership`](Self::membership) may show it earlier. To wait for that after an unknown outcome, pass no changes:
+    /// [`NothingToChange`](ChangeRejection::NothingToChange) is returned under the same condition.
     ///
     /// # Errors
     ///
@@ -570,14 +572,16 @@ impl Group {
     /// last one is returned. Other errors are returned immediately.
     pub async fn promote(&self, node: NodeId, timeout: Duration) -> Result<Membership, ChangeError> {
         let deadline = self.0.clock.after(timeout);
+        let mut is_in_doubt = false;
         loop {
             let now = self.membership().borrow().clone();
             let error = match now.member(node).map(|member| member.role) {
-                Some(Role::Voter) => return Ok(now),
-                Some(Role::Learner) => {
-                    let change = self.change_membership(now.version, vec![Change::Promote { node }], false);
-                    match timeout_at(deadline, change).await {
+                Some(Role::Voter) if !is_in_doubt => return Ok(now),
+                Some(role) => {
+                    let changes = if role == Role::Voter { vec![] } else { vec![Change::Promote { node }] };
+                    match timeout_at(deadline, self.change_membership(now.version, changes, false)).await {
                         Ok(Ok(membership)) => return Ok(membership),
+                        Ok(Err(ChangeError::Refused(ChangeRejection::NothingToChange))) => return Ok(now),
                         Ok(Err(error)) => error,
                         Err(_) => return Err(ChangeError::Unknown),
                     }
@@ -585,8 +589,9 @@ impl Group {
                 // This node may not have learned of the new member yet.
                 None => ChangeError::Refused(ChangeRejection::NoSuchMember { node }),
             };
+            is_in_doubt |= error == ChangeError::Unknown;
             if !is_transient(&error) || Instant::now() + PAUSE >= deadline {
-                return Err(error);
+                return Err(if is_in_doubt { ChangeError::Unknown } else { error });
             }
             sleep(PAUSE).await;
         }

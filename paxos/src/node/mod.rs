@@ -64,6 +64,7 @@ mod starting;
 mod storage;
 mod subscription;
 mod throttle;
+mod tombstones;
 mod trace;
 mod watchdog;
 mod worker;

@@ -8,12 +8,16 @@ use super::{
     changing::Changing,
     environment::Environment,
     error::NodeError,
+    load::Range,
     running::{Node, Served},
     storage::{Done, Job, Write},
+    tombstones,
 };
 use crate::{
+    core::DurableState,
     host::{store, unwind::lock},
-    types::{GroupId, Incarnation, WriteOp},
+    storage::RecoveredGroup,
+    types::{GroupId, GroupIdentity, Incarnation, Membership, Slot, WriteOp},
 };
 
 /// The low bits of a replica's incarnation, which count its group's removals since the node started.
@@ -33,7 +37,7 @@ impl Node {
         Ok(Incarnation(self.incarnation.0 << REMOVAL_BITS | removals))
     }
 
-    /// Stops a group on this node and deletes all its stored data, whether or not it was added.
+    /// Stops a group on this node and deletes its log and snapshots, whether or not it was added.
     ///
     /// Its handles then report that it was removed, pending proposals fail (with a definite error where
     /// possible), and its messages are dropped. On return the removal is durable, and the group can be added
@@ -41,13 +45,16 @@ impl Node {
     /// snapshots. In the last case it must be removed again before it can be added.
     ///
     /// Other members are not notified, and see this node as unresponsive; each node removes its own replica.
-    /// If this node is a voter, demote it or remove it from the membership *first*, and do not add the group
-    /// again with the old membership. A voter that has forgotten its promises can violate safety.
+    /// If this node is a voter, demote it or remove it from the membership first, or the group tolerates one failure
+    /// fewer.
     ///
-    /// For the same reason, a former voter returns with [`rejoin_group`](Self::rejoin_group). A stale replica
-    /// still counts this disk as a voter, and could form a quorum with an empty replica. So could the empty replica
-    /// alone, if it was once the only voter and restarts while it replays that part of the log.
-    /// [`join_group`](Self::join_group) protects against neither.
+    /// The store keeps a *tombstone* of about 100 bytes, with the replica's promise and last slot. A later replica of
+    /// the same group takes no part in elections until it has caught up with that slot, so the forgotten votes cannot
+    /// fork the log. Return with [`join_group`](Self::join_group).
+    ///
+    /// [`add_group`](Self::add_group) instead creates a new group with the same id, once all its initial voters are up
+    /// and empty. If the removed replica had no [identity](crate::Group::identity), the two groups cannot be
+    /// distinguished, and `add_group` asserts that the old one is gone.
     ///
     /// Once started, the removal completes even if the future is dropped.
     ///
@@ -59,7 +66,7 @@ impl Node {
     pub async fn remove_group(&self, group: GroupId) -> Result<(), NodeError> {
         self.environment.halt.check()?;
         let changing = Changing::begin(&self.changes, group, true)?;
-        lock(&self.recovered).remove(&group);
+        let stored = lock(&self.recovered).remove(&group);
         self.environment.routes.remove(group);
         let served = lock(&self.groups).remove(&group);
         if let Some(served) = &served {
@@ -72,12 +79,47 @@ impl Node {
         let removal = tokio::spawn(async move {
             if let Some(Served { handle, ended, .. }) = served {
                 let _ = ended.await;
+                let (identity, extent) = (handle.identity(), handle.0.extent.get().copied());
                 environment.blocking(move || handle.0.guard.close()).await;
+                let extent = extent.ok_or_else(|| environment.stopped())?;
+                tombstones::update(&environment, group, |it| it.add(identity, extent)).await?;
+            } else if let Some(log) = stored {
+                let identity = stored_identity(&environment, group, &log).await;
+                tombstones::update(&environment, group, |it| it.add(identity, stored_extent(&log))).await?;
             }
             delete(&environment, group, changing).await
         });
         removal.await.map_err(|_| self.environment.stopped())?
     }
+}
+
+fn stored_extent(log: &RecoveredGroup) -> DurableState {
+    let records = log.index.keys().next_back().into_iter().chain(&log.damaged);
+    DurableState {
+        slot: records.copied().fold(log.hard_state.chosen, Slot::max),
+        promised: log.hard_state.promised,
+    }
+}
+
+/// The identity of a group that has not been added, unless its membership cannot be read.
+async fn stored_identity(
+    environment: &Environment,
+    group: GroupId,
+    log: &RecoveredGroup,
+) -> Option<GroupIdentity> {
+    let at = log.hard_state.membership;
+    if at > log.trimmed {
+        let range = Range { group, first: at, last: at, max_bytes: usize::MAX };
+        let loaded = environment.storage.read(Job::Load, range).await?;
+        return Membership::from_entry(&loaded.entries.first()?.1.entry)?.identity();
+    }
+    let snapshots = environment.snapshots.clone()?;
+    let header = move || match snapshots.checkpoints().map(|it| it.open_checkpoint(group)) {
+        Some(Ok(Some((header, _)))) => Ok(Some(header)),
+        _ => snapshots.newest(group).map(|found| found.newest),
+    };
+    let header = environment.blocking(move || store::call(header)).await?;
+    header.ok()??.membership.membership.identity()
 }
 
 /// Deletes the snapshots and the log of a group that has ended.

@@ -55,6 +55,8 @@ pub(super) struct Shared {
     pub(super) stopped: OnceLock<String>,
     /// Set before `stopped`, if the state machine has failed.
     pub(super) remains: OnceLock<Remains>,
+    /// What the replica had promised and accepted when it ended.
+    pub(super) extent: OnceLock<crate::core::DurableState>,
     /// Turns true after `stopped` and the final `last_status` are set.
     pub(super) has_ended: watch::Sender<bool>,
     /// A recent status, for when the group cannot be asked.

@@ -47,10 +47,11 @@ use super::{
     skipping,
     storage::{self, Job},
     throttle::Throttle,
+    tombstones,
     worker::Workers,
 };
 use crate::{
-    core::Start,
+    core::{Start, Tombstone},
     fence::Fence,
     host::{
         AnyMachine, Host, Loaded, Settings, Setup,
@@ -127,7 +128,7 @@ impl Node {
         let relaying = Arc::new(Relaying::new(transport));
         let transport: Arc<dyn Transport> = relaying.clone();
         let sender = Arc::downgrade(&transport);
-        let (storage, recovered) =
+        let (storage, mut recovered) =
             storage::start(&config, storage, sender, metrics.clone(), halt.clone()).await?;
         let mut identity = recovered.identity;
         if is_witness {
@@ -191,6 +192,7 @@ impl Node {
             clock,
             transport,
             storage,
+            tombstones: Mutex::new(tombstones::take_from(&mut recovered)),
             address_book: Mutex::default(),
             liveness,
             routes,
@@ -271,7 +273,7 @@ impl Node {
     /// way.
     ///
     /// Unlike [`add_group`](Self::add_group), this never bootstraps a new group, even if the node has lost
-    /// its data. For a group that this node has removed, use [`rejoin_group`](Self::rejoin_group).
+    /// its data or has [removed](Self::remove_group) the group.
     ///
     /// # Errors
     ///
@@ -304,6 +306,9 @@ impl Node {
                 %group, %node, upto = %machine.applied(), millis = began.elapsed().as_millis() as u64,
                 "the state machine is restored from a snapshot"
             );
+        }
+        if log.is_empty && membership.version > 0 {
+            tombstones::update(&self.environment, group, Tombstone::drop_unidentified).await?;
         }
         self.start_replica(group, membership, &recovered, machine, opened).await
     }
@@ -354,6 +359,7 @@ impl Node {
         mut machine: Box<dyn AnyMachine>,
         opened: Opened,
     ) -> Result<Group, NodeError> {
+        let tombstone = tombstones::load(&self.environment, group).await?;
         let mut damaged = recovered.damaged.iter().copied().collect();
         let in_force = self.load_membership(group, &membership, recovered, &opened, &mut damaged).await?;
         self.check_store(group, &in_force.membership)?;
@@ -400,6 +406,7 @@ impl Node {
                 is_strict: self.environment.is_strict,
             },
             start,
+            tombstone,
             machine,
             opened: &opened,
             has_checkpoints: self
@@ -636,6 +643,7 @@ impl Node {
             comparison: watch::Sender::new(None),
             stopped: OnceLock::new(),
             remains: OnceLock::new(),
+            extent: OnceLock::new(),
             has_ended: watch::Sender::new(false),
             last_status: Mutex::new(status),
             read_timeout: config.read_timeout,

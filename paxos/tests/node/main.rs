@@ -35,4 +35,5 @@ mod session_client;
 mod snapshot_stores;
 mod snapshots;
 mod storm;
+mod tombstones;
 mod witnesses;

@@ -32,7 +32,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 pub(super) use self::no_chunk::NoChunk;
 use self::{distrust::Distrust, fetching::Fetching, request::PeerRequest};
-use super::{Base, log::NewlyChosen, message::Message, transition::Transition};
+use super::{Base, log::NewlyChosen, message::Message};
 use crate::types::{Accepted, ChosenMembership, EntryKind, Membership, NodeId, Slot, Time};
 
 /// Outstanding catch-up requests.
@@ -58,13 +58,12 @@ impl CatchUp {
 /// Missing entries above the commit index.
 impl Base {
     /// Requests missing entries from peers or from storage.
-    pub(super) fn catch_up(&mut self) -> Transition {
+    pub(super) fn catch_up(&mut self) {
         self.log.evict(self.config.max_cache_bytes);
         self.ask_for_missing();
         self.seek_lost_snapshot();
-        let next = self.ask_for_repairs();
+        self.ask_for_repairs();
         self.load_from_store();
-        next
     }
 
     /// Handles a run of chosen entries from a peer. Returns the newly chosen slots, and whether any entry
@@ -94,7 +93,7 @@ impl Base {
             newly.push(self.advance_chosen());
         }
         self.log.note_commit_index(from, chosen);
-        self.note_informed(from, chosen);
+
         // The commit index must be in the same write as the entries. Otherwise, after a crash, a learned
         // entry would look like one that this acceptor voted for.
         if is_other || is_repaired {
@@ -198,35 +197,31 @@ impl Base {
     }
 
     /// Asks each peer in turn for the first run of damaged chosen entries.
-    fn ask_for_repairs(&mut self) -> Transition {
+    fn ask_for_repairs(&mut self) {
         let Some((from, upto)) = self.log.damage.first_run(self.log.chosen()) else {
             self.catch_up.damaged.close();
-            return Transition::Stay;
+            return;
         };
         if self.catch_up.damaged.waits(self.now) || self.is_busy() {
-            return Transition::Stay;
+            return;
         }
         self.catch_up.damaged.expire(|peer| self.nodes.is_alive(peer));
         let (catch_up_sources, damaged) = (self.catch_up_sources(), &self.catch_up.damaged);
         let mut in_order = damaged.supplier.into_iter().chain(catch_up_sources.iter().copied());
         let untried = in_order.find(|peer| !damaged.tried.contains(peer));
         let Some(peer) = untried.or(catch_up_sources.first().copied()) else {
-            return Transition::Stay;
+            return;
         };
         if untried.is_none() {
             self.catch_up.damaged.reset();
             let offers = core::mem::take(&mut self.catch_up.damaged.offers);
             if !offers.is_empty() && self.begin_fetch(offers) {
                 self.catch_up.damaged.open = Some((peer, self.retry_at()));
-                return Transition::Stay;
+                return;
             }
         }
         self.catch_up.damaged.ask(peer, self.now, self.retry_interval());
         self.request_transfer(peer, Message::Learn { from, upto });
-        // No peer could supply the entry. Peers may hold it as accepted, and a new leader's phase 1 would get
-        // it chosen again, so step down.
-        let must_yield = untried.is_none() && self.leads() && !self.is_about_to_cover(from);
-        if must_yield { Transition::StepDown } else { Transition::Stay }
     }
 
     /// Repairs a slot at or below the commit index with a peer's copy. Returns whether the slot needed it.

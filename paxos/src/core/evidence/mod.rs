@@ -152,7 +152,8 @@ impl Observer {
 /// Sending evidence.
 impl Base {
     pub(super) fn incarnation_state(&self) -> IncarnationState {
-        IncarnationState { incarnation: self.incarnation, began: self.log.began(), holds: self.log.holds() }
+        let began = self.log.began().join(self.forgotten_state());
+        IncarnationState { incarnation: self.incarnation, began, holds: self.log.holds().join(began) }
     }
 
     /// The evidence, with this replica's own report.

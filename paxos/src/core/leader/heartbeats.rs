@@ -91,7 +91,7 @@ impl Leader {
         // A silent peer may not know the membership or the current addresses, or may have lost them with its
         // disk. Send the membership before the heartbeat, because the peer may hold a different history of
         // the group.
-        base.hint_membership(silent);
+        base.introduce(silent.iter().copied());
         (receivers, round)
     }
 
@@ -132,8 +132,11 @@ impl Leader {
 /// Hooks for model checkers.
 #[cfg(feature = "testing")]
 impl Leader {
-    pub(crate) fn forget_times(&mut self) {
-        self.heartbeats.sent.clear();
+    pub(crate) fn forget_times(&mut self, base: &Base) {
+        if base.config.lease.is_none() {
+            self.heartbeats.sent.clear();
+        }
+        self.restart_wait();
         self.policy.forget_times();
     }
 

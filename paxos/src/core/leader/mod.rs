@@ -8,6 +8,7 @@
 //! | [`reads`] | confirms leadership for linearizable reads |
 //! | [`reconfigure`], [`stage`], [`changes`] | membership changes |
 //! | [`placement`], [`transfer`] | whether to transfer leadership, and how |
+//! | [`waiting`] | yields after a wait without progress |
 //! | [`quiescence`] | quiesces an idle group |
 //! | [`audit`], [`rollback`] | detects diverged peers and disk rollbacks |
 //! | [`progress`] | per-peer replication state |
@@ -26,6 +27,7 @@ mod reported;
 mod rollback;
 mod stage;
 mod transfer;
+mod waiting;
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
@@ -39,6 +41,7 @@ use self::{
     replication::Delays,
     stage::Reconfiguration,
     transfer::TransferState,
+    waiting::Wait,
 };
 use super::{
     Base,
@@ -78,6 +81,7 @@ pub(super) struct Leader {
     policy: Policy,
     transfer: TransferState,
     quiescence: Quiescence,
+    wait: Option<Wait>,
 }
 
 /// Lifecycle and timers.
@@ -125,14 +129,17 @@ impl Leader {
         if self.is_quiesced() || base.now < self.heartbeats.next_at {
             return Transition::Stay;
         }
-        if !self.was_followed(base) || self.is_blocked_by_disk(base) || self.yield_to_voter_ahead(base) {
+        if !self.was_followed(base) {
             return Transition::StepDown;
+        }
+        if self.has_waited_too_long(base) {
+            return Transition::Yield;
         }
         if let Some(next) = self.own_change(base) {
             self.propose_membership(base, &next, None);
         }
         self.overwrite_stale_tails(base);
-        self.probe_disk(base);
+
         self.send_keepalives(base);
         let due = self.heartbeats.next_at;
         self.heartbeat_or_quiesce(base);
@@ -246,6 +253,9 @@ impl Leader {
             let (storage, missed) = (Some(storage), base.log.chosen());
             *peer = Progress { storage, missed, ..Progress::new(from, self.start, 0, base.now) };
         }
+        if pulse.round > peer.contact.answered && !planted::is("restarted_voter_is_ignored") {
+            peer.note_incarnation(&pulse);
+        }
         // A heartbeat whose send time is no longer retained is too old to extend the lease.
         let granted = self.heartbeats.sent_at(pulse.round).filter(|_| pulse.leased);
         let now = base.now;
@@ -262,6 +272,7 @@ impl Leader {
             contact.is_ready = pulse.ready;
             peer.has_state = pulse.checkpoint != LogHash::NO_STATE;
             peer.last_stored = pulse.life.holds.slot;
+            peer.is_syncing = pulse.received > pulse.accepted.max(pulse.chosen);
         }
         if is_behind {
             self.review_backlog(base, from);

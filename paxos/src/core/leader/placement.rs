@@ -7,7 +7,7 @@ use crate::core::{
     Base,
     placement::{Disk, HandoverReason, Offense, Signal, Trial, View, Voter},
 };
-use crate::planted;
+
 use crate::types::{Member, NodeId, Slot, Time};
 
 impl Leader {
@@ -108,38 +108,13 @@ impl Leader {
         }
     }
 
-    /// Whether only another ballot lets the group proceed: this disk hangs, and the voters that could replace it
-    /// cannot be sent entries until they have caught up, possibly from this disk. No successor is ready for a
-    /// handover then, but a new leader needs no votes for earlier slots.
-    pub(super) fn is_blocked_by_disk(&self, base: &Base) -> bool {
-        let keeps_up = |peer: &Progress| {
-            (self.stuck_slot()..peer.known_chosen.plus(base.max_ahead())).contains(&peer.holds())
-        };
-        // By then, a voter whose own disk hangs has reported that.
-        base.disk_stalls_at().is_some_and(|at| at.plus(base.stall_timeout()) <= base.now)
-            && self.others_are_quorum(base, |_| true)
-            && !self.others_are_quorum(base, keeps_up)
-            && !planted::is("stalled_leader_stays")
-    }
-
-    /// Keeps a write pending while entries may be waiting for a peer that needs this node's snapshot. Only the log
-    /// shows whether the disk hangs, and a leader whose window is full writes nothing else.
-    pub(super) fn probe_disk(&self, base: &mut Base) {
-        if base.log.chosen().next() < self.next
-            && base.disk_stalls_at().is_none()
-            && base.is_snapshot_being_fetched()
-        {
-            base.log.write_hard_state();
-        }
-    }
-
     /// The first slot that this node's disk has not stored, or else the last one.
     fn stuck_slot(&self) -> Slot {
         self.own_matched.next().min(self.next.previous())
     }
 
     /// Whether a quorum of working voters other than this node satisfies `condition`.
-    fn others_are_quorum(&self, base: &Base, condition: impl Fn(&Progress) -> bool) -> bool {
+    pub(super) fn others_are_quorum(&self, base: &Base, condition: impl Fn(&Progress) -> bool) -> bool {
         base.log.members().is_quorum(|voter| {
             self.counting_voter(voter).is_some_and(|peer| {
                 peer.contact.is_alive(base)

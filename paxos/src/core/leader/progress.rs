@@ -6,9 +6,9 @@ use core::{slice, time::Duration};
 use super::reported::ReportedState;
 use crate::core::{
     Base,
-    report::{AcceptorId, LogHash},
+    report::{AcceptorId, HeartbeatState, LogHash},
 };
-use crate::types::{Member, Membership, NodeId, Slot, StorageId, Time};
+use crate::types::{Incarnation, Member, Membership, NodeId, Slot, StorageId, Time};
 
 /// Maximum number of unanswered heartbeats tracked for detecting lost `Accept` messages.
 const MAX_PROBES: usize = 16;
@@ -114,6 +114,10 @@ pub(super) struct Progress {
     pub(super) has_state: bool,
     /// The highest slot for which the peer has a record, at any ballot, even a damaged one.
     pub(super) last_stored: Slot,
+    /// Whether the peer last reported entries that were not durable yet.
+    pub(super) is_syncing: bool,
+    /// The incarnation in the peer's latest heartbeat reply.
+    pub(super) incarnation: Option<Incarnation>,
     pub(super) sending: Sending,
     pub(super) contact: Contact,
     /// The highest commit index sent to the peer.
@@ -261,6 +265,24 @@ impl Progress {
     /// hash has never differed.
     pub(super) fn is_in_sync(&self, chosen: Slot) -> bool {
         self.has_state && self.known_chosen >= chosen && self.sending.is_possible() && !self.differs
+    }
+
+    /// Whether entries are on their way to the peer's disk: they await a sync, or heartbeats queue behind them.
+    pub(super) fn is_busy(&self, base: &Base) -> bool {
+        self.is_syncing
+            || self.contact.asked.is_some_and(|(_, at)| base.now.since(at) >= base.config.election_timeout)
+    }
+
+    /// Starts over if the peer has restarted, because its commit index may have fallen.
+    pub(super) fn note_incarnation(&mut self, pulse: &HeartbeatState) {
+        if self
+            .incarnation
+            .replace(pulse.life.incarnation)
+            .is_some_and(|before| before != pulse.life.incarnation)
+        {
+            // Only together do these two say which slots are votes.
+            (self.matched, self.known_chosen) = (Slot::ZERO, Slot::ZERO);
+        }
     }
 
     /// Records a sent heartbeat.

@@ -77,11 +77,15 @@ impl Leader {
         }
     }
 
-    /// The last slot for which a voter of `members` has a record, ignoring voters with a higher commit index.
+    /// The last slot for which a voter of `members` may have a record from an earlier leader, ignoring voters with a
+    /// higher commit index. No acceptor took such an entry beyond `max_ahead` of the slots that this leader has
+    /// inherited, which bounds the no-ops of a whole leadership.
     pub(super) fn last_stored(&self, base: &Base, members: &Membership) -> Slot {
         let peers = members.voters().filter_map(|voter| self.peers.get(voter));
         let behind = peers.filter(|peer| peer.known_chosen <= base.log.chosen());
-        behind.map(|peer| peer.last_stored).max().unwrap_or_default()
+        let plausible =
+            behind.map(|peer| peer.last_stored).filter(|slot| slot.since(self.inherited) <= base.max_ahead());
+        plausible.max().unwrap_or_default()
     }
 
     /// Fills the free slots up to `last` with no-ops. Returns false if the window is too small for all of them.

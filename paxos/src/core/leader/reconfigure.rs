@@ -36,6 +36,10 @@ impl Leader {
     pub(crate) fn on_change(&mut self, base: &mut Base, requester: Requester, change: ChangeRequest) {
         let next = match self.check_change(base, &change) {
             Ok(next) => next,
+            // This lets a caller wait for a change whose answer it has missed.
+            Err(refusal @ ChangeRejection::NothingToChange) => {
+                return base.answer_when_confirmed(requester, Err(refusal));
+            }
             Err(refusal) => return base.answer_change(requester, Err(refusal)),
         };
         // The next entry, usually the membership itself, overwrites the last stale one.
@@ -69,14 +73,20 @@ impl Leader {
             Err(refusal) => {
                 // Peers stop draining when heartbeats arrive without `Drain`.
                 base.requests.stop_draining();
-                self.answer_change(base, Err(refusal));
+                self.refuse_change(base, refusal);
             }
         }
     }
 
-    fn answer_change(&mut self, base: &mut Base, result: Result<Membership, ChangeRejection>) {
+    fn refuse_change(&mut self, base: &mut Base, refusal: ChangeRejection) {
         if let Some(requester) = self.reconfiguration.requester.take() {
-            base.answer_change(requester, result);
+            base.answer_change(requester, Err(refusal));
+        }
+    }
+
+    fn complete_change(&mut self, base: &mut Base) {
+        if let Some(requester) = self.reconfiguration.requester.take() {
+            base.answer_when_confirmed(requester, Ok(base.log.members().clone()));
         }
     }
 
@@ -84,15 +94,13 @@ impl Leader {
     /// failed if it was never proposed. Otherwise the outcome is unknown.
     pub(super) fn give_up_change(&mut self, base: &mut Base) {
         match &self.reconfiguration.stage {
-            Stage::Draining(..) => self.answer_change(base, Err(ChangeRejection::NoLeader)),
+            Stage::Draining(..) => self.refuse_change(base, ChangeRejection::NoLeader),
             Stage::Proposed(next, _) if next != base.log.members() => {
                 if let Some(Requester::Own(token)) = self.reconfiguration.requester.take() {
                     base.outputs.push_back(Output::Unknown { token });
                 }
-                // The proposed membership may never be chosen, so revert to the chosen addresses.
-                base.reset_peer_addresses();
             }
-            _ => self.answer_change(base, Ok(base.log.members().clone())),
+            _ => self.complete_change(base),
         }
     }
 
@@ -139,7 +147,7 @@ impl Leader {
         };
         self.add_peers(base, &next);
         // The new members must receive the entry too.
-        base.outputs.push_back(Output::Peers(next.clone()));
+        base.poll_addresses();
         if !planted::is("barrier_skipped") {
             self.reconfiguration.stage = Stage::Proposed(next, drain);
         }
@@ -169,6 +177,9 @@ impl Leader {
             if before.member(peer.node).is_none() {
                 peer.missed = at;
             }
+            if !stays(peer.node) {
+                peer.contact.granted = None;
+            }
             if !peer.may_vote(&before) || !peer.may_vote(&current) {
                 // Non-voters may discard state, so rollback detection starts over.
                 peer.reported = ReportedState::since(self.heartbeats.round);
@@ -192,6 +203,7 @@ impl Leader {
                 self.send_take_over(base, successor, HandoverReason::Removed);
             }
             self.heartbeat(base);
+            self.complete_change(base);
         }
     }
 
@@ -223,7 +235,9 @@ impl Leader {
         let has_changed = matches!(stage, Stage::Chosen { .. });
         self.reconfiguration.stage = Stage::Steady;
         if has_changed {
-            self.answer_change(base, Ok(base.log.members().clone()));
+            // A voter can confirm only what it knows to be chosen.
+            self.send_commit_index(base);
+            self.complete_change(base);
             // If this node is now the only voter, no heartbeat reply will arrive to confirm the reads.
             self.confirm_reads(base);
         }
@@ -307,7 +321,6 @@ impl Leader {
         }
         let message = Message::Chosen { ballot: self.ballot, start: self.start, chosen: base.log.chosen() };
         base.send_all(base.other_members().collect(), message);
-        self.answer_change(base, Ok(base.log.members().clone()));
         Transition::StepDown
     }
 }

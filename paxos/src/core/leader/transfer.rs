@@ -143,22 +143,6 @@ impl Leader {
         }
     }
 
-    /// Asks a voter with a higher commit index to take over if this node has not caught up soon after its election,
-    /// and returns whether it did. That voter may be unable to supply a snapshot until later slots are chosen.
-    pub(super) fn yield_to_voter_ahead(&self, base: &mut Base) -> bool {
-        let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());
-        if base.now.since(self.since) < base.config.election_timeout * 2 {
-            return false;
-        }
-        let ahead = self
-            .peers
-            .iter()
-            .filter(|peer| peer.known_chosen > chosen && self.may_succeed(base, peer.node).is_ok());
-        let Some(successor) = ahead.max_by_key(|peer| peer.known_chosen) else { return false };
-        base.send(successor.node, Message::TakeOver { ballot, start, chosen, by_hand: false });
-        true
-    }
-
     pub(super) fn send_take_over(&mut self, base: &mut Base, to: NodeId, reason: HandoverReason) {
         self.transfer.is_released = true;
         let (ballot, start, chosen) = (self.ballot, self.start, base.log.chosen());

@@ -25,6 +25,8 @@ pub(crate) enum Deferred {
     },
     /// Count a candidate's promise to itself.
     OwnPromise { ballot: Ballot },
+    /// Confirm the membership in this slot.
+    MembershipStored { at: Slot },
     /// Report the quarantine to the driver.
     Quarantined,
 }

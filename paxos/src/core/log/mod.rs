@@ -49,6 +49,10 @@ pub(super) struct Log {
     trimmed: Slot,
     pub(super) memberships: Memberships,
     window: Window,
+    /// No slot above this one holds a membership.
+    last_membership: Slot,
+    /// The accepted memberships may have changed.
+    is_membership_accepted: bool,
     followed: Followed,
     pub(super) damage: Damage,
     pub(super) gate: Gate,
@@ -124,11 +128,9 @@ impl Log {
         *at > Slot::ZERO && membership.version == 0
     }
 
-    /// The last membership that is accepted but not known to be chosen.
-    pub(super) fn accepted_membership(&self) -> Option<Membership> {
-        self.from(self.chosen.next())
-            .filter_map(|(_, accepted)| Membership::from_entry(&accepted.entry))
-            .last()
+    /// The memberships that are accepted but not known to be chosen.
+    pub(super) fn accepted_memberships(&self) -> impl Iterator<Item = Membership> {
+        self.from(self.chosen.next()).filter_map(|(_, accepted)| Membership::from_entry(&accepted.entry))
     }
 
     /// Whether `membership` would take effect in the next slot. Like a change request, a membership entry is
@@ -234,6 +236,8 @@ impl Log {
             trimmed,
             began: DurableState { slot: last, promised: hard_state.promised },
             memberships,
+            last_membership: window.last(),
+            is_membership_accepted: true,
             window,
             followed: Followed { start: Slot::MAX, received: chosen, durable: chosen, ..Followed::default() },
             damage,
@@ -291,11 +295,20 @@ impl Log {
     /// accepted or that it is chosen.
     pub(super) fn put(&mut self, slot: Slot, accepted: Accepted) {
         debug_assert!(slot > self.chosen, "a chosen entry never changes");
+        if accepted.entry.kind == EntryKind::Membership {
+            self.last_membership = self.last_membership.max(slot);
+        }
+        self.is_membership_accepted |= slot <= self.last_membership;
         let persist = self.write_entry(slot, accepted.clone());
         self.window.set(slot, accepted, persist);
         if slot == self.followed.received.next() {
             self.count_received();
         }
+    }
+
+    /// Whether [`accepted_memberships`](Self::accepted_memberships) may have changed since the last call.
+    pub(super) fn take_membership_accepted(&mut self) -> bool {
+        core::mem::take(&mut self.is_membership_accepted)
     }
 
     fn write_entry(&mut self, slot: Slot, Accepted { ballot, entry }: Accepted) -> PersistId {

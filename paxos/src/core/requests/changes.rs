@@ -9,10 +9,19 @@ use crate::core::{
     io::{Output, Token},
     message::Message,
 };
-use crate::types::{Ballot, Change, ChangeRejection, Membership, NodeId};
+use crate::planted;
+use crate::types::{Ballot, Change, ChangeRejection, Membership, NodeId, Time};
 
-/// Maximum number of outstanding change requests forwarded to the leader.
+/// Maximum number of changes that are forwarded to the leader, and of those that await confirmation.
 const MAX_ASKED: usize = 16;
+
+/// A change that was forwarded to the leader.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Asked {
+    pub(super) token: Token,
+    leader: Ballot,
+    give_up_at: Option<Time>,
+}
 
 impl Base {
     /// Forwards a local change request to the leader, which is another node.
@@ -25,7 +34,7 @@ impl Base {
             Some(ballot) => {
                 open.last_change += 1;
                 let number = open.last_change;
-                open.changes.insert(number, (token, ballot));
+                open.changes.insert(number, Asked { token, leader: ballot, give_up_at: None });
                 let message = Message::ChangeMembership { token: number, expected, changes, force };
                 return self.send(ballot.node, message);
             }
@@ -33,11 +42,30 @@ impl Base {
         self.outputs.push_back(Output::MembershipChanged { token, result: Err(refusal) });
     }
 
-    /// Completes the requests sent to earlier leaders as unknown. Called only once a new leader is known,
-    /// because a leader that is removed by the change itself still replies.
+    /// Completes the requests sent to earlier leaders as unknown, now that there is a new one. A leader that has left
+    /// the voters may still be collecting confirmations, and gets one more election timeout.
     pub(super) fn give_up_changes(&mut self, leader: Ballot) {
-        let lost = self.requests.changes.extract_if(.., |_, (_, asked)| *asked != leader);
-        self.outputs.extend(lost.map(|(_, (token, _))| Output::Unknown { token }));
+        for asked in self.requests.changes.values_mut().filter(|asked| asked.leader != leader) {
+            let is_voter = self.log.members().voters().any(|voter| voter == asked.leader.node);
+            asked.give_up_at.get_or_insert(if is_voter {
+                self.now
+            } else {
+                self.now.plus(self.config.election_timeout)
+            });
+        }
+    }
+
+    pub(crate) fn poll_changes(&mut self) {
+        if !self.requests.changes.is_empty() {
+            let lost = self
+                .requests
+                .changes
+                .extract_if(.., |_, asked| asked.give_up_at.is_some_and(|at| at <= self.now));
+            self.outputs.extend(lost.map(|(_, asked)| Output::Unknown { token: asked.token }));
+        }
+        if !self.requests.unconfirmed.is_empty() {
+            self.confirm_changes();
+        }
     }
 
     pub(crate) fn on_membership_changed(
@@ -47,11 +75,45 @@ impl Base {
         result: Result<Membership, ChangeRejection>,
     ) {
         let asked = &mut self.requests.changes;
-        if asked.get(&number).is_some_and(|(_, ballot)| ballot.node == from)
-            && let Some((token, _)) = asked.remove(&number)
+        if asked.get(&number).is_some_and(|asked| asked.leader.node == from)
+            && let Some(Asked { token, .. }) = asked.remove(&number)
         {
             self.outputs.push_back(Output::MembershipChanged { token, result });
         }
+    }
+
+    /// Answers once the voters have confirmed the latest membership. Until then they may need the former voters to
+    /// choose it again. This node need not lead for that long.
+    pub(crate) fn answer_when_confirmed(
+        &mut self,
+        requester: Requester,
+        result: Result<Membership, ChangeRejection>,
+    ) {
+        let unconfirmed = &mut self.requests.unconfirmed;
+        if unconfirmed.len() >= MAX_ASKED
+            && let (Requester::Own(token), _) = unconfirmed.remove(0)
+        {
+            self.outputs.push_back(Output::Unknown { token });
+        }
+        unconfirmed.push((requester, result));
+        self.requests.confirm_at = self.now;
+        self.confirm_changes();
+    }
+
+    fn confirm_changes(&mut self) {
+        if self.is_membership_confirmed() || planted::is("change_answered_early") {
+            for (requester, result) in core::mem::take(&mut self.requests.unconfirmed) {
+                self.answer_change(requester, result);
+            }
+        } else if self.now >= self.requests.confirm_at {
+            self.requests.confirm_at = self.retry_at();
+            self.ask_for_confirmations();
+        }
+    }
+
+    pub(crate) fn changes_deadline(&self) -> Option<Time> {
+        let confirm_at = (!self.requests.unconfirmed.is_empty()).then_some(self.requests.confirm_at);
+        self.requests.changes.values().filter_map(|asked| asked.give_up_at).chain(confirm_at).min()
     }
 
     /// Delivers the result of a membership change to its requester.

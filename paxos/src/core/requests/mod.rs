@@ -13,10 +13,15 @@ mod transfers;
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-use self::{changes::Draining, proposals::Proposals, reads::Reads, transfers::TransferRequest};
+use self::{
+    changes::{Asked, Draining},
+    proposals::Proposals,
+    reads::Reads,
+    transfers::TransferRequest,
+};
 pub(super) use self::{endorsement::Endorsement, read_rounds::ReadRounds};
 use super::{Base, io::Token};
-use crate::types::{Ballot, Incarnation, NodeId};
+use crate::types::{ChangeRejection, Incarnation, Membership, NodeId, Time};
 
 /// The requester of an operation on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,10 +37,13 @@ pub(super) enum Requester {
 pub(super) struct Requests {
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    /// Forwarded membership changes by request id, each with the client's token and the leader's ballot.
-    changes: BTreeMap<u64, (Token, Ballot)>,
+    /// Forwarded membership changes by request id.
+    changes: BTreeMap<u64, Asked>,
     /// The last request id. It starts at `incarnation << 20`, above the ids of earlier incarnations.
     last_change: u64,
+    /// The answers that wait for the voters to confirm the membership, and when to ask them again.
+    unconfirmed: Vec<(Requester, Result<Membership, ChangeRejection>)>,
+    confirm_at: Time,
     transfers: Vec<TransferRequest>,
     /// Set while the leader is about to remove this node.
     draining: Option<Draining>,
@@ -48,13 +56,18 @@ impl Requests {
             reads: Reads::new(incarnation),
             changes: BTreeMap::new(),
             last_change: incarnation.0 << 20,
+            unconfirmed: Vec::new(),
+            confirm_at: Time::default(),
             transfers: Vec::new(),
             draining: None,
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.proposals.count() == 0 && self.draining.is_none() && self.reads.is_idle()
+        self.proposals.count() == 0
+            && self.draining.is_none()
+            && self.reads.is_idle()
+            && self.unconfirmed.is_empty()
     }
 }
 

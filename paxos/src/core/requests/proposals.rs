@@ -4,7 +4,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 
 use bytes::Bytes;
 
-use super::Requests;
+use super::{Requester, Requests};
 use crate::core::{
     Base,
     io::{Output, Token},
@@ -252,12 +252,13 @@ impl Base {
             let found = pending.binary_search_by_key(&token, |pending| pending.token);
             found.is_ok_and(|index| !core::mem::replace(&mut pending[index].cancelled, true))
         };
-        let Requests { proposals, changes, reads, .. } = &mut self.requests;
+        let Requests { proposals, changes, unconfirmed, reads, .. } = &mut self.requests;
         if cancel(&mut proposals.waiting) {
             proposals.drop_cancelled();
             self.outputs.push_back(Output::Rejected { token, reason: Rejection::Expired });
         } else if cancel(&mut proposals.numbered)
-            || changes.extract_if(.., |_, (asked, _)| *asked == token).count() > 0
+            || changes.extract_if(.., |_, asked| asked.token == token).count() > 0
+            || unconfirmed.extract_if(.., |(requester, _)| *requester == Requester::Own(token)).count() > 0
         {
             self.outputs.push_back(Output::Unknown { token });
         } else if reads.cancel(token) {

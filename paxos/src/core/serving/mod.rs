@@ -65,6 +65,11 @@ impl Serving {
         self.peers.get_mut(&peer)?.stream.as_mut()
     }
 
+    /// How far each transfer has got, in slots or bytes.
+    pub(super) fn positions(&self) -> impl Iterator<Item = u64> {
+        self.peers.values().filter_map(|peer| Some(peer.stream.as_ref()?.next))
+    }
+
     /// Answers the peer's next retry in full, because a message to it may have been lost.
     pub(super) fn suspect_loss(&mut self, peer: NodeId) {
         self.promise.take_if(|promise| promise.ballot.node == peer);
@@ -98,12 +103,7 @@ impl Base {
         if first > upto || first == Slot::ZERO {
             return;
         }
-        let members = self.log.members();
-        let is_recorded = members.member(self.identity.node).is_none_or(|own| own.storage.is_some());
-        if !is_recorded && members.identity().is_some() {
-            // The peer ignores a disk that no membership lists until it has presented the group's identity.
-            self.hint_membership(from.into());
-        }
+        self.introduce([from]);
         self.note_reader(from, first.previous(), false);
         if let Some(stream) = self.on_request(from, Subject::Log, first.0) {
             stream.end = upto.next().0;
@@ -112,10 +112,7 @@ impl Base {
     }
 
     pub(super) fn on_fetch_snapshot(&mut self, from: NodeId, upto: Slot, offset: u64) {
-        if offset == 0 && self.leads() {
-            // The peer may know no other member, and needs one if this node cannot supply a snapshot.
-            self.hint_membership(from.into());
-        }
+        self.introduce([from]);
         let Some(upto) = self.snapshot_for(from, upto) else { return };
         self.note_reader(from, upto, true);
         if let Some(stream) = self.on_request(from, Subject::Snapshot(upto), offset) {

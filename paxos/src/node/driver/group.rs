@@ -158,6 +158,7 @@ impl Driver {
         if let Some(status) = host.stop(shared.clock.now(), &mut executor.during(iteration), end) {
             *lock(&shared.last_status) = status;
         }
+        let _ = shared.extent.set(host.replica().extent());
         shared.has_ended.send_replace(true);
         drop(host);
         let mut jobs = executor.into_jobs();

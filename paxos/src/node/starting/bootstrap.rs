@@ -9,8 +9,10 @@ use super::super::{
     group::Group,
     running::Node,
     storage::{Done, Job, Write},
+    tombstones,
 };
 use crate::{
+    core::Tombstone,
     host::{
         store::{self, Cancel},
         unwind::lock,
@@ -96,6 +98,7 @@ impl Node {
             })
             .await?;
 
+        tombstones::update(&self.environment, group, Tombstone::drop_unidentified).await?;
         // The group exists once this write is durable.
         let round = (self.liveness().wall_clock().as_millis() as u64).saturating_mul(ROUNDS_PER_MILLISECOND);
         let promised = Ballot { round, ..Ballot::ZERO };

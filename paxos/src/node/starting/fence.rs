@@ -24,6 +24,8 @@ impl Node {
     /// and gets them in a snapshot instead. The fence is durable on return, so restart the node with
     /// [`join_group`](Self::join_group).
     ///
+    /// `join_group` alone is safe too, unless a release before 0.2.4 has removed the group.
+    ///
     /// # Errors
     ///
     /// As for `join_group`. Also fails if the node has no snapshot store, or `machine` is not empty.

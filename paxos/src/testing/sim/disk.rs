@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    core::PersistId,
+    core::{DurableState, PersistId},
     types::{Accepted, Ballot, ChosenMembership, GroupId, HardState, Membership, Slot, WriteOp},
 };
 
@@ -101,6 +101,15 @@ impl DiskState {
             })
         });
         found.unwrap_or_else(|| ChosenMembership::first(first.clone()))
+    }
+
+    /// The promise, and the last slot that has had a record.
+    pub(super) fn extent(&self) -> DurableState {
+        let records = self.entries.keys().chain(&self.damaged);
+        DurableState {
+            slot: records.copied().fold(self.hard.chosen, Slot::max),
+            promised: self.hard.promised,
+        }
     }
 
     /// The entries above the commit index, which a replica is given when it restarts.

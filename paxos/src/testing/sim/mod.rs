@@ -93,7 +93,7 @@
 //! | I9 | Each command of a session has one effect and one answer (workload [`Retrying`]). |
 //! | I10 | Reads and writes are linearizable, judged by log position. |
 //! | I11 | A vote counts only in the membership in force at its slot, and only from the admitted disk. |
-//! | I12 | While a node holds a lease, no other holds one or becomes leader, given bounded clock drift. |
+//! | I12 | While a node holds a lease, no other holds one or commits a slot, given bounded clock drift. |
 //! | I13 | Queues respect their limits. |
 //! | I14 | Log hashes are equal at equal slots. |
 //! | exactly once | A proposal completes exactly once, and takes effect at most once and never after a rejection. |
@@ -108,6 +108,13 @@
 //! | L2 | At the end, all replicas have applied the same log. |
 //! | L3 | A leader with a hung disk, a slow link or too little CPU time is replaced in bounded time. Noise, load and a flapping link do not rotate leaders. |
 //!
+//! # The sweep
+//!
+//! `--sweep all` replaces chance by enumeration. For each of 27 operations, such as a membership change or a repair,
+//! it tries every partition and restart at every message, twice in a row, and then the permanent death of each node.
+//! Messages between which no replica's state changes count as one. All oracles apply, and a healthy majority must
+//! serve. A failure names its `--schedule`.
+//!
 //! # Coverage of the project's own runs
 //!
 //! Passing seeds mean little if they reach nothing, so two flags also fail a search. `--coverage` requires each of
@@ -115,14 +122,14 @@
 //! outputs, messages and jobs; a new variant does not compile until it is counted.
 //!
 //! Many runs also check liveness: a majority stays healthy and must serve, while the other nodes stay crashed,
-//! paused or cut off, or their disks hang. These situations are left out:
+//! paused or cut off, or their disks hang. Random runs leave out these situations, many of which
+//! the sweep covers:
 //!
 //! | left out | reason |
 //! |---|---|
-//! | losing a disk, a state or a record without which no quorum has the data; lost disks and membership changes in one storm | The group must stop then. Scenarios check that it does. |
+//! | losing a disk, a state or a record without which no quorum has the data; lost disks and membership changes in one storm | The group may stop then. `--safety-only` injects these, and checks that it does not fork. |
 //! | losing a disk before a quorum has recorded its id | The new disk cannot be distinguished from the old one. |
 //! | a forced membership change together with damage or a witness | Force skips the checks that keep a quorum with data. |
-//! | `join_group` after `remove_group` with stale voters | That needs `rejoin_group`, which is simulated there. |
 //! | with witnesses: permanent faults, skips, removed groups and restored images | A majority that includes a witness need not have the data. These runs fail the nodes with data in turn instead. |
 //! | a moved node, with several groups or fewer than three voters | Groups must agree on an address, and two voters learn each other's from a third. |
 //! | other faults during the agreement to skip, apart from a node that hears nothing | The operator would only repeat it. A storm follows the decision. |

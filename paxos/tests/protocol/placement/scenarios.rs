@@ -76,6 +76,8 @@ fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
             cluster.settle().await;
             replace(&mut cluster, 2, 1).await;
             cluster.settle().await;
+            // Only the map should take long to replay.
+            cluster.replica(1, GROUP).unwrap().save_snapshot().await.unwrap();
             cluster.crash(1).await;
             cluster.change(1, |it| it.read_delay = SECOND / 10);
             // One entry per read, so that the replay is still going on when the replicas have been opened.

@@ -16,7 +16,7 @@ fn a_promise_is_sent_only_after_the_sync() {
     let mut rig = rig(3);
     rig.hold_disk(2);
     rig.hold_disk(3);
-    rig.pass_for_where(&[1], 1_200, |packet| !is_evidence(packet));
+    rig.pass_for_where(&[1], 1_200, |packet| !precedes_pre_vote(packet));
     assert_eq!(rig.status(1).phase, Phase::Candidate);
     rig.release_disk(2);
     rig.settle();

@@ -88,6 +88,11 @@ fn is_evidence(packet: &Packet) -> bool {
     packet.message.name() == "evidence"
 }
 
+/// Delivering such a packet would let its receiver notice its own election timeout first.
+fn precedes_pre_vote(packet: &Packet) -> bool {
+    is_evidence(packet) || matches!(packet.message, Message::Members { .. })
+}
+
 fn is_drain(packet: &Packet) -> bool {
     matches!(packet.message, Message::Drain { .. })
 }

@@ -215,18 +215,24 @@ async fn change_group(
             );
         }
         let now = replica.membership().borrow().clone();
-        let change = match goal.change(local.program, node, &now) {
+        let changes = match goal.change(local.program, node, &now) {
             _ if now.version == 0 => return not_joined(replica),
-            Ok(Some(change)) => change,
+            Ok(Some(change)) => vec![change],
+            // The new voters may not have stored it yet. An empty change waits for that.
+            Ok(None) if matches!(goal, Goal::Voter | Goal::Learner | Goal::Removed | Goal::Replaced(..)) => {
+                Vec::new()
+            }
             Ok(None) => return done(now.version, changed),
             Err((reason, error)) => return Outcome::failure(replica, reason, error),
         };
-        let error =
-            match timeout_at(deadline, replica.change_membership(now.version, vec![change], force)).await {
-                Ok(Ok(membership)) => return done(membership.version, true),
-                Ok(Err(error)) => error,
-                Err(_) => ChangeError::Unknown,
-            };
+        let error = match timeout_at(deadline, replica.change_membership(now.version, changes, force)).await {
+            Ok(Ok(membership)) => return done(membership.version, true),
+            Ok(Err(ChangeError::Refused(ChangeRejection::NothingToChange))) => {
+                return done(now.version, changed);
+            }
+            Ok(Err(error)) => error,
+            Err(_) => ChangeError::Unknown,
+        };
         // If a later attempt finds the goal reached, this attempt most likely made the change.
         changed |= error == ChangeError::Unknown;
         let reason = reason(&error);

@@ -16,7 +16,7 @@ use crate::{
         erased::AnyWorkload,
         faults::{Fault, SECOND},
         oracle::Check,
-        plan::Plan,
+        plan::{Mode, Plan},
     },
     types::{ChangeRejection, ClusterId, Membership, NodeId},
 };
@@ -141,6 +141,10 @@ impl<'w> World<'w> {
 
     pub(crate) const fn has(&self, fault: Fault) -> bool {
         self.plan.faults.has(fault)
+    }
+
+    pub(crate) fn exceeds_tolerance(&self) -> bool {
+        self.plan.mode == Mode::SafetyOnly
     }
 
     /// True with this probability, except in a calm period.

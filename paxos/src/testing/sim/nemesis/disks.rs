@@ -116,7 +116,8 @@ pub(super) fn lose_disk(cluster: &mut Cluster<'_>, victim: usize) -> Result<bool
     if is_anonymous || !world.plan.config.snapshots || world.random.chance(400) {
         hardware.create_databases(world.workload);
     }
-    let joins = world.random.chance(400);
+    // An empty majority that is given the initial membership bootstraps another group.
+    let joins = world.random.chance(400) || world.exceeds_tolerance();
     hardware.startup.fill(if joins { Startup::Join } else { Startup::Add });
     world.coverage.record(Event::DiskLost);
     world.coverage.record_if(has_damage, Event::DiskLostBesideDamage);

@@ -267,7 +267,9 @@ impl Nemesis {
             Fault::Gap => self.leave_gap(cluster, victim),
             Fault::Transfer => transfers::request_any(cluster, victim),
             Fault::Reconfiguration if operator.reconfigures => changes::request_any(cluster),
-            Fault::LostDisk if !operator.reconfigures => return self.lose_disk(cluster, victim),
+            Fault::LostDisk if !operator.reconfigures || world.exceeds_tolerance() => {
+                return self.lose_disk(cluster, victim);
+            }
             Fault::Reconfiguration | Fault::LostDisk => {}
             Fault::Succession => {
                 let group = cluster.any_group();
@@ -385,7 +387,7 @@ impl Nemesis {
     /// Crashes a node unless that would leave no quorum running. One node may always be down.
     fn crash_minority(&mut self, cluster: &mut Cluster<'_>, victim: usize) -> Check {
         let down = cluster.nodes.iter().filter(|node| !node.is_running()).count();
-        if down < ((cluster.nodes.len() - 1) / 2).max(1) {
+        if down < ((cluster.nodes.len() - 1) / 2).max(1) || cluster.world.exceeds_tolerance() {
             self.crash_for_a_while(cluster, victim)
         } else {
             Ok(())

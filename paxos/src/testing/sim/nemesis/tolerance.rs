@@ -1,9 +1,10 @@
-//! Which losses a group can survive. The nemesis never destroys the last copy of anything.
+//! Which losses a group can survive. Unless only safety is checked, the nemesis never destroys the last copy of
+//! anything.
 
 use std::vec::Vec;
 
 use crate::{
-    testing::sim::cluster::Cluster,
+    testing::sim::cluster::{Cluster, Node, Startup},
     types::{Member, Membership, NodeId, Role, Slot},
 };
 
@@ -18,6 +19,9 @@ pub(super) fn can_spare_state(cluster: &Cluster<'_>, victim: usize, group: usize
 /// earlier membership, a quorum of the current voters must hold it. The same must be true of every proposed
 /// membership.
 pub(super) fn can_spare_record(cluster: &Cluster<'_>, victim: usize, group: usize, slot: Slot) -> bool {
+    if cluster.world.exceeds_tolerance() {
+        return true;
+    }
     let oracle = &cluster.groups[group].oracle;
     let is_later = oracle.memberships().all(|(at, _)| at < slot);
     let is_intact = |voter: &Member| {
@@ -87,6 +91,13 @@ pub(crate) fn can_lose_disk(cluster: &Cluster<'_>, victim: usize, group: usize) 
         let unaware = membership.voters().filter(|node| !knows(*node, since)).count();
         *at < since && counts && unaware >= membership.quorum()
     };
+    if cluster.world.exceeds_tolerance() {
+        // Safety assumes that much. An empty node joins here, so it never uses the initial membership.
+        let uses_initial = |node: &Node| {
+            node.hardware.startup[group] == Startup::Add && node.durable(group).hard.membership == Slot::ZERO
+        };
+        return !known.iter().skip(usize::from(!cluster.nodes.iter().any(uses_initial))).any(forgets);
+    }
     let has_quorum = |membership: &Membership| {
         membership.is_quorum(|voter| {
             let has = cluster.node(voter.node).map(|node| node.hardware.storage);

@@ -26,7 +26,8 @@ pub(super) fn request_at(cluster: &mut Cluster<'_>, node: usize, group: usize) {
     let (changes, force) = draw_changes(cluster, &present);
     // Force may leave only voters without the state, and the one peer that they learn from may be damaged.
     // It also admits a node whose disk is unknown, which may be a witness.
-    let force = force && !cluster.has_damage(group) && cluster.world.plan.witnesses == 0;
+    let is_tolerable = !cluster.has_damage(group) && cluster.world.plan.witnesses == 0;
+    let force = force && (is_tolerable || cluster.world.exceeds_tolerance());
     let expected = present.version + u64::from(cluster.world.random.chance(50));
     request(cluster, (node, group), expected, changes, force);
 }
@@ -77,6 +78,14 @@ pub(crate) fn ended(
                     .any(|(_, chosen)| chosen.clone().without_identity() == membership),
                 "membership",
                 "{id} answers with a membership that was never chosen: {membership:?}"
+            );
+            let group = &cluster.groups[group];
+            ensure!(
+                group.oracle.memberships().any(|(at, chosen)| chosen.version >= membership.version
+                    && chosen.is_quorum(|voter| group.stored_memberships.get(&voter.node) >= Some(&at))),
+                "membership",
+                "{id} acknowledges version {} before a quorum of its voters has stored it",
+                membership.version
             );
             Event::ChangeAnswered
         }

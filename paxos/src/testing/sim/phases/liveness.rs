@@ -1,11 +1,11 @@
 //! L3: a healthy majority serves although the faults of all other nodes never end.
 
-use std::{format, vec, vec::Vec};
+use std::{collections::BTreeSet, format, vec, vec::Vec};
 
 use super::calm::admissible_command;
 use crate::{
     testing::sim::{
-        cluster::{Cluster, index_of},
+        cluster::{Arrival, Cluster, index_of},
         coverage::MachineEvent,
         faults::{Fault, MS, SECOND},
         history::{Outcome, Request},
@@ -20,14 +20,27 @@ use crate::{
 /// The time limit. Each peer whose disk hangs can delay a snapshot by about 25 election timeouts.
 const MAX_ELECTIONS: u64 = 200;
 
-/// Ends a storm only for a majority of one group.
-pub(super) fn after_storm(sim: &mut Simulation<'_>) -> Check {
+/// A node fails just after one of its messages has arrived, while the group recovers from a storm.
+pub(super) fn after_message(sim: &mut Simulation<'_>) -> Check {
     sim.nemesis.end_storm(&mut sim.cluster)?;
+    let sender = run_past_any_message(sim)?;
     sim.clients.stop();
     sim.operator.reconfigures = false;
     let group = sim.cluster.any_group();
-    let healthy = fail_minority(&mut sim.cluster, group, None)?;
+    let healthy = fail_minority(&mut sim.cluster, group, sender, None)?;
     serves_if_majority(sim, group, &healthy).map(drop)
+}
+
+/// Delivers a random message, and returns its sender. Rare kinds are as likely as heartbeats.
+pub(super) fn run_past_any_message(sim: &mut Simulation<'_>) -> Result<usize, Violation> {
+    let (end, mut seen) = (sim.cluster.world.now + 4 * sim.cluster.world.plan.election(), BTreeSet::new());
+    while let Some(Arrival { from, name, .. }) = sim.run_to_arrival(end)? {
+        sim.deliver()?;
+        if seen.insert((from, name)) && sim.cluster.world.random.chance(60) {
+            return Ok(from);
+        }
+    }
+    Ok(sim.cluster.any_node())
 }
 
 /// A minority fails just as a follower returns that has missed enough for a snapshot.
@@ -40,7 +53,8 @@ pub(super) fn during_catch_up(sim: &mut Simulation<'_>) -> Check {
         sim.run_for(20 * MS)?;
     }
     sim.cluster.network.heal_all();
-    let healthy = fail_minority(&mut sim.cluster, group, Some(absent))?;
+    let first = sim.cluster.any_node();
+    let healthy = fail_minority(&mut sim.cluster, group, first, Some(absent))?;
     serves_if_majority(sim, group, &healthy).map(drop)
 }
 
@@ -64,14 +78,15 @@ pub(super) fn during_change(sim: &mut Simulation<'_>) -> Check {
     serves_if_majority(sim, group, &healthy).map(drop)
 }
 
-/// Gives a fault to as many nodes as the group can spare, but none to `spared`. Returns the other nodes.
+/// Gives a fault to as many nodes as the group can spare, from `first` on, except `spared`. Returns the others.
 fn fail_minority(
     cluster: &mut Cluster<'_>,
     group: usize,
+    first: usize,
     spared: Option<usize>,
 ) -> Result<Vec<usize>, Violation> {
     use Fault::{Crash, Isolation, OneWayCut, Pause, SlowDisk};
-    let (count, first) = (cluster.nodes.len(), cluster.any_node());
+    let count = cluster.nodes.len();
     let mut healthy: Vec<usize> = (0..count).collect();
     for victim in (first..count).chain(0..first).filter(|node| Some(*node) != spared) {
         let rest: Vec<usize> = healthy.iter().copied().filter(|node| *node != victim).collect();
@@ -85,7 +100,7 @@ fn fail_minority(
     Ok(healthy)
 }
 
-fn fail(cluster: &mut Cluster<'_>, victim: usize, fault: Fault) -> Check {
+pub(super) fn fail(cluster: &mut Cluster<'_>, victim: usize, fault: Fault) -> Check {
     cluster.world.trace(|| format!("-- permanent {} at n{}", fault.name(), victim + 1));
     match fault {
         Fault::Crash => return cluster.crash(victim),
@@ -112,7 +127,9 @@ fn is_majority(cluster: &Cluster<'_>, group: usize, nodes: &[usize]) -> bool {
     let oracle = &cluster.groups[group].oracle;
     let intact = || {
         nodes.iter().map(|node| &cluster.nodes[*node]).filter(|node| {
-            node.durable(group).damaged.is_empty() && node.status(group).is_some_and(|it| !it.lacks_snapshot)
+            node.durable(group).damaged.is_empty()
+                && node.status(group).is_some_and(|it| !it.lacks_snapshot)
+                && node.instance(group).is_some_and(|it| !it.replica().abstains())
         })
     };
     let is_quorum = |membership: &Membership| {

@@ -63,7 +63,9 @@ fn run_and(
 ) -> Report {
     let attempt = catch_unwind(AssertUnwindSafe(|| {
         let mut sim = Simulation::new(seed, options, mode, workload);
-        let violation = run_phases(&mut sim).and_then(|()| workload::has_succeeded(&sim)).err();
+        let violation = run_phases(&mut sim)
+            .and_then(|()| if mode == Mode::SafetyOnly { Ok(()) } else { workload::has_succeeded(&sim) })
+            .err();
         let violation =
             violation.map(|found| if explain == Explain::Commands { explained(&sim, found) } else { found });
         report(sim, seed, violation)
@@ -80,6 +82,9 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
         sim.cluster.start(node)?;
     }
     workload::set_up(sim)?;
+    if sim.cluster.world.plan.mode == Mode::SafetyOnly {
+        return beyond_tolerance(sim);
+    }
     let has_witness = sim.cluster.world.plan.witnesses > 0;
     if has_witness {
         witness::fail_in_turn(sim)?;
@@ -105,7 +110,8 @@ fn run_phases(sim: &mut Simulation<'_>) -> Check {
 fn storm(sim: &mut Simulation<'_>) -> Check {
     let world = &mut sim.cluster.world;
     world.trace(|| String::from("-- storm"));
-    let loses_disks = world.has(Fault::LostDisk) && world.random.chance(400);
+    let loses_disks =
+        world.plan.mode == Mode::Tolerable && world.has(Fault::LostDisk) && world.random.chance(400);
     sim.operator.reconfigures = world.has(Fault::Reconfiguration) && !loses_disks;
     sim.clients.start(world);
     sim.operator.schedule_chore(world);
@@ -114,9 +120,29 @@ fn storm(sim: &mut Simulation<'_>) -> Check {
     sim.run_for(duration)
 }
 
+/// Storms that may destroy any number of records, replicas and disks. Only the safety oracles apply.
+fn beyond_tolerance(sim: &mut Simulation<'_>) -> Check {
+    for _ in 0..2 * sim.cluster.world.plan.storms {
+        // Whatever is left of the group may continue, so that the next storm has something to destroy.
+        sim.nemesis.end_storm(&mut sim.cluster)?;
+        sim.run_for_elections(3)?;
+        if sim.cluster.world.has(Fault::Reconfiguration) && sim.cluster.world.random.chance(300) {
+            removal::forget_any(sim)?;
+        }
+        storm(sim)?;
+        let sender = liveness::run_past_any_message(sim)?;
+        let fault = sim.cluster.world.random.pick(&[Fault::Crash, Fault::Isolation, Fault::SlowDisk]);
+        if sim.cluster.world.has(fault) {
+            liveness::fail(&mut sim.cluster, sender, fault)?;
+        }
+        sim.run_for_elections(3)?;
+    }
+    Ok(())
+}
+
 fn permanent_faults(sim: &mut Simulation<'_>) -> Check {
     match sim.cluster.world.random.below(6) {
-        0 => storm(sim).and_then(|()| liveness::after_storm(sim))?,
+        0 | 3 => storm(sim).and_then(|()| liveness::after_message(sim))?,
         1 if sim.cluster.world.has(Fault::Absence) => liveness::during_catch_up(sim)?,
         2 => liveness::during_change(sim)?,
         _ => return Ok(()),

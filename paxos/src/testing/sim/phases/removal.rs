@@ -26,7 +26,7 @@ pub(super) fn remove_and_rejoin(sim: &mut Simulation<'_>, group: usize) -> Check
     let cluster = &mut sim.cluster;
     let victim = cluster.any_node();
     let node = cluster.nodes[victim].id();
-    // A voter must not forget its promises, and a learner may be promoted at any time.
+    // A voter that forgets counts as failed, and a learner may be promoted at any time.
     let may_stay = !cluster.world.plan.config.promote_learners && cluster.world.random.chance(500);
     let is_ready = |cluster: &Cluster<'_>| {
         let membership = cluster.membership(group);
@@ -36,12 +36,12 @@ pub(super) fn remove_and_rejoin(sim: &mut Simulation<'_>, group: usize) -> Check
             membership.member(node).is_none()
         }
     };
-    // Only a fence protects from stale voters, and it needs snapshots.
+
     let has_fence = cluster.world.plan.config.snapshots && cluster.world.random.chance(700);
     let mut stale = Vec::new();
     if !is_ready(cluster) {
         let leave = if may_stay { Change::Demote { node } } else { Change::Remove { node } };
-        if has_fence && cluster.world.has(Fault::Isolation) {
+        if cluster.world.has(Fault::Isolation) && cluster.world.random.chance(700) {
             stale = change_without_minority(sim, victim, group, leave)?;
         } else {
             change(sim, group, leave)?;
@@ -76,6 +76,16 @@ pub(super) fn remove_and_rejoin(sim: &mut Simulation<'_>, group: usize) -> Check
         sim.cluster.request(leader, group, Request::Write(command));
     }
     becomes_healthy(sim)
+}
+
+/// A node deletes its replica and joins again, whatever its role.
+pub(super) fn forget_any(sim: &mut Simulation<'_>) -> Check {
+    let (victim, group) = (sim.cluster.any_node(), sim.cluster.any_group());
+    if sim.cluster.nodes[victim].instance(group).is_none() {
+        return Ok(());
+    }
+    remove(sim, victim, group)?;
+    sim.cluster.join_group(victim, group)
 }
 
 /// Forces a change while as many voters as possible are isolated, and returns those.

@@ -12,7 +12,7 @@ use super::{
     GROUP, Rig,
 };
 use crate::{
-    core::{Evidence, Input, Replica},
+    core::{Evidence, Input, Replica, Tombstone},
     types::{Slot, WriteOp},
 };
 
@@ -40,6 +40,7 @@ impl Rig {
         self.crash(node);
         let host = self.host(node);
         host.disks_lost += 1;
+        host.tombstone = Tombstone::default();
         host.altered = false;
         host.disk.replace();
         host.snapshots.files = Files::default();
@@ -115,6 +116,7 @@ impl Rig {
         assert!(host.replica.is_none(), "the node must be stopped first");
         host.altered = true;
         host.joins = true;
+        host.tombstone.add(None, host.durable().extent());
         host.disk.replace();
         host.snapshots.files = Files::default();
         host.evidence = None;

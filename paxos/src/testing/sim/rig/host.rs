@@ -10,7 +10,7 @@ use super::super::{
 };
 use crate::{
     address_book::AddressBook,
-    core::{Evidence, Input, Replica, Token},
+    core::{Evidence, Input, Replica, Token, Tombstone},
     snapshot::SnapshotHeader,
     types::{GroupId, Slot, Time},
 };
@@ -42,6 +42,7 @@ pub(super) struct Host {
     pub(super) slow_answers: VecDeque<(Time, Input)>,
     /// What the replica has saved next to its snapshots.
     pub(super) evidence: Option<Evidence>,
+    pub(super) tombstone: Tombstone,
     /// The disk was altered or rolled back, so the oracles ignore this node.
     pub(super) altered: bool,
 }

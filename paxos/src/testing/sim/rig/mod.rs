@@ -204,6 +204,7 @@ impl Rig {
         if let Some(evidence) = host.evidence.clone() {
             replica.restore_evidence(evidence);
         }
+        replica.inherit(host.tombstone.clone());
         host.book = AddressBook::default();
         host.book.put_in_force(GROUP, replica.status(now).membership);
         host.replica = Some(replica);

@@ -11,9 +11,8 @@
 //! All safety oracles apply throughout. The search tries every schedule with at most two faults, with two reductions:
 //!
 //! - A partition begins only at a message whose fate it changes. Beginning earlier would lose the same messages.
-//! - A fault is tried once per *situation*: the state of the replicas and their logs, the partition, and the message.
-//!   Timers and the other messages in flight are not part of it. They follow from the seed, so another seed tries
-//!   other orders.
+//! - A fault is tried once per *situation*: the partition, and the status and the stored log of each replica. Timers
+//!   and the messages in flight are not part of it. They follow from the seed, so another seed tries other orders.
 
 mod case;
 mod operations;

@@ -111,7 +111,7 @@ impl Run<'_> {
     fn branches(&mut self) -> Result<Vec<Branch>, Violation> {
         let (end, mut branches) = (self.horizon(), Vec::new());
         while let Some(arrival) = self.sim.run_to_arrival(end)? {
-            let situation = situation(&self.sim.cluster, arrival);
+            let situation = situation(&self.sim.cluster, self.operator.as_ref(), arrival);
             branches.extend(faults_at(&self.sim.cluster, arrival).map(|fault| {
                 let mut hasher = situation.clone();
                 fault.hash(&mut hasher);
@@ -165,12 +165,13 @@ fn faults_at(cluster: &Cluster<'_>, Arrival { from, to, .. }: Arrival) -> impl I
     splits.chain(restarts)
 }
 
-fn situation(cluster: &Cluster<'_>, arrival: Arrival) -> DefaultHasher {
+fn situation(cluster: &Cluster<'_>, operator: Option<&Skipping>, arrival: Arrival) -> DefaultHasher {
     let mut hasher = DefaultHasher::new();
     cluster.network.partition.hash(&mut hasher);
-    if std::env::var("MSG").is_ok() {
-        arrival.hash(&mut hasher);
-    }
+    // The agreement to skip does not show in a replica's status.
+    operator
+        .map(|operator| (operator.progress(cluster), Some(arrival).filter(|it| it.name == "skip")))
+        .hash(&mut hasher);
     for node in &cluster.nodes {
         let disk = node.durable(0);
         (disk.hard, disk.trimmed, disk.entries.len(), disk.damaged.len()).hash(&mut hasher);

@@ -1,6 +1,6 @@
 //! An operator who forces a skip, and repeats that until a running node has the decision.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, vec::Vec};
 
 use crate::{
     host::poison::Agreement,
@@ -31,6 +31,14 @@ struct Attempt {
 impl Skipping {
     pub(super) const fn new(skip: Skip) -> Self {
         Self { skip, attempt: None }
+    }
+
+    /// The step of the agreement, and which nodes have the decision.
+    pub(super) fn progress(&self, cluster: &Cluster<'_>) -> (Option<bool>, Vec<bool>) {
+        (
+            self.attempt.as_ref().map(|it| it.agreement.request().is_binding),
+            cluster.nodes.iter().map(has_decided).collect(),
+        )
     }
 
     /// Continues until all running nodes have the decision.

@@ -1,6 +1,7 @@
 //! Disks that complete no writes, or complete them slowly.
 
 use super::*;
+use crate::scenarios::precedes_pre_vote;
 
 /// A group whose disks at `stalled` have been stuck on the same command for three seconds.
 fn stalled(nodes: u64, stalled: &[u64]) -> Rig {
@@ -105,7 +106,7 @@ fn a_stalled_follower_is_refused_as_leader_and_starts_no_election() {
     assert_eq!(transferred(&rig, transfer), Some(Err(TransferRejection::NotReady { node: NodeId(2) })));
     let promised = rig.status(2).promised;
     rig.crash(1);
-    rig.pass_for(&[2], 3_000);
+    rig.pass_for_where(&[2], 3_000, |packet| !precedes_pre_vote(packet));
     assert_eq!((rig.status(2).phase, rig.status(2).promised), (Phase::Follower, promised));
 }
 

@@ -4,6 +4,7 @@
 //! the transcript.
 
 mod changing;
+mod interrupted;
 mod joining;
 mod moving;
 mod refusing;

@@ -1,4 +1,5 @@
 use super::*;
+use crate::scenarios::precedes_pre_vote;
 
 #[test]
 fn an_accept_for_an_already_trimmed_slot_is_acknowledged() {
@@ -21,7 +22,7 @@ fn a_voter_rejects_a_candidate_that_lacks_entries_it_has_trimmed() {
     let mut rig = behind_the_trim_point(on_request());
     rig.crash(1);
     // n3 starts a pre-vote first, and learns how far behind it is.
-    rig.pass_for_where(&[3], 2_000, |packet| !is_evidence(packet));
+    rig.pass_for_where(&[3], 2_000, |packet| !precedes_pre_vote(packet));
     assert_ne!(rig.status(3).phase, Phase::Leader);
     rig.pass(4_000);
     let leader = rig.leader().expect("n2, or n3 once it has caught up");

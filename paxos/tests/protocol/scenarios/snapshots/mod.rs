@@ -16,8 +16,6 @@ use paxos::{
     testing::sim::{Ending, Packet, Rig},
 };
 
-use super::is_evidence;
-
 /// Snapshots only on request and in small chunks, with no log tail retained on disk or in memory.
 fn on_request() -> Config {
     Config {

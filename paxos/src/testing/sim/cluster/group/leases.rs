@@ -1,4 +1,4 @@
-//! I12: when a node becomes leader or holds a lease, no rival holds one.
+//! I12: while a node holds a lease, no rival holds one or commits anything, and its voters elect none.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{
         coverage::Event,
         oracle::{Check, ensure},
     },
-    types::{Ballot, NodeId},
+    types::{Ballot, NodeId, Slot},
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,8 @@ struct Lease {
     /// The virtual time at which its holder stops serving reads.
     until: u64,
     membership_version: u64,
+    /// Its holder's commit index.
+    chosen: Slot,
 }
 
 /// The leases of one group.
@@ -57,7 +59,16 @@ impl Leases {
                 "I12",
                 "{node} and {other} hold leases at the same time: {lease:?} and {rival:?}"
             );
-            // A leader elected under an older membership cannot act until it learns the latest one.
+            ensure!(
+                status.chosen <= rival.chosen
+                    || world.is_altered(node)
+                    || world.is_altered(*other)
+                    || world.is_forked,
+                "I12",
+                "{node} commits slot {} while {other} holds a lease: {rival:?}",
+                status.chosen
+            );
+            // Former voters have granted nothing and may elect a leader, which the two checks above still bind.
             ensure!(
                 !is_elected
                     || rival.membership_version != membership_version
@@ -68,7 +79,7 @@ impl Leases {
             );
         }
         if let Some((ballot, until)) = lease {
-            self.held.insert(node, Lease { ballot, until, membership_version });
+            self.held.insert(node, Lease { ballot, until, membership_version, chosen: status.chosen });
             let duration = config.duration.as_micros() as u64;
             let is_soon =
                 self.last.replace((node, now)).is_some_and(|(last, at)| last != node && now < at + duration);

@@ -5,7 +5,7 @@ pub(super) mod observer;
 mod promotions;
 mod results;
 
-use std::{format, vec::Vec};
+use std::{collections::BTreeMap, format, vec::Vec};
 
 pub(super) use self::results::Subject;
 use self::{leases::Leases, observer::Observer, promotions::Promotions, results::Results};
@@ -38,6 +38,8 @@ pub(crate) struct Group {
     pub(crate) promotions: Promotions,
     /// The highest commit index that was ever durable on a node with data.
     pub(super) stored: Slot,
+    /// The slot of the latest membership that each node has ever stored as chosen.
+    pub(crate) stored_memberships: BTreeMap<NodeId, Slot>,
     pub(super) leases: Leases,
     pub(super) observer: Observer,
     /// Digests may differ, now and in reports that are still around.
@@ -56,6 +58,7 @@ impl Group {
             results: Results::new(workload),
             promotions: Promotions::default(),
             stored: Slot::ZERO,
+            stored_memberships: BTreeMap::new(),
             leases: Leases::default(),
             observer: Observer::default(),
             has_had_altered_replica: false,
@@ -121,6 +124,8 @@ impl Group {
         if !acceptor.1.is_witness() {
             self.stored = self.stored.max(disk.hard.chosen);
         }
+        let stored = self.stored_memberships.entry(acceptor.0).or_default();
+        *stored = disk.hard.membership.max(*stored);
         let removes = ops.clone().any(|op| matches!(op, WriteOp::RemoveGroup { .. }));
         // `disk` no longer shows what a hard state before a removal referred to.
         for op in ops.filter(|op| !removes || !matches!(op, WriteOp::HardState { .. })) {

@@ -5,7 +5,7 @@ use std::{boxed::Box, collections::BTreeMap, format, string::String, sync::Arc, 
 
 use super::probe::Defects;
 use crate::{
-    core::PersistId,
+    core::{PersistId, Tombstone},
     host::Loaded,
     state_machine::Provenance,
     testing::sim::{
@@ -83,6 +83,8 @@ pub(crate) struct Hardware {
     pub(crate) is_disk_full: bool,
     /// One per group.
     pub(crate) startup: Vec<Startup>,
+    /// One per group. Each is durable before the removal that it records begins.
+    pub(super) tombstones: Vec<Tombstone>,
     /// One per group.
     pub(crate) defects: Vec<Arc<Defects>>,
 }
@@ -108,6 +110,7 @@ impl Hardware {
                 if index_of(id) < world.plan.nodes { Startup::Add } else { Startup::Join };
                 world.plan.groups
             ],
+            tombstones: vec![Tombstone::default(); world.plan.groups],
             defects: (0..world.plan.groups).map(|_| Arc::default()).collect(),
         };
         if world.plan.is_witness(index_of(id)) {
@@ -155,6 +158,7 @@ impl Hardware {
     /// Empties the log and the snapshot store of a stopped node. Its databases are kept.
     pub(crate) fn replace_disk(&mut self) {
         self.disk.replace();
+        self.tombstones.fill(Tombstone::default());
         self.files.fill_with(Directory::default);
         self.storage = StorageId(self.storage.0 + 1_000);
     }

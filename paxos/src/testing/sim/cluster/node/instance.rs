@@ -12,7 +12,7 @@ use super::{
     start::{Started, start},
 };
 use crate::{
-    core::{PersistId, Status, Token},
+    core::{PersistId, Replica, Status, Token},
     host::{
         Budget, End, Event, Host, Request,
         poison::{Guard, Participant},
@@ -103,6 +103,10 @@ impl Instance {
     /// Whether a comparison of digests has shown a difference.
     pub(crate) const fn has_seen_mismatch(&self) -> bool {
         self.outputs.monitor.has_seen_mismatch
+    }
+
+    pub(crate) const fn replica(&self) -> &Replica {
+        self.host.replica()
     }
 
     pub(crate) fn membership(&self) -> &ChosenMembership {

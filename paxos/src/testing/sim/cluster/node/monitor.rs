@@ -189,6 +189,7 @@ impl Monitor {
             }
             Output::Alarm(Alarm::Stranded { .. }) if cx.hardware.files[cx.group.index].lock().is_poisoned => {
             }
+            Output::Alarm(Alarm::Undecidable { .. }) if cx.world.exceeds_tolerance() => {}
             Output::Alarm(what) => {
                 // An altered node may raise any alarm. Other nodes may only report that they have detected it.
                 let detects = matches!(what, Alarm::HashesDiffer { .. } | Alarm::RolledBack { .. });

@@ -118,6 +118,8 @@ impl Process {
     pub(super) fn remove_group(&mut self, outside: &mut Outside<'_, '_>, group: usize) -> Check {
         let cx = &mut outside.of(group, &mut self.event_loop);
         if let Some(instance) = self.instances[group].take() {
+            cx.hardware.tombstones[group]
+                .add(instance.membership().membership.identity(), instance.replica().extent());
             self.removals += 1;
             self.had_decisions |= instance.guard.gate.has_decisions();
             instance.stop(cx, &End::Stopped("the group was removed".into()))?;

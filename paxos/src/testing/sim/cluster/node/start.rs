@@ -68,6 +68,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     let setup = Setup {
         settings,
         start,
+        tombstone: cx.hardware.tombstones[cx.group.index].clone(),
         machine: Box::new(machine),
         opened: &opened,
         has_checkpoints: store.is_some(),

@@ -1,0 +1,139 @@
+//! What a node keeps of a group that it has removed, and how that binds its next replica of the group.
+//!
+//! The node has forgotten its votes, but its disk has the same id, so some memberships still count it as a voter. The
+//! next replica therefore keeps the old promise, and takes no part in phase 1 for any slot in which the old one may
+//! have voted. It accepts and learns as usual, and is free once it knows those slots to be chosen.
+//!
+//! A group can also be created again with the same id. Forgotten votes do not bind in a group with another identity,
+//! nor in a bootstrap for which *all* initial voters are empty.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Base, Replica, report::DurableState};
+use crate::{
+    planted,
+    types::{Ballot, GroupIdentity, NodeId, Slot},
+};
+
+/// How many bootstraps of one group id are remembered.
+const MAX_LOGS: usize = 64;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Tombstone {
+    promised: Ballot,
+    /// The deleted logs, oldest first, and at most one per identity.
+    logs: Vec<DeletedLog>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct DeletedLog {
+    identity: Option<u64>,
+    last: Slot,
+}
+
+impl Tombstone {
+    /// Records the deletion of a log that held `held`.
+    pub(crate) fn add(&mut self, identity: Option<GroupIdentity>, held: DurableState) {
+        self.promised = self.promised.max(held.promised);
+        let identity = identity.map(|identity| identity.0);
+        let last = self
+            .logs
+            .extract_if(.., |log| log.identity == identity)
+            .map(|log| log.last)
+            .fold(held.slot, Slot::max);
+        if last > Slot::ZERO {
+            self.logs.push(DeletedLog { identity, last });
+        }
+        self.logs.drain(..self.logs.len().saturating_sub(MAX_LOGS));
+    }
+
+    /// Prepares for a new bootstrap, which could not be distinguished from a log without an identity.
+    pub(crate) fn drop_unidentified(&mut self) {
+        self.logs.retain(|log| log.identity.is_some());
+    }
+
+    fn last(&self, matches: impl Fn(u64) -> bool) -> Slot {
+        let logs = self.logs.iter().filter(|log| log.identity.is_none_or(&matches));
+        logs.map(|log| log.last).max().unwrap_or_default()
+    }
+}
+
+/// A replica's view of its predecessors.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Forgotten {
+    tombstone: Tombstone,
+    /// The initial members that have reported that they know of no chosen membership.
+    empty_peers: BTreeSet<NodeId>,
+}
+
+impl Replica {
+    /// Binds this replica by what its node has deleted. Call this before the first [`step`](Self::step).
+    pub(crate) fn inherit(&mut self, tombstone: Tombstone) {
+        if planted::is("removal_leaves_no_tombstone")
+            || planted::is("rejoin_without_fence")
+            || planted::is("placement_without_fence")
+        {
+            return;
+        }
+        if tombstone.promised > self.base.log.promised() {
+            self.base.log.promise(tombstone.promised);
+        }
+        self.base.forgotten.tombstone = tombstone;
+    }
+
+    /// An upper bound on what this replica has promised and accepted.
+    pub(crate) fn extent(&self) -> DurableState {
+        let log = &self.base.log;
+        log.holds().join(DurableState { slot: log.last().max(log.chosen()), promised: log.promised() })
+    }
+
+    /// Whether this replica takes no part in elections until it has caught up.
+    #[cfg(feature = "testing")]
+    pub(crate) fn abstains(&self) -> bool {
+        self.base.has_forgotten_after(Slot::ZERO)
+    }
+}
+
+impl Base {
+    /// Whether this node may have forgotten a vote above `slot`, and does not know the outcome.
+    pub(super) fn has_forgotten_after(&self, slot: Slot) -> bool {
+        let may_be_this_group =
+            |identity| self.group_identity().map_or_else(|| !self.is_new_bootstrap(), |own| own == identity);
+        self.forgotten.tombstone.last(may_be_this_group) > slot.max(self.log.chosen())
+    }
+
+    /// What the deleted logs of this group held. A replica reports that as its own, so that its peers suspect no
+    /// rollback, and an idle leader fills those slots.
+    pub(super) fn forgotten_state(&self) -> DurableState {
+        let tombstone = &self.forgotten.tombstone;
+        DurableState {
+            slot: tombstone.last(|identity| self.group_identity() == Some(identity)),
+            promised: tombstone.promised,
+        }
+    }
+
+    /// Whether the [forgotten state](Self::forgotten_state) is unknown until a peer has sent its membership.
+    pub(super) fn awaits_identity(&self) -> bool {
+        self.forgotten.tombstone.logs.iter().any(|log| log.identity.is_some())
+            && self.newest_membership().0 == Slot::ZERO
+            && !self.is_new_bootstrap()
+    }
+
+    pub(super) fn note_empty_peer(&mut self, peer: NodeId) {
+        if self.awaits_identity() && self.log.members().member(peer).is_some() {
+            self.forgotten.empty_peers.insert(peer);
+        }
+    }
+
+    fn group_identity(&self) -> Option<u64> {
+        self.newest_membership().1.identity().map(|identity| identity.0)
+    }
+
+    fn is_new_bootstrap(&self) -> bool {
+        let (at, initial) = self.newest_membership();
+        let is_empty = |voter| voter == self.identity.node || self.forgotten.empty_peers.contains(&voter);
+        at == Slot::ZERO && initial.version > 0 && initial.voters().all(is_empty)
+    }
+}

@@ -1,0 +1,137 @@
+//! No way of removing a group and starting it again forks its log.
+
+use std::time::Duration;
+
+use paxos::{Change, GroupId, NodeId, Slot};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    cluster::{Cluster, GROUP, alone, config, members, text},
+    doubles::Disk,
+    list::List,
+};
+
+const RESERVED: GroupId = GroupId(0xffff_dead);
+const LONG: Duration = Duration::from_secs(10);
+
+impl Cluster {
+    /// Restarts a node without adding the group.
+    async fn restart_bare(&mut self, node: u64) {
+        self.crash(node).await;
+        self.nodes.insert(node, self.spawn_node(node).await.unwrap());
+    }
+
+    /// A group whose log is longer than what a leader would fill with no-ops, and which all nodes then remove: while it
+    /// runs, from its log, and from its snapshot.
+    async fn removed_everywhere() -> Self {
+        let mut config = config();
+        (config.replica.max_window_entries, config.replica.keep_entries) = (4, 0);
+        let mut cluster = Self::start_with_snapshots(config).await;
+        sleep(LONG).await;
+        for _ in 0..50 {
+            cluster.group(3).propose(text("old")).await.unwrap();
+        }
+        cluster.group(3).save_snapshot().await.unwrap();
+        cluster.group(3).propose(text("old")).await.unwrap();
+        cluster.restart_bare(2).await;
+        cluster.restart_bare(3).await;
+        for node in cluster.nodes.values() {
+            node.remove_group(GROUP).await.unwrap();
+        }
+        cluster
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_votes_form_no_quorum_with_a_stale_voter() {
+    for choices in 0..32 {
+        let [has_snapshots, is_stored, restarts, adds, is_repeated] =
+            [0, 1, 2, 3, 4].map(|bit| choices >> bit & 1 == 1);
+        let mut cluster = if has_snapshots {
+            Cluster::start_with_snapshots(config()).await
+        } else {
+            Cluster::start().await
+        };
+        sleep(LONG).await;
+        cluster.network.cut_off(2);
+        cluster.group(1).propose(text("acknowledged")).await.unwrap();
+        cluster.network.cut_off(1);
+        if is_stored {
+            cluster.restart_bare(3).await;
+        }
+        for _ in 0..=u8::from(is_repeated) {
+            cluster.nodes[&3].remove_group(GROUP).await.unwrap();
+            if restarts {
+                cluster.restart_bare(3).await;
+            }
+            let node = &cluster.nodes[&3];
+            assert_eq!(node.stored_groups(), []);
+            if adds {
+                node.add_group(GROUP, members(1..=3), List::default()).await.unwrap();
+            } else {
+                node.join_group(GROUP, List::default()).await.unwrap();
+            }
+        }
+        cluster.network.reconnect(2);
+        let fork = timeout(LONG, cluster.group(2).propose(text("fork"))).await;
+        assert!(!matches!(fork, Ok(Ok(_))), "choices {choices:05b}");
+
+        cluster.network.reconnect(1);
+        sleep(LONG).await;
+        cluster.crash(1).await;
+        assert!(cluster.list(3).await.starts_with("acknowledged"), "choices {choices:05b}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_all_voters_have_removed_can_be_created_again() {
+    let mut cluster = Cluster::removed_everywhere().await;
+    for node in cluster.nodes.values() {
+        node.add_group(GROUP, members(1..=3), List::default()).await.unwrap();
+    }
+    cluster.group(1).propose(text("new")).await.unwrap();
+    sleep(LONG).await;
+    for node in 1..=3 {
+        cluster.crash(node).await;
+    }
+    for node in 2..=3 {
+        cluster.start_node(node).await;
+    }
+    assert_eq!(cluster.list(3).await, "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tombstone_does_not_bind_in_a_new_group_with_the_same_id() {
+    let mut cluster = Cluster::removed_everywhere().await;
+    let group = cluster.nodes[&1].add_group(GROUP, members([1]), List::default()).await.unwrap();
+    group.propose(text("new")).await.unwrap();
+    for node in 2..=3 {
+        cluster.nodes[&node].join_group(GROUP, List::default()).await.unwrap();
+        cluster.change(1, Change::AddLearner { node: NodeId(node), address: format!("node-{node}") }).await;
+        group.promote(NodeId(node), LONG).await.unwrap();
+    }
+    cluster.crash(1).await;
+    assert_eq!(cluster.list(3).await, "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_tombstone_keeps_only_its_own_group_from_starting() {
+    let disk = Disk::new(1);
+    let (node, group) = alone(config(), &disk).await;
+    group.propose(text("a")).await.unwrap();
+    node.remove_group(GROUP).await.unwrap();
+    disk.damage(RESERVED, Slot(2));
+    node.remove_group(GROUP).await.unwrap();
+    let refused = node.join_group(GROUP, List::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("an earlier removal of group 1 is damaged"), "{refused}");
+    node.join_group(GroupId(2), List::default()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_group_of_the_tombstones_cannot_be_added_or_removed() {
+    let (node, _) = alone(config(), &Disk::new(1)).await;
+    let added = node.add_group(RESERVED, members([1]), List::default()).await.map(drop);
+    for refused in [added, node.remove_group(RESERVED).await] {
+        assert!(refused.unwrap_err().to_string().contains("is reserved"));
+    }
+}
