@@ -1,6 +1,6 @@
 //! The bounds of a state space exploration.
 
-use paxos::core::Message;
+use paxos::{Member, Membership, NodeId, Role, StorageId, core::Message};
 
 use super::Packet;
 
@@ -21,8 +21,8 @@ pub(crate) struct Bounds {
     pub(crate) heartbeats: Option<usize>,
     /// Whether the heartbeats that confirm reads are delivered, even if all others are lost.
     pub(crate) read_rounds: bool,
-    /// Whether all messages between nodes 1 and 2 are lost.
-    pub(crate) is_split: bool,
+    /// Two nodes between which all messages are lost.
+    pub(crate) cut: Option<[u64; 2]>,
     /// Whether a message may be delivered more than once.
     pub(crate) repeats: bool,
     /// Whether standalone commit index messages are delivered.
@@ -37,13 +37,48 @@ pub(crate) struct Bounds {
     pub(crate) disks_lag: [bool; 3],
     /// Whether node 3 is a witness. Every command then gets its own slot, and every slot is a snapshot interval.
     pub(crate) has_witness: bool,
+    /// Whether node 4 is a learner, with which node 1 replaces node 3 as for `last_voter`.
+    pub(crate) replaces: bool,
+    /// What a restart destroys.
+    pub(crate) loss: Loss,
+    /// With leases: how often the clocks of all nodes advance by the lease duration.
+    pub(crate) expiries: Option<u32>,
+    /// If set, the only heartbeats are those from node 1 to this node.
+    pub(crate) heartbeats_to: Option<u64>,
+    /// Whether the exploration starts after node 2 has elected node 1, with the other `Prepare` lost.
+    pub(crate) is_led: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    PendingWrites,
+    /// Any one record is damaged too.
+    Record,
+    /// Node 3 starts with a new disk.
+    Disk,
 }
 
 impl Bounds {
+    pub(crate) const fn requests_change(&self) -> bool {
+        self.last_voter.is_some() || self.replaces
+    }
+
+    pub(crate) fn initial_members(&self) -> Membership {
+        let member = |id| Member {
+            role: if id == 4 { Role::Learner } else { Role::Voter },
+            storage: (self.loss == Loss::Disk || self.expiries.is_some()).then_some(StorageId(id)),
+            ..Member::voter(NodeId(id), "")
+        };
+        Membership::new((1..=3 + u64::from(self.replaces)).map(member))
+    }
+
     /// Whether the network delivers this packet.
-    pub(crate) fn carries(&self, Packet { from, to, message }: &Packet) -> bool {
+    pub(crate) fn carries(&self, Packet { from, to, message, .. }: &Packet) -> bool {
         match message {
-            _ if self.is_split && *from != 3 && *to != 3 => false,
+            _ if self.cut.is_some_and(|cut| cut.contains(from) && cut.contains(to)) => false,
+            Message::Heartbeat { .. } if self.heartbeats_to.is_some_and(|only| (*from, *to) != (1, only)) => {
+                false
+            }
             Message::Prepare { .. }
             | Message::Promise { .. }
             | Message::Accept { .. }
@@ -70,13 +105,18 @@ pub(crate) const BASE: Bounds = Bounds {
     restarts: 0,
     heartbeats: None,
     read_rounds: false,
-    is_split: false,
+    cut: None,
     repeats: false,
     commit_index_messages: true,
     refusals: false,
     learning: false,
     disks_lag: [false; 3],
     has_witness: false,
+    replaces: false,
+    loss: Loss::PendingWrites,
+    expiries: None,
+    heartbeats_to: None,
+    is_led: false,
 };
 
 /// The size of the explorations, from `PAXOS_MODEL`.

@@ -1,16 +1,16 @@
 //! Exhaustive model checking of the real [`Replica`](paxos::core::Replica) in a small cluster.
 //!
-//! There are three acceptors. Either two of them propose one command each, which gives two leaders and two
-//! slots, or one leader makes another node the only voter and a second leader follows. A read must get an index
+//! There are three voters, and two of them lead. They propose commands, or change the voters: to a single one, to
+//! a fourth node, or to a new disk. A record may be damaged, and leaders may hold leases. A read must get an index
 //! that covers every slot that any node had applied when the read began. Each exploration is
 //! exhaustive within its [`Bounds`]. Messages are reordered, delayed or lost, and duplicated if the bounds
 //! allow it. Disks may lag, in which case a restart loses any suffix of the writes.
 //!
 //! The model omits:
 //!
-//! - time: a candidacy can start at any point;
+//! - time, except that all leases can expire at once: a candidacy can start at any point;
 //! - the pre-vote, which always succeeds, as the worst case;
-//! - forwarded commands and leases;
+//! - forwarded commands;
 //! - separate writes of the commit index: a restart sees the index that was last stored with a promise.
 //!
 //! By default the search stops early. `PAXOS_MODEL=small` completes it, and `large` raises the bounds:
@@ -31,12 +31,12 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    Ballot, NodeId, Slot,
+    Ballot, Slot,
     core::{Message, Phase},
 };
-use stateright::{Checker, Model, Property};
+use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use bounds::{BASE, Bounds, Size, size, small_or_large};
+use bounds::{BASE, Bounds, Loss, Size, size, small_or_large};
 use node::{Effects, Event, ModelNode, Packet, Vote, fingerprint};
 use properties::membership_in;
 
@@ -57,12 +57,13 @@ fn ballot(message: &Message) -> Option<Ballot> {
 /// A global state. Nodes, messages and votes are stored as fingerprints, which [`Tables`] resolves.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Cluster {
-    model_nodes: [u64; 3],
+    model_nodes: [u64; 4],
     /// The messages in flight, sorted.
     packets: Vec<u64>,
     /// Every accept that was ever durable, sorted.
     votes: Vec<u64>,
     restarts: usize,
+    expiries: u32,
     fault: Option<String>,
 }
 
@@ -134,7 +135,7 @@ impl Exploration {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn model_nodes(&self, cluster: &Cluster) -> [Arc<ModelNode>; 3] {
+    fn model_nodes(&self, cluster: &Cluster) -> [Arc<ModelNode>; 4] {
         let tables = self.tables();
         cluster.model_nodes.map(|model_node| Arc::clone(&tables.model_nodes[&model_node]))
     }
@@ -179,6 +180,18 @@ impl Exploration {
         });
     }
 
+    /// See [`Bounds::is_led`].
+    fn elect_first(&self, cluster: &Cluster) -> Cluster {
+        let mut cluster = self.next_state(cluster, Action { node: 0, event: Event::Campaign }).unwrap();
+        for node in [1, 0] {
+            let mut packets = cluster.packets.drain(..).map(|name| self.tables().packets[&name].clone());
+            let event = Event::Deliver(packets.find(|packet| packet.to == node as u64 + 1).unwrap());
+            drop(packets);
+            cluster = self.next_state(&cluster, Action { node, event }).unwrap();
+        }
+        cluster
+    }
+
     fn votes(&self, cluster: &Cluster) -> Vec<Vote> {
         let tables = self.tables();
         cluster.votes.iter().map(|name| tables.votes[name].clone()).collect()
@@ -187,22 +200,25 @@ impl Exploration {
     /// For each slot, the values that a quorum of the voters in force has ever durably accepted at one
     /// ballot. A slot's voters are known only if all earlier slots are chosen.
     fn chosen(&self, cluster: &Cluster) -> BTreeMap<Slot, BTreeSet<Bytes>> {
-        let mut accepted: BTreeMap<Slot, BTreeMap<(Ballot, Bytes), BTreeSet<u64>>> = BTreeMap::new();
+        let mut accepted: BTreeMap<Slot, BTreeMap<(Ballot, Bytes), BTreeSet<_>>> = BTreeMap::new();
         for vote in self.votes(cluster) {
             let Vote { slot, ballot, value, voter } = vote;
             let at = accepted.entry(slot).or_default();
             at.entry((ballot, value)).or_default().insert(voter);
         }
-        let mut membership = node::initial_members();
+        let mut membership = self.bounds.initial_members();
         let mut chosen: BTreeMap<Slot, BTreeSet<Bytes>> = BTreeMap::new();
         for (slot, accepted) in accepted {
             let by_quorum = accepted.into_iter().filter(|(_, voters)| {
-                let voted = |node: &NodeId| voters.contains(&node.0);
-                membership.voters().filter(voted).count() >= membership.quorum()
+                membership.is_quorum(|voter| {
+                    voters
+                        .iter()
+                        .any(|(node, disk)| *node == voter.node && voter.storage.is_none_or(|it| it == *disk))
+                })
             });
             let values: BTreeSet<Bytes> = by_quorum.map(|((_, value), _)| value).collect();
             match values.first().map(membership_in) {
-                None if self.bounds.last_voter.is_some() => break,
+                None if self.bounds.requests_change() || self.bounds.loss == Loss::Disk => break,
                 Some(Some(next)) if next.version == membership.version + 1 => membership = next,
                 _ => {}
             }
@@ -224,7 +240,10 @@ impl Event {
             Self::Sync => 3,
             Self::Restart => 4,
             Self::Change => 5,
-            Self::Read { visible } => 6 + visible.0,
+            Self::LoseDisk => 6,
+            Self::Expire => 7,
+            Self::Read { visible } => 100 + visible.0,
+            Self::Damage(slot) => 200 + slot.0,
         }
     }
 }
@@ -234,14 +253,15 @@ impl Model for Exploration {
     type Action = Action;
 
     fn init_states(&self) -> Vec<Cluster> {
-        let mut tables = self.tables();
-        vec![Cluster {
-            model_nodes: [1, 2, 3].map(|node| tables.add_node(ModelNode::new(node, &self.bounds))),
+        let cluster = Cluster {
+            model_nodes: [1, 2, 3, 4].map(|node| self.tables().add_node(ModelNode::new(node, &self.bounds))),
             packets: Vec::new(),
             votes: Vec::new(),
             restarts: 0,
+            expiries: 0,
             fault: None,
-        }]
+        };
+        vec![if self.bounds.is_led { self.elect_first(&cluster) } else { cluster }]
     }
 
     fn actions(&self, cluster: &Cluster, actions: &mut Vec<Action>) {
@@ -259,17 +279,28 @@ impl Model for Exploration {
         let model_nodes = self.model_nodes(cluster);
         let visible =
             Slot(model_nodes.iter().map(|model_node| model_node.applied.len() as u64).max().unwrap_or(0));
-        for (node, model_node) in model_nodes.into_iter().enumerate() {
+        if Some(cluster.expiries) < bounds.expiries {
+            actions.push(Action { node: 0, event: Event::Expire });
+        }
+        // Node 4 only answers messages.
+        for (node, model_node) in model_nodes.into_iter().take(3).enumerate() {
             let leads = model_node.phase() == Phase::Leader;
-            let restarts = bounds.disks_lag[node] || !bounds.disks_lag.contains(&true);
+            let restarts = cluster.restarts < bounds.restarts
+                && (bounds.disks_lag[node] || !bounds.disks_lag.contains(&true));
+            if restarts && bounds.loss == Loss::Record {
+                actions.extend(
+                    model_node.entries.keys().map(|slot| Action { node, event: Event::Damage(*slot) }),
+                );
+            }
             let more_heartbeats = bounds.heartbeats.is_some_and(|most| model_node.heartbeats < most);
             let possible = [
                 (!leads && model_node.candidacies < bounds.candidacies[node], Event::Campaign),
-                (leads && more_heartbeats, Event::Heartbeat),
+                (leads && more_heartbeats && (node == 0 || bounds.heartbeats_to.is_none()), Event::Heartbeat),
                 (model_node.is_writing(), Event::Sync),
                 (model_node.reads.len() < bounds.reads[node], Event::Read { visible }),
-                (leads && node == 0 && bounds.last_voter.is_some() && !model_node.has_changed, Event::Change),
-                (restarts && cluster.restarts < bounds.restarts, Event::Restart),
+                (leads && node == 0 && bounds.requests_change() && !model_node.has_changed, Event::Change),
+                (restarts && bounds.loss == Loss::PendingWrites, Event::Restart),
+                (restarts && bounds.loss == Loss::Disk && node == 2, Event::LoseDisk),
             ];
             let possible = possible.into_iter().filter(|(is_possible, _)| *is_possible);
             actions.extend(possible.map(|(_, event)| Action { node, event }));
@@ -278,8 +309,7 @@ impl Model for Exploration {
 
     fn next_state(&self, cluster: &Cluster, action: Action) -> Option<Cluster> {
         let Action { node, event } = action;
-        let before = cluster.model_nodes[node];
-        let transition = self.transition(before, &event);
+
         let mut next = cluster.clone();
         if let Event::Deliver(packet) = &event
             && !self.bounds.repeats
@@ -287,11 +317,15 @@ impl Model for Exploration {
             let name = fingerprint(packet);
             next.packets.retain(|other| *other != name);
         }
-        next.model_nodes[node] = transition.model_node;
-        add(&mut next.packets, &transition.packets);
-        add(&mut next.votes, &transition.votes);
-        next.restarts += usize::from(matches!(event, Event::Restart));
-        next.fault.clone_from(&transition.fault);
+        for node in if event == Event::Expire { 0..=3 } else { node..=node } {
+            let transition = self.transition(cluster.model_nodes[node], &event);
+            next.model_nodes[node] = transition.model_node;
+            add(&mut next.packets, &transition.packets);
+            add(&mut next.votes, &transition.votes);
+            next.fault = next.fault.or_else(|| transition.fault.clone());
+        }
+        next.restarts += usize::from(matches!(event, Event::Restart | Event::Damage(_) | Event::LoseDisk));
+        next.expiries += u32::from(event == Event::Expire);
         self.drop_stale(&mut next);
         (next != *cluster).then_some(next)
     }
@@ -318,7 +352,7 @@ fn explore(bounds: Bounds) {
         let checker = checker.target_state_count(QUICK_TRANSITIONS).spawn_bfs().join();
         return Exploration::safety().iter().for_each(|property| checker.assert_no_discovery(property.name));
     }
-    let checker = checker.spawn_bfs().join();
+    let checker = checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     println!(
         "{bounds:?}: {} states, {} transitions, depth {}, {} node states, {:.1} s",
         checker.unique_state_count(),
@@ -410,7 +444,7 @@ fn a_follower_reads_while_the_leader_changes() {
 }
 
 /// Node 3 alone completes every quorum.
-const READING: Bounds = Bounds { read_rounds: true, is_split: true, commit_index_messages: false, ..BASE };
+const READING: Bounds = Bounds { read_rounds: true, cut: Some([1, 2]), commit_index_messages: false, ..BASE };
 
 #[test]
 fn overlapping_reads_at_a_follower() {
@@ -429,7 +463,7 @@ const WITNESS: Bounds = Bounds {
     has_witness: true,
     candidacies: [1, 1, 1],
     proposals: [1, 0, 0],
-    is_split: true,
+    cut: Some([1, 2]),
     learning: true,
     ..BASE
 };
@@ -446,4 +480,59 @@ fn a_witness_bounds_its_log_while_a_replica_is_away() {
     let small = Bounds { proposals: [5, 0, 0], restarts: 1, ..WITNESS };
     let large = Bounds { disks_lag: [true; 3], ..small };
     explore(small_or_large(small, large));
+}
+
+/// Nodes 1 and 4 are a quorum of the new voters, and nodes 2 and 3 of the old ones.
+const REPLACING: Bounds =
+    Bounds { replaces: true, is_led: true, proposals: [0, 1, 0], commit_index_messages: false, ..BASE };
+
+#[test]
+fn a_fourth_node_replaces_a_voter_while_the_old_voters_elect_a_rival() {
+    explore(small_or_large(REPLACING, Bounds { restarts: 1, ..REPLACING }));
+}
+
+#[test]
+fn a_lease_outlasts_a_replacement() {
+    let small = Bounds {
+        expiries: Some(0),
+        heartbeats: Some(0),
+        heartbeats_to: Some(4),
+        cut: Some([1, 3]),
+        ..REPLACING
+    };
+    explore(small_or_large(small, Bounds { cut: None, ..small }));
+}
+
+#[test]
+fn a_lease_expires_before_a_rival_leads() {
+    let small = Bounds {
+        expiries: Some(1),
+        heartbeats: Some(0),
+        proposals: [0, 1, 0],
+        cut: Some([1, 2]),
+        commit_index_messages: false,
+        restarts: 1,
+        ..BASE
+    };
+    explore(small_or_large(small, Bounds { expiries: Some(2), ..small }));
+}
+
+#[test]
+fn a_voter_loses_its_disk_and_is_readmitted() {
+    let small = Bounds {
+        loss: Loss::Disk,
+        restarts: 1,
+        is_led: true,
+        heartbeats: Some(1),
+        heartbeats_to: Some(3),
+        commit_index_messages: false,
+        ..BASE
+    };
+    explore(small_or_large(small, Bounds { commit_index_messages: true, ..small }));
+}
+
+#[test]
+fn a_record_is_damaged() {
+    let small = Bounds { loss: Loss::Record, restarts: 1, ..BASE };
+    explore(small_or_large(small, Bounds { learning: true, ..small }));
 }

@@ -1,7 +1,7 @@
 //! One node in the model: the real replica, its disk, and the effects of an event.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     hash::{DefaultHasher, Hash, Hasher},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -10,18 +10,23 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    Accepted, Ballot, ChosenMembership, ClusterId, Entry, GroupId, HardState, Identity, Incarnation, Member,
+    Accepted, Ballot, ChosenMembership, ClusterId, Entry, GroupId, HardState, Identity, Incarnation,
     Membership, NodeId, Slot, StorageId, Time, WriteOp,
     core::{
-        ChosenEntry, Command, Config, Input, Message, Output, PersistId, Phase, Replica, Start, Timer, Token,
+        ChosenEntry, Command, Config, Input, Lease, Message, Output, PersistId, Phase, Replica, Start, Timer,
+        Token,
     },
     snapshot::SnapshotHeader,
 };
 
 use crate::model::Bounds;
 
-/// The fixed time of all events. It is late enough for every timeout since time zero to have expired.
-const NOW: Time = Time::at(Duration::from_secs(1_000));
+pub(crate) const NEW_DISK: StorageId = StorageId(100);
+
+const LEASE: Lease = Lease { duration: Duration::from_nanos(200), max_drift_permille: 0 };
+
+/// The time until a lease expires. It is late enough for every timeout since time zero to have expired.
+const START: Time = Time::at(Duration::from_secs(1_000));
 
 /// A fingerprint that is the same in every run.
 pub(crate) fn fingerprint(what: &impl Hash) -> u64 {
@@ -34,6 +39,7 @@ pub(crate) fn fingerprint(what: &impl Hash) -> u64 {
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(crate) struct Packet {
     pub(crate) from: u64,
+    storage: StorageId,
     pub(crate) to: u64,
     pub(crate) message: Message,
 }
@@ -55,6 +61,12 @@ pub(crate) enum Event {
     Read { visible: Slot },
     /// The node crashes, loses its pending writes, and restarts.
     Restart,
+    /// Like `Restart`, and the record of this slot is damaged.
+    Damage(Slot),
+    /// Like `Restart`, with a new disk.
+    LoseDisk,
+    /// One lease duration passes. This happens on all nodes at once.
+    Expire,
 }
 
 /// A durable accept.
@@ -64,7 +76,7 @@ pub(crate) struct Vote {
     pub(crate) ballot: Ballot,
     /// The entry's payload: empty for a no-op.
     pub(crate) value: Bytes,
-    pub(crate) voter: u64,
+    pub(crate) voter: (NodeId, StorageId),
 }
 
 /// The effects of an event.
@@ -99,11 +111,14 @@ pub(crate) struct ModelNode {
     replica: Replica,
     incarnations: u64,
     has_witness: bool,
+    storage: StorageId,
+    now: Time,
+    pub(crate) damaged: BTreeSet<Slot>,
     pub(crate) durable: HardState,
     /// The header that a witness has saved last, and the slot up to which its log is trimmed.
     header: Option<SnapshotHeader>,
     trimmed: Slot,
-    entries: BTreeMap<Slot, Accepted>,
+    pub(crate) entries: BTreeMap<Slot, Accepted>,
     /// Pending writes, oldest first.
     writing: VecDeque<Vec<Change>>,
     /// The entries that this incarnation has applied, starting at slot 1.
@@ -120,18 +135,13 @@ pub(crate) fn command(node: u64, count: u64) -> Bytes {
     Bytes::from(format!("n{node} c{count}"))
 }
 
-/// The initial membership.
-pub(crate) fn initial_members() -> Membership {
-    Membership::new((1..=3).map(|id| Member::voter(NodeId(id), "")))
-}
-
 /// The membership in force at the stored commit index.
-fn in_force(hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> ChosenMembership {
+fn in_force(bounds: &Bounds, hard_state: HardState, entries: &BTreeMap<Slot, Accepted>) -> ChosenMembership {
     let at = hard_state.membership;
     let stored = entries.get(&at).and_then(|Accepted { ballot, entry }| {
         Some(ChosenMembership { at, ballot: *ballot, membership: Membership::from_entry(entry)? })
     });
-    stored.unwrap_or_else(|| ChosenMembership::first(initial_members()))
+    stored.unwrap_or_else(|| ChosenMembership::first(bounds.initial_members()))
 }
 
 const fn storage(node: u64, has_witness: bool) -> StorageId {
@@ -139,8 +149,8 @@ const fn storage(node: u64, has_witness: bool) -> StorageId {
 }
 
 /// The replica of a fresh node, or of one that restarts from the disk of `before`.
-fn replica(node: u64, has_witness: bool, before: Option<&ModelNode>) -> Replica {
-    let storage = storage(node, has_witness);
+fn replica(node: u64, bounds: &Bounds, before: Option<&ModelNode>) -> Replica {
+    let storage = before.map_or(storage(node, bounds.has_witness), |it| it.storage);
     let (hard_state, entries) = before.map(|it| (it.durable, it.entries.clone())).unwrap_or_default();
     let config = Config {
         // Send the commit index as soon as it advances, without a timer.
@@ -149,36 +159,47 @@ fn replica(node: u64, has_witness: bool, before: Option<&ModelNode>) -> Replica 
         // The minimum gap between read rounds is a hundredth of this, so that they overlap without a timer.
         heartbeat_interval: Duration::from_nanos(99),
         snapshots: storage.is_witness(),
+        lease: bounds.expiries.map(|_| LEASE),
         snapshot_entries: 1,
         keep_entries: 0,
         max_laggard_entries: 0,
         ..Config::default()
     };
-    let config =
-        if has_witness { Config { max_batch_commands: 1, max_cache_bytes: 0, ..config } } else { config };
+    let config = if bounds.has_witness {
+        Config { max_batch_commands: 1, max_cache_bytes: 0, ..config }
+    } else {
+        config
+    };
     let tail = entries.range(hard_state.chosen.next()..);
     let start = Start {
         group: GroupId(1),
         identity: Identity { cluster: ClusterId(1), node: NodeId(node), storage },
         incarnation: Incarnation(before.map_or(1, |it| it.incarnations)),
         seed: 0,
-        membership: in_force(hard_state, &entries),
+        membership: in_force(bounds, hard_state, &entries),
         hard_state,
         trimmed: before.map_or(Slot::ZERO, |it| it.trimmed),
         tail: tail.map(|(slot, accepted)| (*slot, accepted.clone())).collect(),
-        damaged: Vec::new(),
+        damaged: before.iter().flat_map(|it| &it.damaged).copied().collect(),
         snapshot: before.and_then(|it| it.header.clone()),
     };
-    Replica::new(config, start, NOW)
+    // A fresh node has already waited for the leases of earlier incarnations.
+    let fresh =
+        Time::at(START.since_origin().saturating_sub(config.lease.map_or(Duration::ZERO, |it| it.duration)));
+    Replica::new(config, start, before.map_or(fresh, |it| it.now))
 }
 
 impl ModelNode {
     /// A fresh node on which its commands have been proposed.
     pub(crate) fn new(node: u64, bounds: &Bounds) -> Self {
-        let (proposals, has_witness) = (bounds.proposals[node as usize - 1], bounds.has_witness);
+        let (proposals, has_witness) =
+            (bounds.proposals.get(node as usize - 1).copied().unwrap_or(0), bounds.has_witness);
         let mut model_node = Self {
             node,
-            replica: replica(node, has_witness, None),
+            replica: replica(node, bounds, None),
+            storage: storage(node, has_witness),
+            now: START,
+            damaged: BTreeSet::new(),
             has_witness,
             header: None,
             trimmed: Slot::ZERO,
@@ -192,6 +213,7 @@ impl ModelNode {
             has_changed: false,
             reads: Vec::new(),
         };
+        model_node.step(Input::Tick, &mut Effects::default());
         for count in 1..=proposals as u64 {
             let input = Input::Propose { token: Token(count), command: command(node, count) };
             model_node.step(input, &mut Effects::default());
@@ -201,12 +223,16 @@ impl ModelNode {
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        self.replica.status(NOW).phase
+        self.replica.status(self.now).phase
     }
 
     /// The slot up to which a witness may have dropped its entries.
     pub(crate) fn given_up(&self) -> Slot {
         self.header.as_ref().map_or(Slot::ZERO, |header| header.upto)
+    }
+
+    pub(crate) fn holds_lease(&self) -> bool {
+        self.replica.lease().is_some_and(|(_, until)| self.now < until)
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -229,7 +255,7 @@ impl ModelNode {
         match event {
             Event::Deliver(packet) => {
                 let message = packet.message.clone();
-                self.receive(packet.from, message, effects);
+                self.receive((packet.from, packet.storage), message, effects);
             }
             Event::Campaign => {
                 self.candidacies += 1;
@@ -249,18 +275,34 @@ impl ModelNode {
                 self.reads.push(Read { visible: *visible, is_answered: false });
                 self.step(Input::Read { token }, effects);
             }
-            Event::Restart => {
-                self.writing.clear();
-                self.applied.truncate(self.given_up().0 as usize);
-                self.incarnations += 1;
-                self.replica = replica(self.node, self.has_witness, Some(self));
+            Event::Restart => self.restart(bounds, effects),
+            Event::Damage(slot) => {
+                self.entries.remove(slot);
+                self.damaged.insert(*slot);
+                self.restart(bounds, effects);
+            }
+            Event::LoseDisk => {
+                (self.storage, self.durable) = (NEW_DISK, HardState::default());
+                self.entries.clear();
+                self.restart(bounds, effects);
+            }
+            Event::Expire => {
+                self.now = self.now.plus(LEASE.duration);
                 self.step(Input::Tick, effects);
             }
         }
-        while !bounds.disks_lag[self.node as usize - 1] && self.is_writing() {
+        while bounds.disks_lag.get(self.node as usize - 1) != Some(&true) && self.is_writing() {
             self.sync(effects);
         }
         self.replica.normalize();
+    }
+
+    fn restart(&mut self, bounds: &Bounds, effects: &mut Effects) {
+        self.writing.clear();
+        self.applied.truncate(self.given_up().0 as usize);
+        self.incarnations += 1;
+        self.replica = replica(self.node, bounds, Some(self));
+        self.step(Input::Tick, effects);
     }
 
     fn change(&mut self, bounds: &Bounds, effects: &mut Effects) {
@@ -271,20 +313,25 @@ impl ModelNode {
             1 => paxos::Change::Demote { node: NodeId(node) },
             _ => paxos::Change::Remove { node: NodeId(node) },
         });
+        let replace = paxos::Change::Replace { node: NodeId(3), by: NodeId(4), address: String::new() };
         let change = Input::ChangeMembership {
             token: Token(100),
-            expected: initial_members().version,
-            changes: changes.collect(),
+            expected: bounds.initial_members().version,
+            changes: if bounds.replaces { vec![replace] } else { changes.collect() },
             force: true,
         };
         self.step(change, effects);
+        // A lease is stale as soon as the rival commits, and a second command would multiply the states.
+        if bounds.expiries.is_some() {
+            return;
+        }
         let next = bounds.proposals[self.node as usize - 1] as u64 + 1;
         let propose = Input::Propose { token: Token(next), command: command(self.node, next) };
         self.step(propose, effects);
     }
 
-    fn receive(&mut self, from: u64, message: Message, effects: &mut Effects) {
-        let input = Input::Message { from: NodeId(from), storage: storage(from, self.has_witness), message };
+    fn receive(&mut self, (from, storage): (u64, StorageId), message: Message, effects: &mut Effects) {
+        let input = Input::Message { from: NodeId(from), storage, message };
         self.step(input, effects);
     }
 
@@ -298,12 +345,12 @@ impl ModelNode {
         let Some((peer, ballot)) = pre_vote else { return };
         let message =
             Message::CanvassReply { ballot, granted: true, highest: Ballot::ZERO, chosen: Slot::ZERO };
-        self.receive(peer, message, effects);
+        self.receive((peer, storage(peer, self.has_witness)), message, effects);
     }
 
     fn step(&mut self, input: Input, effects: &mut Effects) {
         let learned = matches!(&input, Input::Message { message: Message::Learned { .. }, .. });
-        self.replica.step(NOW, input);
+        self.replica.step(self.now, input);
         while let Some(output) = self.replica.poll() {
             self.execute(output, learned, effects);
         }
@@ -326,12 +373,13 @@ impl ModelNode {
                 }
                 effects.sent.extend(to.iter().map(|to| Packet {
                     from: self.node,
+                    storage: self.storage,
                     to: to.0,
                     message: message.clone(),
                 }));
             }
             Output::Persist { ops, .. } => {
-                let own = self.replica.status(NOW).leader;
+                let own = self.replica.status(self.now).leader;
                 let own = own.filter(|ballot| ballot.node.0 == self.node);
                 let changes = ops.into_iter().map(|op| {
                     let is_vote = match &op {
@@ -351,12 +399,15 @@ impl ModelNode {
                 read.is_answered = true;
             }
             Output::Load { from, upto, .. } => {
-                let entries = self.entries.range(from..=upto);
+                let entries = self
+                    .entries
+                    .range(from..=upto)
+                    .take_while(|(slot, _)| self.damaged.range(from..**slot).next().is_none());
                 let entries = entries.map(|(slot, accepted)| (*slot, accepted.clone())).collect();
-                self.replica.step(NOW, Input::Loaded { from, entries });
+                self.replica.step(self.now, Input::Loaded { from, entries });
             }
             Output::TakeSnapshot(header) if self.has_witness => {
-                self.replica.step(NOW, Input::SnapshotTaken { upto: header.upto });
+                self.replica.step(self.now, Input::SnapshotTaken { upto: header.upto });
                 self.header = Some(header);
             }
             Output::TakeSnapshot(_)
@@ -405,8 +456,14 @@ impl ModelNode {
                 }
                 WriteOp::Accept { slot, ballot, entry, .. } => {
                     if is_vote {
-                        effects.votes.push(Vote { slot, ballot, value: value(&entry), voter: self.node });
+                        effects.votes.push(Vote {
+                            slot,
+                            ballot,
+                            value: value(&entry),
+                            voter: (NodeId(self.node), self.storage),
+                        });
                     }
+                    self.damaged.remove(&slot);
                     self.entries.insert(slot, Accepted { ballot, entry });
                 }
                 WriteOp::Trim { upto, .. } if upto <= self.given_up() => {

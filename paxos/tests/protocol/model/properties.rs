@@ -13,8 +13,8 @@ use paxos::{
 use stateright::Property;
 
 use super::{
-    Cluster, Exploration,
-    node::{ModelNode, Read, Vote, command},
+    Cluster, Exploration, Loss,
+    node::{ModelNode, NEW_DISK, Read, Vote, command},
 };
 
 impl Exploration {
@@ -38,7 +38,7 @@ impl Exploration {
             Property::always("every chosen value was proposed", |model: &Self, cluster: &Cluster| {
                 let proposed = |chosen: Command| {
                     let node = chosen.id.node.0;
-                    let after_change = u64::from(node == 1 && model.bounds.last_voter.is_some());
+                    let after_change = u64::from(node == 1 && model.bounds.requests_change());
                     let proposals = model.bounds.proposals[node as usize - 1] as u64 + after_change;
                     (1..=proposals).contains(&chosen.id.sequence)
                         && chosen.payload == command(node, chosen.id.sequence)
@@ -47,13 +47,24 @@ impl Exploration {
                 let mut values = chosen.values().flatten();
                 values.all(|value| commands(value).is_some_and(|all| all.into_iter().all(proposed)))
             }),
+            Property::always(
+                "a lease is exclusive, and its holder is current",
+                |model: &Self, cluster: &Cluster| {
+                    let model_nodes = model.model_nodes(cluster);
+                    let mut holders = model_nodes.iter().filter(|it| it.holds_lease());
+                    holders.next().is_none_or(|holder| {
+                        holders.next().is_none()
+                            && model_nodes.iter().all(|it| it.applied.len() <= holder.applied.len())
+                    })
+                },
+            ),
             Property::always("a witness does not run for election", |model: &Self, cluster: &Cluster| {
                 !model.bounds.has_witness || model.model_nodes(cluster)[2].phase() == Phase::Follower
             }),
             Property::always(
                 "a witness drops what both replicas store, or beyond four intervals what one does",
                 |model: &Self, cluster: &Cluster| {
-                    let [one, other, witness] = model.model_nodes(cluster);
+                    let [one, other, witness, _] = model.model_nodes(cluster);
                     let copies =
                         [one, other].iter().filter(|it| it.durable.chosen >= witness.given_up()).count();
                     copies == 2
@@ -93,15 +104,49 @@ impl Exploration {
         if self.bounds.has_witness {
             return vec![
                 Property::sometimes("the witness trims its log", |model: &Self, cluster| {
-                    let [_, absent, witness] = model.model_nodes(cluster);
+                    let [_, absent, witness, _] = model.model_nodes(cluster);
                     let is_beyond_bound = model.bounds.proposals[0] > 4;
                     witness.given_up() > if is_beyond_bound { absent.durable.chosen } else { Slot::ZERO }
                 }),
                 Property::sometimes("the absent replica leads with all commands", |model: &Self, cluster| {
-                    let [_, absent, _] = model.model_nodes(cluster);
+                    let [_, absent, ..] = model.model_nodes(cluster);
                     absent.phase() == Phase::Leader && absent.applied.len() == model.bounds.proposals[0]
                 }),
             ];
+        }
+        if self.bounds.expiries.is_some() {
+            return vec![
+                Property::sometimes("node 1 holds a lease", |model: &Self, cluster| {
+                    let [first, rival, ..] = model.model_nodes(cluster);
+                    first.holds_lease()
+                        && (!model.bounds.replaces
+                            || (!first.applied.is_empty() && rival.phase() == Phase::Leader))
+                }),
+                Property::sometimes(
+                    "node 2 commits a command while node 1 still leads",
+                    |model: &Self, cluster| {
+                        let [first, rival, ..] = model.model_nodes(cluster);
+                        rival.applied.iter().any(|(_, commands)| !commands.is_empty())
+                            && first.phase() == Phase::Leader
+                    },
+                ),
+            ];
+        }
+        if self.bounds.replaces || self.bounds.loss == Loss::Disk {
+            return vec![Property::sometimes(
+                "the new voter decides a slot for the second leader",
+                |model: &Self, cluster| {
+                    let votes = model.votes(cluster);
+                    votes.iter().any(|vote| {
+                        let alike =
+                            votes.iter().filter(|it| (it.slot, it.ballot) == (vote.slot, vote.ballot));
+                        (vote.voter.0 == NodeId(4) || vote.voter.1 == NEW_DISK)
+                            && vote.ballot.node == NodeId(2)
+                            && alike.count() == 2
+                            && model.model_nodes(cluster)[1].applied.len() as u64 >= vote.slot.0
+                    })
+                },
+            )];
         }
         if self.bounds.reads != [0; 3] {
             return vec![
@@ -162,7 +207,7 @@ impl Exploration {
             properties.push(Property::sometimes(
                 "all nodes have applied two slots",
                 |model: &Self, cluster: &Cluster| {
-                    model.model_nodes(cluster).iter().all(|model_node| model_node.applied.len() >= 2)
+                    model.model_nodes(cluster)[..3].iter().all(|model_node| model_node.applied.len() >= 2)
                 },
             ));
         }
@@ -173,7 +218,7 @@ impl Exploration {
                     let applied = |model_node: &Arc<ModelNode>| {
                         model_node.applied.iter().any(|(_, commands)| !commands.is_empty())
                     };
-                    cluster.restarts > 0 && model.model_nodes(cluster).iter().all(applied)
+                    cluster.restarts > 0 && model.model_nodes(cluster)[..3].iter().all(applied)
                 },
             ));
         }
