@@ -48,7 +48,7 @@ fn the_deployment_guide_works_as_written() {
 }
 
 /// The flags of other programs that the manual names, such as cargo, Helm and the simulator.
-const FOREIGN_FLAGS: [&str; 14] = [
+const FOREIGN_FLAGS: [&str; 16] = [
     "appendonly",
     "baseline",
     "bench",
@@ -57,10 +57,12 @@ const FOREIGN_FLAGS: [&str; 14] = [
     "no-hooks",
     "on-disk",
     "release",
+    "safety-only",
     "save-baseline",
     "set",
     "shrink",
     "snapshot-",
+    "sweep",
     "timeout",
     "flag",
 ];
