@@ -13,10 +13,7 @@ use alloc::{
     vec::Vec,
 };
 
-use super::{
-    Base, io::Receivers, log::Deferred, message::Message, promises::is_quorum, report::AcceptorId,
-    status::Standing,
-};
+use super::{Base, io::Receivers, log::Deferred, message::Message, promises::is_quorum, report::AcceptorId};
 use crate::types::{ChosenMembership, MAX_MEMBERS, NodeId, Slot, StorageId, Time};
 
 /// Enough for all current and former members. Further peers retry.
@@ -63,9 +60,12 @@ impl Base {
 
     /// Called at each election timeout. A former member needs the voters only until they have confirmed.
     pub(super) fn introduce_to_voters(&mut self) {
+        if self.is_reported_removed() {
+            return;
+        }
         if self.log.members().member(self.identity.node).is_none() {
             self.ask_for_confirmations();
-        } else if self.standing() != Standing::Removed {
+        } else {
             self.introduce(self.log.members().voters().collect::<Vec<_>>());
         }
     }

@@ -54,6 +54,11 @@ impl Base {
         if *at > own.at || own.membership.version == 0 { (*at, hinted) } else { (own.at, &own.membership) }
     }
 
+    /// Whether a peer has sent a later membership that removes this node.
+    pub(super) fn is_reported_removed(&self) -> bool {
+        matches!(self.hints.barred, Some((at, Standing::Removed)) if at > self.log.membership().at)
+    }
+
     pub(super) fn is_voter(&self) -> bool {
         self.standing() == Standing::Voter
     }

@@ -1,8 +1,8 @@
 //! Removes groups at run time.
 
-use std::{format, vec};
+use std::{format, pin::pin, time::Duration, vec};
 
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     changing::Changing,
@@ -14,7 +14,7 @@ use super::{
     tombstones,
 };
 use crate::{
-    core::DurableState,
+    core::{DurableState, Tombstone},
     host::{store, unwind::lock},
     storage::RecoveredGroup,
     types::{GroupId, GroupIdentity, Incarnation, Membership, Slot, WriteOp},
@@ -22,6 +22,10 @@ use crate::{
 
 /// The low bits of a replica's incarnation, which count its group's removals since the node started.
 const REMOVAL_BITS: u32 = 16;
+
+/// The tombstone is written first, because only a snapshot may have the group's identity after a crash. On a full disk,
+/// however, that write needs the snapshots' space.
+const MAX_TOMBSTONE_WAIT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// The incarnation for a new replica. The log may hold commands from a replica that this same process has
@@ -66,7 +70,7 @@ impl Node {
     pub async fn remove_group(&self, group: GroupId) -> Result<(), NodeError> {
         self.environment.halt.check()?;
         let changing = Changing::begin(&self.changes, group, true)?;
-        let stored = lock(&self.recovered).remove(&group);
+        let stored = lock(&self.recovered).remove(&group).unwrap_or_default();
         self.environment.routes.remove(group);
         let served = lock(&self.groups).remove(&group);
         if let Some(served) = &served {
@@ -77,17 +81,15 @@ impl Node {
         }
         let environment = self.environment.clone();
         let removal = tokio::spawn(async move {
-            if let Some(Served { handle, ended, .. }) = served {
+            let (identity, extent) = if let Some(Served { handle, ended, .. }) = served {
                 let _ = ended.await;
                 let (identity, extent) = (handle.identity(), handle.0.extent.get().copied());
                 environment.blocking(move || handle.0.guard.close()).await;
-                let extent = extent.ok_or_else(|| environment.stopped())?;
-                tombstones::update(&environment, group, |it| it.add(identity, extent)).await?;
-            } else if let Some(log) = stored {
-                let identity = stored_identity(&environment, group, &log).await;
-                tombstones::update(&environment, group, |it| it.add(identity, stored_extent(&log))).await?;
-            }
-            delete(&environment, group, changing).await
+                (identity, extent.ok_or_else(|| environment.stopped())?)
+            } else {
+                (stored_identity(&environment, group, &stored).await, stored_extent(&stored))
+            };
+            delete(&environment, group, changing, |tombstone| tombstone.add(identity, extent)).await
         });
         removal.await.map_err(|_| self.environment.stopped())?
     }
@@ -113,7 +115,7 @@ async fn stored_identity(
         let loaded = environment.storage.read(Job::Load, range).await?;
         return Membership::from_entry(&loaded.entries.first()?.1.entry)?.identity();
     }
-    let snapshots = environment.snapshots.clone()?;
+    let snapshots = environment.snapshots.clone().filter(|_| at > Slot::ZERO)?;
     let header = move || match snapshots.checkpoints().map(|it| it.open_checkpoint(group)) {
         Some(Ok(Some((header, _)))) => Ok(Some(header)),
         _ => snapshots.newest(group).map(|found| found.newest),
@@ -122,13 +124,28 @@ async fn stored_identity(
     header.ok()??.membership.membership.identity()
 }
 
-/// Deletes the snapshots and the log of a group that has ended.
-async fn delete(environment: &Environment, group: GroupId, changing: Changing) -> Result<(), NodeError> {
-    // Delete the snapshots first: a snapshot left without its log would be trusted at the next start.
-    if let Some(snapshots) = environment.snapshots.clone() {
-        let removed = environment.blocking(move || store::call(|| snapshots.remove_group(group))).await;
-        removed.ok_or_else(|| environment.stopped())??;
+async fn delete_snapshots(environment: &Environment, group: GroupId) -> Result<(), NodeError> {
+    let Some(snapshots) = environment.snapshots.clone() else { return Ok(()) };
+    let removed = environment.blocking(move || store::call(|| snapshots.remove_group(group))).await;
+    Ok(removed.ok_or_else(|| environment.stopped())??)
+}
+
+/// Replaces the snapshots and the log of a group that has ended by a tombstone.
+async fn delete(
+    environment: &Environment,
+    group: GroupId,
+    changing: Changing,
+    record: impl FnOnce(&mut Tombstone),
+) -> Result<(), NodeError> {
+    let mut recording = pin!(tombstones::update(environment, group, record));
+    let recorded = timeout(MAX_TOMBSTONE_WAIT, &mut recording).await;
+    // Delete the snapshots before the log: a snapshot left without its log would be trusted at the next start.
+    let deleted = delete_snapshots(environment, group).await;
+    match recorded {
+        Ok(recorded) => recorded?,
+        Err(_) => recording.await?,
     }
+    deleted?;
     let (done, removed) = oneshot::channel();
     let write = Write::new(group, vec![WriteOp::RemoveGroup { group }], true, Done::Removed(done));
     // All other writes of the group are already queued ahead of this one.

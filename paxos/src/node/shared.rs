@@ -22,6 +22,7 @@ use super::{
     request::{ReadReply, UserRequest},
 };
 use crate::{
+    core::DurableState,
     error::{ProposeError, ReadError},
     fence::Fence,
     host::{DigestComparison, End, GroupStatus, poison::Guard, unwind::lock},
@@ -56,7 +57,7 @@ pub(super) struct Shared {
     /// Set before `stopped`, if the state machine has failed.
     pub(super) remains: OnceLock<Remains>,
     /// What the replica had promised and accepted when it ended.
-    pub(super) extent: OnceLock<crate::core::DurableState>,
+    pub(super) extent: OnceLock<DurableState>,
     /// Turns true after `stopped` and the final `last_status` are set.
     pub(super) has_ended: watch::Sender<bool>,
     /// A recent status, for when the group cannot be asked.

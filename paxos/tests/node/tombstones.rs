@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use paxos::{Change, GroupId, NodeId, Slot};
+use paxos::{Change, GroupId, NodeId, Slot, snapshot::SnapshotStore};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -134,4 +134,14 @@ async fn the_group_of_the_tombstones_cannot_be_added_or_removed() {
     for refused in [added, node.remove_group(RESERVED).await] {
         assert!(refused.unwrap_err().to_string().contains("is reserved"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_are_deleted_even_while_the_tombstone_waits_for_the_disk() {
+    let cluster = Cluster::start_with_snapshots(config()).await;
+    cluster.group(1).propose(text("a")).await.unwrap();
+    cluster.group(1).save_snapshot().await.unwrap();
+    cluster.disks[&1].write_takes(LONG * 2);
+    timeout(LONG, cluster.nodes[&1].remove_group(GROUP)).await.unwrap_err();
+    assert_eq!(cluster.snapshots[&1].newest(GROUP).unwrap().newest, None);
 }

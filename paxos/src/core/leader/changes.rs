@@ -83,6 +83,8 @@ impl Leader {
             let has_state = peer.has_state && peer.known_chosen >= peer.missed.max(base.log.trimmed());
             (has_state || planted::is("promotion_without_state"))
                 && base.log.chosen().since(peer.holds()) <= base.max_ahead()
+// A tombstone far beyond this log would keep the member out of elections.
+&& peer.last_stored.since(self.next) <= base.max_ahead()
         };
         node == base.identity.node || self.peers.get(node).is_some_and(is_current)
     }

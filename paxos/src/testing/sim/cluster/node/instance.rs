@@ -320,6 +320,8 @@ impl Instance {
                 End::Halted(violation.detail)
             }
             Stop::Ended(end) if is_altered || cx.hardware.defects[cx.group.index].has_poison() => end,
+            // No other copy may be left, and the database must then be kept.
+            Stop::Ended(end) if cx.world.exceeds_tolerance() && self.host.replica().is_state_foreign() => end,
             Stop::Ended(end) => {
                 return Err(Violation::new("machine", format!("{id} halts: {}", end.reason())));
             }
