@@ -33,6 +33,7 @@ impl Leader {
         base.now.since(wait.since) >= base.stall_timeout() * 2
             && !(planted::is("leader_waits_forever")
                 || planted::is("restarted_voter_is_ignored")
+                || planted::is("prepare_waits_for_own_disk")
                 || planted::is("stalled_leader_stays"))
     }
 

@@ -101,7 +101,10 @@ impl Base {
     }
 
     fn confirm_changes(&mut self) {
-        if self.is_membership_confirmed() || planted::is("change_answered_early") {
+        if self.is_membership_confirmed()
+            || planted::is("change_answered_early")
+            || planted::is("placement_does_not_seal")
+        {
             for (requester, result) in core::mem::take(&mut self.requests.unconfirmed) {
                 self.answer_change(requester, result);
             }
