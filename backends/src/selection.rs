@@ -98,6 +98,10 @@ impl Storage for Locked {
         self.storage.reclaim().await
     }
 
+    async fn check_files(&mut self) -> Result<(), StorageError> {
+        self.storage.check_files().await
+    }
+
     async fn close(&mut self) -> Result<(), StorageError> {
         self.storage.close().await?;
         self.lock = None;

@@ -30,7 +30,7 @@ use sqlx::{
 };
 
 use crate::durable::{
-    Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, require, storage_by_store,
+    Changes, Engine, Extent, Key, Ledger, Opening, Store, Visit, check_file, require, storage_by_store,
 };
 
 const FILE: &str = "sqlite.db";
@@ -316,7 +316,7 @@ impl Engine for SqliteEngine {
         scanned.map(|()| Vec::new())
     }
 
-    async fn start(&mut self) -> Result<(), StorageError> {
+    async fn start(&mut self, _: &Ledger) -> Result<(), StorageError> {
         if self.connection.is_none() {
             self.connect(false).await?;
         }
@@ -392,6 +392,14 @@ impl Engine for SqliteEngine {
         Ok(slots.iter().map(|slot| found.remove(slot)).collect())
     }
 
+    fn describe_files(&self) -> String {
+        format!("{} and {WAL}", self.path.display())
+    }
+
+    fn check_files(&mut self) -> Result<(), StorageError> {
+        check_file(&self.path, PAGE_BYTES).and_then(|()| check_file(&self.wal, 1))
+    }
+
     async fn reclaim_space(&mut self) -> Result<bool, StorageError> {
         const FREE_PAGES: &str = "PRAGMA freelist_count";
         // Vacuuming writes each page that it moves to the WAL first, with its parent and the pointer map.
@@ -453,13 +461,17 @@ fn storage_error(doing: &str, path: &Path, error: sqlx::Error) -> StorageError {
     const CORRUPT: i32 = 11;
     const FULL: i32 = 13;
     const NOT_A_DATABASE: i32 = 26;
+    /// `SQLITE_IOERR_READ` and `SQLITE_IOERR_CORRUPTFS`.
+    const UNREADABLE: [i32; 2] = [266, 8_458];
     let doing = format!("{doing} {}", path.display());
     let code = error.as_database_error().and_then(|error| error.code()?.parse::<i32>().ok());
     match code.map(|code| code & 0xff) {
         Some(FULL) => StorageError::io(doing, io::Error::new(io::ErrorKind::StorageFull, error)),
         // The statements are known to be valid, so if SQLite rejects one, the schema is damaged.
         Some(ERROR | CORRUPT | NOT_A_DATABASE) => StorageError::Corrupt(format!("{doing}: {error}")),
-        _ if matches!(error, sqlx::Error::ColumnDecode { .. }) => {
+        _ if code.is_some_and(|code| UNREADABLE.contains(&code))
+            || matches!(error, sqlx::Error::ColumnDecode { .. }) =>
+        {
             StorageError::Corrupt(format!("{doing}: {error}"))
         }
         _ => StorageError::io(doing, io::Error::other(error)),

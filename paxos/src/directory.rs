@@ -10,6 +10,8 @@ use std::{
 
 /// Precedes a plug-in's name in that of its directory.
 const PLUGIN_PREFIX: &str = "plugin-";
+/// A directory in the root of a new file system. It belongs to the administrator.
+pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// An exclusive lock on a file, released on drop.
 ///
@@ -74,6 +76,17 @@ pub fn create(path: &Path) -> io::Result<()> {
     create_by(path, &make_private, &sync)
 }
 
+/// Replaces a file atomically and durably. Calls for one file must not overlap.
+pub fn replace_file(file: &Path, contents: &[u8]) -> io::Result<()> {
+    // A fixed name, so that crashes cannot accumulate temporary files.
+    let temporary = file.with_extension("tmp");
+    let mut to = private().write(true).create(true).truncate(true).open(&temporary)?;
+    io::Write::write_all(&mut to, contents)?;
+    to.sync_all()?;
+    fs::rename(temporary, file)?;
+    sync(file.parent().unwrap_or(file))
+}
+
 /// Creates one directory that only its owner can access, regardless of the umask. Does not sync.
 pub fn make_private(path: &Path) -> io::Result<()> {
     #[cfg_attr(not(unix), expect(unused_mut, reason = "only Unix has modes"))]
@@ -98,7 +111,7 @@ pub fn private() -> OpenOptions {
 /// concurrently.
 pub fn make_existing_private(path: &Path) -> io::Result<()> {
     let narrowed = fs::symlink_metadata(path).and_then(|found| {
-        if found.is_dir() {
+        if found.is_dir() && !path.ends_with(LOST_AND_FOUND) {
             narrow(path, &found)?;
             fs::read_dir(path)?.try_for_each(|entry| make_existing_private(&entry?.path()))
         } else if found.is_file() {
@@ -171,6 +184,46 @@ pub fn disk_space(path: &Path) -> Option<DiskSpace> {
 #[deprecated(since = "0.2.1", note = "renamed to `disk_space`")]
 pub fn room(path: &Path) -> Option<DiskSpace> {
     disk_space(path)
+}
+
+/// How many more files the file system of `path` can hold. `None` if that is unlimited or unknown.
+pub fn free_inodes(path: &Path) -> Option<u64> {
+    #[cfg(unix)]
+    {
+        rustix::fs::statvfs(path).ok().filter(|found| found.f_files > 0).map(|found| found.f_favail)
+    }
+    #[cfg(not(unix))]
+    {
+        let _ = path;
+        None
+    }
+}
+
+/// Whether a read has failed because the disk or the file system has lost that data.
+pub fn is_media_error(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    {
+        matches!(
+            rustix::io::Errno::from_io_error(error),
+            Some(rustix::io::Errno::IO | rustix::io::Errno::BADMSG)
+        )
+    }
+    #[cfg(not(unix))]
+    {
+        let _ = error;
+        false
+    }
+}
+
+/// Whether `path` is or contains a file with data. A lock is none, and an empty directory may be a mount point.
+pub fn has_data(path: &Path) -> bool {
+    if path.ends_with("lock") || path.ends_with(LOST_AND_FOUND) {
+        return false;
+    }
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| entry.map_or(true, |entry| has_data(&entry.path()))),
+        Err(_) => path.exists(),
+    }
 }
 
 /// Creates a placeholder file that reserves `bytes` of disk space. Fails where `fallocate` is unavailable.

@@ -268,6 +268,13 @@ pub trait Storage: Send + 'static {
         Ok(false)
     }
 
+    /// Checks that the store could be opened again, and rewrites what it can. A node calls this about once per minute,
+    /// and reads the entries itself, so it should be quick. [`StorageError::Corrupt`] raises an alarm until a later
+    /// call succeeds, and any other error is fatal.
+    async fn check_files(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Makes all writes durable and releases the store. This is the last call.
     async fn close(&mut self) -> Result<(), StorageError> {
         Ok(())
@@ -295,6 +302,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     async fn reclaim(&mut self) -> Result<bool, StorageError> {
         (**self).reclaim().await
+    }
+
+    async fn check_files(&mut self) -> Result<(), StorageError> {
+        (**self).check_files().await
     }
 
     async fn close(&mut self) -> Result<(), StorageError> {

@@ -6,6 +6,7 @@
 //! last-commit  the number of the last commit that was acknowledged as durable: commit u64, crc32c u32
 //! reserve      preallocated space for opening the store on a full disk
 //! headroom     preallocated space for the first commits on a full disk
+//! inodes/      empty files, for opening the store on a disk without free inodes
 //! ```
 //!
 //! An engine cannot detect that it has lost its latest commits, because a damaged log simply ends earlier.
@@ -37,6 +38,7 @@ const LAST_COMMIT_BYTES: usize = 8 + 4;
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
+    backend: &'static str,
     identity: Identity,
     /// `None` once the store is closed.
     lock: Option<directory::Lock>,
@@ -62,7 +64,7 @@ impl Directory {
         };
         check_owner(path, identity, owner)?;
         let (last_commit, last_synced) = open_last_commit(path, identity)?;
-        Ok(Self { path: path.to_owned(), identity, lock: Some(lock), last_commit, last_synced })
+        Ok(Self { path: path.to_owned(), backend, identity, lock: Some(lock), last_commit, last_synced })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -89,6 +91,20 @@ impl Directory {
     /// Syncs `last-commit`.
     pub(super) fn sync(&self) -> Result<(), StorageError> {
         self.last_commit.sync_data().map_err(|error| failed("syncing", &self.path.join(LAST_COMMIT), error))
+    }
+
+    /// Writes `identity` and `last-commit` again if they are lost or damaged.
+    pub(super) fn repair(&mut self) -> Result<(), StorageError> {
+        if !read_identity(&self.path, self.backend).is_ok_and(|found| found == Some(self.identity)) {
+            replace(&self.path, IDENTITY, encode_identity(self.backend, self.identity).as_bytes())?;
+            tracing::warn!(directory = %self, "rewrote the file {IDENTITY}, which was lost or damaged");
+        }
+        if !open_last_commit(&self.path, self.identity).is_ok_and(|(_, commit)| commit == self.last_synced) {
+            replace(&self.path, LAST_COMMIT, &encode_last_commit(self.identity, self.last_synced))?;
+            self.last_commit = open_last_commit(&self.path, self.identity)?.0;
+            tracing::warn!(directory = %self, "rewrote the file {LAST_COMMIT}, which was lost or damaged");
+        }
+        Ok(())
     }
 
     pub(super) fn unlock(&mut self) {
@@ -127,13 +143,13 @@ fn create(path: &Path, backend: &'static str, owner: Owner) -> Result<Identity, 
     let last_commit = path.join(LAST_COMMIT);
     write_synced(&last_commit, &encode_last_commit(identity, 0))
         .map_err(|error| failed("writing", &last_commit, error))?;
-    let file = path.join(IDENTITY);
-    let temporary = path.join("identity.new");
-    write_synced(&temporary, encode_identity(backend, identity).as_bytes())
-        .and_then(|()| fs::rename(&temporary, &file))
-        .and_then(|()| directory::sync(path))
-        .map_err(|error| failed("writing", &file, error))?;
+    replace(path, IDENTITY, encode_identity(backend, identity).as_bytes())?;
     Ok(identity)
+}
+
+fn replace(path: &Path, name: &str, contents: &[u8]) -> Result<(), StorageError> {
+    let file = path.join(name);
+    directory::replace_file(&file, contents).map_err(|error| failed("writing", &file, error))
 }
 
 /// Fails if the directory has data but no identity file, so that the data is not overwritten.
@@ -142,7 +158,7 @@ fn refuse_orphans(path: &Path) -> Result<(), StorageError> {
     for entry in entries {
         let name = entry.map_err(|error| failed("listing", path, error))?.file_name();
         let name = name.to_string_lossy();
-        if is_data(&name) {
+        if is_data(&name) && directory::has_data(&path.join(&*name)) {
             return Err(StorageError::Corrupt(format!(
                 "{} has {name} but no file \"{IDENTITY}\": its owner cannot be determined",
                 path.display()

@@ -6,12 +6,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
-    ops::Range,
+    ops::{Range, RangeInclusive},
 };
 
 use paxos::{
     Ballot, Entry, GroupId, Incarnation, Slot, WriteOp,
-    record::{ENTRY_HEADER_BYTES, GroupRecord, Records, SUMMARY_BYTES, StoreRecord},
+    record::{Digest, ENTRY_HEADER_BYTES, GroupRecord, Records, SUMMARY_BYTES, StoreRecord},
     storage::{IndexEntry, RecoveredGroup, StorageError, WriteBatch},
 };
 
@@ -21,6 +21,9 @@ use super::{Changes, Extent, GroupMap, Key, SlotMap};
 pub(super) const MAX_SWEPT_SLOTS: u64 = 1_000;
 /// The limit on a full disk, where deleting needs space too.
 pub(super) const MIN_SWEPT_SLOTS: u64 = 16;
+
+/// How much a damaged store writes before it reuses its files again. Damage in one group must not fill the disk.
+const MAX_PRESERVING_BYTES: u64 = 256 << 20;
 
 /// A slot's metadata.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +49,11 @@ pub(super) struct GroupState {
     pub(super) slots: SlotMap<SlotState>,
     /// Slots that are trimmed but not yet deleted from the engine, in order, each with its size.
     pub(super) unswept: VecDeque<(Slot, u64)>,
+    /// The number of `slots` without an entry.
+    pub(super) damaged: usize,
+    /// Spans the damaged slots if the summary includes lost records whose checksums are unknown. None of those slots can
+    /// change until the group is [settled](Self::settle).
+    pub(super) unaccounted: Option<RangeInclusive<Slot>>,
 }
 
 impl GroupState {
@@ -54,12 +62,31 @@ impl GroupState {
         let contents = &mut self.record.contents;
         contents.digest.add(slot.0, state.checksum);
         contents.last = contents.last.max(slot);
+        self.damaged += usize::from(state.entry.is_none());
         if let Some(old) = self.slots.insert(slot, state) {
+            self.damaged -= usize::from(old.entry.is_none());
             contents.digest.remove(slot.0, old.checksum);
             contents.overwritten = contents.overwritten.max(slot);
         } else {
             contents.entries += 1;
         }
+    }
+
+    /// Gives up on the lost records: replaces each by a marker, and makes the summary match.
+    fn settle(&mut self, records: Records, id: GroupId, changes: &mut Changes) {
+        if self.unaccounted.take().is_none() {
+            return;
+        }
+        let lost: Vec<_> =
+            self.slots.iter().filter(|(_, it)| it.entry.is_none()).map(|(slot, _)| slot).collect();
+        for slot in lost {
+            let checksum = changes.put(Key::Slot(id, slot), |to| records.encode_damaged(id, slot, to));
+            self.slots.insert(slot, SlotState { entry: None, checksum });
+        }
+        let contents = &mut self.record.contents;
+        contents.entries = self.slots.len() as u64;
+        contents.digest = Digest::default();
+        self.slots.iter().for_each(|(slot, state)| contents.digest.add(slot.0, state.checksum));
     }
 
     /// Returns the number of payload bytes trimmed.
@@ -70,6 +97,7 @@ impl GroupState {
         while let Some((slot, state)) = self.slots.pop_upto(upto) {
             contents.digest.remove(slot.0, state.checksum);
             contents.entries -= 1;
+            self.damaged -= usize::from(state.entry.is_none());
             bytes += state.bytes();
             self.unswept.push_back((slot, state.bytes()));
         }
@@ -103,13 +131,34 @@ pub(crate) struct Ledger {
     unswept: BTreeSet<GroupId>,
     /// Payload bytes trimmed or removed since the last call to `forget_dropped`.
     dropped_bytes: u64,
+    /// How much more may be written while the engine [preserves its files](Self::preserves_files).
+    preserving_bytes: u64,
+    /// An upper bound on the markers that settling the groups may write.
+    markers: usize,
 }
 
 impl Ledger {
     pub(super) fn new(records: Records, store: StoreRecord, groups: GroupMap<GroupState>) -> Self {
         let unswept =
             groups.iter().filter(|(_, group)| !group.unswept.is_empty()).map(|(id, _)| *id).collect();
-        Self { records, store, groups, unswept, dropped_bytes: 0 }
+        let markers = groups.values().map(|group| group.damaged).sum();
+        let preserving_bytes = if markers > 0 { MAX_PRESERVING_BYTES } else { 0 };
+        Self { records, store, groups, unswept, dropped_bytes: 0, preserving_bytes, markers }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.groups.values().any(|group| group.damaged > 0)
+    }
+
+    /// Whether the engine must neither change nor delete the files that it has found, nor move their records, so that
+    /// the operator can still replace a damaged or missing one.
+    pub(crate) fn preserves_files(&self) -> bool {
+        self.preserving_bytes > 0
+    }
+
+    /// Returns whether it has preserved them so far.
+    pub(super) fn stop_preserving_files(&mut self) -> bool {
+        mem::take(&mut self.preserving_bytes) > 0
     }
 
     pub(super) fn records(&self) -> Records {
@@ -190,10 +239,10 @@ impl Ledger {
     /// An upper bound on the size of the commit that applying `batch` produces.
     pub(super) fn extent(&self, batch: &WriteBatch, max_swept: Extent) -> Extent {
         let held = |id| self.groups.get(id).map_or(0, |group| group.slots.len() + group.unswept.len());
-        let mut payloads = 0;
+        let mut payloads = self.markers * ENTRY_HEADER_BYTES;
         // One store record, plus one group record per operation.
         let mut summaries = 1;
-        let mut slots = 0;
+        let mut slots = self.markers;
         let mut to_sweep: usize = self.unswept.iter().map(held).sum();
         for op in &batch.ops {
             summaries += 1;
@@ -234,6 +283,9 @@ impl Ledger {
                     WriteOp::HardState { state, .. } => group.record.hard_state = *state,
                     WriteOp::Accept { slot, .. } if *slot <= group.record.trimmed => {}
                     WriteOp::Accept { slot, ballot, entry, .. } => {
+                        if group.damaged > 0 && group.slots.get(*slot).is_some_and(|it| it.entry.is_none()) {
+                            group.settle(self.records, id, changes);
+                        }
                         let checksum = changes.put(Key::Slot(id, *slot), |to| {
                             self.records.encode_entry(id, *slot, *ballot, entry, to)
                         });
@@ -241,7 +293,16 @@ impl Ledger {
                         let entry = Some(IndexEntry { ballot: *ballot, bytes });
                         group.put(*slot, SlotState { entry, checksum });
                     }
+                    // The entries after this trim may still be put back, and a later trim includes it.
+                    WriteOp::Trim { upto, .. }
+                        if group
+                            .unaccounted
+                            .as_ref()
+                            .is_some_and(|lost| (lost.start()..lost.end()).contains(&upto)) => {}
                     WriteOp::Trim { upto, .. } => {
+                        if group.unaccounted.as_ref().is_some_and(|lost| lost.end() <= upto) {
+                            group.settle(self.records, id, changes);
+                        }
                         self.dropped_bytes += group.trim(*upto);
                         self.unswept.insert(id);
                     }
@@ -258,6 +319,15 @@ impl Ledger {
                 seal_group(self.records, changes, &mut self.store, id, group);
             }
         }
+        if self.preserves_files() {
+            // A commit takes at least a block.
+            let written = changes.keys().iter().filter_map(|(_, bytes)| *bytes).sum::<usize>().max(4_096);
+            self.preserving_bytes =
+                if self.is_damaged() { self.preserving_bytes.saturating_sub(written as u64) } else { 0 };
+        }
+        if self.markers > 0 && !self.is_damaged() {
+            self.markers = 0;
+        }
         self.sweep(max_swept, changes);
         self.seal(changes);
     }
@@ -266,13 +336,6 @@ impl Ledger {
     pub(super) fn seal(&mut self, changes: &mut Changes) {
         self.store.commit += 1;
         changes.put(Key::Store, |to| self.records.encode_store(&self.store, to));
-    }
-
-    /// Updates a group's record and the store's summary of it.
-    pub(super) fn seal_group(&mut self, changes: &mut Changes, id: GroupId) {
-        if let Some(group) = self.groups.get_mut(&id) {
-            seal_group(self.records, changes, &mut self.store, id, group);
-        }
     }
 
     /// Appends the current record of every group.

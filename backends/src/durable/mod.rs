@@ -15,7 +15,7 @@ mod space;
 mod tests;
 mod verify;
 
-use std::{fmt, ops::Range, path::Path};
+use std::{fmt, io::ErrorKind, ops::Range, path::Path};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -89,7 +89,7 @@ pub(crate) trait Engine: Send + 'static {
     ) -> impl Future<Output = Result<Vec<Finding>, StorageError>> + Send;
 
     /// Prepares for commits, once the loaded records have been accepted.
-    fn start(&mut self) -> impl Future<Output = Result<(), StorageError>> + Send {
+    fn start(&mut self, _: &Ledger) -> impl Future<Output = Result<(), StorageError>> + Send {
         async { Ok(()) }
     }
 
@@ -113,6 +113,12 @@ pub(crate) trait Engine: Send + 'static {
         group: GroupId,
         slots: &[Slot],
     ) -> impl Future<Output = Result<Vec<Option<Bytes>>, StorageError>> + Send;
+
+    /// Where the records are, and which file seems to be at fault if they are damaged.
+    fn describe_files(&self) -> String;
+
+    /// See [`Storage::check_files`].
+    fn check_files(&mut self) -> Result<(), StorageError>;
 
     /// Releases a bounded part of the space of deleted records to the filesystem. Returns whether to call it again.
     fn reclaim_space(&mut self) -> impl Future<Output = Result<bool, StorageError>> + Send {
@@ -173,6 +179,7 @@ impl<E: Engine> Store<E> {
         if require(path, reserve.bytes()).is_err() {
             reserve.release();
         }
+        space::release_inodes_if_needed(path);
         Ok(Self { reserve, headroom, directory, engine, state: State::Opened, changes: Changes::default() })
     }
 
@@ -181,9 +188,14 @@ impl<E: Engine> Store<E> {
         let mut loaded = Loaded::new(Records::new(identity));
         let opening = Opening { identity, last_synced: self.directory.last_synced() };
         let mut findings = self.engine.load(opening, &mut |key, record| loaded.visit(key, record)).await?;
-        let store = loaded.store(&self.directory)?;
-        let mut verified = loaded.verify(store)?;
-        self.engine.start().await?;
+        let files = self.engine.describe_files();
+        let locate = |error| match error {
+            StorageError::Corrupt(why) => StorageError::Corrupt(format!("{why} (in {files})")),
+            other => other,
+        };
+        let store = loaded.store(&self.directory).map_err(locate)?;
+        let mut verified = loaded.verify(store).map_err(locate)?;
+        self.engine.start(&verified.ledger).await?;
         let incarnation = next_incarnation(store.incarnation);
         let ledger = &mut verified.ledger;
         ledger.begin_incarnation(incarnation);
@@ -194,11 +206,12 @@ impl<E: Engine> Store<E> {
         self.directory.sync()?;
         self.reserve.renew(number);
         self.headroom.renew(number);
+        space::reserve_inodes(self.directory.path());
         for finding in &findings {
             tracing::warn!(directory = %self.directory, ?finding, "the last write was incomplete");
         }
         for finding in &verified.findings {
-            tracing::error!(directory = %self.directory, ?finding, "storage is damaged");
+            tracing::error!(files, ?finding, "storage is damaged");
         }
         findings.append(&mut verified.findings);
         let recovered = Recovered { identity, incarnation, groups: verified.ledger.recovered(), findings };
@@ -207,7 +220,7 @@ impl<E: Engine> Store<E> {
 
     /// Returns how many trimmed slots the commit of `batch` has the space to delete.
     fn ensure_space(&mut self, batch: &WriteBatch) -> Result<Extent, StorageError> {
-        let State::Running(ledger) = &self.state else {
+        let State::Running(ledger) = &mut self.state else {
             return Err(misuse("written to"));
         };
         // Deleting must keep up with writing.
@@ -219,7 +232,8 @@ impl<E: Engine> Store<E> {
                 Err(StorageError::Full { .. }) if swept.changes > MIN_SWEPT_SLOTS => {
                     swept.changes = MIN_SWEPT_SLOTS;
                 }
-                Err(StorageError::Full { .. }) if self.headroom.release() => {}
+                Err(StorageError::Full { .. })
+                    if ledger.stop_preserving_files() || self.headroom.release() => {}
                 ensured => {
                     return ensured.map(|()| Extent { bytes: swept.bytes.max(2 * extent.bytes), ..swept });
                 }
@@ -246,7 +260,9 @@ impl<E: Engine> Store<E> {
     /// that, but a service stops writing when its disk is nearly full. Returns whether steps may remain.
     async fn reclaim_step(&mut self) -> Result<bool, StorageError> {
         let dropped = self.running("written to")?.dropped_bytes();
-        if !space::should_reclaim(self.directory.path(), dropped) {
+        if !space::should_reclaim(self.directory.path(), dropped)
+            || self.running("written to")?.preserves_files()
+        {
             return Ok(false);
         }
         if self.running("written to")?.is_unswept() {
@@ -295,6 +311,22 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// Whether a read has failed because its data is gone. That is damage, which says nothing about later writes.
+pub(crate) fn is_lost_data(error: &StorageError) -> bool {
+    let StorageError::Io { cause, .. } = error else { return false };
+    paxos::directory::is_media_error(cause)
+        || matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound)
+}
+
+/// Fails if a file that is in use has been deleted, or is shorter than `bytes`.
+pub(crate) fn check_file(path: &Path, bytes: u64) -> Result<(), StorageError> {
+    match path.metadata() {
+        Ok(found) if found.len() >= bytes => Ok(()),
+        Ok(_) => Err(StorageError::Corrupt(format!("{} is truncated", path.display()))),
+        Err(error) => Err(StorageError::Corrupt(format!("{}: {error}", path.display()))),
+    }
+}
+
 fn misuse(used: &str) -> StorageError {
     StorageError::Misuse(format!("a store can only be {used} after recover and before close"))
 }
@@ -339,6 +371,15 @@ impl<E: Engine> Storage for Store<E> {
         step.await.or_else(|error| self.fail(error))
     }
 
+    async fn check_files(&mut self) -> Result<(), StorageError> {
+        self.running("checked")?;
+        match self.engine.check_files() {
+            Ok(()) => self.directory.repair().map_err(|error| StorageError::Corrupt(error.to_string())),
+            Err(error @ StorageError::Corrupt(_)) => Err(error),
+            Err(error) => self.fail(error),
+        }
+    }
+
     async fn read(
         &mut self,
         group: GroupId,
@@ -355,6 +396,7 @@ impl<E: Engine> Storage for Store<E> {
         let found = match self.engine.read(group, &slots).await {
             Ok(found) => found,
             Err(error @ StorageError::Corrupt(_)) => return Err(error),
+            Err(error) if is_lost_data(&error) => return Err(StorageError::Corrupt(error.to_string())),
             Err(error) => return self.fail(error),
         };
         let mut entries = Vec::with_capacity(wanted.len());
@@ -421,6 +463,10 @@ macro_rules! storage_by_store {
 
             async fn reclaim(&mut self) -> Result<bool, paxos::StorageError> {
                 self.0.reclaim().await
+            }
+
+            async fn check_files(&mut self) -> Result<(), paxos::StorageError> {
+                self.0.check_files().await
             }
 
             async fn close(&mut self) -> Result<(), paxos::StorageError> {

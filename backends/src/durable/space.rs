@@ -13,6 +13,9 @@ use paxos::{
 /// The names of the files that reserve space.
 pub(super) const RESERVE: &str = "reserve";
 pub(super) const HEADROOM: &str = "headroom";
+/// The directory that reserves inodes, and their number.
+const INODES: &str = "inodes";
+const RESERVED_INODES: u64 = 8;
 /// The reserve takes at most `1 / MAX_DISK_FRACTION` of the disk.
 const MAX_DISK_FRACTION: u64 = 16;
 /// The reserve is created only if the free space is at least this many times its size.
@@ -58,6 +61,28 @@ fn disk_full(path: &Path, bytes: u64, free: u64) -> StorageError {
     let doing = format!("reserving {bytes} bytes for {}", path.display());
     let cause = format!("{free} bytes are free");
     StorageError::io(doing, std::io::Error::new(std::io::ErrorKind::StorageFull, cause))
+}
+
+/// Keeps enough inodes for the files that a start creates, if there are plenty.
+pub(super) fn reserve_inodes(store: &Path) {
+    let reserve = store.join(INODES);
+    if directory::free_inodes(store).is_some_and(|free| free >= MIN_RESERVES_FREE * RESERVED_INODES)
+        && directory::make_private(&reserve).is_ok()
+    {
+        for number in 1..RESERVED_INODES {
+            let _ = directory::private().write(true).create_new(true).open(reserve.join(number.to_string()));
+        }
+    }
+}
+
+pub(super) fn release_inodes_if_needed(store: &Path) {
+    let reserve = store.join(INODES);
+    if directory::free_inodes(store).is_some_and(|free| free < RESERVED_INODES) {
+        (1..RESERVED_INODES).for_each(|number| drop(fs::remove_file(reserve.join(number.to_string()))));
+        if fs::remove_dir(&reserve).is_ok() {
+            tracing::warn!(directory = %store.display(), "the disk has no free inodes: released the reserved ones");
+        }
+    }
 }
 
 /// A file that holds disk space in reserve.

@@ -55,6 +55,14 @@ impl Engine for Tampered {
         Ok(Vec::new())
     }
 
+    fn describe_files(&self) -> String {
+        "memory".into()
+    }
+
+    fn check_files(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     fn ensure_space(&mut self, extent: Extent, _: &Ledger) -> Result<(), StorageError> {
         *self.promised.lock().expect("one thread") = extent;
         Ok(())

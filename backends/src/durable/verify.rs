@@ -31,8 +31,7 @@ type FoundSlot = Result<SlotState, Option<u32>>;
 
 pub(super) struct Verified {
     pub(super) ledger: Ledger,
-    /// Changes that record the damage on disk, so that it is still known after a restart, and that delete
-    /// slots which belong to no group.
+    /// Changes that delete slots which belong to no group.
     pub(super) repairs: Changes,
     pub(super) findings: Vec<Finding>,
 }
@@ -108,19 +107,14 @@ impl Loaded {
     pub(super) fn verify(mut self, store: StoreRecord) -> Result<Verified, StorageError> {
         let mut repairs = Changes::default();
         let mut findings = Vec::new();
-        let mut damaged_groups = Vec::new();
+
         let mut groups = GroupMap::default();
         for (id, record, checksum) in self.verify_groups(store)? {
             let slots = self.slots.remove(&id).unwrap_or_default();
-            let (mut group, damaged) = verify_slots(id, record, slots)?;
+            let mut group = verify_slots(id, record, slots)?;
             group.checksum = Some(checksum);
-            if !damaged.is_empty() {
-                self.mark_damaged(id, &mut group, &damaged, &mut repairs);
-                damaged_groups.push(id);
-            }
-            let lost = group.slots.iter().filter(|(_, slot)| slot.entry.is_none()).count();
-            if lost > 0 {
-                let detail = format!("{lost} slots are lost, {} of them newly found", damaged.len());
+            if group.damaged > 0 {
+                let detail = format!("{} slots are lost", group.damaged);
                 findings.push(Finding::Damaged { group: id, detail });
             }
             groups.insert(id, group);
@@ -130,11 +124,7 @@ impl Loaded {
                 repairs.remove(Key::Slot(group, slot));
             }
         }
-        let mut ledger = Ledger::new(self.records, store, groups);
-        for group in damaged_groups {
-            ledger.seal_group(&mut repairs, group);
-        }
-        Ok(Verified { ledger, repairs, findings })
+        Ok(Verified { ledger: Ledger::new(self.records, store, groups), repairs, findings })
     }
 
     /// Fails if a group record is damaged, missing or stale. These records hold the promises, and a node that
@@ -160,60 +150,41 @@ impl Loaded {
         }
         Ok(groups)
     }
-
-    fn mark_damaged(
-        &self,
-        id: GroupId,
-        group: &mut GroupState,
-        damaged: &BTreeSet<Slot>,
-        repairs: &mut Changes,
-    ) {
-        for slot in damaged {
-            let checksum = repairs.put(Key::Slot(id, *slot), |to| self.records.encode_damaged(id, *slot, to));
-            let state = SlotState { entry: None, checksum };
-            group.put(*slot, state);
-        }
-    }
 }
 
-/// Returns a group's valid slots with a recomputed summary, and the slots that must be treated as damaged.
+/// Returns a group's slots, including those that must be treated as damaged.
+///
+/// The damage is not recorded. The stored summary stays, so each start finds the damage again, until the slots are
+/// rewritten or the operator has put their file back.
 fn verify_slots(
     id: GroupId,
     expected: GroupRecord,
     found: BTreeMap<Slot, FoundSlot>,
-) -> Result<(GroupState, BTreeSet<Slot>), StorageError> {
+) -> Result<GroupState, StorageError> {
     let mut group = GroupState::default();
-    group.record.hard_state = expected.hard_state;
-    group.record.trimmed = expected.trimmed;
     let mut damaged = BTreeSet::new();
-    // Starts as the digest of the damaged records, whose stored checksums are usually still intact.
-    let mut digest = Digest::default();
     for (slot, state) in found {
         match state {
             _ if slot <= expected.trimmed => {
                 group.unswept.push_back((slot, state.map_or(0, |state| state.bytes())));
             }
             Ok(state) => group.put(slot, state),
+            // The checksum in a damaged record is usually still intact.
             Err(checksum) => {
                 damaged.insert(slot);
-                digest.add(slot.0, checksum.unwrap_or_default());
+                group.put(slot, SlotState { entry: None, checksum: checksum.unwrap_or_default() });
             }
         }
     }
-    let contents = group.record.contents;
-    digest.0 = digest.0.wrapping_add(contents.digest.0);
-    let present = contents.entries + damaged.len() as u64;
-    if digest != expected.contents.digest || present != expected.contents.entries {
+    let found = group.record.contents;
+    if (found.digest, found.entries) != (expected.contents.digest, expected.contents.entries) {
         suspect(id, &expected, &group, &mut damaged)?;
+        damaged.iter().for_each(|slot| group.put(*slot, SlotState { entry: None, checksum: 0 }));
+        group.unaccounted = damaged.first().zip(damaged.last()).map(|(first, last)| *first..=*last);
     }
-    for slot in &damaged {
-        forget(&mut group, *slot);
-    }
-    // No slot has been overwritten since the summary was written, so its `last` and `overwritten` still
-    // apply.
-    group.record.contents.last = expected.contents.last.max(contents.last);
-    group.record.contents.overwritten = expected.contents.overwritten;
-    Ok((group, damaged))
+    group.record = expected;
+    group.record.contents.last = expected.contents.last.max(found.last);
+    Ok(group)
 }
 
 /// Handles a summary mismatch by adding every slot that could have caused it to `damaged`. Treating a valid
@@ -225,7 +196,7 @@ fn suspect(
     group: &GroupState,
     damaged: &mut BTreeSet<Slot>,
 ) -> Result<(), StorageError> {
-    let present = group.slots.len() as u64 + damaged.len() as u64;
+    let present = group.slots.len() as u64;
     let last = expected.contents.last;
     if present < expected.contents.entries {
         let span = last.since(expected.trimmed);
@@ -248,11 +219,4 @@ fn suspect(
         damaged.extend(keys());
     }
     Ok(())
-}
-
-fn forget(group: &mut GroupState, slot: Slot) {
-    if let Some(state) = group.slots.remove(slot) {
-        group.record.contents.digest.remove(slot.0, state.checksum);
-        group.record.contents.entries -= 1;
-    }
 }

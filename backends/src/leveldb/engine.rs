@@ -17,10 +17,10 @@ use super::{
     encoding::KEY_BYTES,
     files::Files,
     head::Head,
-    manifest::{Counters, Manifest, TableFile},
+    manifest::{Counters, Manifest, TableFile, is_intact},
     tables::Tables,
 };
-use crate::durable::{Changes, Engine, Extent, Key, Ledger, Opening, Visit, require};
+use crate::durable::{Changes, Engine, Extent, Key, Ledger, Opening, Visit, check_file, require};
 
 /// The size at which the head becomes a table.
 const TABLE_BYTES: u64 = 8 << 20;
@@ -162,14 +162,14 @@ impl LevelDbEngine {
     }
 
     /// Turns a head of at least `head_bytes` into a table, and deletes unneeded tables. Returns whether it did either.
-    fn rotate(&mut self, head_bytes: u64) -> Result<bool, StorageError> {
+    fn rotate(&mut self, head_bytes: u64, max_deleted: usize) -> Result<bool, StorageError> {
         let is_full = self.head()?.bytes >= head_bytes && self.require(0).is_ok();
         if let Some(head) = self.head.take_if(|_| is_full) {
             let Manifest { counters, tables } = head.finish()?;
             tables.into_iter().try_for_each(|table| self.tables.push(table))?;
             self.head = Some(Head::open(&self.files, counters, Vec::new())?);
         }
-        let has_changed = self.tables.forget_unneeded(MAX_DELETED_TABLES) || is_full;
+        let has_changed = self.tables.forget_unneeded(max_deleted) || is_full;
         if has_changed {
             self.write_manifest()?;
         }
@@ -181,7 +181,7 @@ impl LevelDbEngine {
     fn collect_garbage(&mut self, limit: u64) -> Result<bool, StorageError> {
         let (live, garbage) = self.tables.usage();
         let has_moved = garbage > live / 4 * 3 + 3 * self.table_bytes && self.move_oldest(limit)?;
-        Ok(self.rotate(self.table_bytes)? || has_moved)
+        Ok(self.rotate(self.table_bytes, MAX_DELETED_TABLES)? || has_moved)
     }
 }
 
@@ -221,10 +221,13 @@ impl Engine for LevelDbEngine {
         Ok(Vec::new())
     }
 
-    async fn start(&mut self) -> Result<(), StorageError> {
+    async fn start(&mut self, ledger: &Ledger) -> Result<(), StorageError> {
         let Loading { counters, deleted, .. } = self.loading.take().ok_or_else(closed)?;
         let head = self.head.insert(Head::open(&self.files, counters, Vec::new())?);
         deleted.into_iter().try_for_each(|key| head.write([(key, None)].into_iter()))?;
+        if ledger.preserves_files() {
+            return self.write_manifest();
+        }
         self.tables.forget_unneeded(usize::MAX);
         self.write_manifest()?;
         // Releases up to 0.2.2 never freed any garbage.
@@ -240,7 +243,12 @@ impl Engine for LevelDbEngine {
         self.require(extent.bytes + extent.changes * KEY_BYTES)
     }
 
-    async fn commit(&mut self, changes: &mut Changes, _: &Ledger, sync: bool) -> Result<(), StorageError> {
+    async fn commit(
+        &mut self,
+        changes: &mut Changes,
+        ledger: &Ledger,
+        sync: bool,
+    ) -> Result<(), StorageError> {
         let head = self.head()?;
         let before = head.bytes;
         head.write(changes.iter())?;
@@ -249,6 +257,9 @@ impl Engine for LevelDbEngine {
         }
         let bytes = head.bytes - before;
         changes.iter().for_each(|(key, _)| self.tables.remove(key));
+        if ledger.preserves_files() {
+            return self.rotate(self.table_bytes, 0).map(drop);
+        }
         // At the threshold, each byte of new garbage needs 4/3 bytes to be moved.
         self.collect_garbage((bytes / 3 * 4).max(self.table_bytes / 4)).map(drop)
     }
@@ -261,9 +272,47 @@ impl Engine for LevelDbEngine {
         slots.iter().map(|slot| Key::Slot(group, *slot)).map(read).collect()
     }
 
+    fn describe_files(&self) -> String {
+        self.files.path.display().to_string()
+    }
+
+    fn check_files(&mut self) -> Result<(), StorageError> {
+        let path = self.files.path.clone();
+        check_file(&path, 0)?;
+        self.tables.files().try_for_each(|table| check_file(&path.join(table.name()), table.bytes))?;
+
+        // All other files can be written again from memory.
+        self.head()?.sync()?;
+        let (counters, logged) = (self.head()?.manifest()?.counters, self.head()?.bytes);
+        let read = |name: &str| fs::read(path.join(name)).unwrap_or_default();
+        let logs: Vec<_> = self
+            .files
+            .list()?
+            .iter()
+            .filter(|name| is_needed_log(name, counters))
+            .map(|name| read(name))
+            .collect();
+        let has_log =
+            logs.iter().any(|log| logged == 0 || !log.is_empty()) && logs.iter().all(|log| is_intact(log));
+        let current = format!("{}\n", self.manifest);
+        let has_manifest =
+            Manifest::decode(&read(&self.manifest)).is_some_and(|it| it.counters.log == counters.log);
+        if has_log && has_manifest && read(CURRENT) == current.as_bytes() {
+            return Ok(());
+        }
+        tracing::warn!(directory = %path.display(), "LevelDB's log or manifest is lost or damaged; writing it again");
+        if !self.rotate(0, 0)? {
+            return Err(StorageError::Corrupt(format!(
+                "{} is damaged, and the disk is full",
+                path.display()
+            )));
+        }
+        self.files.replace(CURRENT, current.as_bytes())
+    }
+
     async fn reclaim_space(&mut self) -> Result<bool, StorageError> {
         let (live, garbage) = self.tables.usage();
-        Ok(self.rotate(MIN_TABLE_BYTES)?
+        Ok(self.rotate(MIN_TABLE_BYTES, MAX_DELETED_TABLES)?
             || (garbage > live / 4 + MIN_TABLE_BYTES && self.move_oldest(self.table_bytes / 2)?))
     }
 

@@ -149,11 +149,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Returns nothing if the file ends within `range`.
+    /// Returns nothing if the file ends within `range`, or the disk has lost that part.
     pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         self.files.run("reading", &self.path, || match read_exact_at(&self.file, &mut bytes, range.start) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(Vec::new()),
+            Err(error)
+                if error.kind() == io::ErrorKind::UnexpectedEof || directory::is_media_error(&error) =>
+            {
+                Ok(Vec::new())
+            }
             read => read.map(|()| bytes),
         })
     }

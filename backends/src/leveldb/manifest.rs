@@ -130,6 +130,18 @@ fn apply(
     Some(())
 }
 
+/// Whether a manifest or a log, which has the same fragments, has no invalid one.
+pub(super) fn is_intact(file: &[u8]) -> bool {
+    file.chunks(BLOCK_BYTES).all(|mut block| {
+        while block.len() >= HEADER_BYTES {
+            if take_fragment(&mut block).is_none() {
+                return false;
+            }
+        }
+        true
+    })
+}
+
 /// The kind and the bytes of an intact fragment.
 fn take_fragment<'a>(block: &mut &'a [u8]) -> Option<(&'a u8, &'a [u8])> {
     let (stored, length) = (take_bytes(block, 4)?, take_bytes(block, 2)?.try_into().ok()?);

@@ -172,6 +172,8 @@ impl Tables {
         };
         let reader = match self.open.take() {
             Some((rank, reader)) if rank == place.table => reader,
+            // An empty record fails validation, and is then repaired like any other damage.
+            _ if !self.files.path.join(table.file.name()).exists() => return Ok(Some(Bytes::new())),
             _ => self.files.open(&table.file.name())?,
         };
         Ok(Some(self.open.insert((place.table, reader)).1.read(place.range.clone())?.into()))

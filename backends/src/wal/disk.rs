@@ -8,7 +8,8 @@ use std::{
 use bytes::Bytes;
 use paxos::storage::StorageError;
 
-use super::blocks::BlockFile;
+use super::blocks::{BLOCK_BYTES, BlockFile};
+use crate::durable::is_lost_data;
 
 /// A file and its path, for error messages.
 #[derive(Debug)]
@@ -88,6 +89,18 @@ impl Disk {
         let mut buffer = vec![0; bytes];
         self.run("reading", &file.path, || file.file.read_exact_at(&mut buffer, at))?;
         Ok(buffer.into())
+    }
+
+    /// Reads a file block by block, with zeros for those that the disk has lost.
+    pub(super) fn read_blocks(&mut self, file: &OpenFile, bytes: u64) -> Result<Bytes, StorageError> {
+        let mut contents = Vec::new();
+        for at in (0..bytes).step_by(BLOCK_BYTES) {
+            match self.read(file, at, BLOCK_BYTES) {
+                Err(error) if is_lost_data(&error) => contents.extend([0; BLOCK_BYTES]),
+                block => contents.extend_from_slice(&block?),
+            }
+        }
+        Ok(contents.into())
     }
 
     pub(super) fn write(&mut self, file: &mut OpenFile, bytes: &[u8], at: u64) -> Result<(), StorageError> {

@@ -23,7 +23,7 @@ use super::{
     spares::Spares,
 };
 use crate::durable::{
-    Changes, Engine, Extent, GroupMap, Key, Ledger, Opening, Shrinking, SlotMap, Visit, require,
+    Changes, Engine, Extent, GroupMap, Key, Ledger, Opening, Shrinking, SlotMap, Visit, check_file, require,
 };
 
 /// The size of a log's first segment. Each later segment doubles in size up to the configured maximum, so
@@ -95,8 +95,7 @@ impl Segment {
 pub(super) struct Cleanup {
     /// The number and size of each spare file.
     pub(super) spares: Vec<(u64, u64)>,
-    /// The number and size of each segment before a gap in the numbers.
-    pub(super) recycled: Vec<(u64, u64)>,
+
     /// What to write over the last frame, with the index of its segment and its offset.
     pub(super) rewrite: Option<(usize, u64, Bytes)>,
 }
@@ -111,6 +110,8 @@ pub(crate) struct Log {
     pub(super) frames: Option<Frames>,
     /// Numbered consecutively. Empty until the first frame is written.
     pub(super) segments: VecDeque<Segment>,
+    /// The number and size of each segment before a gap in the numbers. They are not part of the log.
+    pub(super) detached: Vec<(u64, u64)>,
     /// The sequence number of the last frame.
     pub(super) sequence: u64,
     slots: GroupMap<SlotMap<Place>>,
@@ -142,6 +143,7 @@ impl Log {
             frames: None,
             cleanup: Cleanup::default(),
             segments: VecDeque::new(),
+            detached: Vec::new(),
             sequence: 0,
             slots: GroupMap::default(),
             held: BTreeMap::new(),
@@ -268,7 +270,9 @@ impl Log {
         if changes.keys().iter().any(|(key, _)| matches!(key, Key::Group(_))) {
             self.activity.record(frame::frame_bytes(changes) as u64);
         }
-        self.add_moved(changes)?;
+        if !ledger.preserves_files() {
+            self.add_moved(changes)?;
+        }
         let bytes = frame::frame_bytes(changes) as u64;
         let fits = |last: &Segment| last.capacity.saturating_sub(last.end) >= bytes;
         if !self.segments.back().is_some_and(fits) {
@@ -290,6 +294,10 @@ impl Log {
         }
         self.sequence += 1;
         self.index_changes(changes, position.segment, records_at);
+        if ledger.preserves_files() {
+            return Ok(());
+        }
+        self.recycle_detached(ledger)?;
         self.recycle()
     }
 
@@ -468,8 +476,28 @@ impl Engine for Log {
         self.replay(opening, visit)
     }
 
-    async fn start(&mut self) -> Result<(), StorageError> {
-        self.clean_up()
+    async fn start(&mut self, ledger: &Ledger) -> Result<(), StorageError> {
+        self.clean_up()?;
+        // Continues in a new segment, so that a copy can replace any of the existing ones.
+        if let Some(last) = self.segments.back_mut().filter(|_| ledger.preserves_files()) {
+            last.truncate(&mut self.disk, 0)?;
+        }
+        self.recycle_detached(ledger)
+    }
+
+    fn describe_files(&self) -> String {
+        let path = self.path.display();
+        match (self.detached.last(), self.segments.front().zip(self.segments.back())) {
+            (Some((number, _)), _) => format!("{path}, which lacks segment-{:016x}", number + 1),
+            (None, Some((first, last))) => {
+                format!("{path}, which has segment-{:016x} to segment-{:016x}", first.number, last.number)
+            }
+            (None, None) => format!("{path}, which has no segment"),
+        }
+    }
+
+    fn check_files(&mut self) -> Result<(), StorageError> {
+        self.segments.iter().try_for_each(|segment| check_file(&segment.file.path, segment.end))
     }
 
     fn ensure_space(&mut self, extent: Extent, ledger: &Ledger) -> Result<(), StorageError> {
@@ -509,7 +537,7 @@ impl Engine for Log {
     fn shrink(&mut self, ledger: &Ledger) -> Result<Shrinking, StorageError> {
         let (needed, slack) = (self.total(Segment::needed_bytes), self.slack_bytes());
         let bytes = self.total(|segment| segment.capacity) + self.spares.bytes();
-        if self.activity.is_busy(Instant::now()) || bytes <= 3 * MIN_SLACK_BYTES {
+        if self.activity.is_busy(Instant::now()) || ledger.preserves_files() || bytes <= 3 * MIN_SLACK_BYTES {
             return Ok(Shrinking::Done);
         }
         let is_too_large = bytes > needed + 3 * slack;

@@ -9,7 +9,7 @@ use super::{
     log::{Cleanup, Log, Place, Segment},
     spares,
 };
-use crate::durable::{Key, Opening, Visit};
+use crate::durable::{Key, Ledger, Opening, Visit, is_lost_data};
 
 const SEGMENT_PREFIX: &str = "segment-";
 
@@ -38,7 +38,14 @@ impl Log {
         // Set if a partially written frame follows the last one.
         let mut begun = None;
         for segment in 0..self.segments.len() {
-            let contents = self.disk.read_all(&self.segments[segment].file)?;
+            let Segment { file, capacity, .. } = &self.segments[segment];
+            let contents = match self.disk.read_all(file) {
+                // In the last segment, a lost frame could be mistaken for a torn one.
+                Err(error) if is_lost_data(&error) && segment + 1 < self.segments.len() => {
+                    self.disk.read_blocks(file, *capacity)?
+                }
+                contents => contents?,
+            };
             let mut at = 0;
             while at < contents.len() {
                 let number = self.segments[segment].number;
@@ -82,15 +89,11 @@ impl Log {
     }
 
     pub(super) fn clean_up(&mut self) -> Result<(), StorageError> {
-        let (Cleanup { spares, recycled, rewrite }, wanted) =
-            (std::mem::take(&mut self.cleanup), self.wanted_bytes());
+        let (Cleanup { spares, rewrite }, wanted) = (std::mem::take(&mut self.cleanup), self.wanted_bytes());
         for (number, bytes) in spares {
             self.spares.found(&mut self.disk, number, bytes, wanted)?;
         }
-        for (number, bytes) in recycled {
-            let path = self.segment_path(number);
-            self.spares.recycle(&mut self.disk, &path, bytes, wanted)?;
-        }
+
         if let Some((segment, at, bytes)) = rewrite {
             let file = &mut self.segments[segment].file;
             self.disk.write(file, &bytes, at)?;
@@ -106,7 +109,19 @@ impl Log {
         Ok(())
     }
 
-    /// Opens the run of consecutively numbered segments that ends with the newest. Other files become spares.
+    /// Segments before a gap are usually recycled ones that a crash has brought back. If entries are missing, however,
+    /// the gap may be a lost file, and they may be needed again.
+    pub(super) fn recycle_detached(&mut self, ledger: &Ledger) -> Result<(), StorageError> {
+        while let Some((number, bytes)) = self.detached.pop_if(|_| !ledger.is_damaged()) {
+            let (path, wanted) = (self.segment_path(number), self.wanted_bytes());
+            if path.exists() {
+                self.spares.recycle(&mut self.disk, &path, bytes, wanted)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the run of consecutively numbered segments that ends with the newest.
     fn open_files(&mut self, opening: Opening) -> Result<(), StorageError> {
         if opening.is_new() {
             self.disk.create_directory(&self.path)?;
@@ -133,7 +148,8 @@ impl Log {
             let file = self.disk.open(self.segment_path(number))?;
             self.segments.push_back(Segment::new(number, file, bytes));
         }
-        (self.cleanup.spares, self.cleanup.recycled) = (spare, numbers);
+        self.cleanup.spares = spare;
+        self.detached = numbers;
         Ok(())
     }
 

@@ -230,7 +230,7 @@ async fn a_torn_frame_is_erased_before_anything_is_written() {
     let mut log = Log::new(path, 16 << 10, Disk::failing_at(u64::MAX));
     let opening = Opening { identity: torn.fixture.identity(), last_synced: torn.frame.position.commit - 1 };
     let findings = log.load(opening, &mut |_, _| {}).await.expect("a healthy disk");
-    log.start().await.expect("a healthy disk");
+    log.clean_up().expect("a healthy disk");
     assert!(matches!(&findings[..], [Finding::TornTail { .. }]), "{findings:?}");
     assert!(torn.fixture.last_frame().1 < torn.at, "the torn frame is still there");
 }

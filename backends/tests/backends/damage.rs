@@ -343,3 +343,77 @@ fn a_directory_of_another_backend_is_rejected() {
     assert!(matches!(error, StorageError::WrongFormat { .. }), "{error:?}");
     assert!(error.to_string().contains("sqlite"), "{error}");
 }
+
+#[test]
+fn a_file_that_is_put_back_is_used_although_the_store_has_run_without_it() {
+    let damages: [fn(&Path, Vec<u8>) -> std::io::Result<()>; 3] = [
+        |file, _| fs::remove_file(file),
+        |file, bytes| fs::write(file, &bytes[..bytes.len() / 2]),
+        |file, bytes| {
+            fs::write(file, bytes.iter().map(|it| if *it == b';' { b':' } else { *it }).collect::<Vec<_>>())
+        },
+    ];
+    for backend in [Backend::Wal, Backend::LevelDb] {
+        let (store, mut model) = a_store(backend, Left::Closed);
+        let run = |directory: &Path, model: &mut Model, ops: Vec<WriteOp>| {
+            block_on(async {
+                let (mut storage, recovered) = recover(backend, directory).await.ok()?;
+                model.apply(&ops);
+                write(&mut *storage, ops).await.expect("the write succeeds");
+                while storage.reclaim().await.expect("space is reclaimed") {}
+                storage.close().await.expect("the store closes");
+                Some(recovered)
+            })
+        };
+        for slot in 1..=4 {
+            run(store.path(), &mut model, vec![accept(4, slot, 1, payload(4, 19).repeat(700).into())]);
+        }
+        let mut tested = 0;
+        for (file, damage) in files(store.path()).iter().flat_map(|file| damages.map(|it| (file, it))) {
+            let (copied, mut model) = (tempfile::tempdir().expect("a temporary directory"), model.clone());
+            copy(store.path(), copied.path());
+            let damaged = copied.path().join(file.strip_prefix(store.path()).expect("a file of the store"));
+            let Ok(intact) = fs::read(&damaged) else { continue };
+            damage(&damaged, intact).expect("a writable file");
+            let found = [90, 91]
+                .map(|slot| run(copied.path(), &mut model, vec![accept(2, slot, 99, payload(2, slot))]));
+            if found.iter().flatten().any(|it| it.groups.values().any(|group| !group.damaged.is_empty())) {
+                fs::copy(file, damaged).expect("a copy");
+                let recovered = run(copied.path(), &mut model, Vec::new()).expect("the store opens");
+                assert_eq!(model.difference(&recovered), None, "{}", file.display());
+                tested += 1;
+            }
+        }
+        assert!(tested >= 4, "{backend}: {tested}");
+    }
+}
+
+#[test]
+fn an_open_store_rewrites_or_reports_each_file_that_is_deleted() {
+    for backend in DURABLE {
+        let (store, model) = a_store(backend, Left::Closed);
+        for index in 0.. {
+            let copied = tempfile::tempdir().expect("a temporary directory");
+            copy(store.path(), copied.path());
+            let is_done = block_on(async {
+                let (mut storage, _) = recover(backend, copied.path()).await.expect("the store opens");
+                storage.check_files().await.expect("nothing is missing");
+                let Some(file) = files(copied.path()).into_iter().nth(index) else { return true };
+                fs::remove_file(&file).expect("a file");
+                if let Err(error) = storage.check_files().await {
+                    assert!(
+                        matches!(&error, StorageError::Corrupt(why) if why.contains(&*file.to_string_lossy()))
+                    );
+                    return false;
+                }
+                storage.close().await.expect("the store closes");
+                let (_, recovered) = recover(backend, copied.path()).await.expect("the store opens again");
+                assert_eq!(model.difference(&recovered), None, "{}", file.display());
+                false
+            });
+            if is_done {
+                break;
+            }
+        }
+    }
+}

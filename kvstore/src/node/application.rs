@@ -23,6 +23,7 @@ use crate::{
     net::TLS_SCHEME,
     program::Result,
     server::{self, http::Operators},
+    values::ValueDirectory,
 };
 
 /// How long the Redis server may take to write its last replies.
@@ -54,6 +55,7 @@ impl Application for Store {
     fn layout(&self) -> Layout {
         let mut layout = Layout::default();
         (layout.groups, layout.is_sharded, layout.log) = (self.config.groups, self.config.sharded, "");
+        layout.state = ValueDirectory::built_in_stores().collect();
         layout.peer_connections = open_files::peer_connections(&self.config);
         layout
     }

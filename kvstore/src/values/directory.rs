@@ -41,6 +41,10 @@ impl ValueDirectory {
         self.named(engine.name())
     }
 
+    pub(crate) fn built_in_stores() -> impl Iterator<Item = String> {
+        Engine::ALL.iter().map(|engine| [STORE_PREFIX, engine.name()].concat())
+    }
+
     fn named(&self, engine: &str) -> PathBuf {
         self.0.join([STORE_PREFIX, engine].concat())
     }

@@ -1,5 +1,6 @@
 //! What a cluster survives: crashes, damaged disks, copied nodes, upgrades, and data from earlier releases.
 
+mod accidents;
 mod bounded_reads;
 #[cfg(feature = "wal")]
 mod capacity;

@@ -96,7 +96,9 @@ impl Base {
     pub(super) fn confirm_to(&mut self, peer: NodeId) {
         let Introductions { confirmed, unanswered, .. } = &mut self.introductions;
         if confirmed.contains_key(&self.identity.node) {
-            self.send_learned(peer, self.log.chosen().next(), Vec::new());
+            // Only the confirmation of an empty log starts at slot 1.
+            let held = if self.log.chosen() == Slot::ZERO { self.log.last() } else { self.log.chosen() };
+            self.send_learned(peer, held.next(), Vec::new());
         } else if unanswered.len() < MAX_PEERS {
             unanswered.insert(peer);
         }
@@ -106,6 +108,9 @@ impl Base {
     pub(super) fn note_confirmation(&mut self, (node, storage): AcceptorId, first: Slot, chosen: Slot) {
         if first > chosen && chosen >= self.log.membership().at && self.log.members().member(node).is_some() {
             self.introductions.confirmed.insert(node, storage);
+            if first == Slot(1) {
+                self.note_empty_log(node);
+            }
         }
     }
 

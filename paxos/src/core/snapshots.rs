@@ -31,6 +31,8 @@ pub(super) struct Snapshots {
     gap: u64,
     /// A snapshot was explicitly requested.
     is_wanted: bool,
+    /// The newest snapshot cannot be read, so a request is not satisfied by it.
+    is_newest_lost: bool,
     applied: AppliedBytes,
     is_trim_paused: bool,
     /// An event may have made more of the log trimmable.
@@ -67,6 +69,7 @@ impl Snapshots {
     /// Records an installed snapshot.
     pub(super) fn begin_after(&mut self, newest: Slot) {
         self.newest = newest;
+        self.is_newest_lost = false;
         self.count_from(newest);
         self.note_full(newest);
     }
@@ -98,6 +101,7 @@ impl Snapshots {
 
     /// Records a durable local snapshot.
     fn note_newest(&mut self, upto: Slot) {
+        self.is_newest_lost &= upto < self.newest;
         self.newest = self.newest.max(upto);
         self.is_trim_due = true;
     }
@@ -237,6 +241,16 @@ impl Base {
     }
 }
 
+#[cfg(feature = "runtime")]
+impl super::Replica {
+    /// Lets the next snapshot replace the one at `upto`, even at the same slot. Returns whether that is the newest.
+    pub(crate) fn note_lost_snapshot(&mut self, upto: Slot) -> bool {
+        let snapshots = &mut self.base.snapshots;
+        snapshots.is_newest_lost |= snapshots.newest == upto;
+        snapshots.newest == upto
+    }
+}
+
 /// The number of sample points per `keep_bytes` of log, which sets the precision of the retained tail.
 const TAIL_POINTS: usize = 32;
 
@@ -287,7 +301,8 @@ impl Base {
         }
         let is_urgent =
             own.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.is_due(applied, self.now));
-        if applied <= own.newest && !is_urgent {
+        let is_rewrite = own.is_newest_lost && applied == own.newest;
+        if applied <= own.newest && !is_urgent && !is_rewrite {
             own.is_wanted = false;
             return;
         }

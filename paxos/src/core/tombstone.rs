@@ -5,7 +5,8 @@
 //! have voted. It accepts and learns as usual, and is free once it knows those slots to be chosen.
 //!
 //! A group can also be created again with the same id. Forgotten votes do not bind in a group with another identity,
-//! nor in a bootstrap for which *all* initial voters are empty.
+//! nor in a bootstrap for which *all* initial voters are empty. A deleted log without an identity could belong to any
+//! group, so it binds until such a bootstrap, and is then dropped.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
@@ -54,6 +55,10 @@ impl Tombstone {
         self.logs.retain(|log| log.identity.is_some());
     }
 
+    fn has_unidentified(&self) -> bool {
+        self.logs.iter().any(|log| log.identity.is_none())
+    }
+
     fn last(&self, matches: impl Fn(u64) -> bool) -> Slot {
         let logs = self.logs.iter().filter(|log| log.identity.is_none_or(&matches));
         logs.map(|log| log.last).max().unwrap_or_default()
@@ -66,6 +71,8 @@ pub(super) struct Forgotten {
     tombstone: Tombstone,
     /// The initial members that have reported that they know of no chosen membership.
     empty_peers: BTreeSet<NodeId>,
+    /// Those that have reported a log without any entry.
+    empty_logs: BTreeSet<NodeId>,
 }
 
 impl Replica {
@@ -81,6 +88,15 @@ impl Replica {
             self.base.log.promise(tombstone.promised);
         }
         self.base.forgotten.tombstone = tombstone;
+    }
+
+    /// Returns the tombstone if it has changed. The driver must store it before any later write of this replica.
+    pub(crate) fn revise_tombstone(&mut self) -> Option<Tombstone> {
+        let base = &mut self.base;
+        (base.awaits_empty_logs() && base.includes_initial_voters(&base.forgotten.empty_logs)).then(|| {
+            base.forgotten.tombstone.drop_unidentified();
+            base.forgotten.tombstone.clone()
+        })
     }
 
     /// An upper bound on what this replica has promised and accepted.
@@ -125,6 +141,20 @@ impl Base {
         if self.awaits_identity() && self.log.members().member(peer).is_some() {
             self.forgotten.empty_peers.insert(peer);
         }
+        // The peer may soon be elected, after which no log is empty.
+        if self.awaits_empty_logs() {
+            self.introduce_to_voters();
+        }
+    }
+
+    pub(super) fn note_empty_log(&mut self, peer: NodeId) {
+        if self.awaits_empty_logs() && self.log.members().member(peer).is_some() {
+            self.forgotten.empty_logs.insert(peer);
+        }
+    }
+
+    fn awaits_empty_logs(&self) -> bool {
+        self.forgotten.tombstone.has_unidentified() && self.log.last().max(self.log.known()) == Slot::ZERO
     }
 
     fn group_identity(&self) -> Option<u64> {
@@ -132,8 +162,12 @@ impl Base {
     }
 
     fn is_new_bootstrap(&self) -> bool {
+        self.includes_initial_voters(&self.forgotten.empty_peers)
+    }
+
+    fn includes_initial_voters(&self, peers: &BTreeSet<NodeId>) -> bool {
         let (at, initial) = self.newest_membership();
-        let is_empty = |voter| voter == self.identity.node || self.forgotten.empty_peers.contains(&voter);
+        let is_empty = |voter| voter == self.identity.node || peers.contains(&voter);
         at == Slot::ZERO && initial.version > 0 && initial.voters().all(is_empty)
     }
 }

@@ -208,6 +208,7 @@ impl<C> Host<C> {
                 cx.step(Input::Loaded { from, entries: loaded.entries });
             }
             Event::Damaged(loaded) => repair(cx, &loaded),
+            Event::SnapshotLost(upto) => parts.snapshots.replace(cx, upto),
             Event::Done(done) => parts.finish_job(cx, done)?,
             Event::Connected(peer) => {
                 cx.group.guard.gate.forget(peer);
@@ -295,6 +296,9 @@ impl<C> Host<C> {
         parts.applying.poll(cx);
         parts.unconfirmed.poll(cx);
         parts.audit.poll(cx);
+        if let Some(tombstone) = cx.replica.revise_tombstone() {
+            cx.io.notify(Notice::Tombstone(tombstone));
+        }
         // Before polling, which may end the group with a quarantine that the evidence explains.
         save_evidence(cx);
         while let Some(output) = cx.replica.poll() {

@@ -41,6 +41,8 @@ pub(crate) enum Event {
     },
     /// The scrub has found damage in the log.
     Damaged(Loaded),
+    /// The scrub cannot read the snapshot or checkpoint at this slot.
+    SnapshotLost(Slot),
     /// A result of a job.
     Done(Done),
     /// The transport can send to this peer.

@@ -13,7 +13,7 @@ use super::{
     status::DigestComparison,
 };
 use crate::{
-    core::{Input, Message, Output, PersistId, Rejection, TransferRejection},
+    core::{Input, Message, Output, PersistId, Rejection, Tombstone, TransferRejection},
     fence::Fence,
     identity::Sighting,
     snapshot::SnapshotError,
@@ -133,4 +133,6 @@ pub(crate) enum Notice {
     Departed { node: NodeId, address: String },
     /// The newest comparison of state digests has a new result.
     Compared(DigestComparison),
+    /// Must be stored no later than the next write.
+    Tombstone(Tombstone),
 }

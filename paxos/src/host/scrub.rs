@@ -39,8 +39,8 @@ impl Scan {
 }
 
 /// The pause after a read that keeps the scrub within its rate, which must not be zero.
-pub(crate) fn pause_after(loaded: &Loaded, bytes_per_second: u64) -> Duration {
-    Duration::from_secs_f64(loaded.bytes().max(MIN_COST_BYTES) as f64 / bytes_per_second as f64)
+pub(crate) fn pause_for(bytes: usize, bytes_per_second: u64) -> Duration {
+    Duration::from_secs_f64(bytes.max(MIN_COST_BYTES) as f64 / bytes_per_second as f64)
 }
 
 #[cfg(test)]

@@ -32,6 +32,8 @@ use crate::{
 
 /// A snapshot for a peer is stalled after this many election timeouts without a read or a write.
 const STALL_TIMEOUTS: u32 = 20;
+/// This many failed saves in a row raise an alarm.
+const ALARM_FAILURES: u32 = 3;
 
 /// Sets how many bytes must be logged after a snapshot of this size before the next one is taken. Requiring
 /// half the snapshot's size limits snapshot writes to twice the volume of user writes.
@@ -48,8 +50,10 @@ pub(super) struct Snapshots {
     database_bytes: u64,
     /// Why snapshots are disabled.
     off: Option<String>,
-    /// Why the last snapshot could not be read back.
-    unreadable: Option<String>,
+    /// The last failure, if the snapshot was unusable or the failure is a repeated one.
+    alarm: Option<String>,
+    /// The failed saves since the last successful one.
+    failures: u32,
     /// The slot of the newest durable snapshot.
     newest: Slot,
     /// Requests for a snapshot at or after the given slot.
@@ -80,7 +84,7 @@ impl Snapshots {
 
     /// Why no snapshot is available for trimming the log.
     pub(super) fn blocker(&self) -> Option<String> {
-        self.off.clone().or_else(|| self.unreadable.clone())
+        self.off.clone().or_else(|| self.alarm.clone())
     }
 
     /// Handles a request for a snapshot that includes everything applied so far.
@@ -90,6 +94,14 @@ impl Snapshots {
         }
         self.wanted.push((cx.machine.applied(), token));
         self.answer_wanted(cx);
+    }
+
+    /// Saves the state again, unless a newer snapshot has replaced the `lost` one.
+    pub(super) fn replace<I: Io>(&mut self, cx: &mut Context<'_, I>, lost: Slot) {
+        if cx.replica.note_lost_snapshot(lost) {
+            self.newest = Slot::ZERO;
+            cx.step(Input::TakeSnapshot);
+        }
     }
 
     /// Why a snapshot cannot be requested now.
@@ -231,12 +243,14 @@ impl Snapshots {
             cx.step(Input::SnapshotTaken { upto });
         }
         self.newest = self.newest.max(upto);
-        self.unreadable = None;
+        self.alarm = None;
+        self.failures = 0;
         self.answer_wanted(cx);
     }
 
     fn save_failed<I: Io>(&mut self, cx: &mut Context<'_, I>, upto: Slot, error: &SnapshotError) {
         self.note_failure(cx, upto, error, "a snapshot could not be saved");
+        self.failures = self.failures.saturating_add(1);
         if matches!(error, SnapshotError::Source(_) | SnapshotError::Damaged { .. }) {
             // Trimming the log would lose the state. Keep trying, since a later state may be saved correctly.
             cx.group.metrics.alarms.increment();
@@ -244,7 +258,10 @@ impl Snapshots {
                 error, cx, %upto, %error,
                 "alarm: the state machine's snapshot is unusable, so the log cannot be trimmed"
             );
-            self.unreadable = Some(error.to_string());
+            self.alarm = Some(error.to_string());
+        } else if self.failures >= ALARM_FAILURES && self.alarm.replace(error.to_string()).is_none() {
+            cx.group.metrics.alarms.increment();
+            log!(error, cx, %upto, %error, "alarm: snapshots keep failing, so the log cannot be trimmed");
         }
         self.give_up(cx, upto, error);
     }

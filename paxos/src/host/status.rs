@@ -26,8 +26,7 @@ pub struct GroupStatus {
     /// the restore, but voting does not.
     pub restoring: Option<Slot>,
     /// Why the log cannot be trimmed and keeps growing: the state machine provides no snapshots, the last one
-    /// could not be read back, or the snapshot store has failed permanently. A full disk is transient and is
-    /// not reported here.
+    /// could not be read back, or the snapshot store has failed permanently or three times in a row.
     pub snapshots_off: Option<String>,
     /// Why the group stopped or halted. If set, the other fields describe its last state before that.
     /// Also set while the state machine is [paused](crate::node::PoisonState::Paused) before a poison command.
@@ -70,7 +69,7 @@ pub enum Obstacle {
     /// The node knows no leader.
     NoLeader,
     /// The state machine lags behind the commit index by more than the allowed number of slots, or the node
-    /// lacks entries that decide whether it may vote.
+    /// lacks entries that decide whether it may vote, or it waits for the repair of damaged ones.
     Behind {
         /// How many chosen slots are not applied here yet.
         lag_slots: u64,
@@ -110,6 +109,8 @@ impl GroupStatus {
         // learns from the log that another disk was recorded for it.
         let may_be_barred = replica.chosen < replica.known
             && replica.membership.voting().any(|voter| voter.storage.is_none());
+        // No entry after a damaged one is applied, however small the lag is.
+        let awaits_repair = replica.undecided.is_some() || (replica.damaged > 0 && lag_slots > 0);
         let by_severity = [
             self.halted.clone().map(Obstacle::Halted),
             replica.stranded.map(Obstacle::Stranded),
@@ -118,7 +119,8 @@ impl GroupStatus {
             replica.lacks_snapshot.then_some(Obstacle::LostState),
             (!takes_part).then_some(Obstacle::Standing(replica.standing)),
             replica.leader.is_none().then_some(Obstacle::NoLeader),
-            (lag_slots > max_lag_slots || may_be_barred).then_some(Obstacle::Behind { lag_slots }),
+            (lag_slots > max_lag_slots || may_be_barred || awaits_repair)
+                .then_some(Obstacle::Behind { lag_slots }),
         ];
         by_severity.into_iter().flatten().next()
     }

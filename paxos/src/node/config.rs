@@ -63,12 +63,13 @@ pub struct Config {
     /// The rate limit for sending snapshots, across all groups and peers. 0 means unlimited. It can be
     /// [lifted while the node is idle](super::NodeBuilder::throttle_snapshots_only_under_load).
     pub max_snapshot_bytes_per_second: u64,
-    /// The rate of the background scrub, in bytes of entries across all groups. 0 disables it.
+    /// The rate of the background scrub, in bytes across all groups. 0 disables it.
     ///
-    /// The scrub reads the logs to find damaged records, which are then repaired from peers. It reads through
+    /// The scrub reads the logs and the newest snapshots. Damaged records are repaired from peers, and a damaged
+    /// snapshot is saved again. It reads through
     /// the store, so it misses disk damage to a record that is still in the page cache.
     pub scrub_bytes_per_second: u64,
-    /// How often the scrub reads all logs. If a pass takes longer, the next one starts when it ends.
+    /// How often the scrub reads everything. If a pass takes longer, the next one starts when it ends.
     pub scrub_interval: Duration,
     /// The seed for all replicas' randomized election timeouts. `None` picks a random seed.
     pub seed: Option<u64>,

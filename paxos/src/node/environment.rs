@@ -45,6 +45,7 @@ pub(super) struct Environment {
     pub(super) liveness: Arc<Liveness>,
     pub(super) routes: Arc<Routes>,
     pub(super) exchange: Exchange,
+    pub(super) alarms: super::scrub::Alarms,
     pub(super) halt: Halt,
 }
 

@@ -19,6 +19,7 @@ pub(super) enum Event {
     /// An administrative request.
     Request(Box<(Caller, Request)>),
     Status(Responder<GroupStatus>),
+    StatusWithoutDigest(Responder<GroupStatus>),
     /// A request that is answered once this slot has been applied.
     Subscriber(Box<(Slot, Wanted)>),
     /// An awaited write is durable, or the node has halted.

@@ -4,7 +4,7 @@ use std::{
     boxed::Box,
     fmt, slice,
     string::String,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
     vec,
     vec::Vec,
@@ -183,7 +183,7 @@ impl Group {
     /// is not protected against an undeclared slow query
     /// (`paxos/book/library/service.md#slow-commands-and-queries`).
     pub fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
-        if read == Read::Linearizable {
+        if read == Read::Linearizable || self.0.is_suspended.load(Relaxed) {
             return None;
         }
         self.1.upgrade()?.try_query(read, query)
@@ -422,8 +422,19 @@ impl Group {
 
     /// Returns the group's current status, or the last known status if the group is overloaded or has
     /// stopped.
+    ///
+    /// It includes the machine's [digest](StateMachine::digest), for which commands may have to wait.
     pub async fn status(&self) -> GroupStatus {
-        match self.ask_group(Event::Status) {
+        self.ask_status(Event::Status).await
+    }
+
+    /// Like [`status`](Self::status), but never calls the state machine. Use it for probes and monitoring.
+    pub async fn status_without_digest(&self) -> GroupStatus {
+        self.ask_status(Event::StatusWithoutDigest).await
+    }
+
+    async fn ask_status(&self, event: fn(Responder<GroupStatus>) -> Event) -> GroupStatus {
+        match self.ask_group(event) {
             Ok(status) => status.await.unwrap_or_else(|_| self.0.last_status()),
             Err(_) => self.0.last_status(),
         }
@@ -445,6 +456,12 @@ impl Group {
             Ok(saved) => saved.await.unwrap_or_else(|_| Err(SnapshotError::Stopped(self.0.stop_reason()))),
             Err(retry_after) => Err(SnapshotError::Overloaded { retry_after }),
         }
+    }
+
+    /// Makes this node refuse commands and queries with `Stopped`, or accept them again. Replication, barriers,
+    /// inspections and administration continue. A server does this until a restored group has its voters.
+    pub fn suspend_requests(&self, is_suspended: bool) {
+        self.0.is_suspended.store(is_suspended, Relaxed);
     }
 
     /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting
@@ -469,7 +486,7 @@ impl Group {
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
     /// [disk is stalled](Self::is_disk_stalled) is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
-        let sync = self.status().await.in_sync(max_lag_slots);
+        let sync = self.status_without_digest().await.in_sync(max_lag_slots);
         if self.is_disk_stalled() && !matches!(sync.obstacle, Some(Obstacle::Halted(_))) {
             return InSync { in_sync: false, obstacle: Some(Obstacle::DiskStalled), ..sync };
         }
@@ -572,11 +589,11 @@ impl Group {
     /// last one is returned. Other errors are returned immediately.
     pub async fn promote(&self, node: NodeId, timeout: Duration) -> Result<Membership, ChangeError> {
         let deadline = self.0.clock.after(timeout);
-        let mut is_in_doubt = false;
+        let mut is_unknown = false;
         loop {
             let now = self.membership().borrow().clone();
             let error = match now.member(node).map(|member| member.role) {
-                Some(Role::Voter) if !is_in_doubt => return Ok(now),
+                Some(Role::Voter) if !is_unknown => return Ok(now),
                 Some(role) => {
                     let changes = if role == Role::Voter { vec![] } else { vec![Change::Promote { node }] };
                     match timeout_at(deadline, self.change_membership(now.version, changes, false)).await {
@@ -589,9 +606,9 @@ impl Group {
                 // This node may not have learned of the new member yet.
                 None => ChangeError::Refused(ChangeRejection::NoSuchMember { node }),
             };
-            is_in_doubt |= error == ChangeError::Unknown;
+            is_unknown |= error == ChangeError::Unknown;
             if !is_transient(&error) || Instant::now() + PAUSE >= deadline {
-                return Err(if is_in_doubt { ChangeError::Unknown } else { error });
+                return Err(if is_unknown { ChangeError::Unknown } else { error });
             }
             sleep(PAUSE).await;
         }

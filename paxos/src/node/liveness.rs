@@ -20,6 +20,7 @@ use super::{
     config::Config,
     event::Event,
     relaying::SharedRelays,
+    schedule::Schedule,
     shared::{Routes, Shared},
 };
 use crate::{
@@ -103,8 +104,9 @@ pub(crate) struct Liveness {
     /// The service's metadata, sent with every beat (node-level heartbeat).
     pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
-    /// When each node's maintenance ends.
-    pub(super) maintenance: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
+    pub(super) maintenance: Schedule,
+    /// The peers that have reported a stalled disk, each with the time until which that counts.
+    pub(super) stalled: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
     /// With placement, the membership of the home group, which lists all nodes.
     pub(crate) cluster: std::sync::OnceLock<tokio::sync::watch::Receiver<crate::Membership>>,
 }
@@ -131,7 +133,8 @@ impl Liveness {
             witnesses: Mutex::default(),
             metadata: Mutex::default(),
             events: broadcast::Sender::new(MAX_WAITING_EVENTS),
-            maintenance: Mutex::default(),
+            maintenance: Schedule::default(),
+            stalled: Mutex::default(),
             cluster: std::sync::OnceLock::new(),
         }
     }
@@ -262,6 +265,10 @@ impl Liveness {
 
     pub(super) fn peers(&self) -> Vec<NodeId> {
         lock(&self.addresses).keys().copied().collect()
+    }
+
+    pub(crate) fn is_disk_stalled(&self, peer: NodeId) -> bool {
+        lock(&self.stalled).get(&peer).is_some_and(|until| tokio::time::Instant::now() < *until)
     }
 
     /// The peers that run a service, as far as is known.

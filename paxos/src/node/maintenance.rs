@@ -2,68 +2,52 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
     vec::Vec,
 };
 
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
-use super::{
-    event::Event,
-    liveness::Liveness,
-    running::{Node, Served},
-};
-use crate::{
-    host::{self, unwind::lock},
-    types::{GroupId, NodeId},
-};
+use super::{environment::Environment, event::Event, group::Group, running::Node, schedule::Record};
+use crate::{host, types::NodeId};
 
 const INTERVAL: Duration = Duration::from_millis(250);
-const MAX_DURATION: Duration = Duration::from_hours(24 * 366);
 
 impl Node {
-    /// Records that `node` is in maintenance for `duration` from now, at most a year. Zero ends it. Call this on all
-    /// nodes; it does not survive a restart.
+    /// Records that `node` is in maintenance for `duration` from now, at most a year. Zero ends it. The other
+    /// nodes learn of it within a second, or when they return. It does not survive a restart of all nodes.
     ///
     /// The node itself hands over its leaderships, and leads again only if it wins an election, and until another
     /// voter can take over. It keeps its votes and its replicas: [placement](crate::placement) does not replace it,
     /// however long it is down, and moves nothing for balance meanwhile.
     pub fn set_maintenance(&self, node: NodeId, duration: Duration) {
-        let (liveness, end) = (self.liveness(), Instant::now() + duration.min(MAX_DURATION));
-        lock(&liveness.maintenance).insert(node, end);
-        if node == self.identity().node {
-            tokio::spawn(avoid_leading(liveness, Arc::downgrade(&self.groups), node, end));
-        }
+        let liveness = self.liveness();
+        liveness.maintenance.set(node, duration, liveness.wall_clock());
     }
 
     /// The nodes that are [in maintenance](Self::set_maintenance), and for how much longer.
     pub fn maintenance(&self) -> BTreeMap<NodeId, Duration> {
-        remaining(&self.liveness())
+        self.liveness().maintenance.remaining()
+    }
+
+    /// Adds the requests for maintenance that an earlier process has stored, and returns those to store now.
+    #[doc(hidden)]
+    pub fn merge_maintenance(&self, stored: Vec<Record>) -> Vec<Record> {
+        let liveness = self.liveness();
+        liveness.maintenance.merge(stored, liveness.wall_clock());
+        liveness.maintenance.records(liveness.wall_clock())
     }
 }
 
-fn remaining(liveness: &Liveness) -> BTreeMap<NodeId, Duration> {
-    let (mut ends, now) = (lock(&liveness.maintenance), Instant::now());
-    ends.retain(|_, end| *end > now);
-    ends.iter().map(|(node, end)| (*node, *end - now)).collect()
-}
-
-/// Returns at `end`, when a later call has set another one, or when the node is gone.
-async fn avoid_leading(
-    liveness: Arc<Liveness>,
-    groups: Weak<Mutex<BTreeMap<GroupId, Served>>>,
-    own: NodeId,
-    end: Instant,
-) {
-    let handles = || Some(lock(&*groups.upgrade()?).values().map(|it| it.handle.clone()).collect::<Vec<_>>());
-    while let Some(groups) = handles() {
-        if lock(&liveness.maintenance).get(&own).is_some_and(|current| *current != end) {
-            return;
-        }
-        let nodes: Vec<_> = remaining(&liveness).into_keys().collect();
+/// Hands over this node's leaderships while it is in maintenance. Runs until aborted.
+pub(super) async fn avoid_leading(environment: Arc<Environment>) {
+    let (liveness, own) = (&environment.liveness, environment.identity.node);
+    let mut changes = liveness.maintenance.changes();
+    loop {
+        let nodes: Vec<_> = liveness.maintenance.remaining().into_keys().collect();
         let (is_on, reachable) = (nodes.contains(&own), liveness.reachable());
-        for group in groups {
+        for group in environment.routes.all().into_iter().map(|group| Group(group, Weak::new())) {
             group.0.notify(Event::Host(host::Event::AvoidLeading(is_on)));
             if !is_on || !group.is_leader() {
                 continue;
@@ -78,9 +62,10 @@ async fn avoid_leading(
                 None => {}
             }
         }
-        if !is_on {
-            return;
+        if is_on {
+            let _ = timeout(INTERVAL, changes.changed()).await;
+        } else {
+            let _ = changes.changed().await;
         }
-        sleep(INTERVAL).await;
     }
 }

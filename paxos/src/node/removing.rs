@@ -57,8 +57,8 @@ impl Node {
     /// fork the log. Return with [`join_group`](Self::join_group).
     ///
     /// [`add_group`](Self::add_group) instead creates a new group with the same id, once all its initial voters are up
-    /// and empty. If the removed replica had no [identity](crate::Group::identity), the two groups cannot be
-    /// distinguished, and `add_group` asserts that the old one is gone.
+    /// and empty.
+    ///
     ///
     /// Once started, the removal completes even if the future is dropped.
     ///

@@ -45,6 +45,11 @@ impl UserRequest {
         }
     }
 
+    /// Whether it holds commands or queries.
+    pub(super) const fn is_from_client(&self) -> bool {
+        !matches!(self, Self::Read(ReadRequest { query: Query::Barrier | Query::Inspect(_), .. }))
+    }
+
     /// The number of commands or queries in the request.
     pub(super) fn count(&self) -> usize {
         match self {

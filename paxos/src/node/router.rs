@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::{
     event::Event,
     exchange::Exchange,
+    gossip,
     inbox::Dropped,
     liveness::Liveness,
     shared::{Routes, Shared},
@@ -93,6 +94,8 @@ impl Router {
                 host::Event::Audit { from, storage: prefix.storage, message },
                 reserved,
             ));
+        } else if frame.is_gossip() {
+            gossip::receive(&self.liveness, from, self.well_formed(frame.gossip())?);
         } else if frame.is_skip() {
             self.exchange.deliver(((from, prefix.storage), self.well_formed(frame.skip())?));
         } else if let Some(group) = self.routes.get(prefix.group) {

@@ -94,6 +94,12 @@ impl Node {
         recovered.iter().filter(|(_, log)| !LogState::of(log).is_empty).map(|(group, _)| *group).collect()
     }
 
+    /// Why this node could not restart from its own files, as far as the [scrub](super::Config::scrub_interval) knows.
+    /// It still has the state in memory, so save a backup, and rebuild the node if the list stays non-empty.
+    pub fn restart_obstacles(&self) -> Vec<String> {
+        self.environment.alarms.describe()
+    }
+
     /// Whether the log of a [stored group](Self::stored_groups) makes its initial membership irrelevant.
     pub(crate) fn stores_membership(&self, group: GroupId) -> bool {
         lock(&self.recovered).get(&group).is_some_and(|log| log.hard_state.membership > Slot::ZERO)

@@ -1,22 +1,61 @@
-//! The scrub, which slowly and repeatedly reads all of the node's logs. It finds damage while peers can still
-//! repair it, rather than when an entry is needed.
+//! The scrub, which slowly and repeatedly reads what a restart would need. It finds damage while the running node or
+//! its peers can still repair it.
 
-use std::sync::Arc;
+use std::{
+    boxed::Box,
+    collections::BTreeMap,
+    format,
+    io::{self, Read as _},
+    string::{String, ToString},
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+    vec::Vec,
+};
 
-use tokio::time::{sleep, sleep_until};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, sleep_until, timeout},
+};
 
-use super::{environment::Environment, event::Event, load::Range, shared::Shared, storage::Job};
+use super::{
+    environment::Environment, event::Event, group::Group, load::Range, shared::Shared, storage::Job,
+};
 use crate::{
     host::{
         self,
         scrub::{self, Scan},
+        store,
+        unwind::lock,
     },
     metrics::NodeMetrics,
-    types::Slot,
+    snapshot::{SnapshotError, SnapshotStore},
+    types::{GroupId, Slot},
 };
 
-/// Reads all logs once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first pass
-/// waits a full interval, since recovery has just verified everything.
+/// The longest interval between checks of the log's files, and between attempts to replace a snapshot.
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+
+/// What the scrub has found, and has not repaired yet.
+#[derive(Default)]
+pub(super) struct Alarms {
+    log: Mutex<Option<String>>,
+    /// The slot of each group's snapshot that cannot be read, and the error.
+    snapshots: Mutex<BTreeMap<GroupId, (Slot, String)>>,
+}
+
+impl Alarms {
+    pub(super) fn describe(&self) -> Vec<String> {
+        let log = lock(&self.log).clone().map(|why| format!("its log is incomplete: {why}"));
+        let snapshots = lock(&self.snapshots);
+        let snapshots = snapshots
+            .iter()
+            .map(|(group, (_, why))| format!("group {group} has yet to replace a lost snapshot: {why}"));
+        log.into_iter().chain(snapshots).collect()
+    }
+}
+
+/// Reads all logs and snapshots once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first
+/// pass waits a full interval, since recovery has just verified everything.
 pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>) {
     let interval = environment.config.scrub_interval;
     let mut due = environment.clock.after(interval);
@@ -25,8 +64,108 @@ pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>
         due = environment.clock.after(interval);
         for group in environment.routes.all() {
             read_log(&environment, &metrics, &group).await;
+            check_snapshot(&environment, &Group(group, Weak::new())).await;
         }
         metrics.scrubs.increment();
+    }
+}
+
+/// Does what must not wait for a pass, which may take hours. Runs until aborted.
+pub(super) async fn watch_files(environment: Arc<Environment>) {
+    loop {
+        sleep(CHECK_INTERVAL.min(environment.config.scrub_interval)).await;
+        let (reply, checked) = oneshot::channel();
+        environment.storage.send(Job::CheckFiles(reply));
+        let Ok(found) = checked.await else { return };
+        let before = std::mem::replace(&mut *lock(&environment.alarms.log), found.clone());
+        if let (None, Some(why)) = (before, found) {
+            tracing::error!(node = %environment.identity.node, why, "alarm: the log could not be opened again");
+            environment.routes.all().iter().for_each(|group| group.metrics.alarms.increment());
+        }
+        let lost = lock(&environment.alarms.snapshots).clone();
+        for (id, (upto, _)) in lost {
+            match environment.routes.get(id) {
+                Some(group) => replace_snapshot(&environment, &Group(group, Weak::new()), upto).await,
+                None => drop(lock(&environment.alarms.snapshots).remove(&id)),
+            }
+        }
+    }
+}
+
+async fn check_snapshot(environment: &Environment, group: &Group) {
+    let (id, node, guard) = (group.id(), group.node(), group.0.guard.clone());
+    if let Some(Err(error)) = environment.blocking(move || guard.scrub()).await {
+        tracing::error!(group = %id, %node, %error, "alarm: the list of skipped commands cannot be written again");
+        group.metrics().alarms.increment();
+    }
+    let upto = newest_snapshot(group).await;
+    if upto > Slot::ZERO
+        && let Some(Err(error)) = read_snapshot(environment, id, upto).await
+        && newest_snapshot(group).await == upto
+    {
+        tracing::error!(group = %id, %node, %upto, %error, "alarm: the newest snapshot is lost; saving another");
+        group.metrics().alarms.increment();
+        lock(&environment.alarms.snapshots).insert(id, (upto, error.to_string()));
+        replace_snapshot(environment, group, upto).await;
+    }
+}
+
+/// Zero if the group has none, or could not replace it anyway.
+async fn newest_snapshot(group: &Group) -> Slot {
+    let status = group.status_without_digest().await;
+    if group.halted().is_some() { Slot::ZERO } else { status.replica.snapshot }
+}
+
+async fn replace_snapshot(environment: &Environment, group: &Group, lost: Slot) {
+    group.0.notify(Event::Host(host::Event::SnapshotLost(lost)));
+    if newest_snapshot(group).await != lost
+        || matches!(timeout(CHECK_INTERVAL, group.save_snapshot()).await, Ok(Ok(_)))
+        || matches!(read_snapshot(environment, group.id(), lost).await, Some(Ok(())))
+    {
+        lock(&environment.alarms.snapshots).remove(&group.id());
+    }
+}
+
+/// `None` if there is no store, or the node is stopping.
+async fn read_snapshot(
+    environment: &Environment,
+    group: GroupId,
+    upto: Slot,
+) -> Option<Result<(), SnapshotError>> {
+    let snapshots = environment.snapshots.clone()?;
+    let mut state = match environment.blocking(move || store::call(|| open(&*snapshots, group, upto))).await?
+    {
+        Ok(state) => state,
+        Err(error) => return Some(Err(error)),
+    };
+    loop {
+        let read = move || {
+            io::copy(&mut state.by_ref().take(scrub::CHUNK_BYTES as u64), &mut io::sink())
+                .map(|bytes| (state, bytes))
+        };
+        match environment.blocking(read).await? {
+            Ok((_, 0)) => return Some(Ok(())),
+            Ok((rest, bytes)) => {
+                state = rest;
+                sleep(scrub::pause_for(bytes as usize, environment.config.scrub_bytes_per_second)).await;
+            }
+            Err(error) => {
+                return Some(Err(SnapshotError::Damaged { group, upto, detail: error.to_string() }));
+            }
+        }
+    }
+}
+
+/// Opens the checkpoint or the snapshot from which the group would start.
+fn open(
+    store: &dyn SnapshotStore,
+    group: GroupId,
+    upto: Slot,
+) -> Result<Box<dyn io::Read + Send>, SnapshotError> {
+    match store.checkpoints().map_or(Ok(None), |checkpoints| checkpoints.open_checkpoint(group)) {
+        Ok(Some((header, state))) if header.upto >= upto => Ok(state),
+        Ok(_) => store.open(group, upto),
+        Err(error) => store.open(group, upto).or(Err(error)),
     }
 }
 
@@ -38,7 +177,7 @@ async fn read_log(environment: &Environment, metrics: &NodeMetrics, group: &Arc<
         let range = Range { group: group.id, first: next, last, max_bytes: scrub::CHUNK_BYTES };
         let Some(loaded) = environment.storage.read(Job::Scrub, range).await else { return };
         scan.advance(&loaded, first());
-        let pause = scrub::pause_after(&loaded, environment.config.scrub_bytes_per_second);
+        let pause = scrub::pause_for(loaded.bytes(), environment.config.scrub_bytes_per_second);
         metrics.scrubbed_bytes.add(loaded.bytes() as u64);
         if !loaded.damaged.is_empty() {
             metrics.scrub_damaged_slots.add(loaded.damaged.len() as u64);

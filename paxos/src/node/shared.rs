@@ -4,7 +4,10 @@ use std::{
     collections::BTreeMap,
     mem, slice,
     string::String,
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
     vec::Vec,
 };
@@ -52,6 +55,8 @@ pub(super) struct Shared {
     pub(super) fence: Mutex<Fence>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
     pub(super) metrics: Arc<GroupMetrics>,
+    /// See [`Group::suspend_requests`](super::Group::suspend_requests).
+    pub(super) is_suspended: AtomicBool,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
     /// Set before `stopped`, if the state machine has failed.
@@ -115,7 +120,10 @@ impl Shared {
     /// Fails an admitted request that never reached the replica because the group has stopped. It was
     /// definitely not executed.
     pub(super) fn refuse_stopped(&self, request: UserRequest) {
-        let why = self.stop_reason();
+        self.refuse(request, self.stop_reason());
+    }
+
+    fn refuse(&self, request: UserRequest, why: String) {
         self.metrics.rejected.stopped.add(request.count() as u64);
         match request {
             UserRequest::Propose { command, reply, .. } => {
@@ -151,6 +159,10 @@ impl Shared {
 
     /// Passes an admitted request to the worker.
     pub(super) fn submit(self: &Arc<Self>, request: UserRequest) {
+        if self.is_suspended.load(Relaxed) && request.is_from_client() {
+            return self
+                .refuse(request, "this node does not serve clients yet; wait until it is ready".into());
+        }
         let handed_over = self.mailbox.requests.send((self.clone(), request));
         if let Err(mpsc::error::SendError((_, request))) = handed_over {
             self.refuse_stopped(request);

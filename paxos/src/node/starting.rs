@@ -33,11 +33,13 @@ use super::{
     error::NodeError,
     event::Event,
     exchange::Exchange,
+    gossip,
     group::Group,
     halt::Halt,
     inbox::InboxCapacity,
     liveness::{self, Liveness},
     load::Range,
+    maintenance,
     relaying::Relaying,
     request::Caller,
     router::Router,
@@ -51,7 +53,7 @@ use super::{
     worker::Workers,
 };
 use crate::{
-    core::{Start, Tombstone},
+    core::Start,
     fence::Fence,
     host::{
         AnyMachine, Host, Loaded, Settings, Setup,
@@ -197,16 +199,20 @@ impl Node {
             liveness,
             routes,
             exchange,
+            alarms: scrub::Alarms::default(),
             halt,
         });
         let mut background = vec![
             tokio::spawn(monitor),
             tokio::spawn(wake_when_halted(environment.halt.reason.subscribe(), environment.routes.clone())),
             tokio::spawn(duplicates::watch(environment.clone())),
+            tokio::spawn(gossip::run(environment.clone())),
+            tokio::spawn(maintenance::avoid_leading(environment.clone())),
             tokio::spawn(skipping::serve(environment.clone(), skip_messages)),
         ];
         background.extend(discovery.map(|with| tokio::spawn(discovery::search(environment.clone(), with))));
         if environment.config.scrub_bytes_per_second > 0 {
+            background.push(tokio::spawn(scrub::watch_files(environment.clone())));
             background.push(tokio::spawn(scrub::run(environment.clone(), metrics.clone())));
         }
         Ok(Self {
@@ -306,9 +312,6 @@ impl Node {
                 %group, %node, upto = %machine.applied(), millis = began.elapsed().as_millis() as u64,
                 "the state machine is restored from a snapshot"
             );
-        }
-        if log.is_empty && membership.version > 0 {
-            tombstones::update(&self.environment, group, Tombstone::drop_unidentified).await?;
         }
         self.start_replica(group, membership, &recovered, machine, opened).await
     }
@@ -641,6 +644,7 @@ impl Node {
             fence: Mutex::new(Fence::at(host.replica().chosen_membership())),
             metrics,
             comparison: watch::Sender::new(None),
+            is_suspended: AtomicBool::new(false),
             stopped: OnceLock::new(),
             remains: OnceLock::new(),
             extent: OnceLock::new(),

@@ -98,6 +98,8 @@ pub(super) enum Job {
     /// A low-priority read that runs after all other pending jobs, without flushing writes first. At most one
     /// is pending.
     Scrub(Load),
+    /// Answered with what [`Storage::check_files`] has found.
+    CheckFiles(oneshot::Sender<Option<String>>),
     Close(oneshot::Sender<Result<(), StorageError>>),
 }
 
@@ -304,6 +306,10 @@ impl<S: Storage> Server<S> {
                     }
                     Job::Load(load) => self.answer(load).await?,
                     Job::Scrub(load) => scrub = Some(load),
+                    Job::CheckFiles(reply) => drop(reply.send(match self.storage.check_files().await {
+                        Err(StorageError::Corrupt(why)) => Some(why),
+                        checked => checked.map(|()| None)?,
+                    })),
                     Job::Close(reply) => {
                         self.write(&mut merged).await?;
                         return Err(Exit::Closed(reply));

@@ -73,12 +73,21 @@ pub(super) async fn update(
     if tombstone == before {
         return Ok(());
     }
+    write(environment, group, &tombstone).await.map_err(|_| environment.stopped())
+}
+
+/// Queues the write. The receiver completes when it is durable.
+pub(super) fn write(
+    environment: &Environment,
+    group: GroupId,
+    tombstone: &Tombstone,
+) -> oneshot::Receiver<()> {
     let (slot, mut payload) = (slot_of(group), Vec::new());
-    ciborium::into_writer(&tombstone, &mut payload).expect("plain fields can be encoded into memory");
+    ciborium::into_writer(tombstone, &mut payload).expect("plain fields can be encoded into memory");
     let entry = Entry { kind: EntryKind::Commands, payload: payload.into() };
     let ops = vec![WriteOp::Accept { group: RESERVED, slot, ballot: Ballot::ZERO, entry }];
     let (done, written) = oneshot::channel();
     lock(&environment.tombstones).insert(slot);
     environment.storage.send(Job::Write(vec![Write::new(RESERVED, ops, true, Done::Written(done))]));
-    written.await.map_err(|_| environment.stopped())
+    written
 }

@@ -96,6 +96,8 @@ impl Observer {
         for member in &status.membership.members {
             let state = match status.peers.get(&member.node).filter(|peer| peer.alive) {
                 _ if member.node == node.identity().node => State::Current,
+                // It answers, but it is no more use as a voter than a node that does not.
+                _ if node.liveness().is_disk_stalled(member.node) => State::Down,
                 Some(peer) if peer.matched >= self.expected && member.storage.is_some() => State::Current,
                 Some(_) => State::Behind,
                 None => State::Down,

@@ -31,17 +31,13 @@ pub(super) fn next_change(map: &Map, home: &Membership, healths: &Healths) -> Op
     let mut members: Vec<_> = observed.collect::<Option<_>>()?;
     let is_drained = |it: &&Observed<'_>| {
         let has_released = || map.groups.values().all(|entry| !entry.unreleased.contains(&it.id));
-        map.is_draining(it.id)
-            && !map.needs(it.id)
-            && (matches!(it.health, Health::Down(_)) || has_released())
+        map.is_draining(it.id) && !map.needs(it.id) && (it.health.is_down() || has_released())
     };
     let is_spare = |it: &&Observed<'_>| {
         !it.is_voter && !it.is_witness && it.health == Health::Stable && !map.is_draining(it.id)
     };
     // A node that is down goes first, so that the remaining voters keep their quorum.
-    if let Some(drained) =
-        members.iter().filter(is_drained).max_by_key(|it| matches!(it.health, Health::Down(_)))
-    {
+    if let Some(drained) = members.iter().filter(is_drained).max_by_key(|it| it.health.is_down()) {
         return Some(vec![match members.iter().find(is_spare).filter(|_| drained.is_voter) {
             Some(spare) => Change::Replace { node: drained.id, by: spare.id, address: String::new() },
             None => Change::Remove { node: drained.id },

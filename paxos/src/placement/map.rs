@@ -162,6 +162,14 @@ impl Map {
         self.groups.values().any(|entry| entry.needs(node))
     }
 
+    /// Whether `group` lacks a voter that one of the nodes has the space for.
+    #[doc(hidden)]
+    pub fn can_grow(&self, group: &GroupEntry) -> bool {
+        let mut others = self.nodes.iter().filter(|(node, _)| !group.voters.contains(node));
+        group.voters.len() < self.policy.voters
+            && others.any(|(_, it)| !it.is_draining && group.fits(it.free_bytes))
+    }
+
     pub(super) fn is_draining(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|entry| entry.is_draining)
     }

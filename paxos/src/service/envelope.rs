@@ -69,6 +69,14 @@ pub fn payload(command: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// The time that a node has given a log command, in Unix milliseconds.
+pub fn time_of(command: &[u8]) -> Option<u64> {
+    match decode(command) {
+        Envelope::Stamped { time_ms, .. } | Envelope::Raise { time_ms, .. } => Some(time_ms),
+        Envelope::Plain => None,
+    }
+}
+
 /// The header and the payload of a session command.
 fn split(command: &[u8]) -> (&[u8], &[u8]) {
     command.split_at(command.len() - sessions::payload(command).map_or(0, <[u8]>::len))

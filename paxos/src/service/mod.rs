@@ -94,7 +94,7 @@ mod tests;
 mod versions;
 
 #[doc(hidden)]
-pub use self::envelope::{payload, raise, stamp};
+pub use self::envelope::{payload, raise, stamp, time_of};
 pub use self::{
     error::Error,
     feed::{Change, Feed, FeedError},

@@ -159,7 +159,7 @@ pub trait CheckpointStore {
 pub struct Found {
     /// The newest intact snapshot.
     pub newest: Option<SnapshotHeader>,
-    /// Newer, damaged snapshots, each with its slot and the reason. They are set aside and never used again.
+    /// Newer, damaged snapshots, each with its slot and the reason. They are set aside, and not reported again.
     pub damaged: Vec<(Slot, String)>,
 }
 

@@ -172,12 +172,23 @@ impl<'a> Frame<'a> {
     /// host pass its screen instead.
     #[cfg(feature = "runtime")]
     pub(crate) fn needs_known_sender(&self) -> bool {
-        self.is_peer_message() || self.is_skip() || self.is_relayed()
+        self.is_peer_message() || self.is_skip() || self.is_gossip() || self.is_relayed()
     }
 
     /// Decodes a frame for which [`is_skip`](Self::is_skip) holds.
     #[cfg(feature = "runtime")]
     pub(crate) fn skip(&self) -> Result<super::skip::SkipFrame, WireError> {
+        self.from(PREFIX_BYTES).take_all()
+    }
+
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_gossip(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES) == Some(&super::gossip::KIND)
+    }
+
+    /// Decodes a frame for which [`is_gossip`](Self::is_gossip) holds.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn gossip(&self) -> Result<super::gossip::Gossip, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }
 

@@ -16,6 +16,8 @@ pub(crate) mod audit;
 mod beat;
 mod field;
 mod frames;
+#[cfg(feature = "runtime")]
+pub(crate) mod gossip;
 mod message;
 mod peer_message;
 #[cfg(feature = "runtime")]

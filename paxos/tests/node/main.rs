@@ -19,6 +19,7 @@ mod leadership;
 mod list;
 mod long_work;
 mod machines;
+mod maintenance;
 mod membership;
 mod overload;
 mod persistent;

@@ -23,8 +23,9 @@ impl Cluster {
 
     /// A group whose log is longer than what a leader would fill with no-ops, and which all nodes then remove: while it
     /// runs, from its log, and from its snapshot.
-    async fn removed_everywhere() -> Self {
+    async fn removed_everywhere(has_identity: bool) -> Self {
         let mut config = config();
+        config.replica.pin_storages = has_identity;
         (config.replica.max_window_entries, config.replica.keep_entries) = (4, 0);
         let mut cluster = Self::start_with_snapshots(config).await;
         sleep(LONG).await;
@@ -44,13 +45,15 @@ impl Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn forgotten_votes_form_no_quorum_with_a_stale_voter() {
-    for choices in 0..32 {
-        let [has_snapshots, is_stored, restarts, adds, is_repeated] =
-            [0, 1, 2, 3, 4].map(|bit| choices >> bit & 1 == 1);
+    for choices in 0..64 {
+        let [has_snapshots, is_stored, restarts, adds, is_repeated, has_identity] =
+            [0, 1, 2, 3, 4, 5].map(|bit| choices >> bit & 1 == 1);
+        let mut config = config();
+        config.replica.pin_storages = has_identity;
         let mut cluster = if has_snapshots {
-            Cluster::start_with_snapshots(config()).await
+            Cluster::start_with_snapshots(config).await
         } else {
-            Cluster::start().await
+            Cluster::start_with(config).await
         };
         sleep(LONG).await;
         cluster.network.cut_off(2);
@@ -74,35 +77,37 @@ async fn forgotten_votes_form_no_quorum_with_a_stale_voter() {
         }
         cluster.network.reconnect(2);
         let fork = timeout(LONG, cluster.group(2).propose(text("fork"))).await;
-        assert!(!matches!(fork, Ok(Ok(_))), "choices {choices:05b}");
+        assert!(!matches!(fork, Ok(Ok(_))), "choices {choices:06b}");
 
         cluster.network.reconnect(1);
         sleep(LONG).await;
         cluster.crash(1).await;
-        assert!(cluster.list(3).await.starts_with("acknowledged"), "choices {choices:05b}");
+        assert!(cluster.list(3).await.starts_with("acknowledged"), "choices {choices:06b}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_group_that_all_voters_have_removed_can_be_created_again() {
-    let mut cluster = Cluster::removed_everywhere().await;
-    for node in cluster.nodes.values() {
-        node.add_group(GROUP, members(1..=3), List::default()).await.unwrap();
+    for has_identity in [true, false] {
+        let mut cluster = Cluster::removed_everywhere(has_identity).await;
+        for node in cluster.nodes.values() {
+            node.add_group(GROUP, members(1..=3), List::default()).await.unwrap();
+        }
+        cluster.group(1).propose(text("new")).await.unwrap();
+        sleep(LONG).await;
+        for node in 1..=3 {
+            cluster.crash(node).await;
+        }
+        for node in 2..=3 {
+            cluster.start_node(node).await;
+        }
+        assert_eq!(cluster.list(3).await, "new");
     }
-    cluster.group(1).propose(text("new")).await.unwrap();
-    sleep(LONG).await;
-    for node in 1..=3 {
-        cluster.crash(node).await;
-    }
-    for node in 2..=3 {
-        cluster.start_node(node).await;
-    }
-    assert_eq!(cluster.list(3).await, "new");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_tombstone_does_not_bind_in_a_new_group_with_the_same_id() {
-    let mut cluster = Cluster::removed_everywhere().await;
+    let mut cluster = Cluster::removed_everywhere(true).await;
     let group = cluster.nodes[&1].add_group(GROUP, members([1]), List::default()).await.unwrap();
     group.propose(text("new")).await.unwrap();
     for node in 2..=3 {

@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "not published; items are documented where the name does not suffice")]
 
+pub mod accidents;
 mod addresses;
 mod cluster;
 pub mod http;

@@ -8,8 +8,8 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_blobs::Engine;
-use kvstore_engine::Shards;
-use paxos::plugins::Plugins;
+use kvstore_engine::{Shards, codec};
+use paxos::{ApplyCommand, plugins::Plugins, sessions::Command};
 use paxos_server::{
     Failure,
     backup::{BackupFormat, Directory, OpenMachine, Summary},
@@ -79,6 +79,14 @@ impl BackupFormat for Backups {
         let saved =
             save_directories(directories, self.plugins, scratch, |header| with_progress(header.bytes(), to));
         Ok(summary(&saved.await.map_err(Failure::error)?))
+    }
+
+    fn time_of(&self, command: &ApplyCommand) -> Option<u64> {
+        match Command::decode(&command.payload)? {
+            Command::Call(call, operation) => codec::header(&operation).time.or(Some(call.stamp_ms)),
+            Command::Bare(operation) => codec::header(&operation).time,
+            Command::Open { .. } | Command::Close { .. } => Some(0),
+        }
     }
 
     fn machines(&self, scratch: &Path) -> io::Result<OpenMachine> {

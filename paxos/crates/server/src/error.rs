@@ -13,6 +13,7 @@ use crate::{
 };
 
 pub(crate) const MAX_GROUPS: u16 = 1024;
+const PUT_BACK: &str = "put it back, or move the data directory away and let the node --join its cluster";
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
@@ -106,8 +107,14 @@ pub enum StartError {
     NoManifest(PathBuf),
     #[error("{0} belongs to a witness, which has no data; pass the --data-dir of another node")]
     NoData(PathBuf),
-    #[error("{0} cannot be read: {1}; was it written by another version?")]
-    Manifest(PathBuf, serde_json::Error),
+    #[error("{0} cannot be read: {1}. It is damaged, or another version has written it; {PUT_BACK}")]
+    Manifest(PathBuf, String),
+    #[error("{0} does not match this node's log: {1}; {PUT_BACK}")]
+    StaleManifest(PathBuf, String),
+    #[error(
+        "this node has run before, but its log in {0} is missing, or lacks the file \"identity\"; mount its disk, {PUT_BACK}"
+    )]
+    LostLog(PathBuf),
     #[error(
         "the data directory {0} is damaged: {1}; restore {2}.json from a copy, or let the node join again \
          with another --data-dir"

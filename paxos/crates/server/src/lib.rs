@@ -38,7 +38,8 @@
 //! | `net`, `platform` | listeners and TLS; the clock, threads, sockets and stores, which a simulation replaces |
 //! | `archive` | the object store, its format, and the uploader |
 //! | `restore` | the phases of a restore, its sources, and the replay of an archive |
-//! | `error`, `config`, `manifest` | why a node cannot start, its settings, and what its data directory records |
+//! | `state` | the state of a node, from which its probes, its archiving and its admission follow |
+//! | `error`, `config`, `state_file`, `manifest` | why a node cannot start, its settings, and what its data directory records |
 //! | `backup` | backup formats, and the walk over the directories of stopped nodes |
 //! | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
 //! | `cluster` | bootstrap, join, discovery, automatic membership, and the promotions that complete a restore |
@@ -70,6 +71,8 @@ mod service;
 mod shards;
 #[cfg(feature = "sql")]
 pub mod sql;
+mod state;
+mod state_file;
 mod tasks;
 pub mod terminal;
 #[cfg(feature = "testing")]

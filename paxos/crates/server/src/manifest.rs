@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{self, ErrorKind, Write as _},
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
@@ -15,14 +15,16 @@ use crate::{
     error::{GroupCountError, Mismatch, StartError},
     program::Program,
     restore::{Phase, Record},
+    state_file,
 };
 
 pub(crate) const FORMAT: u32 = 2;
 /// The same fields, on a node that may lack some groups. It only ever joins any group but the first.
 const SHARDED_FORMAT: u32 = 3;
 
-/// Keeps an update of a running node's manifest from undoing another.
-static UPDATING: Mutex<()> = Mutex::new(());
+/// An empty file that exists from before the first manifest until the node has its log and any restored data. Without
+/// it, a missing log is a lost one. Losing files can therefore never make a node bootstrap or restore again.
+const FIRST_START: &str = "first-start";
 
 /// The identity of a node. Only the format, the addresses and the progress of a restore change after the first start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,16 +77,16 @@ impl Manifest {
     /// Reads and validates the manifest in `directory`, if there is one.
     pub(crate) fn read(program: Program, directory: &Path) -> Result<Option<Self>, StartError> {
         let file = Self::path(program, directory);
-        let text = match fs::read(&file) {
-            Ok(text) => text,
-            // A path that cannot be a directory is reported when the store tries to create it.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                return Ok(None);
+        let text = match state_file::read(&file) {
+            Ok(Some(text)) => text,
+            Ok(None) => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                return Err(StartError::Manifest(file, error.to_string()));
             }
             Err(error) => return Err(StartError::DirectoryIo("read", directory.into(), error)),
         };
         let manifest: Self =
-            serde_json::from_slice(&text).map_err(|error| StartError::Manifest(file, error))?;
+            serde_json::from_str(&text).map_err(|error| StartError::Manifest(file, error.to_string()))?;
         if manifest.format != FORMAT && !manifest.is_sharded() {
             return Err(StartError::Mismatch(directory.into(), Mismatch::Format(manifest.format)));
         }
@@ -95,24 +97,9 @@ impl Manifest {
 
     /// Replaces the manifest atomically and durably.
     pub(crate) fn write(&self, program: Program, directory: &Path) -> Result<(), StartError> {
-        let write = || -> io::Result<()> {
-            paxos::directory::create(directory)?;
-            replace_file(
-                &Self::path(program, directory),
-                (serde_json::to_string_pretty(self)? + "\n").as_bytes(),
-            )
-        };
+        let write =
+            || state_file::write(&Self::path(program, directory), &serde_json::to_string_pretty(self)?);
         write().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
-    }
-
-    /// Changes the manifest that a running node has stored, if it has one.
-    pub(crate) fn update(
-        program: Program,
-        directory: &Path,
-        change: impl FnOnce(Self) -> Self,
-    ) -> Result<(), StartError> {
-        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
-        Self::read(program, directory)?.map_or(Ok(()), |stored| change(stored).write(program, directory))
     }
 
     pub(crate) const fn is_sharded(&self) -> bool {
@@ -176,13 +163,45 @@ fn from_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::
     id.map(ClusterId).map_err(|_| D::Error::custom("the cluster id is not a hexadecimal number"))
 }
 
-/// Replaces a file atomically and durably. Calls for one file must not overlap.
-pub(crate) fn replace_file(file: &Path, contents: &[u8]) -> io::Result<()> {
-    // A fixed name, so that crashes cannot accumulate temporary files.
-    let temporary = file.with_extension("tmp");
-    let mut to = paxos::directory::private().write(true).create(true).truncate(true).open(&temporary)?;
-    to.write_all(contents)?;
-    to.sync_all()?;
-    fs::rename(temporary, file)?;
-    paxos::directory::sync(file.parent().unwrap_or(file))
+/// Whether the node in `directory` has never served.
+pub(crate) fn is_first_start(directory: &Path) -> bool {
+    directory.join(FIRST_START).exists()
+}
+
+pub(crate) fn begin_first_start(directory: &Path) -> Result<(), StartError> {
+    let create = || {
+        paxos::directory::create(directory)?;
+        paxos::directory::replace_file(&directory.join(FIRST_START), b"")
+    };
+    create().map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
+}
+
+pub(crate) fn end_first_start(directory: &Path) -> Result<(), StartError> {
+    if !is_first_start(directory) {
+        return Ok(());
+    }
+    let removed =
+        fs::remove_file(directory.join(FIRST_START)).and_then(|()| paxos::directory::sync(directory));
+    removed.map_err(|error| StartError::DirectoryIo("write to", directory.into(), error))
+}
+
+/// The manifest of a running node. The file is only ever written from this copy.
+#[derive(Debug)]
+pub(crate) struct ManifestFile {
+    program: Program,
+    directory: PathBuf,
+    current: Mutex<Manifest>,
+}
+
+impl ManifestFile {
+    pub(crate) const fn new(program: Program, directory: PathBuf, current: Manifest) -> Self {
+        Self { program, directory, current: Mutex::new(current) }
+    }
+
+    /// Blocks. Even without a change, this repairs a file that is lost or damaged.
+    pub(crate) fn update(&self, change: impl FnOnce(Manifest) -> Manifest) -> Result<(), StartError> {
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        *current = change(current.clone());
+        current.write(self.program, &self.directory)
+    }
 }

@@ -445,6 +445,19 @@ impl Guard {
         lock(&self.state).skips.decided.clone()
     }
 
+    /// Writes the skips again if the stored ones are lost or damaged. Blocks.
+    pub(crate) fn scrub(&self) -> Result<(), SnapshotError> {
+        let is_open = lock(&self.is_open);
+        let Some(store) = self.store.as_ref().filter(|_| *is_open).and_then(Weak::upgrade) else {
+            return Ok(());
+        };
+        let skips = lock(&self.state).skips.clone();
+        if store::call(|| poison::load(&*store, self.group)).is_ok_and(|(_, stored)| stored == skips) {
+            return Ok(());
+        }
+        self.write(*is_open, Metadata::Skips, &poison::encode(&skips))
+    }
+
     /// Whether the machine has advanced since the progress was stored.
     pub(crate) fn is_progress_outdated(&self) -> bool {
         let state = lock(&self.state);

@@ -20,6 +20,7 @@ use crate::{
         request::Caller,
         shared::Shared,
         storage::{self, Done, Write},
+        tombstones,
         watchdog::Activity,
     },
     types::{Identity, NodeId, Slot, Time, WriteOp},
@@ -228,6 +229,7 @@ impl Io for Effects<'_> {
             Notice::Departed { node, address } => {
                 environment.update_peers(|book| book.note_departed(node, address));
             }
+            Notice::Tombstone(tombstone) => drop(tombstones::write(environment, shared.id, &tombstone)),
             Notice::Compared(comparison) => _ = shared.comparison.send_replace(Some(comparison)),
         }
     }

@@ -61,6 +61,7 @@ impl Driver {
             Event::Host(event) => self.host.handle(now, io, event)?,
             Event::Request(request) => self.host.request(now, io, request.0, request.1),
             Event::Status(reply) => reply.answer(self.host.status(now)),
+            Event::StatusWithoutDigest(reply) => reply.answer(self.host.status_without_digest(now)),
             Event::Subscriber(request) => self.executor.subscribers.add(request.0, request.1),
             Event::Wake => {}
             Event::Stop(why) => return Err(End::Stopped(why.into())),

@@ -194,6 +194,19 @@ impl FileSnapshots {
         files.clone()
     }
 
+    /// Gives a snapshot that was set aside its name back, if it has been repaired or can be read again.
+    fn reinstate_repaired(&self, files: &GroupFiles) -> Result<(), SnapshotError> {
+        for name in files.names()?.into_iter().filter(|name| name.kind == Kind::Damaged) {
+            let path = files.path(name);
+            if files.verify(&path, name.upto).is_ok() {
+                self.disk
+                    .rename(&path, &files.path(Name::whole(name.upto)))
+                    .map_err(failed("renaming", &path))?;
+            }
+        }
+        Ok(())
+    }
+
     fn check_poison(&self) -> Result<(), SnapshotError> {
         match self.poisoned.get() {
             Some(why) => Err(SnapshotError::Poisoned(why.clone())),
@@ -238,6 +251,8 @@ impl FileSnapshots {
     ) -> Result<(), SnapshotError> {
         self.check_poison()?;
         let files = self.files(header.group);
+        // The directory may have been deleted while the store was open.
+        *lock(&files.made) &= files.directory.is_dir();
         self.make(&files)?;
         let path = files.path(Name::saving(header.upto));
         let saved = save(&files, &path);
@@ -333,6 +348,7 @@ impl FileSnapshots {
 impl SnapshotStore for FileSnapshots {
     fn newest(&self, group: GroupId) -> Result<Found, SnapshotError> {
         let files = self.files(group);
+        self.reinstate_repaired(&files)?;
         let mut whole = files.names()?;
         whole.retain(|name| name.kind == Kind::Whole);
         whole.sort_unstable_by_key(|name| name.upto);
@@ -347,7 +363,7 @@ impl SnapshotStore for FileSnapshots {
                     // If the rename fails, the damage is simply detected again next time.
                     let aside = files.path(Name::damaged(upto));
                     let _ = self.disk.rename(&files.path(name), &aside);
-                    found.damaged.push((upto, detail));
+                    found.damaged.push((upto, format!("{detail} in {}", files.path(name).display())));
                 }
                 Err(error) => return Err(error),
             }
@@ -484,6 +500,9 @@ impl GroupFiles {
 
     /// Classifies a read error as damage, an unsupported format or an I/O error.
     fn unreadable(&self, path: &Path, upto: Slot, error: io::Error) -> SnapshotError {
+        if crate::directory::is_media_error(&error) {
+            return SnapshotError::Damaged { group: self.group, upto, detail: error.to_string() };
+        }
         encoding::classify(self.group, upto, &error).unwrap_or_else(|| failed("reading", path)(error))
     }
 }

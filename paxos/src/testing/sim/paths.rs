@@ -53,7 +53,7 @@ paths! {
     WriteOp { HardState Accept Trim RemoveGroup }
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
-        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped
+        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }
@@ -66,7 +66,7 @@ paths! {
         Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored
     }
     Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
-    Notice { Leader Membership Stranger Peers Departed Compared }
+    Notice { Leader Membership Stranger Peers Departed Compared Tombstone }
 }
 
 /// Whether a search must reach this variant.
@@ -75,6 +75,8 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         "JobKind::SaveCheckpoint" | "JobKind::RemoveSnapshots" => is_on_disk,
         // A peer's evidence almost always reaches a rolled-back voter before its leader sends this.
         "Message::RolledBack" => false,
+        // Simulated nodes scrub only their logs, and never create a group again.
+        path if ["Event::SnapshotLost", "Notice::Tombstone"].contains(&path) => false,
         _ => true,
     }
 }

@@ -4,7 +4,7 @@ use std::{
     fmt,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -23,8 +23,7 @@ use super::{
     http::Http,
     observations::Observations,
     placement_report::PlacementReport,
-    readiness::Readiness,
-    report::{FullReport, Report},
+    report::{FullReport, GroupReport, Report},
     request::{Request, RequestError},
     sharding::Sharding,
     status::{groups_and_alarms, handover_report},
@@ -32,11 +31,14 @@ use super::{
 };
 use crate::{
     archive::Archiver,
+    error::StartError,
     failure::Failure,
+    manifest::{Manifest, ManifestFile},
     net::Certificates,
     platform::{Prober, Startup, System},
     program::Program,
-    restore::{self, Phase},
+    restore::Phase,
+    state::{Event, InSync, Stage, State},
 };
 
 const WARNING_INTERVAL: Duration = Duration::from_millis(500);
@@ -75,7 +77,11 @@ pub(crate) struct Shared {
     /// Where this node accepts administrative requests. Empty on a witness.
     pub(crate) endpoint: String,
     pub(crate) initial_members: Vec<u64>,
-    pub(crate) restore: restore::Status,
+    pub(crate) state: State,
+    /// `None` if the node stores nothing.
+    pub(crate) manifest: Option<ManifestFile>,
+    /// Why the node could not restart from its data directory.
+    pub(crate) directory_fault: watch::Sender<Option<String>>,
     /// Present while the node runs, if the cluster can be sharded.
     pub(crate) sharding: watch::Sender<Option<Sharding>>,
     pub(crate) archiver: OnceLock<Arc<Archiver>>,
@@ -84,10 +90,9 @@ pub(crate) struct Shared {
     /// The open connections to the service's routes.
     pub(crate) connections: AtomicUsize,
     pub(crate) startup: Startup,
-    pub(crate) readiness: Readiness,
+
     pub(crate) started: Instant,
-    pub(crate) is_serving: AtomicBool,
-    pub(crate) is_stopping: AtomicBool,
+    /// The reason for [`Stage::Ending`].
     pub(crate) stop: SetOnce<Stop>,
 }
 
@@ -106,17 +111,18 @@ impl Shared {
             http: None,
             endpoint: String::new(),
             initial_members: Vec::new(),
-            restore: restore::Status::new(Phase::Complete),
+            state: State::serving(),
+            manifest: None,
+            directory_fault: watch::Sender::default(),
             sharding: watch::Sender::default(),
             archiver: OnceLock::new(),
             activity: Activity::default(),
             observations: watch::Sender::default(),
             connections: AtomicUsize::default(),
             startup: Startup::default(),
-            readiness: Readiness::default(),
+
             started: Instant::now(),
-            is_serving: AtomicBool::default(),
-            is_stopping: AtomicBool::default(),
+
             stop: SetOnce::new(),
         }
     }
@@ -133,7 +139,7 @@ impl LocalNode {
     ) -> Self {
         let prober = Prober { platform: Arc::new(System(program.plugins)), security };
         let shared = Shared::new(program, owner, consensus, prober);
-        Self(Arc::new(Shared { request_timeout, is_serving: true.into(), ..shared }))
+        Self(Arc::new(Shared { request_timeout, ..shared }))
     }
 
     /// Executes a request in the selected groups, in parallel. A [`Protocol`](super::Protocol) returns the JSON of
@@ -154,7 +160,8 @@ impl LocalNode {
         alarms.extend(node.archiver.get().and_then(|archiver| archiver.alarm()));
         let obstacle = self.obstacle(view);
         let (stopping, seen) = (self.is_stopping(), node.observations.borrow().clone());
-        let ready = !stopping && obstacle.is_none() && groups.iter().all(|group| group.in_sync);
+        let ready = node.state.get().is_ready(in_sync(view, &groups));
+        alarms.extend(self.restart_alarm());
         alarms.extend(obstacle);
         let report = Report {
             node_id: node.owner.node.0,
@@ -179,6 +186,11 @@ impl LocalNode {
         let maintenance = node.consensus.upgrade().into_iter().flat_map(|it| it.maintenance());
         FullReport {
             report,
+            identity: context.groups.first().and_then(|first| Some(first.identity()?.to_string())),
+            has_rival: node
+                .consensus
+                .upgrade()
+                .is_some_and(|it| it.strangers().iter().any(|it| it.is_foreign)),
             handovers: context.groups.iter().filter_map(handover_report).collect(),
             automatic_membership: node.activity.lines(),
             maintenance: Some(maintenance.map(|(node, left)| (node.0.to_string(), left.as_secs())).collect()),
@@ -196,7 +208,7 @@ impl LocalNode {
     /// or write may be served until this is false, which it then stays.
     #[inline]
     pub fn is_restoring(&self) -> bool {
-        !self.0.restore.is_complete()
+        !self.0.state.admits_clients()
     }
 
     /// Whether the node may lack some groups. It can change only with the placement map.
@@ -206,11 +218,12 @@ impl LocalNode {
 
     /// Whether a graceful shutdown has begun.
     pub fn is_stopping(&self) -> bool {
-        self.0.is_stopping.load(Relaxed)
+        self.0.state.get().stage == Stage::Stopping
     }
 
     /// Makes [`Node::stop_requested`](crate::Node::stop_requested) return. Only the first call has an effect.
     pub fn request_stop(&self, why: Stop) {
+        self.0.state.advance(Event::StopRequested);
         let _ = self.0.stop.set(why);
     }
 
@@ -246,26 +259,42 @@ impl LocalNode {
     }
 
     /// Whether clients should be sent to this node, whose status is `report`.
-    pub(crate) fn takes_traffic(&self, report: &Report) -> bool {
-        !self.is_restoring() && self.0.is_serving.load(Relaxed) && self.0.readiness.takes_traffic(report)
+    pub(crate) fn takes_traffic(&self, view: &dyn View, report: &Report) -> bool {
+        !report.stopping && self.0.state.get().takes_traffic(in_sync(view, &report.groups))
+    }
+
+    /// Blocks.
+    pub(crate) fn update_manifest(
+        &self,
+        change: impl FnOnce(Manifest) -> Manifest,
+    ) -> Result<(), StartError> {
+        self.0.manifest.as_ref().map_or(Ok(()), |file| file.update(change))
+    }
+
+    fn restart_alarm(&self) -> Option<String> {
+        let scrubbed = || self.0.consensus.upgrade()?.restart_obstacles().into_iter().next();
+        let why = self.0.directory_fault.borrow().clone().or_else(scrubbed)?;
+        Some(format!(
+            "it could not restart from its files: {why}. If this lasts, save a backup, then rebuild the node"
+        ))
     }
 
     /// Why the node is not ready, apart from the state of its replicas.
     pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
-        if self.0.restore.phase() == Phase::Copying || self.0.restore.awaits_replicas() {
-            let program = self.0.program;
-            return Some(format!(
+        let (state, program) = (self.0.state.get(), self.0.program);
+        let has_halted = || view.groups().first().is_some_and(|group| group.halted().is_some());
+        Some(match state.stage {
+            Stage::Stopping => return None,
+            Stage::Ending => "this node is about to stop; see its log".into(),
+            _ if state.restore == Phase::Copying => format!(
                 "the restored groups have not all been loaded and copied yet; see '{program} placement show'"
-            ));
-        }
-        if self.0.is_serving.load(Relaxed) {
-            return view.obstacle().or_else(|| self.0.readiness.obstacle());
-        }
-        let has_halted = view.groups().first().is_some_and(|group| group.halted().is_some());
-        Some(if has_halted {
-            "this node has halted during its startup".into()
-        } else {
-            self.0.startup.stage().to_string()
+            ),
+            Stage::Starting if has_halted() => "this node has halted during its startup".into(),
+            Stage::Starting => self.0.startup.stage().to_string(),
+            Stage::Joining { unlinked: Some(node) } => {
+                format!("it has no link to node {node} yet, which may be down or know only its old address")
+            }
+            Stage::Joining { unlinked: None } | Stage::Serving => return view.obstacle(),
         })
     }
 
@@ -282,9 +311,17 @@ impl LocalNode {
             prober: &node.prober,
             request_timeout: node.request_timeout,
             data_dir: node.data_dir.as_deref(),
-            restorers: (node.restore.phase() <= Phase::AwaitingMajority).then_some(&node.initial_members),
+            restorers: (node.state.get().restore <= Phase::AwaitingMajority).then_some(&node.initial_members),
             endpoint_of: Box::new(move |member| view.endpoint(member).or_else(|| self.endpoint(member))),
         }
+    }
+}
+
+fn in_sync(view: &dyn View, groups: &[GroupReport]) -> InSync {
+    match groups.iter().filter(|group| group.in_sync).count() {
+        0 => InSync::None,
+        count if count == groups.len() && view.obstacle().is_none() => InSync::All,
+        _ => InSync::Some,
     }
 }
 

@@ -1,36 +1,42 @@
-//! Maintenance of a node. Any node may come to lead, so the client notifies all, and each stores the end time.
+//! Maintenance of a node. The client notifies all nodes that are up, the others learn of it from their peers, and each
+//! stores it.
 
 use std::{
-    collections::BTreeMap,
-    fs,
+    collections::{BTreeMap, BTreeSet},
+    io,
     path::Path,
+    sync::{Mutex, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
 use paxos::NodeId;
-use tokio::sync::Mutex;
+use serde::de::DeserializeOwned;
 
 use super::{
     client::{Client, exit_status, require_current_release},
     context::Context,
     outcome::{Outcome, Reason},
     protocol::CallFailure,
+    report::{GroupReport, MemberReport, Report},
     request::{Action, RequestError},
 };
 use crate::{
     failure::{Exit, Failure, Result},
-    manifest::replace_file,
+    platform::Prober,
+    state_file,
 };
 
-/// Maps node ids to Unix times in seconds.
-const FILE: &str = "maintenance.json";
+/// The latest request for each node, including cancellations.
+const REQUESTS: &str = "maintenance-requests.json";
+/// Maps node ids to Unix times in seconds, for release 0.2.3.
+const ENDS: &str = "maintenance.json";
 const MAX_DURATION: Duration = Duration::from_hours(30 * 24);
 /// A machine that is switched off does not refuse connections.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-static SAVING: Mutex<()> = Mutex::const_new(());
+static SAVING: Mutex<()> = Mutex::new(());
 
 pub(super) async fn execute(
     local: &Context<'_>,
@@ -49,47 +55,81 @@ pub(super) async fn execute(
         return Ok(Outcome::failure(first, Reason::NotFound, why));
     }
     consensus.set_maintenance(node, duration);
-    if let Some(file) = local.data_dir.map(|root| root.join(FILE)) {
-        // Held until the file is replaced, so that an older state never overwrites a newer one.
-        let saving = SAVING.lock().await;
-        let (platform, remaining) = (&local.prober.platform, consensus.maintenance());
-        drop(consensus);
-        let now = platform.unix_time();
-        let ends: BTreeMap<_, _> =
-            remaining.into_iter().map(|(node, left)| (node.0, (now + left).as_secs() + 1)).collect();
-        let save = move || {
-            let _saving = saving;
-            replace_file(&file, &serde_json::to_vec(&ends)?)
-        };
-        let saved = platform.blocking(move || save().map_err(|error| error.to_string())).await;
-        saved
-            .map_err(|error| error.to_string())
-            .flatten()
-            .map_err(|why| format!("cannot write {FILE}: {why}"))?;
+    drop(consensus);
+    if let Some(root) = local.data_dir {
+        save(local.consensus, local.prober, root)
+            .await
+            .map_err(|why| format!("cannot write {REQUESTS}: {why}"))?;
     }
     Ok(Outcome::success(first))
 }
 
+/// Stores what the node knows, if that has changed.
+pub(crate) async fn save(consensus: &Weak<paxos::Node>, prober: &Prober, data_dir: &Path) -> io::Result<()> {
+    let (consensus, root) = (consensus.clone(), data_dir.to_owned());
+    let save = move || {
+        // Held until the files are replaced, so that an older state never overwrites a newer one.
+        let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
+        let requests = consensus.upgrade().map(|node| node.merge_maintenance(Vec::new())).unwrap_or_default();
+        if requests.is_empty() {
+            return Ok(());
+        }
+        let ends: BTreeMap<_, _> =
+            requests.iter().map(|(node, (_, end))| (node.0, end.div_ceil(1_000))).collect();
+        state_file::write(&root.join(REQUESTS), &serde_json::to_string(&requests)?)?;
+        state_file::write(&root.join(ENDS), &serde_json::to_string(&ends)?)
+    };
+    prober.platform.blocking(save).await?
+}
+
 /// Resumes the maintenance that a node knew of before its restart.
-pub(crate) fn resume(consensus: &paxos::Node, data_dir: &Path, unix_time: Duration) {
-    let Ok(json) = fs::read(data_dir.join(FILE)) else { return };
-    let ends = serde_json::from_slice::<BTreeMap<u64, u64>>(&json);
-    let ends = ends.inspect_err(|error| tracing::warn!(%error, "ignoring {FILE}, which is damaged"));
-    for (node, end) in ends.unwrap_or_default() {
-        consensus.set_maintenance(
-            NodeId(node),
-            Duration::from_secs(end).saturating_sub(unix_time).min(MAX_DURATION),
-        );
-    }
+pub(crate) fn resume(consensus: &paxos::Node, data_dir: &Path) {
+    let ends: BTreeMap<u64, u64> = load(&data_dir.join(ENDS));
+    consensus.merge_maintenance(
+        ends.into_iter().map(|(node, end)| (NodeId(node), (0, end.saturating_mul(1_000)))).collect(),
+    );
+    consensus.merge_maintenance(load(&data_dir.join(REQUESTS)));
+}
+
+fn load<T: Default + DeserializeOwned>(file: &Path) -> T {
+    let parsed =
+        state_file::read(file).and_then(|text| Ok(text.map(|it| serde_json::from_str(&it)).transpose()?));
+    let parsed =
+        parsed.inspect_err(|error| tracing::warn!(%error, "ignoring {}, which is damaged", file.display()));
+    parsed.ok().flatten().unwrap_or_default()
+}
+
+/// The groups that have no majority in sync without `node`.
+fn needing(node: u64, reports: &[&Report]) -> BTreeSet<u32> {
+    let is_in_sync = |group: u32, voter: &MemberReport| match reports.iter().find(|it| it.node_id == voter.id)
+    {
+        Some(report) => report.groups.iter().any(|it| it.group == group && it.in_sync),
+        None => voter.is_witness() && voter.alive == Some(true),
+    };
+    let needs = |group: &&GroupReport| {
+        let voters = || group.members.iter().filter(|member| member.votes());
+        let others = voters().filter(|voter| voter.id != node && is_in_sync(group.group, voter));
+        voters().any(|voter| voter.id == node) && others.count() <= voters().count() / 2
+    };
+    reports.iter().flat_map(|report| &report.groups).filter(needs).map(|group| group.group).collect()
+}
+
+/// What the operator should know after a request for maintenance.
+pub(crate) struct Caveats {
+    pub(crate) unreachable: Vec<String>,
+    /// The groups that would stop together with the node.
+    pub(crate) needed_by: BTreeSet<u32>,
 }
 
 impl Client {
-    /// Begins the maintenance of `node` and waits until it leads nothing, or ends it if `duration` is zero. Returns
-    /// the endpoints that could not be reached.
-    pub(crate) async fn maintain(&self, node: u64, duration: Duration) -> Result<Vec<String>> {
+    /// Begins the maintenance of `node` and waits until it leads nothing, or ends it if `duration` is zero.
+    pub(crate) async fn maintain(&self, node: u64, duration: Duration) -> Result<Caveats> {
         let survey = Self { timeout: self.timeout.min(SURVEY_TIMEOUT), ..self.clone() }.whole_cluster().await;
         let answers = survey.ask_all().await;
         require_current_release(&answers, "maintenance")?;
+        let reports: Vec<_> =
+            answers.iter().flat_map(|(_, answer)| answer).map(|full| &full.report).collect();
+        let needed_by = if duration.is_zero() { BTreeSet::new() } else { needing(node, &reports) };
         let cluster = Self { group: None, timeout: self.timeout, ..survey };
         let nodes = cluster.each_node().zip(answers);
         let (up, down): (Vec<_>, Vec<_>) =
@@ -108,7 +148,7 @@ impl Client {
         if let Some(((_, client), _)) = own.filter(|_| !duration.is_zero()) {
             client.wait_until_follower(node).await?;
         }
-        Ok(down.into_iter().map(|((endpoint, _), _)| endpoint).collect())
+        Ok(Caveats { unreachable: down.into_iter().map(|((endpoint, _), _)| endpoint).collect(), needed_by })
     }
 
     /// The only endpoint is that of `node`.

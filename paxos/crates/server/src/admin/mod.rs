@@ -23,7 +23,7 @@ mod placement;
 mod placement_report;
 mod poison;
 mod protocol;
-mod readiness;
+
 mod remote;
 mod report;
 mod request;

@@ -128,7 +128,7 @@ impl Admin {
     /// Takes the leaders off a node, and suspends its replacement for `duration`. Zero ends that. Returns the
     /// endpoints of the members that could not be reached.
     pub async fn maintain(&self, node: u64, duration: Duration) -> Result<Vec<String>> {
-        self.client().maintain(node, duration).await
+        self.client().maintain(node, duration).await.map(|caveats| caveats.unreachable)
     }
 
     /// Adds `new`, and swaps it with `old` once it has caught up `within` this time.

@@ -13,6 +13,12 @@ pub struct FullReport {
     /// The fields that every release has.
     #[serde(flatten)]
     pub report: Report,
+    /// The identity of the cluster's bootstrap, once the node knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) identity: Option<String>,
+    /// Whether a node of another bootstrap with the same name contacts this one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_rival: bool,
     /// The last leadership transfer of each group that has had one since this node started.
     #[serde(default)]
     pub(crate) handovers: Vec<HandoverReport>,

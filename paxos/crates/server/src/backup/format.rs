@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use paxos::{GroupId, StateMachine, node::Poison};
+use paxos::{ApplyCommand, GroupId, StateMachine, node::Poison};
 
 use super::salvage::Directory;
 use crate::failure::Result;
@@ -43,6 +43,12 @@ pub trait BackupFormat: Debug + Send + Sync {
 
     /// The machines on which an archive is verified. They may keep files in the empty directory `scratch`.
     fn machines(&self, scratch: &Path) -> io::Result<OpenMachine>;
+
+    /// When a command was proposed, in Unix milliseconds, or 0 if it changes nothing that a restore keeps. The archive
+    /// uses this for entries whose uploader has restarted since they were chosen. It must not block.
+    fn time_of(&self, _command: &ApplyCommand) -> Option<u64> {
+        None
+    }
 }
 
 /// Describes a backup.

@@ -12,6 +12,7 @@ use crate::{
     admin::{
         Action, Goal, Listing, Outcome, Protocol,
         client::{Client, exit_status},
+        maintenance::Caveats,
     },
     failure::{Exit, Result},
     net::is_address,
@@ -219,17 +220,25 @@ async fn maintain(
     id: u64,
     duration: Duration,
 ) -> Result {
-    let (unreachable, seconds) = (options.client(protocol).maintain(id, duration).await?, duration.as_secs());
+    let Caveats { unreachable, needed_by } = options.client(protocol).maintain(id, duration).await?;
+    let seconds = duration.as_secs();
     match options.output {
         OutputFormat::Json => {
-            print_json(&serde_json::json!({"id": id, "seconds": seconds, "unreachable": unreachable}));
+            print_json(
+                &serde_json::json!({"id": id, "seconds": seconds, "unreachable": unreachable, "needed_by": needed_by}),
+            );
         }
         OutputFormat::Table if duration.is_zero() => print_line!("Node {id} is no longer in maintenance."),
         OutputFormat::Table => print_line!("Node {id} leads no group, and is not replaced for {seconds} s."),
     }
     for endpoint in unreachable {
         eprint_line!(
-            "warning: {endpoint} is unreachable; if it is another node, repeat this when it is back"
+            "warning: {endpoint} is unreachable; from release 0.2.4 on, a node learns of this when it is back"
+        );
+    }
+    if let Some(group) = needed_by.first() {
+        eprint_line!(
+            "warning: do not stop node {id} yet: group {group} would lose its majority; see 'status'"
         );
     }
     Ok(Exit::Ok)

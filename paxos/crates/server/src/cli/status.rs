@@ -58,6 +58,15 @@ fn failure(answers: &[Answer]) -> Option<String> {
     })
 }
 
+/// Two clusters may each look healthy, and accept writes that the other never sees.
+fn second_cluster(answers: &[Answer]) -> Option<String> {
+    let nodes = || answers.iter().flat_map(|(_, answer)| answer);
+    let identities: BTreeSet<_> = nodes().flat_map(|node| &node.identity).collect();
+    let advice = "check --endpoints, and see 'Accidental bootstrap' in the recovery manual";
+    (identities.len() > 1 || nodes().any(|node| node.has_rival))
+        .then(|| format!("there is a second cluster, with its own data: {advice}"))
+}
+
 /// A table of nodes, and a line for each problem. The replicas have a table if there is one group, or with `wide`.
 pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String {
     let is_short = !wide && reports(answers).any(|report| report.groups.len() > 1);
@@ -235,7 +244,8 @@ pub(super) async fn run(
     }
     loop {
         let answers = client.ask_cluster().await;
-        let (reports, failure) = (reports(&answers).collect::<Vec<_>>(), failure(&answers));
+        let (reports, failure) =
+            (reports(&answers).collect::<Vec<_>>(), failure(&answers).or_else(|| second_cluster(&answers)));
         let text = match options.output {
             OutputFormat::Table => {
                 let verdict =

@@ -38,7 +38,7 @@ pub(super) async fn run(setup: &Setup, LocalNode(local): &LocalNode, groups: &[G
     let mut observer = Observer::default();
     loop {
         sleep(INTERVAL).await;
-        let status = first.status().await.replica;
+        let status = first.status_without_digest().await.replica;
         let is_leader = status.leader.is_some_and(|ballot| ballot.node == first.node());
         let node = local.consensus.upgrade().filter(|_| is_leader);
         let Some(healths) = node.map(|node| observer.update(&node, &status, policy.replace_after)) else {

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::{bootstrap, bootstrap::Origin, setup::Setup};
+use super::{bootstrap, bootstrap::Origin, rebuild::KEPT, setup::Setup};
 use crate::{
     config::NodeConfig,
     error::{Mismatch, StartError},
@@ -30,7 +30,7 @@ pub(super) fn load(setup: &Setup) -> Result<Option<Manifest>, StartError> {
         // All nodes share their settings, including those that join later.
         _ if config.automatic.discovers() => {}
         // An initial member that was rebuilt may return to its usual settings.
-        (Some(_), None) if stored.members.is_empty() && stored.is_sharded() && config.cluster.is_some() => {}
+        (Some(_), None) if stored.members.is_empty() && stored.is_sharded() => {}
         (Some(source), None) => return Err(mismatch(Mismatch::NotRestored(source.flag()))),
         // An unfinished restore has served nothing, and may have failed because of the point that it was given.
         (Some(source), Some(_)) if is_loading && is_url(&source.name) => setup.check_backup(source)?,
@@ -77,7 +77,9 @@ fn check_members(setup: &Setup, stored: &Manifest) -> Result<(), Mismatch> {
     let Some(members) = &setup.config.cluster else { return Ok(()) };
     if stored.members.is_empty() {
         // An initial member that was rebuilt with `--join` may return to its usual settings.
-        return if members.get(&stored.node) == Some(&stored.peer) { Ok(()) } else { Err(Mismatch::Joined) };
+        let is_listed =
+            members.get(&stored.node).is_some_and(|peer| *peer == stored.peer || stored.is_sharded());
+        return if is_listed { Ok(()) } else { Err(Mismatch::Joined) };
     }
     if !members.keys().eq(stored.members.keys()) {
         let [stored, given] = [&stored.members, members].map(|members| members.keys().copied().collect());
@@ -112,6 +114,11 @@ pub(super) fn with_new_addresses(config: &NodeConfig, stored: &Manifest) -> Mani
     } else if has_cluster_moved(config, stored) {
         let others = members.into_iter().flatten().filter(|(id, _)| **id != config.id);
         manifest.join = others.map(|(_, address)| address.clone()).collect();
+    }
+    // A rebuilt node has noted the present members, whereas its flags may be years old.
+    if !config.automatic.discovers() && config.data_dir.join(KEPT).exists() {
+        manifest.join.retain(|seed| !stored.join.contains(seed));
+        manifest.join.splice(..0, stored.join.iter().cloned());
     }
     manifest
 }

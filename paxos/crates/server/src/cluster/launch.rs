@@ -15,7 +15,7 @@ use super::{
 use crate::{
     admin::{Action, PlacementChange, PlacementReport, Protocol, from_json},
     error::{ConfigError, StartError},
-    manifest::Manifest,
+    manifest::{Manifest, end_first_start},
     net::is_url,
     platform::Startup,
     restore::Phase,
@@ -37,6 +37,7 @@ impl Launch {
     /// Reads the manifest, or makes one for a new node, which may wait for other nodes.
     pub(crate) async fn new(setup: Setup, startup: &Startup) -> Result<Self, StartError> {
         let config = &setup.config;
+
         rebuild::set_data_aside(&setup)?;
         rebuild::prepare_join(&setup)?;
         let Some(stored) = directory::load(&setup)? else {
@@ -135,11 +136,15 @@ impl Launch {
         Ok(())
     }
 
-    /// Records that the backup is durably loaded, if this node has had to load it.
+    /// Records that the node has a log, and that any backup that it had to load is durable.
     pub(crate) fn finish_loading(&mut self) -> Result<(), StartError> {
         if self.manifest.restore_phase() == Phase::Loading {
             self.manifest = self.manifest.clone().after(Phase::Loading);
         }
-        self.save()
+        self.save()?;
+        if self.setup.config.storage.is_durable() {
+            end_first_start(&self.setup.config.data_dir)?;
+        }
+        Ok(())
     }
 }

@@ -28,6 +28,7 @@ pub(crate) use self::{
     discovery::{find_peers, is_witness, probe},
     launch::Launch,
     membership::MembershipTask,
+    rebuild::is_being_rebuilt,
     rendezvous::Rendezvous,
     setup::Setup,
 };

@@ -2,13 +2,14 @@
 
 use std::{future::pending, time::Duration};
 
-use paxos::{Group, Membership, NodeId, placement::Map, storage::Owner};
+use paxos::{Group, Membership, NodeId, placement::GroupEntry, storage::Owner};
 
 use super::{discovery, requests::Requests};
 use crate::{
-    admin::{Goal, LocalNode, Sharding},
+    admin::{Goal, LocalNode},
     manifest::Manifest,
     restore::Phase,
+    state::Event,
 };
 
 /// How often the first member of a restored cluster looks for members that have not joined.
@@ -26,34 +27,24 @@ pub(super) async fn finish_restore(
     groups: &[Group],
     may_vote: impl Future<Output = ()>,
 ) {
-    let (manifest, status) = (&requests.manifest, &local.0.restore);
+    let (manifest, state) = (&requests.manifest, &local.0.state);
     let advance = async {
-        if status.phase() == Phase::CatchingUp {
+        if state.get().restore == Phase::CatchingUp {
             may_vote.await;
             become_voter(requests, groups).await;
-            status.enter(Phase::AwaitingMajority);
+            state.advance(Event::Restored(Phase::AwaitingMajority));
         }
-        if status.phase() == Phase::AwaitingMajority {
+        if state.get().restore == Phase::AwaitingMajority {
             wait_for_majority(requests, local, groups).await;
-            record(requests, Phase::AwaitingMajority);
-            status.enter(manifest.clone().after(Phase::AwaitingMajority).restore_phase());
+            record(local, Phase::AwaitingMajority);
+            state.advance(Event::Restored(manifest.clone().after(Phase::AwaitingMajority).restore_phase()));
         }
-        if status.phase() == Phase::Copying {
-            if let Some(sharding) = local.sharding() {
-                let mut map = sharding.placement.watch();
-                if map.wait_for(|map| is_copied(&sharding, map, manifest)).await.is_err() {
-                    return;
-                }
-                status.set_awaits_replicas(true);
+        if state.get().restore == Phase::Copying {
+            while !is_copied(local, manifest) {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            status.enter(Phase::Complete);
-        }
-        if let Some(sharding) = local.sharding().filter(|_| status.awaits_replicas()) {
-            let mut map = sharding.placement.watch();
-            if map.wait_for(|map| !sharding.is_on(map) || !may_be_needed(map, manifest)).await.is_ok() {
-                record(requests, Phase::Copying);
-                status.set_awaits_replicas(false);
-            }
+            record(local, Phase::Copying);
+            state.advance(Event::Restored(Phase::Complete));
         }
     };
     tokio::join!(advance, report_missing_members(requests, groups));
@@ -86,27 +77,24 @@ async fn wait_for_majority(Requests { setup, manifest, .. }: &Requests, local: &
 }
 
 /// After a failure, the next start repeats the `finished` phase.
-fn record(Requests { setup, .. }: &Requests, finished: Phase) {
-    if let Err(error) = Manifest::update(setup.program, &setup.config.data_dir, |it| it.after(finished)) {
+fn record(local: &LocalNode, finished: Phase) {
+    if let Err(error) = local.update_manifest(|it| it.after(finished)) {
         tracing::warn!(%error, "cannot record the progress of the restore");
     }
 }
 
-/// Whether every shard is on a majority of its intended voters.
-fn is_copied(sharding: &Sharding, map: &Map, manifest: &Manifest) -> bool {
-    let intended = intended_voters(map, manifest);
-    let has_majority = map.groups.values().all(|it| !it.is_unconfirmed && it.voters.len() > intended / 2);
-    !sharding.is_on(map) || map.groups.len() == sharding.shards().len() && has_majority
-}
-
-/// Whether some shard lacks a voter, and is not on this node.
-fn may_be_needed(map: &Map, manifest: &Manifest) -> bool {
-    let (intended, own) = (intended_voters(map, manifest), NodeId(manifest.node));
-    map.groups.values().any(|it| it.voters.len() < intended && !it.voters.contains(&own))
-}
-
-fn intended_voters(map: &Map, manifest: &Manifest) -> usize {
-    map.policy.voters.min(manifest.members.len()).min(map.nodes.len())
+/// Whether every shard is on a majority of its intended voters, and placement is not about to add another. A shard with
+/// two voters stops if either loses its disk.
+fn is_copied(local: &LocalNode, manifest: &Manifest) -> bool {
+    let Some((sharding, node)) = local.sharding().zip(local.0.consensus.upgrade()) else { return false };
+    let map = sharding.placement.watch().borrow().clone();
+    let intended = map.policy.voters.min(manifest.members.len()).min(map.nodes.len());
+    let are_all_up = node.peers().iter().all(|peer| peer.alive != Some(false) || peer.relay.is_some());
+    let is_moving = are_all_up && !map.policy.paused && node.maintenance().is_empty();
+    let is_done = |shard: &GroupEntry| {
+        !(shard.is_unconfirmed || shard.voters.len() <= intended / 2 || is_moving && map.can_grow(shard))
+    };
+    !sharding.is_on(&map) || map.groups.len() == sharding.shards().len() && map.groups.values().all(is_done)
 }
 
 /// Waits until `holds` has been true of every group's membership.

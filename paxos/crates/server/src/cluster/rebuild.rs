@@ -3,13 +3,7 @@
 //! The data is never deleted, because it may hold the only copy of some writes. A node that still keeps such data
 //! is not rebuilt again.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::{self, Write as _},
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::{ClusterId, Group, Member, NodeId, directory, storage::Owner};
@@ -20,15 +14,16 @@ use super::{
     setup::Setup,
 };
 use crate::{
-    admin::{GroupReport, LocalNode, MemberReport, Protocol, Report, witnesses},
+    admin::{FullReport, GroupReport, LocalNode, MemberReport, Protocol, Report, witnesses},
     error::StartError,
     manifest::Manifest,
+    state_file,
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Its existence makes the next start move the data into it, and then rename it to [`KEPT`].
 const PENDING: &str = "quarantined.partial";
-const KEPT: &str = "quarantined";
+pub(super) const KEPT: &str = "quarantined";
 /// The peer addresses of the other members, one per line. It moves with the data, and is deleted once it is used.
 const SEEDS: &str = "quarantined.peers";
 
@@ -41,14 +36,18 @@ pub(super) async fn wait_until_due(
 ) {
     let (config, kept) = (&setup.config, setup.config.data_dir.join(KEPT));
     let (cluster, line) = (local.0.owner.cluster, &local.0.activity.rebuild);
-    if !local.is_sharded() && (config.automatic.voters.is_none() || !config.automatic.discovers()) {
-        return std::future::pending().await;
-    }
+    let is_automatic = config.automatic.voters.is_some() && config.automatic.discovers();
     let (id, shown) = (config.id, kept.display());
     loop {
         sleep(INTERVAL).await;
         let groups = groups();
         let is_quarantined = groups.iter().any(|group| group.metrics().quarantined.get() > 0);
+        let peers =
+            if is_quarantined { ask_peers(setup, cluster, &groups, protocol).await } else { Vec::new() };
+        // A quarantined replica applies nothing, so this node may never have seen the placement map.
+        if !(is_automatic || local.is_sharded() || peers.iter().any(|peer| peer.placement.is_some())) {
+            continue;
+        }
         let obstacle = match (is_quarantined, kept.exists()) {
             (false, false) => {
                 line.clear();
@@ -61,7 +60,7 @@ pub(super) async fn wait_until_due(
                 continue;
             }
             (true, true) => format!("it still keeps earlier data in {shown}"),
-            (true, false) if !is_dispensable(setup, cluster, &groups, protocol).await => {
+            (true, false) if !is_dispensable(setup, &groups, &peers) => {
                 "the other voters do not form a healthy majority".into()
             }
             (true, false) => match schedule(&config.data_dir, &groups) {
@@ -84,22 +83,41 @@ fn others(groups: &[Group]) -> BTreeMap<NodeId, String> {
 
 /// Makes the next start set the data aside, and join through the present members.
 fn schedule(root: &Path, groups: &[Group]) -> io::Result<()> {
-    let mut seeds = directory::private().write(true).create(true).truncate(true).open(root.join(SEEDS))?;
-    others(groups).values().try_for_each(|address| writeln!(seeds, "{address}"))?;
-    seeds.sync_all()?;
+    let copied = bytes_on_other_disks(root, root.metadata()?.dev());
+    if directory::disk_space(root).is_some_and(|disk| disk.free < 2 * copied) {
+        return Err(io::Error::other(format!(
+            "it lacks the space for a copy of {copied} bytes on other disks"
+        )));
+    }
+    state_file::write(&root.join(SEEDS), &others(groups).into_values().collect::<Vec<_>>().join("\n"))?;
     directory::create(&root.join(PENDING))
+}
+
+fn bytes_on_other_disks(path: &Path, device: u64) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_on_other_disks(&entry.path(), device)).sum(),
+        Err(_) => path.metadata().ok().filter(|file| file.dev() != device).map_or(0, |file| file.len()),
+    }
+}
+
+async fn ask_peers(
+    setup: &Setup,
+    cluster: ClusterId,
+    own: &[Group],
+    protocol: &dyn Protocol,
+) -> Vec<FullReport> {
+    let ask = async |(node, address): (NodeId, String)| {
+        let (owner, introduction) = probe(setup, &address).await.ok()?;
+        let full = protocol.status(&introduction.clients, PEER_TIMEOUT).await.ok()?;
+        (owner == (Owner { cluster, node }) && full.report.node_id == node.0).then_some(full)
+    };
+    join_all(others(own).into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// Whether the other members say that each group of this node has a majority in sync without it. A node that is
 /// quarantined itself is not ready, so two of them never count on each other.
-async fn is_dispensable(setup: &Setup, cluster: ClusterId, own: &[Group], protocol: &dyn Protocol) -> bool {
-    let ask = async |(node, address): (NodeId, String)| {
-        let (owner, introduction) = probe(setup, &address).await.ok()?;
-        let report = protocol.status(&introduction.clients, PEER_TIMEOUT).await.ok()?.report;
-        (owner == (Owner { cluster, node }) && report.node_id == node.0).then_some(report)
-    };
-    let reports = join_all(others(own).into_iter().map(ask)).await;
-    let ready: Vec<&Report> = reports.iter().flatten().filter(|report| report.ready).collect();
+fn is_dispensable(setup: &Setup, own: &[Group], peers: &[FullReport]) -> bool {
+    let ready: Vec<&Report> = peers.iter().map(|full| &full.report).filter(|report| report.ready).collect();
     let groups = || ready.iter().flat_map(|report| &report.groups);
     let is_own = |group: &&GroupReport| group.members.iter().any(|member| member.id == setup.config.id);
     own.iter().all(|replica| groups().any(|group| group.group == replica.id().0))
@@ -118,6 +136,35 @@ async fn is_dispensable(setup: &Setup, cluster: ClusterId, own: &[Group], protoc
         })
 }
 
+/// Whether the next start sets the data aside, or continues to.
+pub(crate) fn is_being_rebuilt(root: &Path) -> bool {
+    root.join(PENDING).is_dir()
+}
+
+/// Moves a file or a tree. A mount point or a link to a directory stays, and is emptied. Can be repeated after a crash.
+fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return match fs::rename(from, to) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                fs::copy(from, to)?;
+                fs::File::open(to)?.sync_all()?;
+                to.parent().map_or(Ok(()), directory::sync)?;
+                fs::remove_file(from)
+            }
+            renamed => renamed,
+        };
+    }
+    directory::create(to)?;
+    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+        if entry.file_name() != directory::LOST_AND_FOUND {
+            move_entry(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    }
+    directory::sync(to).and_then(|()| directory::sync(from))?;
+    let _ = fs::remove_dir(from);
+    Ok(())
+}
+
 /// Finishes a pending rebuild. The manifest moves last, so that the directory never has data without one.
 pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
     let root = &setup.config.data_dir;
@@ -127,10 +174,12 @@ pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
     }
     let move_all = || {
         let mut entries = fs::read_dir(root)?.collect::<io::Result<Vec<_>>>()?;
-        entries.retain(|entry| [PENDING, "lock", "lost+found"].iter().all(|name| entry.file_name() != *name));
+        entries.retain(|entry| {
+            [PENDING, "lock", directory::LOST_AND_FOUND].iter().all(|name| entry.file_name() != *name)
+        });
         entries.sort_by_key(|entry| entry.path() == manifest);
         for entry in entries {
-            fs::rename(entry.path(), pending.join(entry.file_name()))?;
+            move_entry(&entry.path(), &pending.join(entry.file_name()))?;
             directory::sync(&pending).and_then(|()| directory::sync(root))?;
         }
         fs::rename(&pending, root.join(KEPT)).and_then(|()| directory::sync(root))
@@ -143,7 +192,11 @@ pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
 /// Makes a node whose data has been set aside join its cluster, whatever flags it was first started with.
 pub(super) fn prepare_join(setup: &Setup) -> Result<(), StartError> {
     let (root, kept) = (&setup.config.data_dir, setup.config.data_dir.join(KEPT));
-    let Ok(seeds) = fs::read_to_string(kept.join(SEEDS)) else { return Ok(()) };
+    let seeds = state_file::read(&kept.join(SEEDS));
+    let Some(seeds) = seeds.map_err(|error| StartError::Manifest(kept.join(SEEDS), error.to_string()))?
+    else {
+        return Ok(());
+    };
     if !setup.config.automatic.discovers()
         && Manifest::read(setup.program, root)?.is_none()
         && let Some(old) = Manifest::read(setup.program, &kept)?

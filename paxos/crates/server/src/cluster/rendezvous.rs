@@ -3,14 +3,7 @@
 //! While it waits, the node opens its peer port under a provisional cluster id, so that the others can count it.
 //! A permit arrives on that port too, and so needs the same credentials as a node.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::{self, Write as _},
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use paxos::{
@@ -231,7 +224,6 @@ fn disk_token(directory: &Path) -> io::Result<u64> {
     }
     let token = fastrand::u64(..);
     paxos::directory::create(directory)?;
-    let mut file = paxos::directory::private().write(true).create(true).truncate(true).open(path)?;
-    file.write_all(token.to_string().as_bytes()).and_then(|()| file.sync_all())?;
-    paxos::directory::sync(directory).map(|()| token)
+    // It needs no checksum: any number is valid, and another one only makes the node join like a new one.
+    paxos::directory::replace_file(&path, token.to_string().as_bytes()).map(|()| token)
 }

@@ -10,7 +10,7 @@ use crate::{
     backup::BackupFormat,
     config::NodeConfig,
     error::{ConfigError, GroupCountError, StartError},
-    manifest::Manifest,
+    manifest::{Manifest, begin_first_start},
     net::is_url,
     platform::Prober,
     program::Program,
@@ -41,11 +41,14 @@ pub(super) struct BackupIdentity {
 impl Setup {
     /// Stores the manifest, unless the node keeps nothing on disk.
     pub(super) fn save(&self, manifest: &Manifest) -> Result<(), StartError> {
-        if self.config.storage.is_durable() {
-            manifest.write(self.program, &self.config.data_dir)
-        } else {
-            Ok(())
+        let directory = &self.config.data_dir;
+        if !self.config.storage.is_durable() {
+            return Ok(());
         }
+        if !Manifest::path(self.program, directory).exists() {
+            begin_first_start(directory)?;
+        }
+        manifest.write(self.program, directory)
     }
 
     /// Opens what this node of `cluster` has to load, and names it. Blocks.

@@ -6,7 +6,7 @@ use paxos::{Group, metrics::Exposition};
 
 use super::{
     application::Application,
-    directory::is_adopted,
+    directory::inspect,
     layout::{Kind, Layout},
     ports::Ports,
 };
@@ -96,7 +96,7 @@ impl<R: Clone + Send + Sync + 'static> Definition<R> {
     pub(crate) fn check_directory(&self, config: &Config) -> Result<()> {
         let layout = self.application.layout();
         let setup = self.setup(&layout, config)?;
-        if !is_adopted(&setup, &layout)? {
+        if !inspect(&setup, &layout)? {
             check_data_directory(&setup).map_err(|error| layout.explain(error))?;
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! | `PROGRAM.json` | the manifest, which is written before any of the following unless the log is at the top |
 //! | [`Layout::log`], `snapshots/` | the library's stores |
 //! | [`Layout::state`] | the application's files |
+//! | `first-start` | present until the node has its log and any restored data |
 //! | `witness/` | the log of a witness |
 
 use std::{
@@ -17,13 +18,18 @@ use tempfile::TempDir;
 
 use super::layout::{Kind, Layout};
 use crate::{
-    cluster::Setup,
+    cluster::{Setup, is_being_rebuilt},
     config::NodeConfig,
     error::StartError,
     failure::{Failure, Result},
-    manifest::Manifest,
+    manifest::{Manifest, is_first_start},
     program::Program,
+    restore::Phase,
 };
+
+const WITNESS: &str = "witness";
+/// Files without data, which still show that a node has run.
+const TRACES: [&str; 6] = ["identity", "last-commit", "reserve", "headroom", "inodes", "maintenance.json"];
 
 /// A data directory that belongs to this process.
 #[derive(Debug)]
@@ -71,17 +77,29 @@ impl Claim {
 }
 
 /// The existing files and directories that hold a node's data.
-fn data(layout: &Layout, root: &Path) -> Vec<PathBuf> {
-    let all = [layout.log, "snapshots"].into_iter().chain(layout.state.iter().map(String::as_str));
-    // An empty directory may be the mount point of another disk.
-    let has_content =
-        |path: &PathBuf| fs::read_dir(path).map_or_else(|_| path.exists(), |mut it| it.next().is_some());
-    all.map(|name| root.join(name)).filter(has_content).collect()
+pub(super) fn data(layout: &Layout, root: &Path) -> Vec<PathBuf> {
+    let all = [layout.log, WITNESS, "snapshots"].into_iter().chain(layout.state.iter().map(String::as_str));
+    all.filter(|name| !name.is_empty())
+        .map(|name| root.join(name))
+        .filter(|path| directory::has_data(path))
+        .collect()
+}
+
+pub(super) fn log_path(layout: &Layout, root: &Path, is_witness: bool) -> PathBuf {
+    match layout.log {
+        _ if is_witness => root.join(WITNESS),
+        "" => root.into(),
+        log => root.join(log),
+    }
 }
 
 /// Durably deletes the files, and empties the directories, among these entries of `root`.
 pub(crate) fn clear(root: &Path, entries: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
-    let remove = |path: PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let remove = |path: PathBuf| match path {
+        _ if path.ends_with(directory::LOST_AND_FOUND) => Ok(()),
+        _ if path.is_dir() => fs::remove_dir_all(path),
+        _ => fs::remove_file(path),
+    };
     entries.into_iter().filter(|path| path.exists()).try_for_each(|path| match fs::read_dir(&path) {
         Ok(mut entries) => entries.try_for_each(|entry| remove(entry?.path())),
         Err(_) => remove(path),
@@ -89,24 +107,57 @@ pub(crate) fn clear(root: &Path, entries: impl IntoIterator<Item = PathBuf>) -> 
     directory::sync(root)
 }
 
-/// Whether the directory is that of a program that has assembled its node from the library's parts. Fails if it holds
-/// any other data without a manifest.
-pub(super) fn is_adopted(setup: &Setup, layout: &Layout) -> Result<bool> {
-    let (program, node, root) = (setup.program, &setup.config, &setup.config.data_dir);
-    if layout.log.is_empty() || !node.storage.is_durable() || Manifest::read(program, root)?.is_some() {
+/// Fails if the directory holds only part of a node. Returns whether it is that of a program that has assembled its node
+/// from the library's parts, and is to be adopted.
+pub(super) fn inspect(setup: &Setup, layout: &Layout) -> Result<bool> {
+    let root = &setup.config.data_dir;
+    if !setup.config.storage.is_durable() || is_being_rebuilt(root) {
         return Ok(false);
     }
-    let advice = match data(layout, root).first() {
-        None => return Ok(false),
-        Some(found) if *found != root.join(layout.log) => {
-            format!("move {} away, and pass it to --import if it is the service's database", found.display())
+    let Some(manifest) = Manifest::read(setup.program, root)? else {
+        return inspect_without_manifest(setup, layout);
+    };
+    if is_first_start(root) {
+        return Ok(false);
+    }
+    let log = log_path(layout, root, manifest.witness);
+    if setup.prober.platform.has_log(&log) == Some(false) {
+        return Err(StartError::LostLog(log).into());
+    }
+    if manifest.restore_phase() == Phase::Loading {
+        let why = "it is from before the end of the restore".into();
+        return Err(StartError::StaleManifest(Manifest::path(setup.program, root), why).into());
+    }
+    Ok(false)
+}
+
+fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
+    let (program, node, root) = (setup.program, &setup.config, &setup.config.data_dir);
+    let traces = TRACES.iter().map(|name| root.join(name)).filter(|path| path.exists());
+    let Some(found) = data(layout, root).into_iter().chain(traces).next() else { return Ok(false) };
+    let has_log = setup.prober.platform.has_log(&log_path(layout, root, setup.is_witness)) != Some(false);
+    let advice = if layout.log.is_empty() {
+        // Such a log is created before the manifest, and confirms the node and the cluster in a new one.
+        if has_log && setup.source.is_none() && !node.automatic.discovers() {
+            tracing::warn!(
+                "{} is missing; deriving it from the settings",
+                Manifest::path(program, root).display()
+            );
+            return Ok(false);
         }
-        Some(_) if setup.is_witness => "--witness needs a --data-dir without data".into(),
-        Some(_) if layout.kind == Kind::ShardedService => "a sharded service cannot take it over".into(),
-        Some(_) if node.cluster.is_none() && setup.source.is_none() && node.advertised_peer().is_some() => {
-            return Ok(true);
-        }
-        Some(_) => "to take over that node, pass its --id and --peer, and no --cluster".into(),
+        format!("put that file back, or move {} and any other old files away", found.display())
+    } else if found != root.join(layout.log) {
+        format!("move {} away, and pass it to --import if it is the service's database", found.display())
+    } else if setup.is_witness {
+        "--witness needs a --data-dir without data".into()
+    } else if layout.kind == Kind::ShardedService {
+        "a sharded service cannot take it over".into()
+    } else if has_log && node.cluster.is_none() && setup.source.is_none() && node.advertised_peer().is_some()
+    {
+        tracing::warn!("{} is missing; taking over the log", Manifest::path(program, root).display());
+        return Ok(true);
+    } else {
+        "put that file back or, to take over that node, pass its --id and --peer, and no --cluster".into()
     };
     Err(Failure::usage(format!(
         "the data directory {} holds data but no {program}.json; {advice}; or choose another --data-dir",

@@ -16,11 +16,12 @@ use super::{
     consensus,
     definition::{Definition, Extras, Routes, Task},
     directory::Claim,
+    joining,
     layout::Layout,
     monitor,
     ports::{Frontend, Port, Ports},
     routes::{self, Instance},
-    sharding,
+    self_check, sharding,
     start::{self, CONNECTIONS_PER_SHARD, Registration, Start, Started},
 };
 use crate::{
@@ -32,6 +33,7 @@ use crate::{
     http::{self, Limits, PoolEvent, Site},
     net::Certificates,
     platform::raise_open_files,
+    state::Event,
     tasks::Tasks,
 };
 
@@ -154,13 +156,9 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         let (instance, data_groups) = (Arc::clone(&node.instance), layout.data_groups(manifest.groups));
         node.background.spawn(async move {
             let Instance { local, running, .. } = &*instance;
-            let first = running.groups().into_iter().next();
             tokio::join!(
-                OptionFuture::from(first.as_ref().map(|it| local.0.readiness.wait_for_links(
-                    &local.0.consensus,
-                    it,
-                    setup.config.election_timeout
-                ))),
+                joining::run(local, &**running, setup.config.election_timeout),
+                self_check::run(local, &setup, &layout),
                 sharding::create_shards(local, &**running, &setup, &manifest),
                 monitor::run(local, &**running, &setup, &data_groups),
                 OptionFuture::from(local.0.certificates.as_ref().map(Certificates::keep_current)),
@@ -197,7 +195,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         if let Some(prepared) = (&mut prepare).now_or_never() {
             if prepared.is_ok() && routes.is_none() {
                 let _ = loaded.set(replica.clone());
-                instance.local.0.is_serving.store(true, Relaxed);
+                instance.local.0.state.advance(Event::Prepared);
             }
             prepare = Box::pin(ready(prepared));
         }
@@ -216,7 +214,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
                 });
             }
             let _ = loaded.set(replica.clone());
-            local.0.is_serving.store(true, Relaxed);
+            local.0.state.advance(Event::Prepared);
             tracing::info!(endpoint = local.0.endpoint, "serving");
             let tasks = tasks.into_iter().map(|task| task(replica.clone(), first.clone()));
             tasks.collect::<JoinSet<()>>().join_all().await;
@@ -318,7 +316,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// operators' port closes last, so that it can report the shutdown.
     pub async fn shutdown(self) {
         let local = &self.instance.local;
-        local.0.is_stopping.store(true, Relaxed);
+        local.0.state.advance(Event::ShutdownBegan);
         consensus::hand_over(&self.consensus, local.0.request_timeout).await;
         for server in &self.clients {
             server.tasks.stop(server.drain).await;

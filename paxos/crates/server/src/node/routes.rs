@@ -201,7 +201,7 @@ async fn readiness(State(node): Node, RawQuery(query): RawQuery) -> (StatusCode,
 }
 
 async fn traffic(State(node): Node) -> (StatusCode, &'static str) {
-    if node.local.takes_traffic(&node.status().await.report) && !node.is_witness {
+    if node.local.takes_traffic(&*node.running, &node.status().await.report) && !node.is_witness {
         (StatusCode::OK, "ok\n")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "not serving; see /readyz?verbose\n")

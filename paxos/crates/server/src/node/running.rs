@@ -12,7 +12,7 @@ use crate::{
     admin::{FullReport, LocalNode, Protocol as _, Report, View},
     failure::Result,
     http::PoolEvent,
-    restore::Phase,
+    state::NodeState,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ pub trait Running: View + 'static {
     /// the node [is restoring](LocalNode::is_restoring).
     async fn prepare(&self, node: &LocalNode) -> Result<()> {
         node.0.startup.begin("waiting for a majority of the initial members to have the data", 0);
-        node.0.restore.reached(Phase::Complete).await;
+        node.0.state.wait_for(NodeState::admits_clients).await;
         Ok(())
     }
 

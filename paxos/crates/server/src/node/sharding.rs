@@ -104,8 +104,8 @@ impl<H: ShardHost> Host for Restoring<H> {
 
     async fn close(&self, group: GroupId) -> Result<(), HostError> {
         if !self.is_marked.load(Relaxed) {
-            let (program, directory) = (self.setup.program, self.setup.config.data_dir.clone());
-            let mark = move || Manifest::update(program, &directory, |stored| stored.sharded_if(true));
+            let local = self.local.clone();
+            let mark = move || local.update_manifest(|stored| stored.sharded_if(true));
             self.setup.prober.platform.blocking(mark).await??;
             self.is_marked.store(true, Relaxed);
         }

@@ -2,7 +2,7 @@
 
 use std::{fs, net::SocketAddr, sync::Arc};
 
-use paxos::{ClusterId, Transport};
+use paxos::{ApplyCommand, ClusterId, Transport};
 use paxos_transports::{
     Tcp,
     client::{self, ServerConfig},
@@ -11,7 +11,7 @@ use paxos_transports::{
 use super::{
     application::Application,
     consensus::{self, Stores},
-    directory::{Claim, is_adopted},
+    directory::{Claim, inspect, log_path},
     layout::{Kind, Layout},
     running::Running,
     stages::{Opening, Starting},
@@ -23,10 +23,11 @@ use crate::{
     config::Config,
     error::StartError,
     failure::{Failure, Result},
-    manifest::Manifest,
+    manifest::{Manifest, ManifestFile},
     net::{PeerTls, reachable},
     platform::Startup,
-    restore::{self, Phase},
+    restore::Phase,
+    state::{Event, State},
 };
 
 /// The connections of remote handles that a node accepts for each shard, in addition to the default.
@@ -74,7 +75,7 @@ impl Start<'_> {
     ) -> Result<Started<R>> {
         let (config, own_protocol) = (self.config, application.protocol());
         // Nothing is created in a directory that is not this program's.
-        is_adopted(&setup, self.layout)?;
+        let is_adopted = inspect(&setup, self.layout)?;
         // Nor is one created for a node that has no cluster to start or to join.
         if !self.layout.log.is_empty() && !config.node.data_dir.exists() {
             check_data_directory(&setup)?;
@@ -83,7 +84,7 @@ impl Start<'_> {
         let http = Http::new(setup.program, config.password.clone(), config.certificates.clone());
         let http = Http { platform: Arc::clone(&setup.prober.platform), ..http };
         let protocol = own_protocol.clone().unwrap_or_else(|| Arc::new(http.clone()));
-        let mut launch = Box::pin(self.find_cluster(setup, &*protocol)).await?;
+        let mut launch = Box::pin(self.find_cluster(setup, &*protocol, is_adopted)).await?;
 
         let url = self.url(&launch.manifest.peer);
         let endpoint = application.endpoint(&launch.manifest.peer).unwrap_or_else(|| url.clone());
@@ -94,6 +95,7 @@ impl Start<'_> {
         application.tune(&mut settings);
         let consensus =
             Arc::new(consensus::spawn(&launch.setup, &launch.manifest, stores, transport, settings).await?);
+        self.check_groups(&launch, &consensus)?;
         // An adopted directory gets its manifest only after its log has confirmed the node and the cluster.
         if is_stored {
             launch.finish_loading()?;
@@ -105,15 +107,33 @@ impl Start<'_> {
         let local = Registration(self.local(&launch, &consensus, peers, endpoint));
         let starting = self.starting(&launch, &consensus, &local.0, clients);
         let (replica, running) = application.start(&starting).await?;
+        if launch.manifest.restore_phase() == Phase::Loading {
+            local.0.update_manifest(|manifest| manifest.after(Phase::Loading))?;
+        }
         launch.finish_loading()?;
-        local.0.0.restore.enter(launch.manifest.restore_phase());
+        local.0.0.state.advance(Event::Restored(launch.manifest.restore_phase()));
         self.add_archiver(&launch, &consensus, &local.0)?;
         Ok(Started { replica, running, consensus, local, launch, protocol, http, url, claim })
     }
 
-    async fn find_cluster(&self, setup: Setup, protocol: &dyn Protocol) -> Result<Launch> {
+    /// The log has confirmed the node and the cluster. A manifest without a checksum may still have lost a group.
+    fn check_groups(
+        &self,
+        Launch { setup, manifest, .. }: &Launch,
+        node: &paxos::Node,
+    ) -> Result<(), StartError> {
+        match node.stored_groups().pop() {
+            Some(last) if self.layout.kind != Kind::Service && last.0 >= manifest.groups.into() => {
+                let why = format!("it has {} groups, but the log has a group {last}", manifest.groups);
+                Err(StartError::StaleManifest(Manifest::path(setup.program, &setup.config.data_dir), why))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn find_cluster(&self, setup: Setup, protocol: &dyn Protocol, is_adopted: bool) -> Result<Launch> {
         let (program, node) = (setup.program, &self.config.node);
-        if is_adopted(&setup, self.layout)? {
+        if is_adopted {
             let name = node.cluster_name.as_deref().unwrap_or(program.name);
             return Ok(Launch::adopt(setup, ClusterId::from_name(name)));
         }
@@ -191,7 +211,7 @@ impl Start<'_> {
         let Launch { setup, manifest, .. } = launch;
         let data_dir = setup.config.storage.is_durable().then(|| setup.config.data_dir.clone());
         if let Some(directory) = &data_dir {
-            maintenance::resume(node, directory, setup.prober.platform.unix_time());
+            maintenance::resume(node, directory);
         }
         LocalNode(Arc::new(Shared {
             cluster: manifest.cluster_label(),
@@ -201,7 +221,8 @@ impl Start<'_> {
             http,
             endpoint,
             initial_members: manifest.members.keys().copied().collect(),
-            restore: restore::Status::new(manifest.restore_phase()),
+            state: State::starting(manifest.restore_phase()),
+            manifest: data_dir.clone().map(|root| ManifestFile::new(setup.program, root, manifest.clone())),
             startup: self.startup.clone(),
             data_dir,
             ..Shared::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
@@ -245,10 +266,12 @@ impl Start<'_> {
             created_at: 0,
         };
         let platform = Arc::clone(&setup.prober.platform);
-        let phase = local.0.restore.watch();
-        let is_provisional = Box::new(move || *phase.borrow() == Phase::AwaitingMajority);
+        let state = local.0.state.watch();
+        let is_provisional = Box::new(move || !state.borrow().may_archive());
+        let backups = Arc::clone(&setup.backups);
+        let time_of = Box::new(move |command: &ApplyCommand| backups.time_of(command));
         let archiver =
-            Archiver::new((store, &setup.config.archive), described, node, platform, is_provisional);
+            Archiver::new((store, &setup.config.archive), described, node, platform, is_provisional, time_of);
         let _ = local.0.archiver.set(archiver);
         Ok(())
     }
@@ -282,11 +305,7 @@ fn open_directory<R: Clone + Send + Sync + 'static>(
         let discarded = claim.discard_unfinished_restore(layout);
         discarded.map_err(|error| StartError::DirectoryIo("write to", claim.root.clone(), error))?;
     }
-    let log = match layout.log {
-        _ if setup.is_witness => claim.root.join("witness"),
-        "" => claim.root.clone(),
-        log => claim.root.join(log),
-    };
+    let log = log_path(layout, &claim.root, setup.is_witness);
     let stores = consensus::open(setup, &log, manifest.owner(), startup)?;
     startup.begin("opening its state", 0);
     let mut opening = Opening::new(&claim.root, manifest, &*stores.snapshots, startup, source);

@@ -74,6 +74,11 @@ pub trait Platform: Debug + Send + Sync + RefUnwindSafe {
     /// The size of the file system that holds `directory`, if it is known.
     fn disk_space(&self, directory: &Path) -> Option<DiskSpace>;
 
+    /// Whether [`open_log`](Self::open_log) would find an existing log, if that is known. Blocks.
+    fn has_log(&self, _directory: &Path) -> Option<bool> {
+        None
+    }
+
     /// Creates and locks the data directory, and opens its log. Blocks.
     fn open_log(
         &self,

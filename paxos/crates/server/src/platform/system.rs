@@ -53,6 +53,13 @@ impl Platform for System {
         directory::disk_space(directory)
     }
 
+    fn has_log(&self, parent: &Path) -> Option<bool> {
+        Some(match directory::plugin_in(parent).ok()? {
+            Some(plugin) => directory::has_data(&directory::of_plugin(parent, &plugin)),
+            None => parent.join("identity").exists(),
+        })
+    }
+
     fn open_log(
         &self,
         backend: Backend,

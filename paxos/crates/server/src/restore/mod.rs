@@ -17,7 +17,7 @@ mod time;
 
 pub use self::{archive::Archive, point::RestorePoint, source::Source};
 pub(crate) use self::{
-    phase::{Phase, Record, Status},
+    phase::{Phase, Record},
     point::Position,
     replay::{Machines, OpenedBy, Replay, Replayed, Scrutiny},
     source::{Location, Unread},

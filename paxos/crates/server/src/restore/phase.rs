@@ -10,12 +10,10 @@
 //! that is not an initial member of a restored cluster is `Complete` from the start.
 //!
 //! The member with the lowest ID loads the data, and is the only voter. The others catch up from it, and are
-//! promoted. The restore is complete once a majority of the initial members votes, in every shard.
-
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+//! promoted. The restore is complete once a majority of the initial members votes, and every shard is on a majority of its
+//! voters, or on all of them if all nodes are running.
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
@@ -26,7 +24,7 @@ pub(crate) enum Phase {
     /// Fewer than a majority of the initial members vote. If the first one has merely lost its disk and loaded the
     /// old file again, this never ends.
     AwaitingMajority,
-    /// Some shard is not on a majority of its voters yet.
+    /// Some shard lacks a voter that it is about to get.
     Copying,
     Complete,
 }
@@ -41,7 +39,7 @@ pub(crate) struct Record {
     /// Cleared by the first member after [`Phase::AwaitingMajority`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_only_copy: bool,
-    /// Set after [`Phase::Copying`], once the node [awaits no replicas](Status::awaits_replicas).
+    /// Set after [`Phase::Copying`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_copied: bool,
 }
@@ -75,57 +73,6 @@ impl Record {
             Phase::Copying => self.is_copied = true,
             Phase::CatchingUp | Phase::Complete => {}
         }
-    }
-}
-
-/// The phase of a running node.
-#[derive(Debug)]
-pub(crate) struct Status {
-    phase: watch::Sender<Phase>,
-    /// A copy that every write can read without a lock.
-    is_complete: AtomicBool,
-    awaits_replicas: AtomicBool,
-}
-
-impl Status {
-    pub(crate) fn new(phase: Phase) -> Self {
-        Self {
-            phase: watch::Sender::new(phase),
-            is_complete: (phase == Phase::Complete).into(),
-            awaits_replicas: false.into(),
-        }
-    }
-
-    pub(crate) fn phase(&self) -> Phase {
-        *self.phase.borrow()
-    }
-
-    pub(crate) fn is_complete(&self) -> bool {
-        self.is_complete.load(Relaxed)
-    }
-
-    /// Whether a restored shard may still need this node as a voter. The node serves, but is not ready: operators
-    /// stop or rebuild a node once all are ready, which a shard with two voters does not survive.
-    pub(crate) fn awaits_replicas(&self) -> bool {
-        self.awaits_replicas.load(Relaxed)
-    }
-
-    pub(crate) fn set_awaits_replicas(&self, awaits: bool) {
-        self.awaits_replicas.store(awaits, Relaxed);
-    }
-
-    pub(crate) fn enter(&self, phase: Phase) {
-        self.is_complete.store(phase == Phase::Complete, Relaxed);
-        self.phase.send_replace(phase);
-    }
-
-    pub(crate) fn watch(&self) -> watch::Receiver<Phase> {
-        self.phase.subscribe()
-    }
-
-    pub(crate) async fn reached(&self, phase: Phase) {
-        // Cannot fail, since `self` holds the sender.
-        let _ = self.watch().wait_for(|now| *now >= phase).await;
     }
 }
 

@@ -105,6 +105,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             };
             let started = opened.expect("`open` precedes `start`").start(&starting.node, GROUP, origin).await;
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
+            serving.group().suspend_requests(starting.local.is_restoring());
             (replica, Replicas::Single(serving))
         };
         Ok((replica, Arc::new(RunningService::new(starting, replicas, Arc::new(reopen)))))

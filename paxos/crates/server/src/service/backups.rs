@@ -3,6 +3,7 @@
 use std::{
     fmt,
     io::{self, Read, Write},
+    ops::Range,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -11,7 +12,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use async_trait::async_trait;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use paxos::{GroupId, StateMachine};
+use paxos::{ApplyCommand, GroupId, StateMachine, sessions::Command};
 
 use super::{
     directory::DataDir,
@@ -28,6 +29,9 @@ use crate::{
     shards::GROUP,
     terminal::utc,
 };
+
+/// The years 2004 to 2109, in Unix milliseconds.
+const PLAUSIBLE_TIMES: Range<u64> = 1 << 40..1 << 42;
 
 pub(crate) struct Backups {
     open: Open<()>,
@@ -103,6 +107,16 @@ impl BackupFormat for Backups {
         to: Box<dyn Write + Send>,
     ) -> Result<Summary> {
         Ok(summary(self.save_directories(directories, scratch, counted(to)).await?))
+    }
+
+    fn time_of(&self, command: &ApplyCommand) -> Option<u64> {
+        match Command::decode(&command.payload)? {
+            // The commands of an untyped machine may happen to look like these, but have no such time.
+            Command::Open { stamp_ms, .. } | Command::Close { stamp_ms, .. } => {
+                PLAUSIBLE_TIMES.contains(&stamp_ms).then_some(0)
+            }
+            Command::Call(..) | Command::Bare(_) => paxos::service::time_of(&command.payload),
+        }
     }
 
     fn machines(&self, scratch: &Path) -> io::Result<OpenMachine> {

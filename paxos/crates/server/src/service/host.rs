@@ -29,7 +29,8 @@ use crate::{
     failure::{Failure, Result},
     node::{ShardHost, Starting},
     platform::Startup,
-    restore::{Phase, Source},
+    restore::Source,
+    state::NodeState,
     tasks::Tasks,
 };
 
@@ -73,7 +74,7 @@ impl Host {
         let (serving, offered) = (Arc::clone(&replica), Arc::clone(&is_offered));
         let (local, clients) = (self.local.clone(), self.clients.clone());
         tasks.spawn(async move {
-            local.0.restore.reached(Phase::Complete).await;
+            local.0.state.wait_for(NodeState::admits_clients).await;
             if let Err(why) = serving.prepare().await {
                 return local.halt(format_args!("group {group}: {why}"));
             }

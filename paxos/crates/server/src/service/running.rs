@@ -33,7 +33,7 @@ use crate::{
     http_error::HttpError,
     net::{CERTIFICATE_METRICS, Certificates},
     node::{Running, Starting, administration},
-    restore::Phase,
+    state::{NodeState, Stage},
 };
 
 pub(super) enum Replicas {
@@ -126,10 +126,11 @@ impl View for RunningService {
 impl Running for RunningService {
     async fn prepare(&self, LocalNode(node): &LocalNode) -> Result<()> {
         node.startup.begin("waiting for a majority of the initial members to have the data", 0);
-        node.restore.reached(Phase::Complete).await;
+        node.state.wait_for(NodeState::admits_clients).await;
         node.startup.begin("catching up with a leader, and running any migrations", 0);
         match &self.replicas {
             Replicas::Single(replica) => {
+                replica.group().suspend_requests(false);
                 replica.prepare().await?;
                 self.clients.iter().for_each(|clients| replica.offer(clients));
             }
@@ -148,7 +149,7 @@ impl Running for RunningService {
         );
         report.level = active.try_into().unwrap_or(u16::MAX);
         report.level_obstacle =
-            (active < own && own > 1 && self.local.0.is_serving.load(Relaxed)).then(|| {
+            (active < own && own > 1 && self.local.0.state.get().stage != Stage::Starting).then(|| {
                 format!("version {own} of the service becomes active once all members are up and run it")
             });
         report.clients = self.connected_clients();

@@ -70,11 +70,13 @@ impl<const RELEASE: u32> SqlService for Ledger<RELEASE> {
 }
 
 fn routes<const RELEASE: u32>(ledger: SqlReplica<Ledger<RELEASE>>, currency: String) -> Router {
+    let handle = ledger.handle();
+    let add = async move || Ok::<_, HttpError>(handle.call(&Command::Add { amount: 1 }).await??.to_string());
     let total = async move || {
         let total = ledger.read(async |db| sqlx::query_scalar(TOTAL).fetch_one(db).await).await;
         total.map(|total: i64| format!("{currency} {total}"))
     };
-    Router::new().route("/", get(total))
+    Router::new().route("/", get(total)).route("/0/add", get(add))
 }
 
 fn run<const RELEASE: u32>() -> ExitCode {

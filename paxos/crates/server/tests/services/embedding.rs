@@ -138,3 +138,58 @@ async fn a_task_that_panics_fails_its_node() {
     let node = server.start(alone(directory.path(), &address())).await.unwrap();
     assert!(node.failed().await.text.contains("a bug"));
 }
+
+#[tokio::test]
+async fn a_handle_serves_nothing_until_a_majority_has_the_restored_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let (backup, peers) = (directory.path().join("backup"), [address(), address(), address()]);
+    let server = || Server::in_memory("counter", Counter::default());
+    let old = start(server(), alone(&directory.path().join("old"), &address())).await;
+    old.replica().handle().call(&7).await.unwrap();
+    old.admin().backup(&backup).await.unwrap();
+    let restored = |id: u64| {
+        let mut config = alone(&directory.path().join(id.to_string()), "");
+        config.node.id = id;
+        config.node.cluster = Some((1..).zip(peers.clone()).collect());
+        config.node.restore = Some(backup.clone());
+        config
+    };
+
+    let first = server().start(restored(1)).await.unwrap();
+    let (counter, group) = (first.replica().handle(), first.replica().group());
+    group.read_barrier().await.unwrap();
+    assert!(matches!(counter.query(&()).await, Err(Error::Unavailable(_))));
+    assert!(matches!(group.propose("any".into()).await, Err(paxos::ProposeError::Stopped(_))));
+
+    let _second = start(server(), restored(2)).await;
+    assert_eq!(counter.call(&1).await, Ok(8));
+}
+
+#[tokio::test]
+async fn a_running_node_rewrites_the_files_that_it_can_and_reports_the_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = alone(directory.path(), &address());
+    config.node.scrub_interval = Duration::from_millis(50);
+    let node = start(Server::in_memory("counter", Counter::default()), config).await;
+    node.replica().handle().call(&7).await.unwrap();
+    let slot = node.replica().group().save_snapshot().await.unwrap();
+    let wait = async |holds: &dyn Fn(String) -> bool| {
+        let poll = async {
+            while !holds(node.status().await.alarms.concat()) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, poll).await.unwrap();
+    };
+
+    let snapshot = format!("snapshots/group-1/{:020}.snapshot", slot.0);
+    let files =
+        ["counter.json", "log/identity", "log/last-commit", &snapshot].map(|it| directory.path().join(it));
+    files.iter().for_each(|file| fs::write(file, "").unwrap());
+    wait(&|alarms| alarms.is_empty() && files.iter().all(|file| file.metadata().unwrap().len() > 0)).await;
+
+    fs::remove_dir_all(directory.path().join("log/wal")).unwrap();
+    wait(&|alarms| alarms.contains("could not restart") && alarms.contains("log/wal/segment-")).await;
+    fs::remove_dir_all(directory.path().join("log")).unwrap();
+    wait(&|alarms| alarms.contains("log has been deleted")).await;
+}

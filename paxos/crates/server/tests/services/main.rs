@@ -1,5 +1,6 @@
 //! Services that run in a `Replica`, as their authors would test them.
 
+mod accidents;
 mod automatic;
 mod command_line;
 mod embedding;

@@ -176,7 +176,9 @@ fn a_failed_or_interrupted_import_is_repeated_and_existing_files_are_kept() {
 
     cluster.kill(1);
     let manifest = cluster.path("1/orders.json");
-    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("true", "false")).unwrap();
+    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().trim_end().replace("true", "false")).unwrap();
+    cluster.expect(&cluster.serve(1, &import(&cluster, "shop.db")), 1, "from before the end of the restore");
+    fs::write(cluster.path("1/first-start"), "").unwrap();
     cluster.expect(&cluster.serve(1, ""), 2, "was interrupted");
     cluster.start(1, &import(&cluster, "shop.db"));
     eventually("9 200", || cluster.get(1, "/stock/nails"));

@@ -113,6 +113,9 @@ fn convert(url: String, error: &object_store::Error) -> Error {
     if text.contains("Content-MD5") {
         text += "; for a bucket with Object Lock, set AWS_CHECKSUM_ALGORITHM=sha256";
     }
+    if text.contains("region") {
+        text += "; set AWS_REGION to the bucket's region";
+    }
     if url.starts_with("s3:") && is_transient(&text) {
         Error::Unavailable(url, text)
     } else {
@@ -120,10 +123,16 @@ fn convert(url: String, error: &object_store::Error) -> Error {
     }
 }
 
-/// `object_store` reveals the status of most responses only in its message. Without one, there was no response.
+/// Whether the same request may succeed later. `object_store` reveals most causes only in its message.
 fn is_transient(error: &str) -> bool {
-    let status = error.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
-    status.is_none_or(|status: u16| matches!(status, 408 | 429 | 500 | 502..))
+    match error.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok()) {
+        Some(status) => matches!(status, 408 | 429 | 500 | 502..=504 | 507..),
+        // The connection has failed. A redirect, a malformed reply or a rejected certificate would only recur.
+        None => {
+            error.contains("HTTP error")
+                && !["certificate", "builder error", "redirect"].iter().any(|it| error.contains(it))
+        }
+    }
 }
 
 /// Omits the client, which holds the credentials.

@@ -25,7 +25,7 @@ use super::{
     log,
     progress::Progress,
     report::{ArchiveReport, GroupArchiveReport},
-    source::{Counters, RemoteProgress, Shared, Source},
+    source::{Counters, RemoteProgress, Shared, Source, TimeOf},
 };
 use crate::{
     archive::{ArchiveConfig, History, Manifest, Store, runtime::RUNTIME},
@@ -61,6 +61,7 @@ impl Archiver {
         node: &Arc<Node>,
         platform: Arc<dyn Platform>,
         is_provisional: Box<dyn Fn() -> bool + Send + Sync>,
+        time_of: TimeOf,
     ) -> Arc<Self> {
         let store = store.on(Arc::clone(&platform));
         let shared = Arc::new(Shared {
@@ -68,6 +69,7 @@ impl Archiver {
             clock: Clock { platform, node: Arc::downgrade(node) },
             groups: manifest.groups.len(),
             remote: OnceLock::new(),
+            time_of,
             threads: Arc::new(Semaphore::new(MAX_THREADS)),
             bases: Arc::new(Semaphore::new(MAX_BASES)),
             counters: Counters::default(),

@@ -13,7 +13,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{source::Source, timeline::Point};
+use super::{
+    source::Source,
+    timeline::{Point, Stamp},
+};
 use crate::archive::{
     History, Object,
     object::Kind,
@@ -208,6 +211,8 @@ struct Cursor {
     subscription: Subscription,
     /// The last entry that is in a segment.
     done: Point,
+    /// The time of that entry.
+    stamp: Stamp,
     /// The entries after `done` that the subscription has already returned.
     fetched: Vec<AppliedEntry>,
     /// The slot that was applied when the uploader was asked to stop.
@@ -221,7 +226,13 @@ impl Cursor {
             if done.slot < source.applied().await? { subscription.next().await } else { Ok(Vec::new()) };
         match fetched {
             Err(SubscribeError::Truncated { .. }) => Ok(None),
-            fetched => Ok(Some(Self { subscription, done, fetched: fetched?, end: None })),
+            fetched => Ok(Some(Self {
+                subscription,
+                done,
+                stamp: Stamp { time: done.time, is_late: true },
+                fetched: fetched?,
+                end: None,
+            })),
         }
     }
 
@@ -273,11 +284,12 @@ impl Cursor {
             let end = self.fetched.last().map_or(self.done, |entry| source.point(entry.slot));
             let timeline = source.timeline();
             for entry in self.fetched.drain(..) {
-                content.push(
-                    &entry,
-                    timeline.time_of(entry.slot).unwrap_or(end.time),
-                    timeline.is_late(entry.slot),
-                );
+                let noted = Stamp {
+                    time: timeline.time_of(entry.slot).unwrap_or(end.time),
+                    is_late: timeline.is_late(entry.slot),
+                };
+                self.stamp = noted.refined(self.stamp, entry.commands.iter().map(&source.shared.time_of));
+                content.push(&entry, self.stamp.time, self.stamp.is_late);
             }
             self.done = end;
         }

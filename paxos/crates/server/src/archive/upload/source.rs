@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;
-use paxos::{Group, GroupId, Slot, metrics::Counter, node::PoisonState};
+use paxos::{ApplyCommand, Group, GroupId, Slot, metrics::Counter, node::PoisonState};
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, sleep, timeout},
@@ -37,10 +37,14 @@ const REMOTE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Asks other nodes for the commit indexes of the groups that they lead.
 pub(super) type RemoteProgress = Box<dyn Fn() -> BoxFuture<'static, BTreeMap<GroupId, Slot>> + Send + Sync>;
 
+/// See [`BackupFormat::time_of`](crate::backup::BackupFormat::time_of).
+pub(super) type TimeOf = Box<dyn Fn(&ApplyCommand) -> Option<u64> + Send + Sync>;
+
 /// Common to all groups of a node.
 pub(super) struct Shared {
     pub(super) config: ArchiveConfig,
     pub(super) clock: Clock,
+    pub(super) time_of: TimeOf,
     /// The number of groups in the cluster.
     pub(super) groups: usize,
     pub(super) remote: OnceLock<RemoteProgress>,

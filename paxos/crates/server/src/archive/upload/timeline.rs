@@ -6,7 +6,7 @@
 //! |---|---|
 //! | The upload is delayed by more than a minute. | is late, but within the same second |
 //! | The uploader was a follower. | is when that node applied it, usually within a heartbeat |
-//! | The uploader was starting, paused, without its leader or more than 0.5 s behind, or the delay exceeds 18 hours. | may be much later, and is marked as late |
+//! | The uploader was starting, paused, without its leader or more than 0.5 s behind, or the delay exceeds 18 hours. | is that of its commands; without one, it may be much later, and is marked as late |
 //! | The uploader's clock is behind the median of the nodes' clocks, or more than 1 s ahead. | comes from that median |
 
 use std::collections::VecDeque;
@@ -18,12 +18,39 @@ const MAX_RECENT: usize = 4_096;
 /// 18 hours of continuous writes, in 1 MiB.
 const MAX_OLD: usize = 65_536;
 const MAX_LATE: usize = 1_024;
+/// No command waits this long to be chosen.
+const MAX_COMMAND_AGE_MS: u64 = 60_000;
 
 /// `slot` had been applied by `time`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     pub(super) slot: Slot,
     pub(super) time: u64,
+}
+
+/// The time that the archive records for an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) time: u64,
+    /// The entry may be much older.
+    pub(super) is_late: bool,
+}
+
+impl Stamp {
+    /// Replaces a late time by the newest of the entry's `commands`, where 0 means that the time does not matter.
+    pub(super) fn refined(self, previous: Self, mut commands: impl Iterator<Item = Option<u64>>) -> Self {
+        if !self.is_late {
+            return self;
+        }
+        match commands.try_fold(0, |newest, time| Some(time?.max(newest))) {
+            Some(0) => previous,
+            // A wrong clock must not bring a later write into a restore.
+            Some(time) if time.saturating_add(MAX_COMMAND_AGE_MS) >= previous.time => {
+                Self { time: time.min(self.time), is_late: false }
+            }
+            _ => self,
+        }
+    }
 }
 
 /// Points in slot order. Dropping a point only makes the times of its slots later.
@@ -89,6 +116,23 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_entry_takes_the_time_of_its_commands_if_all_have_a_plausible_one() {
+        let exact = |time| Stamp { time, is_late: false };
+        let (previous, late) = (exact(100_000), Stamp { time: 900_000, is_late: true });
+        for (commands, expected) in [
+            (&[Some(101_000), Some(0), Some(102_000)][..], exact(102_000)),
+            (&[], previous),
+            (&[Some(0)], previous),
+            (&[Some(101_000), None], late),
+            (&[Some(5)], late),
+            (&[Some(u64::MAX)], exact(900_000)),
+        ] {
+            assert_eq!(late.refined(previous, commands.iter().copied()), expected);
+            assert_eq!(exact(200_000).refined(previous, commands.iter().copied()), exact(200_000));
+        }
+    }
 
     #[test]
     fn a_time_is_never_early_and_stays_in_its_second_unless_it_is_marked_late() {

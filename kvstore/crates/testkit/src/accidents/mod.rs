@@ -1,0 +1,94 @@
+//! Does everything that can happen to a file or folder to each one in a node's data directory.
+//!
+//! The node must then serve the right data, by itself or after a repair from its peers. Or it must refuse, name the
+//! file, and work again once that is put back. A run tries a sample, which `ACCIDENT_SEED` selects, or everything if
+//! `ACCIDENTS=all`.
+
+mod files;
+mod nodes;
+
+use std::{env, fs, path::Path, time::Instant};
+
+pub use self::nodes::{Origin, Program};
+use self::{files::Accident, nodes::Nodes};
+use crate::TIMEOUT;
+
+const SAMPLE: usize = 5;
+
+/// Searches on each of `backends`, or samples on one.
+pub fn search(program: &Program, origin: Origin, backends: &[&str]) {
+    let is_exhaustive = env::var("ACCIDENTS").is_ok_and(|it| it == "all");
+    let seed = env::var("ACCIDENT_SEED").map_or(0, |seed| seed.parse().expect("a number")) + origin as u64;
+    let mut random = fastrand::Rng::with_seed(seed);
+    let sampled = [backends[seed as usize % backends.len()]];
+    for backend in if is_exhaustive { backends } else { &sampled } {
+        let mut nodes = Nodes::new(program, origin, backend);
+        let kinds = files::by_kind(&nodes.directory()).into_keys();
+        let mut cases: Vec<_> = kinds.flat_map(|kind| Accident::ALL.map(|it| (kind.clone(), it))).collect();
+        random.shuffle(&mut cases);
+        let outcomes =
+            cases.iter().filter_map(|(kind, accident)| survive(&mut nodes, kind, *accident, &mut random));
+        let outcomes: Vec<bool> = outcomes.take(if is_exhaustive { usize::MAX } else { SAMPLE }).collect();
+        assert!(outcomes.len() >= SAMPLE);
+        let served = outcomes.iter().filter(|has_served| **has_served).count();
+        println!("{origin:?} on {backend}: {served} served, {} refused", outcomes.len() - served);
+    }
+}
+
+/// Starts and ends with a stopped node. Returns whether it has served, or `None` if the accident is impossible.
+fn survive(
+    nodes: &mut Nodes<'_>,
+    kind: &str,
+    accident: Accident,
+    random: &mut fastrand::Rng,
+) -> Option<bool> {
+    let (root, aside) = (nodes.directory(), tempfile::tempdir().expect("a temporary directory"));
+    let path = random.choice(files::by_kind(&root).remove(kind)?).filter(|path| accident.can_affect(path))?;
+    println!("{accident:?}: {}", path.display());
+    if accident == Accident::Older {
+        files::copy(&path, &aside.path().join(files::OLDER));
+        nodes.restart();
+        nodes.verify();
+        nodes.save_snapshots();
+        nodes.verify();
+        nodes.stop(random.bool());
+        path.metadata().ok()?;
+    }
+    let damage = accident.inflict(&root, &path, aside.path(), random);
+    nodes.restart();
+    let refusal = outcome(nodes);
+    if let Some(log) = &refusal {
+        // The files of a log or a database make sense only together, so any of them, or their folder, may be named.
+        let top = path.strip_prefix(&root).expect("a part of the directory").iter().next().expect("a name");
+        let subject = Path::new(top).file_stem().expect("a name").to_string_lossy();
+        let mut complaints = log.lines().filter(|line| !line.contains(" INFO "));
+        let is_named = complaints
+            .any(|line| line.contains(subject.trim_end_matches('s')) || line.contains("rolled back"));
+        assert!(is_named || accident == Accident::OnlyOneLeft, "the refusal does not name {subject}");
+        assert_ne!(accident, Accident::MountPoint, "nothing is wrong with a mount point");
+        nodes.stop(false);
+        damage.put_back();
+        nodes.restart();
+    }
+    nodes.verify();
+    nodes.stop(random.bool());
+    // An operator deletes this after a rebuild, and the next one waits for that.
+    let _ = fs::remove_dir_all(root.join("quarantined"));
+    Some(refusal.is_none())
+}
+
+/// Waits until the node is ready, or returns its log if it refuses to serve.
+fn outcome(nodes: &mut Nodes<'_>) -> Option<String> {
+    let began = Instant::now();
+    while !nodes.has_exited() {
+        if nodes.is_ready() {
+            return None;
+        }
+        if nodes.is_stuck() {
+            break;
+        }
+        assert!(began.elapsed() < TIMEOUT, "the node neither serves nor refuses");
+        std::thread::sleep(nodes::POLL_INTERVAL);
+    }
+    Some(nodes.log())
+}

@@ -1,0 +1,248 @@
+//! A cluster of any program, in which node 1 has the accidents, or node 3 if it has joined or is a witness.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::RangeInclusive,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+use tempfile::TempDir;
+
+use crate::{HOST, TIMEOUT, eventually, free_ports, http};
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How the node has come to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Alone,
+    Bootstrapped,
+    Grown,
+    Joined,
+    Restored,
+    Sharded,
+    Witness,
+}
+
+pub struct Program {
+    /// The program without arguments.
+    pub command: Box<dyn Fn() -> Command>,
+    /// Further flags of `serve`.
+    pub flags: &'static str,
+    /// The flag of the clients' port.
+    pub listen: &'static str,
+    /// Whether the subcommands connect to that port, and not to the HTTP port.
+    pub is_administered_as_client: bool,
+    /// Enough to reach every group.
+    pub counters: usize,
+    /// Adds 1 to a counter through a clients' port, and returns the sum.
+    pub increment: fn(u16, usize) -> Result<u64, String>,
+}
+
+pub(super) struct Nodes<'a> {
+    program: &'a Program,
+    origin: Origin,
+    backend: &'a str,
+    victim: usize,
+    /// For each node, those of its clients, its peers and HTTP.
+    ports: Vec<u16>,
+    /// The flags of each node's first start, which it keeps.
+    flags: BTreeMap<usize, String>,
+    running: BTreeMap<usize, Child>,
+    /// The possible values of each counter.
+    counters: Vec<RangeInclusive<u64>>,
+    root: TempDir,
+}
+
+impl<'a> Nodes<'a> {
+    /// Returns with the node stopped, and its data partly in snapshots and partly in its log.
+    pub(super) fn new(program: &'a Program, origin: Origin, backend: &'a str) -> Self {
+        let mut nodes = Self {
+            program,
+            origin,
+            backend,
+            victim: if matches!(origin, Origin::Joined | Origin::Witness) { 3 } else { 1 },
+            ports: free_ports(9),
+            flags: BTreeMap::new(),
+            running: BTreeMap::new(),
+            counters: vec![0..=0; program.counters],
+            root: tempfile::tempdir().expect("a temporary directory"),
+        };
+        nodes.form_cluster();
+        (0..5).for_each(|_| nodes.verify());
+        nodes.save_snapshots();
+        nodes.verify();
+        nodes.stop(false);
+        nodes
+    }
+
+    fn form_cluster(&mut self) {
+        let [first, second, third] = [1, 2, 3].map(|node| self.address(node, 1));
+        let mut all = format!("--cluster 1={first},2={second},3={third}");
+        if matches!(self.origin, Origin::Alone | Origin::Grown | Origin::Joined | Origin::Restored) {
+            self.start(1, format!("--cluster 1={first}"));
+            self.wait_until_ready(1);
+            self.increment(1);
+        }
+        match self.origin {
+            Origin::Alone => return,
+            Origin::Grown | Origin::Joined => {
+                for (node, peer) in [(2, second), (3, third)] {
+                    self.start(node, format!("--join {first} --peer {peer}"));
+                    self.administer(1, &format!("member promote {node} --wait"));
+                }
+                return;
+            }
+            Origin::Restored => {
+                self.administer(1, "backup save backup");
+                self.stop(false);
+                fs::remove_dir_all(self.directory()).expect("a data directory");
+                all += " --restore backup";
+            }
+            Origin::Bootstrapped | Origin::Sharded | Origin::Witness => {}
+        }
+        (1..=3).for_each(|node| self.start(node, all.clone()));
+        (1..=3).for_each(|node| self.wait_until_ready(node));
+    }
+
+    fn port(&self, node: usize, kind: usize) -> u16 {
+        self.ports[3 * (node - 1) + kind]
+    }
+
+    fn address(&self, node: usize, kind: usize) -> String {
+        format!("{HOST}:{}", self.port(node, kind))
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = (self.program.command)();
+        command.args(line.split_whitespace()).current_dir(&self.root);
+        command
+    }
+
+    fn administer(&self, node: usize, line: &str) {
+        let endpoint = self.address(node, if self.program.is_administered_as_client { 0 } else { 2 });
+        eventually(line, || {
+            let output =
+                self.command(&format!("{line} --endpoints {endpoint}")).output().expect("the program");
+            output.status.success().then_some(()).ok_or(output)
+        });
+    }
+
+    fn is_witness(&self, node: usize) -> bool {
+        self.origin == Origin::Witness && node == self.victim
+    }
+
+    fn start(&mut self, node: usize, flags: String) {
+        let Program { listen, flags: own, .. } = self.program;
+        let role = if self.is_witness(node) { "--witness" } else { "" };
+        let line = format!(
+            "serve --id {node} --data-dir {node} {listen} {} --http {} --storage {} --snapshot-tail 1 \
+             --exit-with-stdin {role} {own} {flags}",
+            self.address(node, 0),
+            self.address(node, 2),
+            self.backend
+        );
+        let log = fs::File::create(self.root.path().join(format!("{node}.log"))).expect("a new file");
+        let child = self.command(&line).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn();
+        self.running.insert(node, child.expect("the program"));
+        self.flags.insert(node, flags);
+    }
+
+    pub(super) fn restart(&mut self) {
+        self.start(self.victim, self.flags[&self.victim].clone());
+    }
+
+    pub(super) fn stop(&mut self, is_graceful: bool) {
+        let mut child = self.running.remove(&self.victim).expect("the node was started");
+        if !is_graceful {
+            let _ = child.kill();
+        }
+        child.wait().expect("a child");
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        self.root.path().join(self.victim.to_string())
+    }
+
+    /// Since the last start.
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(self.directory().with_extension("log")).unwrap_or_default()
+    }
+
+    pub(super) fn has_exited(&mut self) -> bool {
+        self.running.get_mut(&self.victim).is_none_or(|child| child.try_wait().expect("a child").is_some())
+    }
+
+    fn passes_probe(&self, node: usize) -> bool {
+        http::get(self.port(node, 2), "/readyz").is_ok_and(|it| it.status == 200)
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.passes_probe(self.victim)
+    }
+
+    /// Whether the node stays up only for its operator, or waits for peers that it does not have.
+    pub(super) fn is_stuck(&self) -> bool {
+        let log = self.log();
+        let rebuilds_itself = self.origin == Origin::Sharded && log.contains("quarantined");
+        let needs_peers = log.contains("from peers") && log.contains("started node=");
+        log.contains("group halted") && !rebuilds_itself || self.origin == Origin::Alone && needs_peers
+    }
+
+    fn wait_until_ready(&mut self, node: usize) {
+        let began = Instant::now();
+        while !self.passes_probe(node) {
+            assert!(
+                began.elapsed() < TIMEOUT && !(node == self.victim && self.has_exited()),
+                "node {node} does not become ready"
+            );
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    pub(super) fn save_snapshots(&self) {
+        self.administer(if self.is_witness(self.victim) { 1 } else { self.victim }, "snapshot save");
+    }
+
+    /// Checks that the node has every acknowledged write, and that another node gets those that it acknowledges.
+    pub(super) fn verify(&mut self) {
+        self.wait_until_ready(self.victim);
+        for node in [self.victim, 2] {
+            if self.running.contains_key(&node) && !self.is_witness(node) {
+                self.increment(node);
+            }
+        }
+    }
+
+    fn increment(&mut self, node: usize) {
+        let port = self.port(node, 0);
+        for (counter, possible) in self.counters.iter_mut().enumerate() {
+            let mut most = *possible.end();
+            let sum = eventually("a write", || {
+                most += 1;
+                (self.program.increment)(port, counter)
+            });
+            assert!(
+                (possible.start() + 1..=most).contains(&sum),
+                "node {node} counts {sum} after {possible:?}"
+            );
+            *possible = sum..=most;
+        }
+    }
+}
+
+impl Drop for Nodes<'_> {
+    fn drop(&mut self) {
+        for child in self.running.values_mut() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        if thread::panicking() {
+            println!("{:?} on {}:\n{}", self.origin, self.backend, self.log());
+        }
+    }
+}

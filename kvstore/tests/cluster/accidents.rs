@@ -1,0 +1,61 @@
+//! A node survives anything that happens to one of its files.
+
+use kvstore_testkit::{
+    HOST,
+    accidents::{self, Origin, Program},
+    kvstore,
+};
+use paxos_server::Backend;
+
+fn increment(port: u16, counter: usize) -> redis::RedisResult<u64> {
+    let mut connection = redis::Client::open(format!("redis://{HOST}:{port}"))?.get_connection()?;
+    redis::cmd("INCR").arg(["a", "b", "c"][counter]).query(&mut connection)
+}
+
+fn search(origin: Origin) {
+    let program = Program {
+        command: Box::new(|| kvstore(&[])),
+        flags: if origin == Origin::Sharded { "--groups 3 --sharded" } else { "--groups 2" },
+        listen: "--resp",
+        is_administered_as_client: true,
+        counters: 3,
+        increment: |port, counter| increment(port, counter).map_err(|error| error.to_string()),
+    };
+    let backends: Vec<_> = Backend::built_in().filter(|it| it.is_durable()).map(Backend::name).collect();
+    accidents::search(&program, origin, &backends);
+}
+
+#[test]
+fn a_single_node_survives_accidents() {
+    search(Origin::Alone);
+}
+
+#[test]
+fn an_initial_member_survives_accidents() {
+    search(Origin::Bootstrapped);
+}
+
+#[test]
+fn the_node_that_a_cluster_grew_from_survives_accidents() {
+    search(Origin::Grown);
+}
+
+#[test]
+fn a_node_that_has_joined_survives_accidents() {
+    search(Origin::Joined);
+}
+
+#[test]
+fn the_first_node_of_a_restored_cluster_survives_accidents() {
+    search(Origin::Restored);
+}
+
+#[test]
+fn a_sharded_node_survives_accidents() {
+    search(Origin::Sharded);
+}
+
+#[test]
+fn a_witness_survives_accidents() {
+    search(Origin::Witness);
+}

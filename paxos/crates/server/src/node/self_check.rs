@@ -1,0 +1,52 @@
+//! Checks that the node's data directory is still there, and keeps its small files up to date. The library's scrub
+//! reads the log and the snapshots.
+
+use std::{path::PathBuf, time::Duration};
+
+use tokio::time::sleep;
+
+use super::{directory, layout::Layout};
+use crate::{
+    admin::{LocalNode, maintenance},
+    cluster::Setup,
+    manifest::Manifest,
+};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns at once if the node stores nothing.
+pub(super) async fn run(local: &LocalNode, setup: &Setup, layout: &Layout) {
+    let Some(root) = local.0.data_dir.clone() else { return };
+    let mut needed = directory::data(layout, &root);
+    // A database creates and deletes its other files as it needs them.
+    needed.retain(|path| path.is_dir() || path.extension().is_some_and(|it| it == "db"));
+    needed.insert(0, root);
+    loop {
+        let (node, needed) = (local.clone(), needed.clone());
+        let Ok(found) = setup.prober.platform.blocking(move || check(&node, &needed).err()).await else {
+            return;
+        };
+        if let (None, Some(why)) = (local.0.directory_fault.send_replace(found.clone()), found) {
+            tracing::error!(why, "alarm: this node could not restart");
+        }
+        // After a failure, a restarted node learns the maintenance from its peers.
+        let _ = maintenance::save(&local.0.consensus, &local.0.prober, &setup.config.data_dir).await;
+        sleep(INTERVAL).await;
+    }
+}
+
+/// `needed` begins with the data directory. Blocks.
+fn check(local: &LocalNode, needed: &[PathBuf]) -> Result<(), String> {
+    if let Some(lost) = needed.iter().find(|path| !path.exists()) {
+        return Err(format!("{} has been deleted or unmounted", lost.display()));
+    }
+    let is_readable =
+        needed.first().is_some_and(|root| matches!(Manifest::read(local.0.program, root), Ok(Some(_))));
+    match local.update_manifest(|manifest| manifest) {
+        // A full disk only postpones adding the checksum to an earlier release's file.
+        _ if is_readable => {}
+        Ok(()) => tracing::warn!("rewrote {}.json, which was lost or damaged", local.0.program),
+        Err(error) => return Err(error.to_string()),
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! A node of a SQLite service survives anything that happens to one of its files.
+
+use kvstore_testkit::{
+    accidents::{self, Origin, Program},
+    http,
+};
+use paxos_server::Backend;
+
+use crate::processes::Cluster;
+
+fn search(origin: Origin) {
+    let mut ledger = Cluster::new("ledger");
+    let is_sharded = origin == Origin::Sharded;
+    ledger.release = if is_sharded { "sharded 1" } else { "1" };
+    let program = Program {
+        command: Box::new(move || ledger.command("")),
+        flags: "",
+        listen: "--listen",
+        is_administered_as_client: false,
+        counters: if is_sharded { 6 } else { 1 },
+        increment: |port, shard| {
+            let body = http::get(port, &format!("/{shard}/add")).map_err(|error| error.to_string())?.body;
+            body.parse().map_err(|_| body)
+        },
+    };
+    let backends: Vec<_> = Backend::built_in().filter(|it| it.is_durable()).map(Backend::name).collect();
+    accidents::search(&program, origin, &backends);
+}
+
+#[test]
+fn a_single_node_survives_accidents() {
+    search(Origin::Alone);
+}
+
+#[test]
+fn an_initial_member_survives_accidents() {
+    search(Origin::Bootstrapped);
+}
+
+#[test]
+fn the_node_that_a_cluster_grew_from_survives_accidents() {
+    search(Origin::Grown);
+}
+
+#[test]
+fn a_node_that_has_joined_survives_accidents() {
+    search(Origin::Joined);
+}
+
+#[test]
+fn the_first_node_of_a_restored_cluster_survives_accidents() {
+    search(Origin::Restored);
+}
+
+#[test]
+fn a_sharded_node_survives_accidents() {
+    search(Origin::Sharded);
+}
+
+#[test]
+fn a_witness_survives_accidents() {
+    search(Origin::Witness);
+}
