@@ -25,7 +25,7 @@ use paxos::{
     storage::{Owner, StorageError},
 };
 
-use super::space::{HEADROOM, RESERVE};
+use super::space::{HEADROOM, INODES, RESERVE};
 use crate::{files::write_all_at, selection::wrong_backend};
 
 const LOCK: &str = "lock";
@@ -181,7 +181,7 @@ fn restrict_permissions(path: &Path) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if is_data(&name) || [LOCK, IDENTITY, LAST_COMMIT, RESERVE, HEADROOM].contains(&&*name) {
+        if is_data(&name) || [LOCK, IDENTITY, LAST_COMMIT, RESERVE, HEADROOM, INODES].contains(&&*name) {
             directory::make_existing_private(&entry.path())?;
         }
     }

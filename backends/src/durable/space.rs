@@ -14,7 +14,7 @@ use paxos::{
 pub(super) const RESERVE: &str = "reserve";
 pub(super) const HEADROOM: &str = "headroom";
 /// The directory that reserves inodes, and their number.
-const INODES: &str = "inodes";
+pub(super) const INODES: &str = "inodes";
 const RESERVED_INODES: u64 = 8;
 /// The reserve takes at most `1 / MAX_DISK_FRACTION` of the disk.
 const MAX_DISK_FRACTION: u64 = 16;

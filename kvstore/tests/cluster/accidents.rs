@@ -9,13 +9,16 @@ use paxos_server::Backend;
 
 fn increment(port: u16, counter: usize) -> redis::RedisResult<u64> {
     let mut connection = redis::Client::open(format!("redis://{HOST}:{port}"))?.get_connection()?;
-    redis::cmd("INCR").arg(["a", "b", "c"][counter]).query(&mut connection)
+    redis::cmd("INCR").arg(["a", "b", "c"][counter]).query(&mut connection).or_else(|error| {
+        let owner = error.redirect_node().and_then(|(address, _)| address.rsplit(':').next()?.parse().ok());
+        increment(owner.ok_or(error)?, counter)
+    })
 }
 
 fn search(origin: Origin) {
     let program = Program {
         command: Box::new(|| kvstore(&[])),
-        flags: if origin == Origin::Sharded { "--groups 3 --sharded" } else { "--groups 2" },
+        flags: if origin == Origin::Sharded { "--groups 3 --sharded --route redirect" } else { "--groups 2" },
         listen: "--resp",
         is_administered_as_client: true,
         counters: 3,

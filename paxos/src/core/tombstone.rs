@@ -153,7 +153,7 @@ impl Base {
         }
     }
 
-    fn awaits_empty_logs(&self) -> bool {
+    pub(super) fn awaits_empty_logs(&self) -> bool {
         self.forgotten.tombstone.has_unidentified() && self.log.last().max(self.log.known()) == Slot::ZERO
     }
 

@@ -39,6 +39,10 @@ impl Cluster {
         for node in cluster.nodes.values() {
             node.remove_group(GROUP).await.unwrap();
         }
+        // Without an identity, a new group would take the messages in flight for its own.
+        if !has_identity {
+            sleep(LONG).await;
+        }
         cluster
     }
 }
@@ -93,7 +97,7 @@ async fn a_group_that_all_voters_have_removed_can_be_created_again() {
         for node in cluster.nodes.values() {
             node.add_group(GROUP, members(1..=3), List::default()).await.unwrap();
         }
-        cluster.group(1).propose(text("new")).await.unwrap();
+        cluster.group(1).propose_within(text("new"), LONG).await.unwrap();
         sleep(LONG).await;
         for node in 1..=3 {
             cluster.crash(node).await;

@@ -160,7 +160,8 @@ impl Base {
     fn evidence(&self) -> Evidence {
         let mut evidence = self.observer.evidence.clone();
         // A replica that lags may be replaying a membership in which it voted before it discarded its state.
-        if self.is_voter() && !self.log.lags() {
+        // One that may be creating its group again would report slots that it is about to disown.
+        if self.is_voter() && !self.log.lags() && !self.awaits_empty_logs() {
             evidence.voters.add(Observed { voter: self.own(), state: self.incarnation_state(), lost: None });
         }
         evidence
