@@ -15,8 +15,13 @@ use paxos::{
     },
     wire::{Envelope, Frames, Outgoing},
 };
+use tokio::runtime::Builder;
 
-use crate::{lockstep::Lockstep, whole_nodes::WholeNodes};
+use crate::{
+    lockstep::Lockstep,
+    services::{Service, Sum, load},
+    whole_nodes::WholeNodes,
+};
 
 /// A repeatable workload.
 pub struct Work {
@@ -53,6 +58,8 @@ pub fn all() -> Vec<Work> {
         read("read lease 1", Read::Lease, 1),
         write("write groups 1", 1),
         write("write groups 64", 64),
+        call("write handle 1", 1),
+        call("write handle 64", 64),
         encode("encode accept 1", 1, accept(1)),
         encode("encode accept 64", 64, accept(64)),
         encode("encode accepted", 1, accepted()),
@@ -93,6 +100,27 @@ fn read(name: &'static str, read: Read, clients: u64) -> Work {
 fn write(name: &'static str, groups: u32) -> Work {
     let nodes = LazyCell::new(move || WholeNodes::start(groups));
     Work { name, per_run: 64, run: Box::new(move || nodes.write(64)) }
+}
+
+/// Calls a typed service on three whole nodes, from `callers` tasks.
+fn call(name: &'static str, callers: u64) -> Work {
+    const CALLS: u64 = 8;
+    let started = LazyCell::new(|| {
+        let runtime =
+            Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+        (runtime.block_on(Service::<Sum>::start(None)), runtime)
+    });
+    let run = move || {
+        load(&started.1, callers, || {
+            let counter = started.0.leader.handle();
+            async move {
+                for _ in 0..CALLS {
+                    counter.call(&1).await.expect("the call is answered");
+                }
+            }
+        });
+    };
+    Work { name, per_run: callers * CALLS, run: Box::new(run) }
 }
 
 fn encode(name: &'static str, per_run: u64, message: Message) -> Work {

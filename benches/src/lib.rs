@@ -67,6 +67,8 @@ mod harness;
 pub mod kv;
 pub mod lockstep;
 mod opener;
+#[doc(hidden)]
+pub mod services;
 pub mod storage;
 mod table;
 mod whole_nodes;

@@ -274,6 +274,14 @@ impl Peers {
         self.watched.iter().filter_map(announced).collect()
     }
 
+    /// Only the clocks of the [`announcements`](Self::announcements).
+    #[cfg(feature = "runtime")]
+    pub(crate) fn clocks(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
+        self.watched.iter().filter_map(move |(node, peer)| {
+            Some((*node, Duration::from_millis(peer.announced.as_ref()?.1.millis(now))))
+        })
+    }
+
     /// Bounds on each peer's wall clock at `now`, since the Unix epoch, for the peers with which a round trip
     /// has completed. Unlike the estimate in [`announcements`](Self::announcements), the bounds hold no
     /// matter how long the heartbeats were delayed.

@@ -1,7 +1,7 @@
 //! Typed commands, replies and queries, encoded as CBOR.
 //!
-//! The state of a service is a plain serializable value, so it needs no snapshot code. A service with a large
-//! state or its own wire format implements [`StateMachine`] directly. Such a service can still have typed
+//! The state of a service is a plain serializable value, so it needs no snapshot code. A service with its state
+//! on disk or its own wire format implements [`StateMachine`] directly. Such a service can still have typed
 //! commands if it also implements [`Service`] and uses a [`Dispatcher`].
 //!
 //! ```
@@ -69,6 +69,7 @@
 
 mod codec;
 pub(crate) mod context;
+mod frozen;
 mod group;
 mod service;
 
@@ -76,25 +77,26 @@ use std::{
     boxed::Box,
     convert::Infallible,
     format,
-    io::{self, BufReader, BufWriter, Write},
+    io::{self, Write},
     mem::discriminant,
     string::{String, ToString},
-    sync::{OnceLock, mpsc},
-    thread::scope,
+    sync::OnceLock,
     vec::Vec,
 };
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use self::codec::{Fault, MAX_LEVELS, SHALLOW};
+use self::{
+    codec::{Buffer, Fault, SHALLOW},
+    frozen::Clones,
+};
 pub use self::{
     group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query},
     service::{Dispatcher, Service},
 };
 use crate::{
-    snapshot::{ReadBack, joined, on_deep_stack},
-    state_machine::{Chosen, MachineError, QueryError, SnapshotSource, StateMachine},
+    state_machine::{Chosen, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -144,10 +146,10 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     /// discarded.
     ///
     /// The serialized forms have already been compared, so the default returns true. `self == read_back` also
-    /// catches skipped fields, and untagged enums that decode as another variant. Runs on another thread
-    /// while the service continues.
+    /// catches skipped fields, and untagged enums that decode as another variant. Runs on another thread while the
+    /// service continues. If you implement it, a snapshot holds two copies of the state instead of one.
     fn is_same(&self, read_back: &Self) -> bool {
-        let _ = read_back;
+        let _ = (read_back, frozen::is_probed());
         true
     }
 
@@ -157,11 +159,10 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     }
 
     /// A digest of the state, for comparing replicas at the same slot. The default is the [`digest`] of the
-    /// whole state, computed when replicas compare digests or the [status](crate::Group::status) is
-    /// requested. The group waits for it, so a service with a large state should maintain its digest
-    /// incrementally, or return `None`.
+    /// whole state, which is computed from a clone while the service continues. Commands wait for a digest of your
+    /// own, so maintain it incrementally. With `None`, the replicas are not compared.
     fn digest(&self) -> Option<u64> {
-        digest(self)
+        if frozen::is_probed() { Some(0) } else { digest(self) }
     }
 
     /// See [`StateMachine::digest_is_stable`]. The default digest changes when the state gains a field, so
@@ -185,12 +186,19 @@ pub struct Typed<M> {
     dispatcher: Dispatcher<M>,
     /// The cached digest of the current state.
     digest: OnceLock<Option<u64>>,
+    clones: OnceLock<Clones>,
 }
 
 impl<M: TypedStateMachine> Typed<M> {
     /// An in-memory machine with this initial state, which must be the same on every node.
     pub const fn new(state: M) -> Self {
-        Self { state, applied: Slot::ZERO, dispatcher: Dispatcher::new(), digest: OnceLock::new() }
+        Self {
+            state,
+            applied: Slot::ZERO,
+            dispatcher: Dispatcher::new(),
+            digest: OnceLock::new(),
+            clones: OnceLock::new(),
+        }
     }
 
     /// Skips commands in these slots that no version of the service can decode, and that would otherwise halt
@@ -227,6 +235,9 @@ pub(crate) fn is_error(reply: &[u8]) -> bool {
     )
 }
 
+/// How an encoded [`Outcome::Ok`] begins. It is a level of nesting.
+const OK: &[u8] = b"\xa1\x62Ok";
+
 /// The outcome of a command or query, as sent to the caller.
 #[derive(Serialize, Deserialize)]
 enum Outcome<R> {
@@ -239,18 +250,30 @@ enum Outcome<R> {
 
 impl<R: Serialize> Outcome<R> {
     fn encode(&self) -> Bytes {
-        let encoded = codec::encode(self).or_else(|why| codec::encode(&Outcome::<()>::Lost(why.to_string())));
-        encoded.unwrap_or_default().into()
+        let mut buffer = Buffer::new();
+        let written = match self {
+            Self::Ok(reply) => buffer
+                .write_all(OK)
+                .map_err(Fault::from)
+                .and_then(|()| codec::write(reply, &mut buffer, SHALLOW - 1)),
+            _ => codec::write(self, &mut buffer, SHALLOW),
+        };
+        match written {
+            Ok(()) => buffer.into_bytes(),
+            Err(why) => codec::encode(&Outcome::<()>::Lost(why.to_string())).unwrap_or_default().into(),
+        }
     }
 }
 
 /// Encodes a command, and checks that it decodes to the same value.
-fn write_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>, Fault> {
+fn write_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, Fault> {
     // The digest comes first because it enforces the nesting limit, which ciborium's serializer lacks.
     let digest = codec::digest(command, SHALLOW)?;
-    let mut bytes = Vec::new();
-    ciborium::into_writer(command, &mut bytes).map_err(|error| Fault::new(error.to_string()))?;
-    if !matches_digest(command, digest, &read_command(&bytes)?, SHALLOW)? {
+    let mut buffer = Buffer::new();
+    ciborium::into_writer(command, &mut buffer).map_err(|error| Fault::new(error.to_string()))?;
+    let bytes = buffer.into_bytes();
+    let read_back: C = read_command(&bytes)?;
+    if discriminant(command) != discriminant(&read_back) || codec::digest(&read_back, SHALLOW)? != digest {
         return Err(Fault::new(
             "it changes in a round trip; check for untagged enums, `Some(None)`, and skipped fields without \
              a matching `default`",
@@ -261,18 +284,16 @@ fn write_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Vec<u8>
 
 /// Decodes a command. All releases must agree on which commands decode, and to what.
 fn read_command<C: DeserializeOwned>(mut bytes: &[u8]) -> Result<C, Fault> {
+    // Clearing ciborium's own 4 KiB takes longer than decoding a small command. No string is longer than the command.
+    let (mut scratch, mut rest) = ([0; 128], bytes);
+    if bytes.len() <= scratch.len()
+        && let Ok(command) = ciborium::de::from_reader_with_buffer(&mut rest, &mut scratch)
+        && rest.is_empty()
+    {
+        return Ok(command);
+    }
     let command = ciborium::from_reader(&mut bytes).map_err(|error| Fault::new(error.to_string()))?;
     if bytes.is_empty() { Ok(command) } else { Err(Fault::new("bytes follow the command")) }
-}
-
-/// Whether `read_back` has the same variant and serialized form as `original`, whose digest is `digest`.
-fn matches_digest<T: Serialize>(
-    original: &T,
-    digest: u64,
-    read_back: &T,
-    levels: usize,
-) -> Result<bool, Fault> {
-    Ok(discriminant(original) == discriminant(read_back) && codec::digest(read_back, levels)? == digest)
 }
 
 impl<M: TypedStateMachine> StateMachine for Typed<M> {
@@ -305,19 +326,17 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        let (written, original) = mpsc::channel();
-        let frozen = Frozen { state: self.state.clone(), written };
-        Ok(Box::new(ReadBack::new(frozen, move |from| {
-            let read_back: M = codec::read(from, MAX_LEVELS)?;
-            let state =
-                original.recv().map_err(|_| io::Error::other("the snapshot was not written completely"))?;
-            compare(&state, &read_back)
-        })))
+        Ok(Box::new(self.clones.get_or_init(Clones::default).freeze(&self.state)))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        self.state = read_state(from)
+        let restored = frozen::read_state(from)
             .map_err(|error| MachineError(format!("the snapshot is not a state of this service: {error}")))?;
+        let replaced = std::mem::replace(&mut self.state, restored);
+        // Commands wait for the restore, and freeing a large state takes long. Without a thread, it is freed here.
+        if self.applied > Slot::ZERO {
+            let _ = std::thread::Builder::new().name("paxos-drop".into()).spawn(move || drop(replaced));
+        }
         self.digest = OnceLock::new();
         self.applied = upto;
         Ok(())
@@ -327,59 +346,20 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
         *self.digest.get_or_init(|| self.state.digest())
     }
 
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        if let Some(known) =
+            self.digest.get().copied().or_else(|| frozen::if_overridden(|| self.state.digest()))
+        {
+            return Some(Box::new(known?));
+        }
+        // Missing one comparison is better than holding another copy.
+        let clones =
+            Some(self.clones.get_or_init(Clones::default)).filter(|clones| !clones.has_large_one())?;
+        Some(Box::new(clones.freeze(&self.state)))
+    }
+
     fn digest_is_stable(&self) -> bool {
         self.state.digest_is_stable()
-    }
-}
-
-/// Decodes a state on a thread with a deep stack, and reads nothing beyond it.
-fn read_state<M: TypedStateMachine>(from: &mut dyn io::Read) -> io::Result<M> {
-    let (reader, writer) = io::pipe()?;
-    scope(|scope| {
-        let reading = on_deep_stack(scope, move || -> io::Result<M> {
-            Ok(codec::read(BufReader::new(reader), MAX_LEVELS)?)
-        })?;
-        let mut writer = BufWriter::new(writer);
-        let copied = codec::copy(from, &mut writer).and_then(|()| writer.flush());
-        // Drop without flushing: bytes are left only if copying failed.
-        drop(writer.into_parts());
-        let state = joined(reading);
-        match copied {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
-            _ => state,
-        }
-    })
-}
-
-fn compare<M: TypedStateMachine>(state: &M, read_back: &M) -> io::Result<()> {
-    if !matches_digest(state, codec::digest(state, MAX_LEVELS)?, read_back, MAX_LEVELS)? {
-        return Err(io::Error::other(
-            "the state changes in a round trip; check that the `default` of each `skip_serializing_if` \
-             field equals the skipped value",
-        ));
-    }
-    if !state.is_same(read_back) {
-        return Err(io::Error::other(
-            "the state changes in a round trip, according to `is_same`; check for skipped fields and \
-             untagged enums",
-        ));
-    }
-    Ok(())
-}
-
-/// A clone of the state. Once written, it is sent through `written` to be compared with the state that is
-/// read back from the snapshot.
-struct Frozen<M> {
-    state: M,
-    written: mpsc::Sender<M>,
-}
-
-impl<M: TypedStateMachine> SnapshotSource for Frozen<M> {
-    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        codec::write(&self.state, to, MAX_LEVELS)?;
-        // The receiver is gone only if reading back failed, which reports its own error.
-        let _ = self.written.send(self.state);
-        Ok(())
     }
 }
 

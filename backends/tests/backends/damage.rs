@@ -346,7 +346,8 @@ fn a_directory_of_another_backend_is_rejected() {
 
 #[test]
 fn a_file_that_is_put_back_is_used_although_the_store_has_run_without_it() {
-    let damages: [fn(&Path, Vec<u8>) -> std::io::Result<()>; 3] = [
+    type Damage = fn(&Path, Vec<u8>) -> std::io::Result<()>;
+    let damages: [Damage; 3] = [
         |file, _| fs::remove_file(file),
         |file, bytes| fs::write(file, &bytes[..bytes.len() / 2]),
         |file, bytes| {

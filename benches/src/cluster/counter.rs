@@ -7,7 +7,7 @@ use paxos::{Chosen, MachineError, Slot, SnapshotSource, StateMachine};
 
 /// A state machine that only tracks the applied slot, so that it adds no cost to the measurement.
 #[derive(Default)]
-pub(crate) struct Counter(Slot);
+pub struct Counter(Slot);
 
 impl StateMachine for Counter {
     fn applied(&self) -> Slot {

@@ -34,7 +34,8 @@ mod load;
 mod nodes;
 mod wire;
 
-pub(crate) use self::counter::Counter;
+#[doc(hidden)]
+pub use self::counter::Counter;
 pub use self::{
     comparison::Comparison,
     nodes::{COMMAND_BYTES, Cluster},

@@ -1,48 +1,45 @@
-//! Three openraft nodes in one process, each on its own thread, with an in-memory log. The counterpart of
-//! [`Cluster`](crate::cluster::Cluster).
+//! Three openraft nodes in one process, with the settings of openraft's own benchmark: an in-memory log, empty
+//! commands, a state machine that does nothing, and function calls in place of a network.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Debug},
-    io::Cursor,
+    io::Result,
     ops::RangeBounds,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc},
-    thread,
-    time::{Duration, Instant},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
 };
 
-use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use openraft::{
-    Config, Entry, EntryPayload, LogId, LogState, OptionalSend, Raft, RaftLogReader, RaftNetwork,
-    RaftNetworkFactory, RaftSnapshotBuilder, Snapshot, SnapshotMeta, SnapshotPolicy, StorageError,
-    StoredMembership, Vote,
-    error::{InstallSnapshotError, RPCError, RaftError},
-    network::RPCOption,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-        VoteRequest, VoteResponse,
-    },
-    storage::{LogFlushed, RaftLogStorage, RaftStateMachine},
+    Config, EntryPayload, LogState, Raft, RaftLogReader, RaftNetworkFactory, RaftSnapshotBuilder, Snapshot,
+    SnapshotMeta, StoredMembership,
+    base::{BoxFuture, BoxStream},
+    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError},
+    network::{RPCOption, v2::RaftNetworkV2},
+    raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
+    storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine},
+    type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf},
 };
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Runtime};
 
-use crate::cluster::COMMAND_BYTES;
+use crate::{cluster::COMMAND_BYTES, services::load};
 
 openraft::declare_raft_types!(
-    /// The type configuration: commands are bytes, and replies are empty.
-    pub Types: D = Bytes, R = (), Node = ()
+    /// The type configuration: commands are strings, and replies are empty.
+    pub Types: D = String, R = (), Node = ()
 );
 
-type Result<T> = std::result::Result<T, StorageError<u64>>;
-
+type Sent<T, E = RPCError<Types>> = std::result::Result<T, E>;
+type Node = Raft<Types, Nothing>;
 /// All nodes, indexed by id.
-type Nodes = Arc<[OnceLock<Raft<Types>>; 3]>;
+type Nodes = Arc<[OnceLock<Node>; 3]>;
 
 #[derive(Default)]
 struct Stored {
-    entries: BTreeMap<u64, Entry<Types>>,
-    vote: Option<Vote<u64>>,
-    purged: Option<LogId<u64>>,
+    entries: BTreeMap<u64, EntryOf<Types>>,
+    vote: Option<VoteOf<Types>>,
+    purged: Option<LogIdOf<Types>>,
 }
 
 #[derive(Clone, Default)]
@@ -55,11 +52,15 @@ impl Log {
 }
 
 impl RaftLogReader<Types> for Log {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry<Types>>> {
+    ) -> Result<Vec<EntryOf<Types>>> {
         Ok(self.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>> {
+        Ok(self.lock().vote)
     }
 }
 
@@ -76,31 +77,27 @@ impl RaftLogStorage<Types> for Log {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<()> {
         self.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>> {
-        Ok(self.lock().vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        I: IntoIterator<Item = EntryOf<Types>> + Send,
+        I::IntoIter: Send,
     {
         self.lock().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> Result<()> {
-        self.lock().entries.split_off(&from.index);
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> Result<()> {
+        self.lock().entries.split_off(&last.map_or(0, |last| last.index + 1));
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogId<u64>) -> Result<()> {
+    async fn purge(&mut self, upto: LogIdOf<Types>) -> Result<()> {
         let mut kept = self.lock();
         kept.entries = kept.entries.split_off(&(upto.index + 1));
         kept.purged = Some(upto);
@@ -108,71 +105,59 @@ impl RaftLogStorage<Types> for Log {
     }
 }
 
-/// A state machine that only tracks the applied log id and the membership, so that it adds no cost to the
-/// measurement.
+/// A state machine that only tracks the applied log id and the membership.
 #[derive(Clone, Default)]
-struct Counter {
-    applied: Option<LogId<u64>>,
-    membership: StoredMembership<u64, ()>,
+struct Nothing {
+    applied: Option<LogIdOf<Types>>,
+    membership: StoredMembershipOf<Types>,
 }
 
-impl Counter {
-    fn meta(&self) -> SnapshotMeta<u64, ()> {
-        SnapshotMeta {
-            last_log_id: self.applied,
-            last_membership: self.membership.clone(),
-            snapshot_id: self.applied.map_or_else(String::new, |applied| applied.to_string()),
-        }
+impl RaftSnapshotBuilder<Types> for Nothing {
+    type SnapshotData = ();
+
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, ()>> {
+        Ok(Snapshot {
+            meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
+            snapshot: (),
+        })
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Counter {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
-        Ok(Snapshot { meta: self.meta(), snapshot: Box::default() })
-    }
-}
-
-impl RaftStateMachine<Types> for Counter {
+impl RaftStateMachine<Types> for Nothing {
+    type SnapshotData = ();
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, StoredMembership<u64, ()>)> {
+    async fn applied_state(&mut self) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>>
-    where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
-        let apply = |entry: Entry<Types>| {
+    async fn apply<S: Stream<Item = Result<EntryResponder<Types>>> + Unpin + Send>(
+        &mut self,
+        mut entries: S,
+    ) -> Result<()> {
+        while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
             if let EntryPayload::Membership(membership) = entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
             }
-        };
-        Ok(entries.into_iter().map(apply).collect())
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<u64, ()>,
-        _: Box<Cursor<Vec<u8>>>,
-    ) -> Result<()> {
-        (self.applied, self.membership) = (meta.last_log_id, meta.last_membership.clone());
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, (): ()) -> Result<()> {
+        *self = Self { applied: meta.last_log_id, membership: meta.last_membership.clone() };
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>> {
-        let snapshot = || Snapshot { meta: self.meta(), snapshot: Box::default() };
-        Ok(self.applied.is_some().then(snapshot))
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, ()>>> {
+        Ok(self.applied.and(Some(self.build_snapshot().await?)))
     }
 }
 
@@ -183,41 +168,51 @@ struct Line {
     to: usize,
 }
 
-type Failed<E = openraft::error::Infallible> = RPCError<u64, (), RaftError<u64, E>>;
-
 impl Line {
-    fn node(&self) -> &Raft<Types> {
+    fn node(&self) -> &Node {
         self.nodes[self.to].wait()
     }
 }
 
-fn failed<E: std::error::Error + 'static>(error: RaftError<u64, E>) -> Failed<E> {
-    RPCError::Network(openraft::error::NetworkError::new(&error))
+fn failed<E: From<NetworkError<Types>>>(error: impl std::error::Error + 'static) -> E {
+    NetworkError::new(&error).into()
 }
 
-impl RaftNetwork<Types> for Line {
+impl RaftNetworkV2<Types> for Line {
+    type SnapshotData = ();
+
     async fn append_entries(
         &mut self,
         entries: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> std::result::Result<AppendEntriesResponse<u64>, Failed> {
+    ) -> Sent<AppendResult<Types>> {
         self.node().append_entries(entries).await.map_err(failed)
     }
 
-    async fn install_snapshot(
-        &mut self,
-        snapshot: InstallSnapshotRequest<Types>,
+    /// Pipelines the requests, which the default does not.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
         _: RPCOption,
-    ) -> std::result::Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        self.node().install_snapshot(snapshot).await.map_err(failed)
+    ) -> BoxFuture<'s, Sent<BoxStream<'s, Sent<AppendResult<Types>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        Box::pin(async { Ok(self.node().stream_append(requests).map_err(failed).boxed()) })
     }
 
-    async fn vote(
-        &mut self,
-        vote: VoteRequest<u64>,
-        _: RPCOption,
-    ) -> std::result::Result<VoteResponse<u64>, Failed> {
+    async fn vote(&mut self, vote: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
         self.node().vote(vote).await.map_err(failed)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, ()>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Sent<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.node().install_full_snapshot(vote, snapshot).await.map_err(failed)
     }
 }
 
@@ -229,11 +224,11 @@ impl RaftNetworkFactory<Types> for Line {
     }
 }
 
-/// A cluster with a leader.
+/// A cluster with a leader, on a runtime with two threads.
 pub struct Cluster {
     nodes: Nodes,
-    runtimes: Vec<Handle>,
     leader: usize,
+    runtime: Runtime,
 }
 
 impl Debug for Cluster {
@@ -245,77 +240,51 @@ impl Debug for Cluster {
 impl Cluster {
     /// Starts the nodes and waits for a leader.
     pub fn start() -> Self {
-        let nodes: Nodes = Arc::default();
-        let config = Config { snapshot_policy: SnapshotPolicy::LogsSinceLast(50_000), ..Config::default() };
-        let config = Arc::new(config.validate().expect("the configuration is valid"));
-        let mut runtimes = Vec::new();
-        for id in 0..3 {
-            let (nodes, config) = (nodes.clone(), config.clone());
-            let (ready, started) = mpsc::channel();
-            thread::spawn(move || {
-                let runtime =
-                    Builder::new_current_thread().enable_all().build().expect("a runtime can be built");
-                runtime.block_on(async {
-                    let line = Line { nodes: nodes.clone(), to: 0 };
-                    let raft = Raft::new(id, config, line, Log::default(), Counter::default()).await;
-                    let raft = raft.expect("the node starts");
-                    let mut metrics = raft.server_metrics();
-                    let _ = nodes[id as usize].set(raft);
-                    let _ = ready.send(runtime.handle().clone());
-                    // Runs until the node is shut down.
-                    while metrics.changed().await.is_ok() {}
-                });
-            });
-            runtimes.push(started.recv().expect("the node starts"));
-        }
-        let first = nodes[0].wait();
-        runtimes[0].block_on(async {
-            first.initialize(BTreeSet::from([0, 1, 2])).await.expect("all are new");
-        });
-        let leader = loop {
-            if let Some(leader) = runtimes[0].block_on(first.current_leader()) {
-                break leader as usize;
-            }
-            thread::yield_now();
+        let config = Config {
+            election_timeout_min: 200,
+            election_timeout_max: 2_000,
+            purge_batch_size: 1_024,
+            max_payload_entries: 1_024,
+            ..Config::default()
         };
-        Self { nodes, runtimes, leader }
+        let (config, nodes) =
+            (Arc::new(config.validate().expect("the configuration is valid")), Nodes::default());
+        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+        let leader = runtime.block_on(async {
+            for (id, node) in (0..).zip(nodes.iter()) {
+                let line = Line { nodes: nodes.clone(), to: 0 };
+                let raft = Raft::new(id, config.clone(), line, Log::default(), Nothing::default()).await;
+                let _ = node.set(raft.expect("the node starts"));
+            }
+            nodes[0].wait().initialize(BTreeSet::from([0, 1, 2])).await.expect("all are new");
+            loop {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                if let Some(leader) = nodes[0].wait().current_leader().await {
+                    break leader as usize;
+                }
+            }
+        });
+        Self { nodes, leader, runtime }
     }
 
     /// Runs `clients` clients that each send `commands` commands to the leader. Returns the elapsed time.
     pub fn write(&self, clients: u64, commands: u64) -> Duration {
-        let (done, all_done) = mpsc::channel::<()>();
-        let start = Instant::now();
-        for _ in 0..clients {
-            let (raft, done) = (self.nodes[self.leader].wait().clone(), done.clone());
-            self.runtimes[self.leader].spawn(async move {
-                let command = Bytes::from(vec![b'v'; COMMAND_BYTES]);
+        self.send("v".repeat(COMMAND_BYTES), clients, commands)
+    }
+
+    /// Like [`write`](Self::write), with empty commands.
+    pub fn write_empty(&self, clients: u64, commands: u64) -> Duration {
+        self.send(String::new(), clients, commands)
+    }
+
+    fn send(&self, command: String, clients: u64, commands: u64) -> Duration {
+        load(&self.runtime, clients, || {
+            let (leader, command) = (self.nodes[self.leader].wait().clone(), command.clone());
+            async move {
                 for _ in 0..commands {
-                    raft.client_write(command.clone()).await.expect("the write is answered");
+                    leader.client_write(command.clone()).await.expect("the write is answered");
                 }
-                drop(done);
-            });
-        }
-        drop(done);
-        // Returns when the last client has dropped its sender.
-        let _ = all_done.recv();
-        start.elapsed()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for (node, runtime) in self.nodes.iter().zip(&self.runtimes) {
-            let _ = runtime.block_on(node.wait().shutdown());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_client_is_answered() {
-        assert!(Cluster::start().write(7, 3) > Duration::ZERO);
+            }
+        })
     }
 }

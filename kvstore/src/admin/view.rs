@@ -12,6 +12,10 @@ use crate::{cluster::Cluster, net::ListenerKind};
 pub(crate) struct ClientView<'a>(pub(crate) &'a Cluster, pub(crate) ListenerKind);
 
 impl View for ClientView<'_> {
+    fn has_incremental_digest(&self) -> bool {
+        true
+    }
+
     fn groups(&self) -> Vec<Group> {
         self.0.residents().iter().map(|replica| replica.group().clone()).collect()
     }

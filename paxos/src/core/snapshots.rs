@@ -15,6 +15,9 @@ use crate::types::{ChosenMembership, NodeId, Slot, Time};
 
 /// Maximum number of peers tracked as catching up from this node. The log is not retained for further ones.
 const MAX_READERS: usize = 64;
+/// Shorter intervals suit only a small state, whose snapshots nobody notices.
+const MIN_STAGGERED_ENTRIES: u64 = 10_000;
+const MIN_STAGGERED_BYTES: u64 = 16 << 20;
 
 /// The local snapshots, and the peers that still need the entries they cover.
 #[derive(Clone, Debug, Default, Hash)]
@@ -27,6 +30,8 @@ pub(super) struct Snapshots {
     /// slot.
     begun: Slot,
     begun_bytes: u64,
+    /// Other members may count from `begun` too: it is the start of the log, or a fetched or requested snapshot.
+    is_first_interval: bool,
     /// Minimum bytes of entries applied between automatic snapshots.
     gap: u64,
     /// A snapshot was explicitly requested.
@@ -63,7 +68,13 @@ pub(super) struct Laggard {
 
 impl Snapshots {
     pub(super) fn new(newest: Slot, is_trim_due: bool) -> Self {
-        Self { newest, begun: newest, is_trim_due, ..Self::default() }
+        Self {
+            newest,
+            begun: newest,
+            is_first_interval: newest == Slot::ZERO,
+            is_trim_due,
+            ..Self::default()
+        }
     }
 
     /// Records an installed snapshot.
@@ -71,6 +82,7 @@ impl Snapshots {
         self.newest = newest;
         self.is_newest_lost = false;
         self.count_from(newest);
+        self.is_first_interval = true;
         self.note_full(newest);
     }
 
@@ -92,7 +104,7 @@ impl Snapshots {
     fn count_from(&mut self, slot: Slot) {
         self.begun = slot;
         self.begun_bytes = self.applied.total;
-        self.is_wanted = false;
+        self.is_first_interval = core::mem::take(&mut self.is_wanted);
     }
 
     pub(super) const fn newest(&self) -> Slot {
@@ -308,9 +320,18 @@ impl Base {
         }
         let entries = applied.since(own.begun);
         let bytes = own.applied.total - own.begun_bytes;
-        let reached = |count: u64, limit: u64| limit > 0 && count >= limit;
+        // Each member shortens its first interval by another fraction, so that they take turns from then on.
+        let members = &self.log.members().members;
+        let rank =
+            || members.iter().position(|member| member.node == self.identity.node).unwrap_or_default() as u64;
+        let reached = |count: u64, limit: u64, least: u64| {
+            let is_staggered = own.is_first_interval && limit >= least;
+            let early = if is_staggered { limit / members.len().max(1) as u64 * rank() } else { 0 };
+            limit > 0 && count >= limit - early
+        };
         let due = bytes >= own.gap
-            && (reached(entries, self.config.snapshot_entries) || reached(bytes, self.config.snapshot_bytes));
+            && (reached(entries, self.config.snapshot_entries, MIN_STAGGERED_ENTRIES)
+                || reached(bytes, self.config.snapshot_bytes, MIN_STAGGERED_BYTES));
         if !own.is_wanted && !is_urgent && (!due || self.is_newest_being_fetched()) {
             return;
         }

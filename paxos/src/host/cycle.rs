@@ -354,7 +354,7 @@ impl<C> Host<C> {
         for token in cx.waiting.tokens() {
             cx.answer(token, Answer::Unknown);
         }
-        is_sane.then(|| self.status(now))
+        is_sane.then(|| self.status_without_digest(now))
     }
 
     /// The current status. It includes the machine's digest, which may be expensive.

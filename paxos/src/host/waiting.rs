@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeSet, BinaryHeap, HashMap},
+    collections::{BTreeSet, BinaryHeap, HashMap, VecDeque},
     hash::{BuildHasherDefault, Hasher},
     time::Duration,
     vec::Vec,
@@ -45,10 +45,42 @@ pub(super) struct Waiting<C> {
     /// The reads whose slot is known, ordered by slot.
     reads: BTreeSet<(Slot, Token)>,
     /// Each deadline minus `paused_for` at the time it was added, so that a pause postpones all at once.
-    deadlines: BinaryHeap<Reverse<(Time, Token)>>,
+    deadlines: Deadlines,
     /// The total length of all finished pauses.
     paused_for: Duration,
     paused_since: Option<Time>,
+}
+
+/// A priority queue that takes constant time for the deadlines that arrive in order, as most do.
+#[derive(Default)]
+struct Deadlines {
+    ascending: VecDeque<(Time, Token)>,
+    others: BinaryHeap<Reverse<(Time, Token)>>,
+}
+
+impl Deadlines {
+    fn push(&mut self, new: (Time, Token)) {
+        if self.ascending.back().is_none_or(|last| *last < new) {
+            self.ascending.push_back(new);
+        } else {
+            self.others.push(Reverse(new));
+        }
+    }
+
+    fn first(&self) -> Option<(Time, Token)> {
+        match (self.ascending.front().copied(), self.others.peek()) {
+            (first, None) => first,
+            (first, Some(Reverse(other))) => Some(first.map_or(*other, |first| first.min(*other))),
+        }
+    }
+
+    fn pop(&mut self) -> Option<Token> {
+        let first = self.first()?;
+        if self.ascending.pop_front_if(|front| *front == first).is_none() {
+            self.others.pop();
+        }
+        Some(first.1)
+    }
 }
 
 /// Tokens are generated locally, so a multiplicative hash is sufficient.
@@ -77,7 +109,7 @@ impl<C> Default for Waiting<C> {
             last: 0,
             waiters: HashMap::default(),
             reads: BTreeSet::new(),
-            deadlines: BinaryHeap::new(),
+            deadlines: Deadlines::default(),
             paused_for: Duration::ZERO,
             paused_since: None,
         }
@@ -97,7 +129,7 @@ impl<C> Waiting<C> {
         self.waiters.insert(token, waiter);
         if let Some(deadline) = deadline {
             let deadline = Time::at(deadline.since_origin().saturating_sub(self.paused_for));
-            self.deadlines.push(Reverse((deadline, token)));
+            self.deadlines.push((deadline, token));
             self.prune_deadlines();
         }
         token
@@ -174,7 +206,7 @@ impl<C> Waiting<C> {
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
         let delay = self.paused_for + self.paused_since.map_or(Duration::ZERO, |_| MAX_PAUSE);
-        self.deadlines.peek().map(|Reverse((deadline, _))| deadline.plus(delay))
+        self.deadlines.first().map(|(deadline, _)| deadline.plus(delay))
     }
 
     /// Stops all timeouts until [`resume_timeouts`](Self::resume_timeouts), or for `MAX_PAUSE`.
@@ -191,7 +223,7 @@ impl<C> Waiting<C> {
     /// Returns a waiter whose deadline has passed. Each is returned only once.
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<Token> {
         while self.next_deadline().is_some_and(|deadline| deadline <= now) {
-            let Reverse((_, token)) = self.deadlines.pop()?;
+            let token = self.deadlines.pop()?;
             if self.waiters.contains_key(&token) {
                 return Some(token);
             }
@@ -202,12 +234,13 @@ impl<C> Waiting<C> {
     /// Removes the deadlines of answered requests, in amortized constant time. Requests mostly complete in
     /// deadline order.
     fn prune_deadlines(&mut self) {
-        let is_answered = |Reverse((_, token)): &Reverse<(Time, Token)>| !self.waiters.contains_key(token);
-        while self.deadlines.peek().is_some_and(is_answered) {
+        while self.deadlines.first().is_some_and(|(_, token)| !self.waiters.contains_key(&token)) {
             self.deadlines.pop();
         }
-        if self.deadlines.len() > 2 * self.waiters.len() + 1_024 {
-            self.deadlines.retain(|Reverse((_, token))| self.waiters.contains_key(token));
+        let Deadlines { ascending, others } = &mut self.deadlines;
+        if ascending.len() + others.len() > 2 * self.waiters.len() + 1_024 {
+            ascending.retain(|(_, token)| self.waiters.contains_key(token));
+            others.retain(|Reverse((_, token))| self.waiters.contains_key(token));
         }
     }
 }
@@ -271,6 +304,10 @@ mod tests {
             let token = waiting.add(proposal(), Some(at(1_000_000)));
             waiting.remove(token);
         }
-        assert!(waiting.deadlines.len() <= 1_026, "{}", waiting.deadlines.len());
+        assert!(
+            (waiting.deadlines.ascending.len() + waiting.deadlines.others.len()) <= 1_026,
+            "{}",
+            waiting.deadlines.ascending.len() + waiting.deadlines.others.len()
+        );
     }
 }

@@ -328,6 +328,11 @@ impl Liveness {
         (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 
+    /// Each known [`PeerHealth::wall_clock`].
+    pub(crate) fn peer_clocks(&self) -> Vec<(NodeId, Duration)> {
+        lock(&self.peers).clocks(self.clock.now()).collect()
+    }
+
     pub(crate) fn health(&self) -> Vec<PeerHealth> {
         let now = self.clock.now();
         let (health, mut announcements, mut wall_clocks) = {

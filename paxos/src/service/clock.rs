@@ -3,10 +3,7 @@
 
 use std::{time::Duration, vec::Vec};
 
-use crate::{
-    node::PeerHealth,
-    types::{Membership, NodeId},
-};
+use crate::types::{Membership, NodeId};
 
 /// The estimates of the peers' clocks are less precise than a clock that is synchronized.
 const MAX_DEVIATION: Duration = Duration::from_secs(1);
@@ -15,10 +12,10 @@ const MAX_DEVIATION: Duration = Duration::from_secs(1);
 pub(super) fn agreed(
     (own, own_clock): (NodeId, Duration),
     members: &Membership,
-    peers: &[PeerHealth],
+    peers: &[(NodeId, Duration)],
 ) -> Option<Duration> {
     let clock = |voter| {
-        if voter == own { Some(own_clock) } else { peers.iter().find(|it| it.node == voter)?.wall_clock }
+        if voter == own { Some(own_clock) } else { Some(peers.iter().find(|(peer, _)| *peer == voter)?.1) }
     };
     choose(own_clock, members.voters().filter_map(clock).collect(), members.quorum().min(2))
 }

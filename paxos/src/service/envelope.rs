@@ -9,28 +9,52 @@
 //! payload is a CBOR array that no typed service can decode. A node that runs only the sessions therefore halts at
 //! the first one that it has to execute, instead of ignoring it.
 
-use std::borrow::Cow;
-
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::sessions;
 
 const STAMP: &[u8] = b"\x84\xf2";
+/// With the time and the seed.
+pub(super) const STAMP_BYTES: usize = 20;
 const RAISE: &[u8] = b"\x03\x83\xf1\x1a";
 /// Precedes a `u64` in CBOR.
 const WORD: u8 = 0x1b;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Envelope<'a> {
-    Stamped { time_ms: u64, seed: u64, header: &'a [u8], payload: &'a [u8] },
+    Stamped { time_ms: u64, seed: u64, payload: &'a [u8] },
     Raise { version: u32, time_ms: u64 },
     Plain,
 }
 
 /// Adds a time and a seed to a session command that has a payload.
 pub fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
+    stamp_in(&mut BytesMut::with_capacity(command.len() + STAMP_BYTES), time_ms, seed, command)
+}
+
+/// Like [`stamp`], with the capacity of the empty `buffer`.
+pub(super) fn stamp_in(buffer: &mut BytesMut, time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
     let (header, payload) = split(command);
-    [header, STAMP, &[WORD], &time_ms.to_be_bytes(), &[WORD], &seed.to_be_bytes(), payload].concat().into()
+    let mut stamp = [WORD; STAMP_BYTES];
+    stamp[..2].copy_from_slice(STAMP);
+    stamp[3..11].copy_from_slice(&time_ms.to_be_bytes());
+    stamp[12..].copy_from_slice(&seed.to_be_bytes());
+    for part in [header, &stamp, payload] {
+        buffer.extend_from_slice(part);
+    }
+    buffer.split().freeze()
+}
+
+/// Splits a stamped payload into its time, its seed and the service's command.
+#[inline]
+fn unstamp(payload: &[u8]) -> Option<(u64, u64, &[u8])> {
+    let (time_ms, rest) = word(payload.strip_prefix(STAMP)?)?;
+    word(rest).map(|(seed, command)| (time_ms, seed, command))
+}
+
+/// The length of the stamp with which the payload of a session command begins, if it has one.
+pub(super) fn stamp_bytes(payload: &[u8]) -> usize {
+    unstamp(payload).map_or(0, |_| STAMP_BYTES)
 }
 
 /// The command that activates a version.
@@ -40,9 +64,11 @@ pub fn raise(version: u32, time_ms: u64) -> Bytes {
 
 pub(super) fn decode(command: &[u8]) -> Envelope<'_> {
     let stamped = || {
-        let (header, payload) = split(command);
-        let (time_ms, rest) = word(payload.strip_prefix(STAMP)?)?;
-        word(rest).map(|(seed, payload)| Envelope::Stamped { time_ms, seed, header, payload })
+        unstamp(sessions::payload(command)?).map(|(time_ms, seed, payload)| Envelope::Stamped {
+            time_ms,
+            seed,
+            payload,
+        })
     };
     let raise = || {
         let (version, rest) = command.strip_prefix(RAISE)?.split_first_chunk()?;
@@ -51,13 +77,8 @@ pub(super) fn decode(command: &[u8]) -> Envelope<'_> {
     stamped().or_else(raise).unwrap_or(Envelope::Plain)
 }
 
-/// What the sessions are given. It is empty for a raise, which they answer as malformed.
-pub(super) fn session_command(command: &[u8]) -> Cow<'_, [u8]> {
-    match decode(command) {
-        Envelope::Stamped { header, payload, .. } => [header, payload].concat().into(),
-        Envelope::Raise { .. } => Cow::Borrowed(&[]),
-        Envelope::Plain => command.into(),
-    }
+pub(super) fn is_raise(command: &[u8]) -> bool {
+    command.starts_with(RAISE) && matches!(decode(command), Envelope::Raise { .. })
 }
 
 /// The service's own command within a log command, if it has one.

@@ -1,8 +1,8 @@
 //! Checks and stamps each command before the group sees it, and raises the active version.
 
-use std::{format, string::String, sync::Arc, time::Duration, vec::Vec};
+use std::{boxed::Box, format, string::String, sync::Arc, time::Duration, vec::Vec};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -12,8 +12,8 @@ use super::{clock, envelope, versions::Versions};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Liveness},
-    sessions::{Command, Proposer},
-    types::NodeId,
+    sessions::{Call, Command, Proposer},
+    types::{Membership, NodeId},
 };
 
 /// How often the peers' announcements are checked while something waits for them.
@@ -29,6 +29,7 @@ pub(super) struct Gate {
     pub(super) group: Group,
     pub(super) liveness: Arc<Liveness>,
     pub(super) active_version: watch::Receiver<u32>,
+    pub(super) membership: watch::Receiver<Membership>,
     pub(super) own_version: u32,
     /// The version that an encoded command needs, or why it cannot be decoded.
     pub(super) version_of: fn(&[u8]) -> Result<u32, String>,
@@ -61,7 +62,7 @@ impl Gate {
 
     fn versions(&self) -> Versions {
         let (own, peers) = ((self.group.node(), self.own_version), self.liveness.health());
-        let members = Versions::of(own, &self.group.membership().borrow(), &peers);
+        let members = Versions::of(own, &self.membership.borrow(), &peers);
         match self.liveness.cluster.get() {
             Some(cluster) => members.within(Versions::of(own, &cluster.borrow(), &peers)),
             None => members,
@@ -69,9 +70,23 @@ impl Gate {
     }
 
     fn time_ms(&self) -> Option<u64> {
-        let (own, peers) = ((self.group.node(), self.liveness.wall_clock()), self.liveness.health());
-        let time = clock::agreed(own, &self.group.membership().borrow(), &peers)?;
+        let (own, peers) = ((self.group.node(), self.liveness.wall_clock()), self.liveness.peer_clocks());
+        let time = clock::agreed(own, &self.membership.borrow(), &peers)?;
         time.as_millis().try_into().ok()
+    }
+
+    /// The log commands for a batch, if all of it can be admitted without waiting.
+    fn admit_now(&self, commands: &[Bytes]) -> Option<Vec<Bytes>> {
+        let active = Some(*self.active_version.borrow()).filter(|version| *version > 0)?;
+        let (time_ms, mut seeds) = (self.time_ms()?, fastrand::Rng::new());
+        let mut buffer =
+            BytesMut::with_capacity(commands.iter().map(|it| it.len() + envelope::STAMP_BYTES).sum());
+        let mut admitted = Vec::with_capacity(commands.len());
+        for command in commands {
+            (self.version_of)(Call::split(command)?.1).ok().filter(|needed| *needed <= active)?;
+            admitted.push(envelope::stamp_in(&mut buffer, time_ms, seeds.u64(..), command));
+        }
+        Some(admitted)
     }
 
     /// The log command for a session's command. It waits indefinitely for a quorum.
@@ -93,6 +108,28 @@ impl Gate {
             }
             self.pause().await?;
         }
+    }
+
+    async fn admit_and_propose(
+        &self,
+        commands: Vec<Bytes>,
+        limit: Duration,
+    ) -> Vec<Result<Bytes, ProposeError>> {
+        let began = Instant::now();
+        let left = || limit.saturating_sub(began.elapsed());
+        let mut admitted: Vec<Result<Bytes, ProposeError>> = Vec::with_capacity(commands.len());
+        for command in commands {
+            // A command must not overtake an earlier one that will be retried.
+            let delay = admitted.last().and_then(|last| last.as_ref().err());
+            admitted.push(match delay.filter(|error| !matches!(error, ProposeError::Invalid(_))) {
+                Some(error) => Err(error.clone()),
+                None => timeout(left(), self.admit(command)).await.unwrap_or(Err(ProposeError::Expired)),
+            });
+        }
+        let proposed = admitted.iter().flatten().cloned().collect();
+        let mut outcomes = self.group.propose_all(proposed, Some(left())).await.into_iter();
+        let mut next = || outcomes.next().unwrap_or(Err(ProposeError::Unknown));
+        admitted.into_iter().map(|command| command.and_then(|_| next())).collect()
     }
 
     async fn wait_for_version(&self, needed: u32) -> Result<(), ProposeError> {
@@ -132,21 +169,10 @@ impl Gate {
 
 impl Proposer for Gate {
     async fn propose_all(&self, commands: Vec<Bytes>, limit: Duration) -> Vec<Result<Bytes, ProposeError>> {
-        let began = Instant::now();
-        let left = || limit.saturating_sub(began.elapsed());
-        let mut admitted: Vec<Result<Bytes, ProposeError>> = Vec::with_capacity(commands.len());
-        for command in commands {
-            // A command must not overtake an earlier one that will be retried.
-            let delay = admitted.last().and_then(|last| last.as_ref().err());
-            admitted.push(match delay.filter(|error| !matches!(error, ProposeError::Invalid(_))) {
-                Some(error) => Err(error.clone()),
-                None => timeout(left(), self.admit(command)).await.unwrap_or(Err(ProposeError::Expired)),
-            });
+        match self.admit_now(&commands) {
+            Some(admitted) => self.group.propose_all(admitted, Some(limit)).await,
+            None => Box::pin(self.admit_and_propose(commands, limit)).await,
         }
-        let proposed = admitted.iter().flatten().cloned().collect();
-        let mut outcomes = self.group.propose_all(proposed, Some(left())).await.into_iter();
-        let mut next = || outcomes.next().unwrap_or(Err(ProposeError::Unknown));
-        admitted.into_iter().map(|command| command.and_then(|_| next())).collect()
     }
 
     fn node(&self) -> Option<NodeId> {

@@ -15,7 +15,6 @@ use std::{
     io::{self, BufReader, Read as _, Write},
     marker::PhantomData,
     sync::Arc,
-    time::{Duration, UNIX_EPOCH},
     vec::Vec,
 };
 
@@ -28,7 +27,6 @@ use super::{
 };
 use crate::{
     forward_state_machine,
-    poison::scope,
     sessions::{Command, Sessions},
     state_machine::{
         ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
@@ -36,7 +34,7 @@ use crate::{
     },
     typed::{
         Service, Typed, TypedStateMachine,
-        context::{self, Context},
+        context::{self, Stamp},
         decode_command,
     },
     types::{ProposalId, Slot},
@@ -63,11 +61,18 @@ pub struct Machine<S> {
 
 trait AnySessions: StateMachine {
     fn take_executed(&mut self) -> Vec<(ApplyCommand, Option<Bytes>)>;
+
+    /// [`StateMachine::may_be_slow`] for a log command.
+    fn is_slow(&self, command: &[u8]) -> bool;
 }
 
 impl<M: StateMachine> AnySessions for Sessions<M> {
     fn take_executed(&mut self) -> Vec<(ApplyCommand, Option<Bytes>)> {
         self.executed.as_mut().map(core::mem::take).unwrap_or_default()
+    }
+
+    fn is_slow(&self, command: &[u8]) -> bool {
+        envelope::payload(command).is_some_and(|payload| self.machine().may_be_slow(payload))
     }
 }
 
@@ -97,6 +102,7 @@ impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
 impl<S: Service> Machine<S> {
     pub(super) fn of(mut sessions: Sessions<impl StateMachine>) -> Self {
         sessions.executed = (S::FEED_BYTES > 0).then(Vec::new);
+        sessions.envelope_bytes = Some(envelope::stamp_bytes);
         Self {
             history: History::default(),
             applied: watch::Sender::new(sessions.applied()),
@@ -113,7 +119,7 @@ impl<S: Service> Machine<S> {
     }
 
     /// Applies a command's envelope to `state`, and returns the command's context.
-    fn open(state: &mut State, command: &ApplyCommand) -> Result<Option<Context>, MachineError> {
+    fn open(state: &mut State, command: &ApplyCommand) -> Result<Option<Stamp>, MachineError> {
         let (time_ms, seed) = match envelope::decode(&command.payload) {
             Envelope::Raise { version, time_ms } => {
                 state.version = state.version.max(Self::supported(version)?);
@@ -139,7 +145,7 @@ impl<S: Service> Machine<S> {
             return Ok(None);
         }
         state.time_ms = state.time_ms.max(time_ms.min(MAX_TIME_MS));
-        Ok(Some(Context::new(UNIX_EPOCH + Duration::from_millis(state.time_ms), seed)))
+        Ok(Some(Stamp { time_ms: state.time_ms, seed }))
     }
 
     fn supported(version: u32) -> Result<u32, MachineError> {
@@ -214,13 +220,14 @@ impl<S: Service> Machine<S> {
     }
 }
 
-/// The command as the sessions see it.
-fn unwrapped(command: &ApplyCommand) -> ApplyCommand {
-    let payload = match envelope::session_command(&command.payload) {
-        Cow::Borrowed(part) => command.payload.slice_ref(part),
-        Cow::Owned(copy) => copy.into(),
-    };
-    ApplyCommand { payload, ..*command }
+/// Empties each raise, which the sessions then answer as malformed.
+fn without_raises(commands: &[ApplyCommand]) -> Cow<'_, [ApplyCommand]> {
+    let mut kept = Cow::Borrowed(commands);
+    for (index, _) in commands.iter().enumerate().filter(|(_, command)| envelope::is_raise(&command.payload))
+    {
+        kept.to_mut()[index].payload = Bytes::new();
+    }
+    kept
 }
 
 impl<S: Service> StateMachine for Machine<S> {
@@ -230,17 +237,14 @@ impl<S: Service> StateMachine for Machine<S> {
         // The state changes only with the sessions, because a run that has failed may be applied again.
         let (mut state, mut contexts) = (self.state, Vec::with_capacity(chosen.commands.len()));
         for command in chosen.commands {
-            contexts.extend(
-                command.track(|| Self::open(&mut state, command))?.map(|context| (command.id, context)),
-            );
+            let context = Self::open(&mut state, command).or_else(|error| command.track(|| Err(error)))?;
+            contexts.extend(context.map(|context| (command.id, context)));
         }
-        let commands: Vec<_> = chosen.commands.iter().map(unwrapped).collect();
-        let apply = || self.sessions.apply(Chosen { upto: chosen.upto, commands: &commands }, replies);
-        let skipped = scope::skipped().iter().map(unwrapped).collect();
-        let (applied, executed) = (
-            scope::with_skipped(skipped, || context::with_run(contexts, apply)),
-            self.sessions.take_executed(),
-        );
+        let commands = without_raises(chosen.commands);
+        let applied = context::with_run(contexts, || {
+            self.sessions.apply(Chosen { upto: chosen.upto, commands: &commands }, replies)
+        });
+        let executed = self.sessions.take_executed();
         applied?;
         self.record(executed);
         if !commands.is_empty() {
@@ -270,7 +274,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
-        self.sessions.may_be_slow(&envelope::session_command(command))
+        self.sessions.is_slow(command)
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

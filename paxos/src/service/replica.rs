@@ -16,7 +16,7 @@ use super::{
 use crate::{
     error::ProposeError,
     node::{Group, Node, NodeError, Read},
-    sessions::{ClientOptions, Proposer, SessionClient},
+    sessions::{Batcher, ClientOptions, Proposer, SessionClient},
     state_machine::StateMachine,
     typed::{Service, decode_command},
     types::{GroupId, Membership, NodeId, Slot},
@@ -79,10 +79,16 @@ impl<S: Service> Replica<S> {
         let liveness = node.liveness();
         let (active_version, applied) = (machine.version.subscribe(), machine.applied.subscribe());
         let group = origin.start(node, group, machine).await?;
-        let gate =
-            Gate { group, liveness, active_version, own_version: S::VERSION, version_of: version_of::<S> };
+        let gate = Gate {
+            membership: group.membership(),
+            group,
+            liveness,
+            active_version,
+            own_version: S::VERSION,
+            version_of: version_of::<S>,
+        };
         tokio::spawn(gate.clone().raise_version());
-        let session = SessionClient::new([gate.clone()], ClientOptions::default());
+        let session = Batcher::spawn(SessionClient::new([gate.clone()], ClientOptions::default()));
         Ok(Self { handle: Handle::new(Local { session, group: gate.group.clone() }), gate, applied })
     }
 
@@ -171,7 +177,7 @@ fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {
 }
 
 struct Local {
-    session: SessionClient<Gate>,
+    session: Batcher,
     group: Group,
 }
 

@@ -1,6 +1,7 @@
 //! The session client.
 
 use std::{
+    boxed::Box,
     collections::BTreeSet,
     string::String,
     sync::{
@@ -12,7 +13,7 @@ use std::{
     vec::Vec,
 };
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until, timeout_at},
@@ -205,6 +206,19 @@ impl<P: Proposer> SessionClient<P> {
         all
     }
 
+    /// `commands` must fit into the window.
+    pub(super) fn call_batch(
+        &self,
+        commands: &[Bytes],
+        deadline: Instant,
+    ) -> impl Future<Output = Vec<Result<Bytes, SessionError>>> {
+        self.0.call_batch(commands, deadline)
+    }
+
+    pub(super) fn options(&self) -> ClientOptions {
+        self.0.options
+    }
+
     /// Ends the session, so that the group need not keep it until it expires. A later call opens a new one.
     /// After an error, the session may live until it expires.
     pub async fn close(&self) -> Result<(), SessionError> {
@@ -238,7 +252,9 @@ impl<P: Proposer> Inner<P> {
         let mut ended = None;
         while !pending.is_empty() {
             // No pending command was executed in the `ended` session, so a new session may retry them.
-            if let Err(error) = self.session(ended, deadline).await {
+            if !self.has_session(ended)
+                && let Err(error) = Box::pin(self.session(ended, deadline)).await
+            {
                 for item in pending.drain(..) {
                     results[item.index] = Some(Err(error.clone()));
                 }
@@ -261,11 +277,15 @@ impl<P: Proposer> Inner<P> {
         results.into_iter().map(|result| result.unwrap_or_else(unknown)).collect()
     }
 
+    fn has_session(&self, ended: Option<SessionId>) -> bool {
+        self.state().session.is_some_and(|session| Some(session) != ended)
+    }
+
     /// Ensures that a session other than `ended` is open.
     async fn session(&self, ended: Option<SessionId>, deadline: Instant) -> Result<(), SessionError> {
         let late = |_| SessionError::NotExecuted(ProposeError::Expired);
         let _one = timeout_at(deadline, self.opening.lock()).await.map_err(late)?;
-        if self.state().session.is_some_and(|session| Some(session) != ended) {
+        if self.has_session(ended) {
             return Ok(());
         }
         let open = || Command::Open {
@@ -351,9 +371,14 @@ impl<P: Proposer> Inner<P> {
         let mut timeouts = 0;
         for attempt in 0.. {
             let (acked, stamp_ms) = (self.acked(reservation), stamp_ms());
+            let mut buffer = BytesMut::with_capacity(
+                pending.iter().map(|item| Call::MAX_BYTES + commands[item.index].len()).sum(),
+            );
             let calls = pending.iter().map(|item| {
                 let call = Call { session: reservation.session, sequence: item.sequence, acked, stamp_ms };
-                call.encode(&commands[item.index])
+                call.put(&mut buffer);
+                buffer.extend_from_slice(&commands[item.index]);
+                buffer.split().freeze()
             });
             let calls: Vec<Bytes> = calls.collect();
             let (began, timeout) = (Instant::now(), self.attempt_timeout(&calls, timeouts));
@@ -445,6 +470,10 @@ fn classify(
         Ok(bytes) if Answer::is_skipped(&bytes) => {
             return settled(Err(SessionError::NotExecuted(ProposeError::Skipped)));
         }
+        Ok(mut bytes) if bytes.first() == Some(&Answer::REPLY) => {
+            bytes.advance(1);
+            return settled(Ok(bytes));
+        }
         Ok(bytes) => Answer::decode(&bytes),
         Err(error) if is_permanent(&error) => {
             item.last = error;
@@ -457,7 +486,6 @@ fn classify(
         }
     };
     match answer {
-        Some(Answer::Reply(reply)) => settled(Ok(reply)),
         Some(Answer::ReplyDropped) => settled(Err(SessionError::ReplyDropped)),
         // This attempt was not executed. If no earlier attempt can have been executed either, a new session
         // may retry the command.

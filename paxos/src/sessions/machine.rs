@@ -2,7 +2,7 @@
 
 use std::{boxed::Box, format, io, vec::Vec};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
 use super::{
     answers::Answers,
@@ -39,6 +39,8 @@ pub struct Sessions<M> {
     answers: Answers,
     /// If present, gets the commands that the inner machine executes. One that a database already held has no reply.
     pub(crate) executed: Option<Vec<(ApplyCommand, Option<Bytes>)>>,
+    /// If present, returns how many bytes at the start of a payload are not meant for the inner machine.
+    pub(crate) envelope_bytes: Option<fn(&[u8]) -> usize>,
 }
 
 impl<M: StateMachine> Sessions<M> {
@@ -67,6 +69,7 @@ impl<M: StateMachine> Sessions<M> {
             inner_replies: Vec::new(),
             answers: Answers::default(),
             executed: None,
+            envelope_bytes: None,
         }
     }
 
@@ -116,7 +119,10 @@ impl<M: StateMachine> Sessions<M> {
             }
         };
         self.mix(self.table.clock_ms << 8 ^ self.table.len() as u64 ^ u64::from(payload.is_some()) << 63);
-        if let Some(payload) = payload {
+        if let Some(mut payload) = payload {
+            if let Some(envelope_bytes) = self.envelope_bytes {
+                payload.advance(envelope_bytes(&payload));
+            }
             self.commands.push(ApplyCommand { payload, ..*command });
         }
     }

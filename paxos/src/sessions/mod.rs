@@ -59,6 +59,8 @@
 
 mod answers;
 #[cfg(feature = "runtime")]
+mod batcher;
+#[cfg(feature = "runtime")]
 mod client;
 mod limits;
 mod machine;
@@ -73,6 +75,10 @@ mod tests;
 #[cfg(feature = "runtime")]
 mod typed;
 mod wire;
+
+#[cfg(feature = "runtime")]
+#[doc(hidden)]
+pub use self::batcher::Batcher;
 
 #[cfg(feature = "runtime")]
 pub(crate) use self::wire::payload;

@@ -60,6 +60,17 @@ impl Call {
         to.put_u64_le(self.stamp_ms);
     }
 
+    /// Splits an encoded call into its header and its payload.
+    #[inline]
+    pub(crate) fn split(command: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = command.strip_prefix(&[CALL])?;
+        let session = SessionId(word(&mut rest)?);
+        let sequence = varint::take(&mut rest)?;
+        let acked = sequence.checked_sub(varint::take(&mut rest)?)?;
+        let stamp_ms = word(&mut rest)?;
+        Some((Self { session, sequence, acked, stamp_ms }, rest))
+    }
+
     /// Encodes the header followed by `payload`.
     pub fn encode(&self, payload: &[u8]) -> Bytes {
         let mut command = Vec::with_capacity(Self::MAX_BYTES + payload.len());
@@ -127,12 +138,8 @@ impl Command {
         let (kind, mut rest) = bytes.split_first()?;
         let command = match *kind {
             CALL => {
-                let session = SessionId(word(&mut rest)?);
-                let sequence = varint::take(&mut rest)?;
-                let acked = sequence.checked_sub(varint::take(&mut rest)?)?;
-                let stamp_ms = word(&mut rest)?;
-                let call = Call { session, sequence, acked, stamp_ms };
-                return Some(Self::Call(call, bytes.slice(bytes.len() - rest.len()..)));
+                return Call::split(bytes)
+                    .map(|(call, payload)| Self::Call(call, bytes.slice(bytes.len() - payload.len()..)));
             }
             BARE => return Some(Self::Bare(bytes.slice(1..))),
             OPEN => Self::Open { ttl_ms: varint::take(&mut rest)?, stamp_ms: varint::take(&mut rest)? },

@@ -4,7 +4,10 @@
 //! about them.
 
 use core::cell::RefCell;
-use std::{time::SystemTime, vec::Vec};
+use std::{
+    time::{Duration, SystemTime, UNIX_EPOCH},
+    vec::Vec,
+};
 
 use crate::{poison::scope::with, types::ProposalId};
 
@@ -18,16 +21,29 @@ pub struct Context {
     pub seed: u64,
 }
 
+/// A [`Context`] as the log has it. Most commands never ask for theirs, so it is converted only on demand.
+#[derive(Clone, Copy)]
+pub(crate) struct Stamp {
+    pub(crate) time_ms: u64,
+    pub(crate) seed: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Current {
+    Logged(Stamp),
+    Given(Context),
+}
+
 /// The contexts of a run's commands, in order.
 struct Run {
-    contexts: Vec<(ProposalId, Context)>,
+    contexts: Vec<(ProposalId, Stamp)>,
     /// Where the next command probably is. A machine may skip duplicates, or start the run again.
     next: usize,
 }
 
 std::thread_local! {
     static RUN: RefCell<Run> = const { RefCell::new(Run { contexts: Vec::new(), next: 0 }) };
-    static CURRENT: RefCell<Option<Context>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Current>> = const { RefCell::new(None) };
 }
 
 impl Context {
@@ -38,12 +54,17 @@ impl Context {
 
     /// The context of the command that this thread is applying, if it has one.
     pub fn current() -> Option<Self> {
-        CURRENT.with_borrow(|current| *current)
+        Some(match CURRENT.with_borrow(|current| *current)? {
+            Current::Logged(Stamp { time_ms, seed }) => {
+                Self::new(UNIX_EPOCH + Duration::from_millis(time_ms), seed)
+            }
+            Current::Given(context) => context,
+        })
     }
 
     /// Runs `test` with this context, so that it can call a service's `apply` without a [`Machine`](crate::service::Machine).
     pub fn scope<T>(self, test: impl FnOnce() -> T) -> T {
-        with(&CURRENT, Some(self), test)
+        with(&CURRENT, Some(Current::Given(self)), test)
     }
 }
 
@@ -80,7 +101,7 @@ fn required() -> Context {
 }
 
 /// Runs `apply` for a run whose commands have these contexts.
-pub(crate) fn with_run<T>(contexts: Vec<(ProposalId, Context)>, apply: impl FnOnce() -> T) -> T {
+pub(crate) fn with_run<T>(contexts: Vec<(ProposalId, Stamp)>, apply: impl FnOnce() -> T) -> T {
     with(&RUN, Run { contexts, next: 0 }, apply)
 }
 
@@ -94,7 +115,7 @@ pub(super) fn with_command<T>(id: ProposalId, execute: impl FnOnce() -> T) -> T 
         Some(*context)
     });
     match context {
-        Some(context) => context.scope(execute),
+        Some(stamp) => with(&CURRENT, Some(Current::Logged(stamp)), execute),
         None => execute(),
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned, de::IgnoredAny};
 
-use super::{Outcome, Service, codec, read_command, write_command};
+use super::{OK, Outcome, Service, codec, read_command, write_command};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Read},
@@ -38,9 +38,8 @@ pub enum TypedError {
 ///
 /// [`Malformed`](TypedError::Malformed) if the bytes would not decode to the same command.
 pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, TypedError> {
-    let bytes = write_command(command)
-        .map_err(|error| TypedError::Malformed(format!("the command cannot be replicated: {error}")))?;
-    Ok(bytes.into())
+    write_command(command)
+        .map_err(|error| TypedError::Malformed(format!("the command cannot be replicated: {error}")))
 }
 
 /// Decodes a command as every replica would. Use it to check bytes from another process before proposing
@@ -57,6 +56,9 @@ pub fn encode_query(query: &impl Serialize) -> Result<Bytes, TypedError> {
 
 /// Decodes a typed service's reply to a command or its answer to a query.
 pub fn decode_reply<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, TypedError> {
+    if let Some(Ok(reply)) = bytes.strip_prefix(OK).map(codec::decode) {
+        return Ok(reply);
+    }
     let lost = |why: String| TypedError::Propose(ProposeError::ReplyLost(why));
     match codec::decode(bytes) {
         Ok(Outcome::Ok(reply)) => Ok(reply),

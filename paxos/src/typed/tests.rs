@@ -232,3 +232,67 @@ fn commands_logged_by_release_0_2_0_are_still_decoded() {
     assert_eq!(decode_command(logged), Ok((1.5_f32, 'a')));
     assert_eq!(encode_command(&(1.5_f32, 'a')).unwrap(), b"\x82\xf9\x3e\x00\x61a"[..]);
 }
+
+#[test]
+fn a_snapshot_holds_one_copy_at_a_time_and_a_digest_is_computed_from_one() {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    static LIVE: AtomicUsize = AtomicUsize::new(0);
+    static SERIALIZED: AtomicUsize = AtomicUsize::new(0);
+
+    #[derive(serde::Deserialize)]
+    #[serde(from = "u8")]
+    struct Counted;
+
+    impl From<u8> for Counted {
+        fn from(_: u8) -> Self {
+            assert!(LIVE.fetch_add(1, SeqCst) < 2, "a third copy");
+            Self
+        }
+    }
+
+    impl Clone for Counted {
+        fn clone(&self) -> Self {
+            0.into()
+        }
+    }
+
+    impl Drop for Counted {
+        fn drop(&mut self) {
+            LIVE.fetch_sub(1, SeqCst);
+        }
+    }
+
+    impl Serialize for Counted {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            SERIALIZED.fetch_add(1, SeqCst);
+            to.serialize_u8(0)
+        }
+    }
+
+    impl TypedStateMachine for Counted {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn query(&self, (): ()) {}
+    }
+
+    let machine = Typed::new(Counted::from(0));
+    let frozen = machine.freeze_digest().unwrap();
+    assert_eq!(SERIALIZED.load(SeqCst), 0);
+    assert_eq!(frozen.compute(&|| false).ok(), digest(&0_u8));
+    machine.snapshot().unwrap().write_to(&mut Vec::new()).unwrap();
+    assert_eq!((SERIALIZED.load(SeqCst), LIVE.load(SeqCst)), (3, 1));
+}
+
+#[test]
+fn replies_of_any_size_have_the_encoding_of_their_outcome() {
+    for length in 0..300 {
+        let outcome = Outcome::Ok(std::vec!["x".repeat(length); 2]);
+        assert_eq!(outcome.encode(), codec::encode(&outcome).unwrap());
+    }
+}

@@ -1,14 +1,18 @@
 //! A client's connection to one node, shared by all requests.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, hash_map::Entry},
     convert::Infallible,
     io,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use paxos::NodeId;
 use serde_bytes::ByteBuf;
 use tokio::{
@@ -21,7 +25,8 @@ use super::{
     ClientConfig,
     framing::{Reader, Writer, framed},
     protocol::{
-        Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response, VERSION, View, Welcome,
+        COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Packed, Request,
+        Response, VERSION, View, Welcome,
     },
 };
 use crate::{
@@ -37,7 +42,7 @@ const STALL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(6);
 /// How many requests may be queued for the connection's task. Further callers wait for space.
 const QUEUE_LENGTH: usize = 256;
 
-type Responder = oneshot::Sender<Result<Bytes, Failure>>;
+pub(super) type Outcome = Result<Bytes, Failure>;
 
 /// A connection that closes when dropped. Each request holds a reference to it, so requests in flight can
 /// finish after the client has switched to a new leader.
@@ -47,6 +52,11 @@ pub(super) struct Connection {
     pub(super) node: NodeId,
     pub(super) view: watch::Receiver<View>,
     max_request_bytes: usize,
+    /// 0 if the node takes no batches.
+    max_batch_commands: usize,
+    /// Enforces the node's limit on requests in flight.
+    slots: Arc<Semaphore>,
+    next_id: AtomicU64,
     queue: mpsc::Sender<Queued>,
     /// Why new requests should go to another node.
     failure: watch::Sender<Option<String>>,
@@ -54,9 +64,19 @@ pub(super) struct Connection {
 
 #[derive(Debug)]
 struct Queued {
-    operation: Operation,
-    payload: Bytes,
-    responder: Responder,
+    id: u64,
+    request: Request,
+    pending: Pending,
+}
+
+#[derive(Debug)]
+struct Pending {
+    /// The number of commands or queries.
+    count: usize,
+    outcomes: Vec<Outcome>,
+    responder: oneshot::Sender<Vec<Outcome>>,
+    /// Held until the node responds, even if the caller gives up, so that both sides count the same requests.
+    _slots: OwnedSemaphorePermit,
 }
 
 impl Connection {
@@ -74,14 +94,28 @@ impl Connection {
         let (queue, queued) = mpsc::channel(QUEUE_LENGTH);
         let failure = watch::Sender::new(None);
         let task = Task {
-            slots: Arc::new(Semaphore::new(welcome.max_requests_in_flight.min(Semaphore::MAX_PERMITS))),
             in_flight: Mutex::default(),
             max_response_bytes: welcome.max_response_bytes,
             view: view_sender,
             failure: failure.clone(),
         };
         tokio::spawn(task.run(reader, writer, queued));
-        Ok(Self { address, node, view, max_request_bytes: welcome.max_request_bytes, queue, failure })
+        let slots = welcome.max_requests_in_flight.min(Semaphore::MAX_PERMITS);
+        Ok(Self {
+            address,
+            node,
+            view,
+            max_request_bytes: welcome.max_request_bytes,
+            max_batch_commands: if welcome.takes_batches {
+                slots.saturating_mul(COMMANDS_PER_REQUEST)
+            } else {
+                0
+            },
+            slots: Arc::new(Semaphore::new(slots)),
+            next_id: AtomicU64::new(0),
+            queue,
+            failure,
+        })
     }
 
     /// Sends a request and waits for its response, or for the connection to break.
@@ -89,9 +123,41 @@ impl Connection {
         if payload.len() > self.max_request_bytes {
             return Err(Failure::TooLarge { bytes: payload.len(), max: self.max_request_bytes });
         }
-        let (responder, response) = oneshot::channel();
-        self.queue.send(Queued { operation, payload, responder }).await.map_err(|_| unsent())?;
-        response.await.unwrap_or(Err(Failure::Unknown))
+        let request = |id| Request::Execute { id, operation, payload: ByteBuf::from(payload) };
+        self.send(1, request).await?.pop().unwrap_or(Err(Failure::Unknown))
+    }
+
+    /// Proposes commands in one request if the node permits that, and otherwise each in its own.
+    pub(super) async fn propose_all(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<Outcome> {
+        let count = commands.len();
+        if (2..=self.max_batch_commands).contains(&count) {
+            let mut packed = Packed::default();
+            commands.iter().for_each(|command| packed.push(command));
+            if packed.bytes() <= self.max_request_bytes {
+                let outcomes =
+                    self.send(count, |id| Request::ProposeAll { id, timeout, commands: packed }).await;
+                return outcomes.unwrap_or_else(|failure| vec![Err(failure); count]);
+            }
+        }
+        join_all(commands.into_iter().map(|command| self.execute(Operation::Propose { timeout }, command)))
+            .await
+    }
+
+    async fn send(
+        &self,
+        count: usize,
+        request: impl FnOnce(u64) -> Request,
+    ) -> Result<Vec<Outcome>, Failure> {
+        let slots = self.slots.clone().acquire_many_owned(count.div_ceil(COMMANDS_PER_REQUEST) as u32).await;
+        let (id, (responder, response)) = (self.next_id.fetch_add(1, Relaxed), oneshot::channel());
+        let pending = Pending {
+            count,
+            outcomes: Vec::with_capacity(count),
+            responder,
+            _slots: slots.map_err(|_| unsent())?,
+        };
+        self.queue.send(Queued { id, request: request(id), pending }).await.map_err(|_| unsent())?;
+        response.await.map_err(|_| Failure::Unknown)
     }
 
     /// Directs new requests to another node. Requests in flight continue.
@@ -141,10 +207,7 @@ fn unsent() -> Failure {
 
 /// Performs the I/O of a [`Connection`].
 struct Task {
-    /// Enforces the node's limit on requests in flight. A permit is held until the node responds, even if the
-    /// caller gives up, so that both sides count the same requests.
-    slots: Arc<Semaphore>,
-    in_flight: Mutex<HashMap<u64, (Responder, OwnedSemaphorePermit)>>,
+    in_flight: Mutex<HashMap<u64, Pending>>,
     max_response_bytes: usize,
     view: watch::Sender<View>,
     failure: watch::Sender<Option<String>>,
@@ -163,8 +226,9 @@ impl Task {
         // Queued requests were never sent, so they were not executed. Dropping `in_flight` reports an unknown
         // outcome for those that were sent.
         queue.close();
-        while let Ok(queued) = queue.try_recv() {
-            let _ = queued.responder.send(Err(unsent()));
+        locked(&self.in_flight).clear();
+        while let Some(Queued { pending, .. }) = queue.recv().await {
+            let _ = pending.responder.send(vec![Err(unsent()); pending.count]);
         }
     }
 
@@ -174,34 +238,46 @@ impl Task {
                 Response::View(view) if *self.view.borrow() == view => {}
                 Response::View(view) => _ = self.view.send_replace(view),
                 Response::Done { id, result } => {
-                    if let Some((responder, _slot)) = locked(&self.in_flight).remove(&id) {
-                        let _ = responder.send(result.map(|bytes| bytes.into_vec().into()));
-                    }
+                    self.answer(id, [result.map(|bytes| bytes.into_vec().into())]);
                 }
+                Response::Replies { id, replies } => {
+                    let expected = locked(&self.in_flight)
+                        .get(&id)
+                        .map_or(0, |pending| pending.count - pending.outcomes.len());
+                    self.answer(
+                        id,
+                        replies.unpack(expected).ok_or(io::ErrorKind::InvalidData)?.into_iter().map(Ok),
+                    );
+                }
+            }
+        }
+    }
+
+    fn answer(&self, id: u64, outcomes: impl IntoIterator<Item = Outcome>) {
+        if let Entry::Occupied(mut pending) = locked(&self.in_flight).entry(id) {
+            pending.get_mut().outcomes.extend(outcomes);
+            if pending.get().outcomes.len() >= pending.get().count {
+                let Pending { outcomes, responder, .. } = pending.remove();
+                let _ = responder.send(outcomes);
             }
         }
     }
 
     /// Returns `Ok` once the [`Connection`] is dropped.
     async fn write_requests(&self, mut writer: Writer, queue: &mut mpsc::Receiver<Queued>) -> io::Result<()> {
-        for id in 0.. {
-            if queue.is_empty() || self.slots.available_permits() == 0 {
+        loop {
+            if queue.is_empty() {
                 writer.flush().await?;
             }
-            let next = async { (self.slots.clone().acquire_owned().await, queue.recv().await) };
-            match timeout(HEARTBEAT_INTERVAL, next).await {
-                Ok((_, Some(queued))) if queued.responder.is_closed() => {}
-                Ok((Ok(slot), Some(Queued { operation, payload, responder }))) => {
-                    locked(&self.in_flight).insert(id, (responder, slot));
-                    writer
-                        .queue(&Request::Execute { id, operation, payload: ByteBuf::from(payload) })
-                        .await?;
+            match timeout(HEARTBEAT_INTERVAL, queue.recv()).await {
+                Ok(Some(queued)) if queued.pending.responder.is_closed() => {}
+                Ok(Some(Queued { id, request, pending })) => {
+                    locked(&self.in_flight).insert(id, pending);
+                    writer.queue(&request).await?;
                 }
-                Ok(_) => break,
-                Err(_) if queue.is_closed() => break,
+                Ok(None) => return Ok(()),
                 Err(_) => writer.send(&Request::Heartbeat).await?,
             }
         }
-        Ok(())
     }
 }

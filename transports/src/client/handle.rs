@@ -7,7 +7,7 @@ use bytes::Bytes;
 use paxos::{
     NodeId, ProposeError, Read, ReadError,
     service::{self, Endpoint, Handle},
-    sessions::{Proposer, SessionClient, SessionError},
+    sessions::{Batcher, Proposer, SessionClient, SessionError},
     transport::Peer,
     typed::Service,
 };
@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     ClientConfig,
     connection::Connection,
-    protocol::{Failure, Operation},
+    protocol::Failure,
     routing::{self, Route},
 };
 
@@ -54,6 +54,7 @@ pub async fn connect<S: Service>(config: ClientConfig) -> Result<Handle<S>, Conn
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) session: SessionClient<Remote>,
+    batcher: Batcher,
     remote: Remote,
     deadline: Duration,
 }
@@ -68,11 +69,8 @@ impl Client {
         let options = config.options;
         let remote = Remote(routing::spawn(config));
         remote.connection(options.deadline).await.map_err(ConnectError)?;
-        Ok(Self {
-            session: SessionClient::new([remote.clone()], options),
-            remote,
-            deadline: options.deadline,
-        })
+        let session = SessionClient::new([remote.clone()], options);
+        Ok(Self { batcher: Batcher::spawn(session.clone()), session, remote, deadline: options.deadline })
     }
 
     /// Replicates a command and returns the state machine's reply. The command is retried across failures
@@ -82,7 +80,7 @@ impl Client {
     ///
     /// The error says whether the command may have been executed; see [`SessionError::is_definite`].
     pub async fn call(&self, command: impl Into<Bytes>) -> Result<Bytes, SessionError> {
-        self.session.call(command).await
+        self.batcher.call(command.into()).await
     }
 
     /// Runs a query, and retries it on other nodes until the deadline.
@@ -161,31 +159,24 @@ impl Remote {
 }
 
 impl Proposer for Remote {
-    async fn propose(&self, command: Bytes, limit: Duration) -> Result<Bytes, ProposeError> {
-        let start = Instant::now();
-        let connection = self.connection(limit).await.map_err(ProposeError::Unreachable)?;
+    async fn propose_all(&self, commands: Vec<Bytes>, limit: Duration) -> Vec<Result<Bytes, ProposeError>> {
+        let (start, count) = (Instant::now(), commands.len());
+        let connection = match self.connection(limit).await {
+            Ok(connection) => connection,
+            Err(why) => return vec![Err(ProposeError::Unreachable(why)); count],
+        };
         let limit = limit.saturating_sub(start.elapsed());
         if limit.is_zero() {
-            return Err(ProposeError::Expired);
+            return vec![Err(ProposeError::Expired); count];
         }
-        let reply = connection.execute(Operation::Propose { timeout: limit }, command);
-        let reply = timeout(limit.saturating_add(RESPONSE_GRACE), reply).await;
-        reply.unwrap_or(Err(Failure::Unknown)).map_err(|failure| {
-            let calls_for_failover = failure.calls_for_failover();
-            let error = ProposeError::from(failure);
-            if calls_for_failover {
-                connection.abandon(error.to_string());
-            }
-            error
-        })
-    }
-
-    /// [`Client`] has no batch call, so `commands` always holds a single command.
-    async fn propose_all(&self, commands: Vec<Bytes>, limit: Duration) -> Vec<Result<Bytes, ProposeError>> {
-        let mut outcomes = Vec::with_capacity(commands.len());
-        for command in commands {
-            outcomes.push(self.propose(command, limit).await);
+        let outcomes =
+            timeout(limit.saturating_add(RESPONSE_GRACE), connection.propose_all(commands, limit)).await;
+        let outcomes = outcomes.unwrap_or_else(|_| vec![Err(Failure::Unknown); count]);
+        if let Some(failure) =
+            outcomes.iter().filter_map(|it| it.as_ref().err()).find(|it| it.calls_for_failover())
+        {
+            connection.abandon(ProposeError::from(failure.clone()).to_string());
         }
-        outcomes
+        outcomes.into_iter().map(|outcome| Ok(outcome?)).collect()
     }
 }

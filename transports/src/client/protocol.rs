@@ -12,10 +12,11 @@
 //!
 //! The plaintext preamble lets the node choose the clients' CAs before the TLS handshake. Everything from
 //! `Hello` on is [framed](super::framing) CBOR. Responses may arrive in any order. Receivers ignore unknown
-//! fields; a new variant needs a new [`VERSION`].
+//! fields; a new variant needs a new [`VERSION`], or a field of [`Welcome`] that permits it.
 
 use std::time::Duration;
 
+use bytes::{Buf as _, Bytes};
 use paxos::{ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -46,7 +47,13 @@ pub(super) struct Welcome {
     /// The real id, which differs from that in [`Hello`] if the client used an alias. Release 0.2.1 omits it.
     #[serde(default)]
     pub(super) cluster: Option<ClusterId>,
+    /// Whether the node accepts [`Request::ProposeAll`], as it does from release 0.2.4 on.
+    #[serde(default)]
+    pub(super) takes_batches: bool,
 }
+
+/// This many commands of a batch count as one request in flight.
+pub(super) const COMMANDS_PER_REQUEST: usize = 16;
 
 /// What `node` knows about the group. Sent whenever it changes, and as the node's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +74,17 @@ impl View {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     Heartbeat,
-    Execute { id: u64, operation: Operation, payload: ByteBuf },
+    Execute {
+        id: u64,
+        operation: Operation,
+        payload: ByteBuf,
+    },
+    /// Its commands are answered in order. A failure is a `Done`, and a run of replies is a `Replies`.
+    ProposeAll {
+        id: u64,
+        timeout: Duration,
+        commands: Packed,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -94,12 +111,65 @@ impl From<Read> for Operation {
 pub(super) enum Response {
     View(View),
     Done { id: u64, result: Result<ByteBuf, Failure> },
+    Replies { id: u64, replies: Packed },
+}
+
+impl Response {
+    /// The responses to a request, each with at most `max_bytes` of replies. A single outcome is always a `Done`.
+    pub(super) fn all(id: u64, outcomes: Vec<Result<Bytes, Failure>>, max_bytes: usize) -> Vec<Self> {
+        let (is_batch, mut responses) = (outcomes.len() > 1, Vec::new());
+        for outcome in outcomes {
+            match (outcome, responses.last_mut()) {
+                (Ok(reply), Some(Self::Replies { replies, .. }))
+                    if replies.bytes() + reply.len() <= max_bytes =>
+                {
+                    replies.push(&reply);
+                }
+                (Ok(reply), _) if is_batch => {
+                    let mut replies = Packed::default();
+                    replies.push(&reply);
+                    responses.push(Self::Replies { id, replies });
+                }
+                (outcome, _) => responses.push(Self::Done { id, result: outcome.map(ByteBuf::from) }),
+            }
+        }
+        responses
+    }
+}
+
+/// Byte strings in one allocation, each after its length as a little-endian `u32`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Packed(ByteBuf);
+
+impl Packed {
+    pub(super) fn push(&mut self, element: &[u8]) {
+        self.0.extend_from_slice(&(element.len() as u32).to_le_bytes());
+        self.0.extend_from_slice(element);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    /// `None` if it is malformed, empty, or has more than `max` elements.
+    pub(super) fn unpack(self, max: usize) -> Option<Vec<Bytes>> {
+        let (mut rest, mut elements) = (Bytes::from(self.0.into_vec()), Vec::new());
+        while elements.len() < max {
+            let length = rest.try_get_u32_le().ok()? as usize;
+            elements.push((length <= rest.len()).then(|| rest.split_to(length))?);
+            if rest.is_empty() {
+                return Some(elements);
+            }
+        }
+        None
+    }
 }
 
 /// The wire form of [`ProposeError`] and [`ReadError`], which may gain variants that a client does not know.
 ///
 /// Every variant except `Unknown` guarantees that a command was not executed.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Failure {
     NotLeader {
         leader: Option<NodeId>,
@@ -189,4 +259,29 @@ pub fn fuzz(bytes: &[u8]) {
     round_trip::<Result<Welcome, String>>(bytes);
     round_trip::<Request>(bytes);
     round_trip::<Response>(bytes);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_outcomes_of_a_batch_keep_their_order_across_failures_and_size_limits() {
+        let outcomes = ["a", "", "!", "0123456789", "b"]
+            .map(|it| if it == "!" { Err(Failure::Expired) } else { Ok(it.into()) });
+        let parts = Response::all(7, outcomes.into(), 10).into_iter().map(|response| match response {
+            Response::Replies { id: 7, replies } => replies.unpack(2).unwrap(),
+            Response::Done { id: 7, result: Err(Failure::Expired) } => vec!["!".into()],
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(parts.collect::<Vec<_>>(), [&["a", ""][..], &["!"], &["0123456789"], &["b"]]);
+        assert!(matches!(Response::all(7, vec![Ok(Bytes::new())], 10)[..], [Response::Done { .. }]));
+    }
+
+    #[test]
+    fn a_batch_that_is_empty_cut_off_or_too_long_is_rejected() {
+        for bytes in [&[][..], &[0; 3], &[2, 0, 0, 0, 9], &[255; 4], &[0; 12]] {
+            assert_eq!(Packed(ByteBuf::from(bytes)).unpack(2), None);
+        }
+    }
 }

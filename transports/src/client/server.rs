@@ -9,7 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
 use paxos::{
     ClusterId, Group, GroupId, NodeId, ProposeError, Read,
     placement::{Map, Placement},
@@ -18,7 +21,7 @@ use paxos::{
     typed::{self, TypedError, decode_command},
 };
 use serde::de::DeserializeOwned;
-use serde_bytes::ByteBuf;
+
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -31,7 +34,8 @@ use super::{
     ServerConfig,
     framing::{Reader, Writer, framed},
     protocol::{
-        Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response, VERSION, View, Welcome,
+        COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response,
+        VERSION, View, Welcome,
     },
 };
 use crate::{
@@ -63,8 +67,12 @@ struct Inner {
     placement: Mutex<Option<(NodeId, watch::Receiver<Arc<Map>>)>>,
 }
 
-/// Checks a client's command, and proposes it within a timeout.
-type Propose = dyn Fn(Bytes, Duration) -> BoxFuture<'static, Result<Bytes, ProposeError>> + Send + Sync;
+/// Checks a client's commands, and proposes them within a timeout.
+type Propose =
+    dyn Fn(Vec<Bytes>, Duration) -> BoxFuture<'static, Vec<Result<Bytes, ProposeError>>> + Send + Sync;
+
+/// The responses to a request, which is in flight until they are written.
+type Responses = (Vec<Response>, OwnedSemaphorePermit);
 
 #[derive(Clone)]
 struct Service {
@@ -82,9 +90,9 @@ impl Server {
     /// Offers a service to the handles of other processes; see [`connect`](super::connect).
     pub fn serve_replica<S: typed::Service>(&self, replica: &Replica<S>) {
         let (group, replica) = (replica.group().clone(), Arc::new(replica.clone()));
-        let propose = move |command, timeout| {
+        let propose = move |commands, timeout| {
             let replica = replica.clone();
-            async move { replica.propose(command, timeout).await }.boxed()
+            async move { replica.propose_all(commands, timeout).await }.boxed()
         };
         self.add(Service { group, propose: Arc::new(propose) });
     }
@@ -231,6 +239,7 @@ impl Accepted {
                 max_requests_in_flight,
                 view,
                 cluster,
+                takes_batches: true,
             })
         };
         match server.admit(&reader.receive(0).await?, cluster) {
@@ -252,9 +261,7 @@ impl Accepted {
     /// Serves requests until the connection ends. `InvalidData` means that the client broke the protocol.
     pub(crate) async fn run(self) -> io::Error {
         let config = &self.server.0.config;
-        // Each request reserves a place in this channel before it is read. The capacity therefore bounds the
-        // sum of requests in flight and responses that the client has not read yet.
-        let (responses, outbox) = mpsc::channel(config.max_requests_in_flight);
+        let (responses, outbox) = mpsc::unbounded_channel();
         let Err(error) = tokio::select! {
             end = self.service.read_requests(self.reader, responses, config) => end,
             end = self.service.write_responses(self.writer, outbox) => end,
@@ -272,9 +279,12 @@ impl Service {
             Some(Command::Bare(_)) | None => Err("remote commands must belong to a session".into()),
         };
         let target = group.clone();
-        let propose = move |command, timeout| {
-            let proposal = check(&command).map(|()| target.propose_within(command, timeout));
-            async { proposal.map_err(ProposeError::Invalid)?.await }.boxed()
+        let propose = move |commands: Vec<Bytes>, timeout| {
+            let one = |command| {
+                let proposal = check(&command).map(|()| target.propose_within(command, timeout));
+                async { proposal.map_err(ProposeError::Invalid)?.await }
+            };
+            join_all(commands.into_iter().map(one)).boxed()
         };
         Self { group, propose: Arc::new(propose) }
     }
@@ -282,26 +292,42 @@ impl Service {
     async fn read_requests(
         &self,
         mut reader: Reader,
-        responses: mpsc::Sender<Response>,
+        responses: mpsc::UnboundedSender<Responses>,
         config: &ServerConfig,
     ) -> io::Result<Infallible> {
-        let ServerConfig { max_request_bytes, max_response_bytes, .. } = *config;
+        let ServerConfig { max_request_bytes, max_response_bytes, max_requests_in_flight, .. } = *config;
+        // Bounds the sum of requests in flight and responses that the client has not read yet.
+        let slots = Arc::new(Semaphore::new(max_requests_in_flight));
+        let acquire = |count| slots.clone().acquire_many_owned(count).map(|it| it.map_err(io::Error::other));
         let mut running = JoinSet::new();
         loop {
-            let slot = responses.clone().reserve_owned().await.map_err(io::Error::other)?;
-            let Request::Execute { id, operation, payload } = reader.receive(max_request_bytes).await? else {
-                continue;
+            let mut slot = acquire(1).await?;
+            let (id, operation, payloads) = match reader.receive(max_request_bytes).await? {
+                Request::Heartbeat => continue,
+                Request::Execute { id, payload, .. } if payload.len() > max_request_bytes => {
+                    let failure = Failure::TooLarge { bytes: payload.len(), max: max_request_bytes };
+                    let _ = responses.send((vec![Response::Done { id, result: Err(failure) }], slot));
+                    continue;
+                }
+                Request::Execute { id, operation, payload } => {
+                    (id, operation, vec![payload.into_vec().into()])
+                }
+                Request::ProposeAll { id, timeout, commands } => {
+                    let commands = Some(commands).filter(|commands| commands.bytes() <= max_request_bytes);
+                    let commands = commands.and_then(|it| {
+                        it.unpack(max_requests_in_flight.saturating_mul(COMMANDS_PER_REQUEST))
+                    });
+                    let commands = commands
+                        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed batch"))?;
+                    slot.merge(acquire(commands.len().div_ceil(COMMANDS_PER_REQUEST) as u32 - 1).await?);
+                    (id, Operation::Propose { timeout }, commands)
+                }
             };
-            if payload.len() > max_request_bytes {
-                let failure = Failure::TooLarge { bytes: payload.len(), max: max_request_bytes };
-                slot.send(Response::Done { id, result: Err(failure) });
-                continue;
-            }
             while running.try_join_next().is_some() {}
-            let service = self.clone();
+            let (service, responses) = (self.clone(), responses.clone());
             running.spawn(async move {
-                let result = service.execute(operation, payload.into_vec().into(), max_response_bytes).await;
-                slot.send(Response::Done { id, result: result.map(ByteBuf::from) });
+                let outcomes = service.execute(operation, payloads, max_response_bytes).await;
+                let _ = responses.send((Response::all(id, outcomes, max_response_bytes), slot));
             });
         }
     }
@@ -309,41 +335,51 @@ impl Service {
     async fn write_responses(
         &self,
         mut writer: Writer,
-        mut outbox: mpsc::Receiver<Response>,
+        mut outbox: mpsc::UnboundedReceiver<Responses>,
     ) -> io::Result<Infallible> {
         let (mut leader, mut membership) = (self.group.leader(), self.group.membership());
         let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let response = tokio::select! {
-                Some(response) = outbox.recv() => response,
-                Ok(()) = leader.changed() => Response::View(self.view()),
-                Ok(()) = membership.changed() => Response::View(self.view()),
-                _ = heartbeat.tick() => {
-                    self.check_running().map_err(io::Error::other)?;
-                    Response::View(self.view())
-                }
+            let answered = tokio::select! {
+                Some(answered) = outbox.recv() => Some(answered),
+                Ok(()) = leader.changed() => None,
+                Ok(()) = membership.changed() => None,
+                _ = heartbeat.tick() => self.check_running().map(|()| None).map_err(io::Error::other)?,
             };
-            writer.queue(&response).await?;
+            let (responses, _slot) = answered.unzip();
+            for response in responses.unwrap_or_else(|| vec![Response::View(self.view())]) {
+                writer.queue(&response).await?;
+            }
             if outbox.is_empty() {
                 writer.flush().await?;
             }
         }
     }
 
-    async fn execute(&self, operation: Operation, payload: Bytes, max: usize) -> Result<Bytes, Failure> {
+    /// A read has one payload.
+    async fn execute(
+        &self,
+        operation: Operation,
+        mut payloads: Vec<Bytes>,
+        max: usize,
+    ) -> Vec<Result<Bytes, Failure>> {
         let read = match operation {
             Operation::Propose { timeout } => {
-                let reply = (self.propose)(payload, timeout.min(MAX_PROPOSAL_TIMEOUT)).await?;
+                let outcomes = (self.propose)(payloads, timeout.min(MAX_PROPOSAL_TIMEOUT)).await;
                 // The command was executed, so an oversized reply must not be reported as a failure.
-                return Ok(if reply.len() > max { Answer::ReplyDropped.encode() } else { reply });
+                let limited =
+                    |reply: Bytes| if reply.len() > max { Answer::ReplyDropped.encode() } else { reply };
+                return outcomes.into_iter().map(|outcome| Ok(limited(outcome?))).collect();
             }
             Operation::LinearizableRead => Read::Linearizable,
             Operation::LeaseRead => Read::Lease,
             Operation::StaleRead { at_least } => Read::Stale { at_least },
         };
-        let answer = self.group.query(read, payload).await?;
-        if answer.len() > max { Err(Failure::TooLarge { bytes: answer.len(), max }) } else { Ok(answer) }
+        vec![match self.group.query(read, payloads.pop().unwrap_or_default()).await {
+            Ok(answer) if answer.len() > max => Err(Failure::TooLarge { bytes: answer.len(), max }),
+            answer => answer.map_err(Failure::from),
+        }]
     }
 
     fn is_member(&self) -> bool {

@@ -43,6 +43,10 @@ impl Operators {
 }
 
 impl View for Operators {
+    fn has_incremental_digest(&self) -> bool {
+        true
+    }
+
     fn groups(&self) -> Vec<Group> {
         self.view().groups()
     }

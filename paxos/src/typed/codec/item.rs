@@ -30,6 +30,16 @@ pub(super) trait Sink {
     fn content(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
+impl<A: Sink, B: Sink> Sink for (A, B) {
+    fn item(&mut self, item: Header) -> io::Result<()> {
+        self.0.item(item).and_then(|()| self.1.item(item))
+    }
+
+    fn content(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.content(bytes).and_then(|()| self.1.content(bytes))
+    }
+}
+
 /// A [`Sink`] that encodes the items.
 pub(super) struct Output<W>(pub(super) W);
 

@@ -7,6 +7,7 @@
 //! - It limits borrowed strings to the size of its scratch buffer.
 //! - It has no depth limit when serializing, so a deep value overflows the stack instead of failing.
 
+mod buffer;
 mod digest;
 mod fault;
 mod item;
@@ -18,7 +19,7 @@ use std::{io, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::fault::Fault;
-pub(super) use self::item::copy;
+pub(super) use self::{buffer::Buffer, item::copy};
 use self::{digest::Digest, reader::Reader, writer::Writer};
 
 /// The nesting limit on a thread started by [`on_deep_stack`](crate::snapshot::on_deep_stack).
@@ -30,6 +31,17 @@ pub(crate) const SHALLOW: usize = 256;
 /// Encodes a value that is nested at most `levels` deep.
 pub(super) fn write(value: &impl Serialize, to: impl io::Write, levels: usize) -> Result<(), Fault> {
     value.serialize(&mut Writer::new(item::Output(to), levels))
+}
+
+/// Like [`write()`], and also returns the value's [`digest()`].
+pub(super) fn write_with_digest(
+    value: &impl Serialize,
+    to: impl io::Write,
+    levels: usize,
+) -> Result<u64, Fault> {
+    let mut digest = Digest::default();
+    value.serialize(&mut Writer::new((item::Output(to), &mut digest), levels))?;
+    Ok(digest.finish())
 }
 
 /// Decodes a value that is nested at most `levels` deep, and reads nothing beyond it.

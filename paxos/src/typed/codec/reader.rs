@@ -68,7 +68,12 @@ impl<R: Read> Reader<R> {
                 }
             }
         };
-        bytes.reserve_exact(length.min(64 << 10));
+        if length <= 64 << 10 {
+            bytes.reserve_exact(length);
+            bytes.resize(length, 0);
+            self.from.read_exact(&mut bytes)?;
+            return Ok(bytes);
+        }
         if (&mut self.from).take(length as u64).read_to_end(&mut bytes)? != length {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }

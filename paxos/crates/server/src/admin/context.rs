@@ -23,6 +23,12 @@ pub trait View: Send + Sync {
         commands::describe(command)
     }
 
+    /// Whether [`StateMachine::digest`](paxos::StateMachine::digest) takes constant time. Otherwise the status has a
+    /// digest only if the replicas have compared theirs since the last command.
+    fn has_incremental_digest(&self) -> bool {
+        false
+    }
+
     /// Why the node is not ready although its replicas are in sync.
     fn obstacle(&self) -> Option<String> {
         None

@@ -121,7 +121,7 @@ impl Goal {
 }
 
 pub(super) async fn list(local: &Context<'_>, replica: &Group) -> Listing {
-    let status = replica.status().await.replica;
+    let status = replica.status_without_digest().await.replica;
     let priorities =
         status.membership.members.iter().map(|member| (member.node.0, member.priority)).collect();
     if status.membership.version == 0 {

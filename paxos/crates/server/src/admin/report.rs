@@ -148,7 +148,8 @@ pub struct GroupReport {
     /// The number of slots repaired since the node started.
     #[serde(default)]
     pub repaired: u64,
-    /// The digest of the state at `applied`, in hexadecimal. `None` while the state machine is busy.
+    /// The digest of the state at `applied`, in hexadecimal. `None` while the state machine is busy, or if it would
+    /// have to be computed.
     pub digest: Option<String>,
     /// The running hash of the applied log.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -24,7 +24,12 @@ const MAX_READY_LAG_SLOTS: u64 = 1024;
 /// command.
 pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>, Vec<String>) {
     let (mut groups, mut alarms) = (Vec::new(), Vec::new());
-    for (replica, status) in local.groups.iter().zip(join_all(local.groups.iter().map(Group::status)).await) {
+    let statuses = if local.view.has_incremental_digest() {
+        join_all(local.groups.iter().map(Group::status)).await
+    } else {
+        join_all(local.groups.iter().map(status_with_compared_digest)).await
+    };
+    for (replica, status) in local.groups.iter().zip(statuses) {
         let prefixed = |alarm| format!("group {} {alarm}", replica.id());
         alarms.extend(group_alarms(local.program, replica, &status).map(prefixed));
         groups.push(group_report(local, replica, &status));
@@ -34,6 +39,12 @@ pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>,
     alarms.extend(link_alarms(local));
     alarms.extend(witnesses::alarms(local));
     (groups, alarms)
+}
+
+async fn status_with_compared_digest(replica: &Group) -> GroupStatus {
+    let status = replica.status_without_digest().await;
+    let compared = replica.digest_comparison().borrow().clone().filter(|it| it.slot == status.applied);
+    GroupStatus { digest: compared.map(|it| it.digest), ..status }
 }
 
 pub(crate) fn handover_report(replica: &Group) -> Option<HandoverReport> {

@@ -112,6 +112,10 @@ impl View for RunningService {
         home.into_iter().chain(self.serving().iter().map(|replica| replica.group())).cloned().collect()
     }
 
+    fn has_incremental_digest(&self) -> bool {
+        self.serving().first().is_some_and(|replica| replica.has_incremental_digest())
+    }
+
     /// Names the shards that this node should serve, but does not.
     fn obstacle(&self) -> Option<String> {
         let Replicas::Sharded(placement, host) = &self.replicas else { return None };

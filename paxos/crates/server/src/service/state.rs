@@ -89,6 +89,10 @@ pub(crate) trait Serving: Send + Sync {
         (0, 0)
     }
 
+    fn has_incremental_digest(&self) -> bool {
+        false
+    }
+
     fn data_bytes(&self) -> u64 {
         0
     }

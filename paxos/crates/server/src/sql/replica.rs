@@ -193,6 +193,10 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
         self.sql.versions()
     }
 
+    fn has_incremental_digest(&self) -> bool {
+        true
+    }
+
     fn data_bytes(&self) -> u64 {
         self.file_bytes().iter().sum()
     }

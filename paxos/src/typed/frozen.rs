@@ -1,0 +1,176 @@
+//! Snapshots and digests of a typed state. Commands wait only while it is cloned.
+
+use std::{
+    boxed::Box,
+    cell::Cell,
+    collections::VecDeque,
+    format,
+    io::{self, BufReader, BufWriter, Read, Write},
+    mem::discriminant,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc,
+    },
+    thread::scope,
+    time::{Duration, Instant},
+};
+
+use bytes::{Buf as _, Bytes};
+
+use super::{
+    TypedStateMachine,
+    codec::{self, MAX_LEVELS},
+};
+use crate::{
+    snapshot::{joined, on_deep_stack},
+    state_machine::{DigestSource, MachineError, SnapshotSource},
+};
+
+const SLOW_CLONE: Duration = Duration::from_millis(50);
+const CHUNK_BYTES: usize = 256 << 10;
+
+std::thread_local! {
+    /// While it is set, whether a default method has been called.
+    static PROBE: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// The result of a method of the service, or `None` if that is the default, which is then not computed.
+pub(super) fn if_overridden<T>(method: impl FnOnce() -> T) -> Option<T> {
+    struct End;
+    impl Drop for End {
+        fn drop(&mut self) {
+            PROBE.set(None);
+        }
+    }
+    let _end = End;
+    PROBE.set(Some(false));
+    Some(method()).filter(|_| PROBE.get() == Some(false))
+}
+
+/// Called by a default method. Returns whether its result will be ignored.
+pub(super) fn is_probed() -> bool {
+    PROBE.replace(PROBE.get().map(|_| true)).is_some()
+}
+
+/// Whether cloning the state has been slow. Each clone that exists holds a reference.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Clones(Arc<AtomicBool>);
+
+impl Clones {
+    pub(super) fn freeze<M: Clone>(&self, state: &M) -> Frozen<M> {
+        let began = Instant::now();
+        let (state, took) = (state.clone(), began.elapsed());
+        if took >= SLOW_CLONE {
+            tracing::warn!(
+                millis = took.as_millis() as u64,
+                "commands have waited while the state was cloned; keep its large collections in persistent ones, such \
+                 as `imbl::OrdMap` (see 'Large state' in the manual)"
+            );
+        }
+        self.0.store(took >= SLOW_CLONE, Relaxed);
+        Frozen { state, counted: self.clone() }
+    }
+
+    /// Whether a deep copy of a large state exists, or its snapshot is being checked.
+    pub(super) fn has_large_one(&self) -> bool {
+        Arc::strong_count(&self.0) > 1 && self.0.load(Relaxed)
+    }
+}
+
+pub(super) struct Frozen<M> {
+    state: M,
+    counted: Clones,
+}
+
+impl<M: TypedStateMachine> DigestSource for Frozen<M> {
+    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        self.state
+            .digest()
+            .ok_or_else(|| MachineError::new("the state cannot be serialized, or is nested too deeply"))
+    }
+}
+
+impl<M: TypedStateMachine> SnapshotSource for Frozen<M> {
+    fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
+        let Self { state, counted: _counted } = *self;
+        let (sender, chunks) = mpsc::channel();
+        scope(|scope| {
+            let writing = on_deep_stack(scope, move || {
+                write_and_check(state, Spool { chunks: VecDeque::new(), sender })
+            })?;
+            // After an error, the closed channel ends the thread.
+            let stored = chunks.into_iter().try_for_each(|chunk| to.write_all(&chunk));
+            stored.and(joined(writing))
+        })
+    }
+}
+
+/// The clone is dropped before the state is read back, so that the two copies never exist at the same time.
+fn write_and_check<M: TypedStateMachine>(state: M, mut spool: Spool) -> io::Result<()> {
+    let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut spool);
+    let written = (discriminant(&state), codec::write_with_digest(&state, &mut buffered, MAX_LEVELS)?);
+    buffered.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let original = if_overridden(|| state.is_same(&state)).and(Some(state));
+
+    let failed =
+        |why: &dyn std::fmt::Display| io::Error::other(format!("the snapshot cannot be read back: {why}"));
+    let read_back: M = codec::read(BufReader::new(spool), MAX_LEVELS).map_err(|why| failed(&why))?;
+    if (discriminant(&read_back), codec::digest(&read_back, MAX_LEVELS)?) != written {
+        return Err(failed(
+            &"the state changes in a round trip; check that the `default` of each `skip_serializing_if` field \
+              equals the skipped value",
+        ));
+    }
+    if original.is_some_and(|state| !state.is_same(&read_back)) {
+        return Err(failed(
+            &"the state changes in a round trip, according to `is_same`; check for skipped fields and untagged enums",
+        ));
+    }
+    Ok(())
+}
+
+/// Sends what is written to the store, and keeps it until it is read.
+struct Spool {
+    chunks: VecDeque<Bytes>,
+    sender: mpsc::Sender<Bytes>,
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = Bytes::copy_from_slice(bytes);
+        self.sender.send(chunk.clone()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        self.chunks.push_back(chunk);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Read for Spool {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        while self.chunks.pop_front_if(|chunk| chunk.is_empty()).is_some() {}
+        self.chunks.front_mut().map_or(Ok(0), |chunk| chunk.reader().read(to))
+    }
+}
+
+/// Decodes a state on a thread with a deep stack, and reads nothing beyond it.
+pub(super) fn read_state<M: TypedStateMachine>(from: &mut dyn Read) -> io::Result<M> {
+    let (reader, writer) = io::pipe()?;
+    scope(|scope| {
+        let reading = on_deep_stack(scope, move || -> io::Result<M> {
+            Ok(codec::read(BufReader::new(reader), MAX_LEVELS)?)
+        })?;
+        let mut writer = BufWriter::new(writer);
+        let copied = codec::copy(from, &mut writer).and_then(|()| writer.flush());
+        // Drop without flushing: bytes are left only if copying failed.
+        drop(writer.into_parts());
+        let state = joined(reading);
+        match copied {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+            _ => state,
+        }
+    })
+}
