@@ -329,7 +329,7 @@ impl Base {
             let early = if is_staggered { limit / members.len().max(1) as u64 * rank() } else { 0 };
             limit > 0 && count >= limit - early
         };
-        let due = bytes >= own.gap
+        let due = (own.gap == 0 || reached(bytes, own.gap, MIN_STAGGERED_BYTES))
             && (reached(entries, self.config.snapshot_entries, MIN_STAGGERED_ENTRIES)
                 || reached(bytes, self.config.snapshot_bytes, MIN_STAGGERED_BYTES));
         if !own.is_wanted && !is_urgent && (!due || self.is_newest_being_fetched()) {

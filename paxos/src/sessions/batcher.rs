@@ -114,6 +114,11 @@ async fn execute<P: Proposer>(
     deadline: Instant,
     permit: OwnedSemaphorePermit,
 ) {
+    // An attempt without any time left would only leave the outcome unknown.
+    if Instant::now() >= deadline {
+        let expired = Err(SessionError::NotExecuted(ProposeError::Expired));
+        return replies.into_iter().for_each(|reply| drop(reply.send(expired.clone())));
+    }
     let abandoned = async {
         for reply in &mut replies {
             reply.closed().await;

@@ -98,7 +98,7 @@ fn a_follower_fills_the_gap_of_a_leader_that_has_caught_up_from_a_snapshot() {
 }
 
 #[test]
-fn a_time_is_flagged_if_the_uploader_was_paused_while_earlier_writes_were_chosen() {
+fn a_time_includes_the_writes_that_were_chosen_while_the_uploader_was_paused() {
     let s3 = S3::start();
     let cluster = Cluster::start(3, &s3.with(&["--archive", URL, FAST]));
     transfer(&cluster, &["1"]);
@@ -116,5 +116,6 @@ fn a_time_is_flagged_if_the_uploader_was_paused_while_earlier_writes_were_chosen
     write(&cluster, 2, 10..11);
     archived(&cluster, 2);
     let verified = kvstore(&s3.with(&["archive", "verify", URL, "--to", &time])).unwrap();
-    assert!(verified.contains("may be older than the requested time"), "{verified}");
+    let commands = verified.lines().nth(1).and_then(|row| row.split_whitespace().nth(3)?.parse::<u64>().ok());
+    assert!(commands >= Some(9) && !verified.contains("may be older"), "{verified}");
 }

@@ -319,7 +319,7 @@ fn http_reports_node_status(cluster: &Cluster) {
         fields(&status),
         expected(
             "node_id cluster_id version level storage uptime_seconds groups ready stopping alarms resp http clients \
-             data_bytes disk traffic leader_changes handovers maintenance"
+             data_bytes disk traffic leader_changes handovers maintenance identity"
         )
     );
     assert_eq!(

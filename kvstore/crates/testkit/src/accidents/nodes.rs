@@ -190,7 +190,9 @@ impl<'a> Nodes<'a> {
         let log = self.log();
         let rebuilds_itself = self.origin == Origin::Sharded && log.contains("quarantined");
         let needs_peers = log.contains("from peers") && log.contains("started node=");
-        log.contains("group halted") && !rebuilds_itself || self.origin == Origin::Alone && needs_peers
+        log.contains("cannot open a stored replica")
+            || log.contains("group halted") && !rebuilds_itself
+            || self.origin == Origin::Alone && needs_peers
     }
 
     fn wait_until_ready(&mut self, node: usize) {
