@@ -44,6 +44,7 @@ impl TypedStateMachine for Sum {
 
 pub struct Service<S> {
     pub leader: Replica<S>,
+    pub replicas: Vec<Replica<S>>,
     pub members: Membership,
     pub nodes: Vec<Node>,
 }
@@ -87,7 +88,7 @@ impl<S: TypedStateMachine + Default> Service<S> {
             if let Some(leader) =
                 replicas.iter().find(|it| it.group().is_leader() && *it.version().borrow() > 0)
             {
-                return Self { leader: leader.clone(), members, nodes };
+                return Self { leader: leader.clone(), replicas, members, nodes };
             }
         }
     }

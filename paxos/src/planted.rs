@@ -89,6 +89,10 @@ mod switch {
         "placement_promotes_first",
         "placement_forgets_moves",
         "placement_fills_target",
+        "timer_runs_twice",
+        "outage_goes_unnoticed",
+        "watch_misses_change",
+        "watch_resumes_stale",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

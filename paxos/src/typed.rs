@@ -72,6 +72,9 @@ pub(crate) mod context;
 mod frozen;
 mod group;
 mod service;
+#[doc(hidden)]
+pub mod timer;
+pub(crate) mod topics;
 
 use std::{
     boxed::Box,
@@ -81,12 +84,14 @@ use std::{
     mem::discriminant,
     string::{String, ToString},
     sync::OnceLock,
+    time::SystemTime,
     vec::Vec,
 };
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+pub(crate) use self::group::decode_query;
 use self::{
     codec::{Buffer, Fault, SHALLOW},
     frozen::Clones,
@@ -129,6 +134,21 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;
         1
+    }
+
+    /// See [`Service::topic`].
+    fn topic(query: &Self::Query) -> Option<String> {
+        let _ = query;
+        None
+    }
+
+    /// The next command that the service wants to execute by itself, and when. It is executed once, as part of the log,
+    /// unless another command changes the timer first. That needs a [`Replica`](crate::service::Replica).
+    ///
+    /// Like `apply`, this must be deterministic. It is called often, so keep an index by time. The command must move or
+    /// clear the timer; `paxos/book/library/coordination.md` has an example and the limits.
+    fn timer(&self) -> Option<(SystemTime, Self::Command)> {
+        timer::undefined()
     }
 
     /// Applies one command. A rejected command gets a reply too.
@@ -310,7 +330,16 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
             self.digest = OnceLock::new();
         }
         for command in chosen.commands {
-            replies.push(self.dispatcher.apply(command, |command| Ok(self.state.apply(command)))?);
+            replies.push(if timer::is_command(&command.payload) {
+                timer::apply(
+                    command,
+                    &mut self.state,
+                    |state| Ok(state.timer()),
+                    |state, due| Ok(state.apply(due)),
+                )?
+            } else {
+                self.dispatcher.apply(command, |command| Ok(self.state.apply(command)))?
+            });
         }
         self.applied = chosen.upto;
         Ok(())
@@ -322,6 +351,9 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        if query == timer::QUERY {
+            return timer::answer(|| Ok(self.state.timer()));
+        }
         Dispatcher::<M>::query(&query, |query| self.state.try_query(query))
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use paxos::{
     ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
     SnapshotSource, StateMachine,
-    typed::{Dispatcher, Service},
+    typed::{Dispatcher, Service, timer},
 };
 
 use super::{
@@ -65,6 +65,10 @@ impl<S: SqlService> Service for SqlMachine<S> {
     fn version_of(command: &S::Command) -> u32 {
         S::version_of(command)
     }
+
+    fn topic(query: &S::Query) -> Option<String> {
+        S::topic(query)
+    }
 }
 
 impl<S: SqlService> SqlMachine<S> {
@@ -104,7 +108,14 @@ impl<S: SqlService> SqlMachine<S> {
         let writer = self.writer.as_mut().ok_or_else(closed)?;
         let failure =
             |error| MachineError(format!("slot {}: {}", command.slot, failure(&self.readers, error).0));
+        if timer::is_command(&command.payload) {
+            let read = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
+            return timer::apply(command, writer, read, |writer, due| {
+                writer.apply::<S>(due, watch).map_err(failure)
+            });
+        }
         if let Some(migration) = Migration::decode(&command.payload) {
+            paxos::service::changed_all();
             let outcome = command.track(|| writer.migrate::<S>(&migration, watch)).map_err(failure)?;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
         }
@@ -317,8 +328,14 @@ impl<S: SqlService> ParallelReader for Reading<S, Arc<Readers>> {
 
 impl<S: SqlService> ReadView for Reading<S, View> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        Dispatcher::<SqlMachine<S>>::query(&query, |query| self.0.run(async |db| S::query(db, query).await))
-            .map_err(|error| QueryError::new(error.to_string()))
+        let answer = if query == timer::QUERY {
+            timer::answer(|| self.0.run(async |db| S::timer(db).await))
+        } else {
+            Dispatcher::<SqlMachine<S>>::query(&query, |query| {
+                self.0.run(async |db| S::query(db, query).await)
+            })
+        };
+        answer.map_err(|error| QueryError::new(error.to_string()))
     }
 }
 

@@ -1,7 +1,9 @@
 //! What the user implements.
 
+use std::time::SystemTime;
+
 use serde::{Serialize, de::DeserializeOwned};
-use sqlx::SqliteConnection;
+use sqlx::{SqliteConnection, SqliteExecutor};
 
 use super::{Error, Extensions, Transaction};
 
@@ -37,6 +39,21 @@ pub trait SqlService: 'static {
     fn version_of(command: &Self::Command) -> u32 {
         let _ = command;
         1
+    }
+
+    /// See [`Service::topic`](paxos::typed::Service::topic).
+    fn topic(query: &Self::Query) -> Option<String> {
+        let _ = query;
+        None
+    }
+
+    /// See [`TypedStateMachine::timer`](paxos::typed::TypedStateMachine::timer). It runs one `SELECT`, which should use an
+    /// index. If several rows have the same time, it must still choose the same one on every replica.
+    fn timer<'c>(
+        database: impl SqliteExecutor<'c>,
+    ) -> impl Future<Output = sqlx::Result<Option<(SystemTime, Self::Command)>>> {
+        let _ = database;
+        async { Ok(paxos::typed::timer::undefined()) }
     }
 
     /// Adds the service's own SQL functions and collations.

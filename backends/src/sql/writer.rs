@@ -68,6 +68,7 @@ impl Writer {
         unreplicated: Unreplicated,
     ) -> sqlx::Result<Self> {
         let Readers { options, extensions, .. } = readers;
+        block_on(protect_wal(path))?;
         files::create(path)?;
         let settings = SqliteConnectOptions::new()
             .filename(path)
@@ -149,13 +150,29 @@ impl Writer {
         command: S::Command,
         watch: &Watch<'_>,
     ) -> sqlx::Result<Outcome<S>> {
+        self.run::<S, _>(watch, async |it| S::apply(it, command).await)
+    }
+
+    /// Reads the timer within the batch. One that fails on every replica is not due.
+    pub(super) fn timer<S: SqlService>(
+        &mut self,
+        watch: &Watch<'_>,
+    ) -> sqlx::Result<Option<(std::time::SystemTime, S::Command)>> {
+        Ok(self.run::<S, _>(watch, async |it| Ok(S::timer(it).await?))?.unwrap_or_default())
+    }
+
+    /// Runs the service's code under the rules for a command.
+    fn run<S: SqlService, T>(
+        &mut self,
+        watch: &Watch<'_>,
+        work: impl AsyncFnOnce(&mut Transaction) -> Result<T, Error<S::Rejection>>,
+    ) -> sqlx::Result<Result<T, Error<S::Rejection>>> {
         self.in_savepoint(|this| {
             this.transaction.enter(Caller::Command)?;
             if let Some(since) = Context::current().and_then(|it| it.time.duration_since(UNIX_EPOCH).ok()) {
                 this.transaction.set_time(since.as_millis().try_into().unwrap_or(i64::MAX));
             }
-            let outcome =
-                this.transaction.supervise(watch.command(), async |it| S::apply(it, command).await)?;
+            let outcome = this.transaction.supervise(watch.command(), work)?;
             let outcome = block_on(this.transaction.leave())?.map_or(outcome, Err);
             if outcome.is_ok() && S::FOREIGN_KEYS && this.may_defer && this.is_violation_count_negative()? {
                 return Ok(Err(Error::foreign_key()));
@@ -224,6 +241,23 @@ impl Writer {
     const fn connection(&mut self) -> &mut HookedConnection {
         &mut self.transaction.connection
     }
+}
+
+/// Fails if the WAL has commits, but the database cannot be read. A connection that may write would delete them, although
+/// the operator may be about to put the database back.
+async fn protect_wal(path: &Path) -> sqlx::Result<()> {
+    let has_bytes = |file: &Path| file.metadata().is_ok_and(|file| file.len() > 0);
+    if !has_bytes(&files::with_suffix(path, "-wal")) {
+        return Ok(());
+    }
+    if !has_bytes(path) {
+        let why = "it is missing or empty, but its -wal file is not; put it back, or delete both to recover from the peers";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why).into());
+    }
+    let options = SqliteConnectOptions::new().filename(path).read_only(true);
+    let mut connection = sqlx::ConnectOptions::connect(&options).await?;
+    let read = sqlx::raw_sql("SELECT count(*) FROM sqlite_schema").execute(&mut connection).await;
+    read.and(sqlx::Connection::close(connection).await)
 }
 
 /// Returns the state and the page size, after creating our tables if necessary. A rejected file is not

@@ -1,33 +1,35 @@
-//! Spreads what no log can carry, because it concerns nodes that are down or cannot write: maintenance, and a stalled
-//! disk.
+//! Spreads what no log can carry: maintenance and a stalled disk, which concern nodes that are down or cannot write, and
+//! the groups whose commits a node awaits.
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
-use super::{environment::Environment, liveness::Liveness};
+use super::{environment::Environment, liveness::Liveness, shared::Routes};
 use crate::{
     host::unwind::lock,
-    types::NodeId,
+    types::{GroupId, NodeId},
     wire::{Outgoing, gossip::Gossip},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A stall counts until this long after its last report.
-const STALL_LIFETIME: Duration = Duration::from_secs(3);
+/// How long a report counts.
+const LIFETIME: Duration = Duration::from_secs(3);
 
 /// Runs until aborted.
 pub(super) async fn run(environment: Arc<Environment>) {
     let liveness = &environment.liveness;
     loop {
-        sleep(INTERVAL).await;
-        let is_disk_stalled = environment
-            .routes
-            .all()
-            .iter()
-            .any(|group| group.metrics.disk_stalled.get() > 0 && group.stopped.get().is_none());
-        let gossip =
-            Gossip { is_disk_stalled, maintenance: liveness.maintenance.records(liveness.wall_clock()) };
+        let _ = timeout(INTERVAL, liveness.has_news.notified()).await;
+        let mut gossip =
+            Gossip { maintenance: liveness.maintenance.records(liveness.wall_clock()), ..Gossip::default() };
+        for group in environment.routes.all().iter().filter(|group| group.stopped.get().is_none()) {
+            gossip.is_disk_stalled |= group.metrics.disk_stalled.get() > 0;
+            group.update_awaiting(|awaiting| {
+                awaiting.asking.retain(|_, until| Instant::now() < *until);
+                gossip.awaited.extend(awaiting.is_asking.then_some(u64::from(group.id.0)));
+            });
+        }
         if gossip != Gossip::default()
             && let Ok(frame) = Outgoing::encode_gossip(environment.identity, gossip)
         {
@@ -38,11 +40,14 @@ pub(super) async fn run(environment: Arc<Environment>) {
     }
 }
 
-pub(super) fn receive(liveness: &Liveness, from: NodeId, gossip: Gossip) {
+pub(super) fn receive(liveness: &Liveness, routes: &Routes, from: NodeId, gossip: Gossip) {
+    for group in gossip.awaited.into_iter().filter_map(|group| routes.get(GroupId(group.try_into().ok()?))) {
+        group.update_awaiting(|awaiting| _ = awaiting.asking.insert(from, Instant::now() + LIFETIME));
+    }
     liveness.maintenance.merge(gossip.maintenance, liveness.wall_clock());
     let mut stalled = lock(&liveness.stalled);
     stalled.retain(|node, until| *node != from && Instant::now() < *until);
     if gossip.is_disk_stalled {
-        stalled.insert(from, Instant::now() + STALL_LIFETIME);
+        stalled.insert(from, Instant::now() + LIFETIME);
     }
 }

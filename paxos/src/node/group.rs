@@ -18,6 +18,7 @@ use tokio::{
 
 use super::{
     event::Event,
+    liveness::Liveness,
     request::{
         Answers, Batch, Callback, Caller, Outcome, ReadReply, ReadRequest, Reply, Responder, UserRequest,
     },
@@ -474,7 +475,13 @@ impl Group {
     /// clients wait for other clients' writes. The remaining nodes may find out only with the next heartbeat,
     /// which is cheaper. Each call replaces the whole set.
     pub fn notify_promptly(&self, nodes: Vec<NodeId>) {
-        self.0.notify(Event::Host(host::Event::NotifyPromptly(nodes)));
+        self.0.update_awaiting(|awaiting| awaiting.named = nodes);
+    }
+
+    /// Asks whichever node leads to [notify this one promptly](Self::notify_promptly), or stops asking.
+    pub(crate) fn await_commits(&self, liveness: &Liveness, is_asking: bool) {
+        lock(&self.0.awaiting).is_asking = is_asking;
+        liveness.has_news.notify_one();
     }
 
     #[doc(hidden)]

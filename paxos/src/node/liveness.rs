@@ -105,6 +105,8 @@ pub(crate) struct Liveness {
     pub(super) metadata: Mutex<Bytes>,
     pub(super) events: broadcast::Sender<PeerEvent>,
     pub(super) maintenance: Schedule,
+    /// Sends the next gossip early.
+    pub(super) has_news: tokio::sync::Notify,
     /// The peers that have reported a stalled disk, each with the time until which that counts.
     pub(super) stalled: Mutex<BTreeMap<NodeId, tokio::time::Instant>>,
     /// With placement, the membership of the home group, which lists all nodes.
@@ -134,6 +136,7 @@ impl Liveness {
             metadata: Mutex::default(),
             events: broadcast::Sender::new(MAX_WAITING_EVENTS),
             maintenance: Schedule::default(),
+            has_news: tokio::sync::Notify::new(),
             stalled: Mutex::default(),
             cluster: std::sync::OnceLock::new(),
         }

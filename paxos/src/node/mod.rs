@@ -28,6 +28,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod admission;
+mod awaiting;
 mod builder;
 mod changing;
 mod clock;

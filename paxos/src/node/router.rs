@@ -95,7 +95,7 @@ impl Router {
                 reserved,
             ));
         } else if frame.is_gossip() {
-            gossip::receive(&self.liveness, from, self.well_formed(frame.gossip())?);
+            gossip::receive(&self.liveness, &self.routes, from, self.well_formed(frame.gossip())?);
         } else if frame.is_skip() {
             self.exchange.deliver(((from, prefix.storage), self.well_formed(frame.skip())?));
         } else if let Some(group) = self.routes.get(prefix.group) {

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
     admission::{Admissions, Refusal, Weight},
+    awaiting::Awaiting,
     clock::Clock,
     durable::Durable,
     event::Event,
@@ -57,6 +58,7 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GroupMetrics>,
     /// See [`Group::suspend_requests`](super::Group::suspend_requests).
     pub(super) is_suspended: AtomicBool,
+    pub(super) awaiting: Mutex<Awaiting>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
     /// Set before `stopped`, if the state machine has failed.
@@ -75,6 +77,15 @@ impl Shared {
     pub(super) fn send_skip(&self, to: NodeId, message: SkipMessage) {
         let identity = *lock(&self.identity);
         self.exchange.send(to, SkipFrame { group: self.id, identity, message });
+    }
+
+    pub(super) fn update_awaiting(self: &Arc<Self>, update: impl FnOnce(&mut Awaiting)) {
+        let mut awaiting = lock(&self.awaiting);
+        let before = awaiting.nodes();
+        update(&mut awaiting);
+        if awaiting.nodes() != before {
+            self.notify(Event::Host(crate::host::Event::NotifyPromptly(awaiting.nodes())));
+        }
     }
 
     pub(super) fn leads(&self) -> bool {

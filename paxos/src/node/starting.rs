@@ -645,6 +645,7 @@ impl Node {
             metrics,
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),
+            awaiting: Mutex::default(),
             stopped: OnceLock::new(),
             remains: OnceLock::new(),
             extent: OnceLock::new(),

@@ -11,7 +11,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::sessions;
+use crate::{sessions, typed::timer};
 
 const STAMP: &[u8] = b"\x84\xf2";
 /// With the time and the seed.
@@ -77,6 +77,10 @@ pub(super) fn decode(command: &[u8]) -> Envelope<'_> {
     stamped().or_else(raise).unwrap_or(Envelope::Plain)
 }
 
+pub(super) fn is_timer(command: &[u8]) -> bool {
+    matches!(decode(command), Envelope::Stamped { payload, .. } if timer::is_command(payload))
+}
+
 pub(super) fn is_raise(command: &[u8]) -> bool {
     command.starts_with(RAISE) && matches!(decode(command), Envelope::Raise { .. })
 }
@@ -84,7 +88,7 @@ pub(super) fn is_raise(command: &[u8]) -> bool {
 /// The service's own command within a log command, if it has one.
 pub fn payload(command: &[u8]) -> Option<&[u8]> {
     match decode(command) {
-        Envelope::Stamped { payload, .. } => Some(payload),
+        Envelope::Stamped { payload, .. } => Some(payload.strip_prefix(timer::PREFIX).unwrap_or(payload)),
         Envelope::Raise { .. } => None,
         Envelope::Plain => sessions::payload(command),
     }

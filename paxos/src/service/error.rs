@@ -1,10 +1,16 @@
 //! The error of a [`Handle`](super::Handle).
 
-use std::string::{String, ToString};
+use std::{
+    format,
+    string::{String, ToString},
+};
+
+use serde::de::DeserializeOwned;
 
 use crate::{
     error::{ProposeError, ReadError},
     sessions::SessionError,
+    typed::{TypedError, decode_reply},
 };
 
 /// Why a command or query has no result. The handle has already retried it for as long as it may.
@@ -57,4 +63,17 @@ impl From<ReadError> for Error {
             _ => Self::Unavailable(error.to_string()),
         }
     }
+}
+
+pub(super) fn rejected(error: TypedError) -> Error {
+    Error::Rejected(error.to_string())
+}
+
+pub(super) fn decode_answer<A: DeserializeOwned>(answer: &[u8]) -> Result<A, Error> {
+    decode_reply(answer).map_err(|error| match error {
+        TypedError::Propose(ProposeError::ReplyLost(why)) => {
+            Error::Rejected(format!("cannot decode the answer: {why}"))
+        }
+        error => rejected(error),
+    })
 }

@@ -1,33 +1,24 @@
 //! Follows the commands that a service executes.
 
-use std::{collections::VecDeque, fmt, format, string::ToString, time::Duration};
-
-use tokio::time::sleep;
+use std::{collections::VecDeque, fmt, marker::PhantomData};
 
 use super::{
-    error::Error,
+    error::{Error, rejected},
     handle::Handle,
     history::{Page, Position, QUERY, Record},
+    watch::Waiter,
 };
-use crate::{
-    node::Read,
-    typed::{Service, decode_command, decode_reply, encode_query},
-};
-
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+use crate::typed::{Service, decode_command, decode_reply, encode_query, timer};
 
 /// The commands that one group of the service `S` has executed, in order and once each, with their replies.
 ///
 /// The service must set [`FEED_BYTES`](Service::FEED_BYTES). A feed works with any [`Handle`], and never delays the
 /// service.
-///
-/// While an upgrade is not yet active, snapshots omit the feed, so a replica that loads one cannot serve older
-/// positions.
 pub struct Feed<S> {
-    handle: Handle<S>,
+    waiter: Waiter,
     after: Position,
     fetched: VecDeque<Record>,
+    service: PhantomData<fn(S)>,
 }
 
 /// A command that was executed.
@@ -42,13 +33,17 @@ pub struct Change<S: Service> {
     pub reply: Option<S::Reply>,
 }
 
-/// Why a [`Feed`] cannot return the next change. It stays at its position.
+/// Why a [`Feed`] cannot return the next change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeedError {
     /// The changes after the position are not retained, or a restore has undone the position.
     #[error("the feed has a gap after {0}; start again from its end, with a copy of the state")]
     Gap(Position),
+    /// This program cannot decode the command before the position, or its reply, which a newer release of the service has
+    /// probably added. Only after this error, the feed has advanced.
+    #[error("the change at {0} is unknown to this release of the service; the feed continues after it")]
+    Undecodable(Position),
     /// The request has failed. Try again if the service is [unavailable](Error::Unavailable).
     #[error(transparent)]
     Request(#[from] Error),
@@ -57,12 +52,12 @@ pub enum FeedError {
 impl<S: Service> Feed<S> {
     /// Follows the commands after a position.
     pub fn new(handle: &Handle<S>, after: Position) -> Self {
-        Self { handle: handle.clone(), after, fetched: VecDeque::new() }
+        Self { waiter: Waiter::new(handle.endpoint()), after, fetched: VecDeque::new(), service: PhantomData }
     }
 
     /// Follows the commands that are executed from now on.
     pub async fn from_end(handle: &Handle<S>) -> Result<Self, FeedError> {
-        Ok(Self::new(handle, fetch(handle, None).await?.start))
+        Ok(Self::new(handle, Self::new(handle, Position::default()).fetch(None).await?.start))
     }
 
     /// The place after the last change that was returned.
@@ -70,37 +65,32 @@ impl<S: Service> Feed<S> {
         self.after
     }
 
-    /// Waits for the next change, polling at least every 100 ms. Cancel safe.
+    /// Waits for the next change. Cancel safe.
     pub async fn next(&mut self) -> Result<Change<S>, FeedError> {
-        let mut interval = MIN_POLL_INTERVAL;
         loop {
-            if let Some(Record { position, command, reply }) = self.fetched.front() {
-                let undecodable =
-                    |why| Error::Rejected(format!("cannot decode the change at {position}: {why}"));
-                let command = decode_command(command).map_err(undecodable)?;
-                let reply =
-                    reply.as_ref().map(|reply| decode_reply(reply)).transpose().map_err(undecodable)?;
-                self.after = *position;
-                self.fetched.pop_front();
-                return Ok(Change { position: self.after, command, reply });
+            while let Some(Record { position, command, reply }) = self.fetched.pop_front() {
+                self.after = position;
+                self.waiter.forget_answer();
+                if reply.as_ref().is_some_and(|reply| timer::is_absent(reply)) {
+                    continue;
+                }
+                let undecodable = |_| FeedError::Undecodable(position);
+                let command = decode_command(&command).map_err(undecodable)?;
+                let reply = reply.map(|reply| decode_reply(&reply)).transpose().map_err(undecodable)?;
+                return Ok(Change { position, command, reply });
             }
-            self.fetched = fetch(&self.handle, Some(self.after)).await?.records.into();
-            if self.fetched.is_empty() {
-                sleep(interval).await;
-                interval = MAX_POLL_INTERVAL.min(interval * 2);
-            }
+            self.fetched =
+                self.fetch(Some(self.after)).await.inspect_err(|_| self.waiter.fail())?.records.into();
         }
     }
-}
 
-async fn fetch<S: Service>(handle: &Handle<S>, after: Option<Position>) -> Result<Page, FeedError> {
-    if S::FEED_BYTES == 0 {
-        return Err(Error::Rejected("the service has no feed; set its `FEED_BYTES`".into()).into());
+    async fn fetch(&mut self, after: Option<Position>) -> Result<Page, FeedError> {
+        Handle::<S>::require_feed()?;
+        let answer =
+            self.waiter.next([QUERY, &encode_query(&after).map_err(rejected)?].concat().into()).await?;
+        let is_older = |_| Error::Unavailable("the node runs a release without the feed".into());
+        decode_reply::<Option<Page>>(&answer).map_err(is_older)?.ok_or(FeedError::Gap(self.after))
     }
-    let query = encode_query(&after).map_err(|error| Error::Rejected(error.to_string()))?;
-    let answer = handle.endpoint.query(Read::Linearizable, [QUERY, &query].concat().into()).await?;
-    let is_older = |_| Error::Unavailable("the node runs a release without the feed".into());
-    decode_reply::<Option<Page>>(&answer).map_err(is_older)?.ok_or(FeedError::Gap(after.unwrap_or_default()))
 }
 
 impl<S> fmt::Debug for Feed<S> {

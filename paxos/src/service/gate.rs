@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{clock, envelope, versions::Versions};
+use super::{clock, envelope, published::Published, versions::Versions};
 use crate::{
     error::{ProposeError, ReadError},
     node::{Group, Liveness},
@@ -30,6 +30,7 @@ pub(super) struct Gate {
     pub(super) liveness: Arc<Liveness>,
     pub(super) active_version: watch::Receiver<u32>,
     pub(super) membership: watch::Receiver<Membership>,
+    pub(super) published: Arc<Published>,
     pub(super) own_version: u32,
     /// The version that an encoded command needs, or why it cannot be decoded.
     pub(super) version_of: fn(&[u8]) -> Result<u32, String>,
@@ -47,7 +48,7 @@ impl Gate {
                 && self.group.read_barrier().await.is_ok()
                 && let version = self.versions().common()
                 && !self.is_active(version)
-                && let Some(time_ms) = self.time_ms()
+                && let Some(time_ms) = self.time_ms().map(|clock| self.published.state().time_of_raise(clock))
                 && self.group.propose_within(envelope::raise(version, time_ms), RAISE_TIMEOUT).await.is_ok()
             {
                 let group = self.group.id();
@@ -56,7 +57,7 @@ impl Gate {
         }
     }
 
-    fn is_active(&self, version: u32) -> bool {
+    pub(super) fn is_active(&self, version: u32) -> bool {
         version <= *self.active_version.borrow()
     }
 
@@ -69,10 +70,18 @@ impl Gate {
         }
     }
 
-    fn time_ms(&self) -> Option<u64> {
-        let (own, peers) = ((self.group.node(), self.liveness.wall_clock()), self.liveness.peer_clocks());
-        let time = clock::agreed(own, &self.membership.borrow(), &peers)?;
-        time.as_millis().try_into().ok()
+    pub(super) fn time_ms(&self) -> Option<u64> {
+        agreed_ms(self.group.node(), &self.liveness, &self.membership)
+    }
+
+    /// The clock of queries. It falls back on the node's own, so that a stale read needs no peer.
+    pub(super) fn query_clock(&self) -> impl Fn() -> u64 + use<> {
+        let (node, liveness, membership) =
+            (self.group.node(), self.liveness.clone(), self.membership.clone());
+        move || {
+            agreed_ms(node, &liveness, &membership)
+                .unwrap_or_else(|| liveness.wall_clock().as_millis() as u64)
+        }
     }
 
     /// The log commands for a batch, if all of it can be admitted without waiting.
@@ -165,6 +174,11 @@ impl Gate {
         sleep(POLL_INTERVAL).await;
         self.group.halted().map_or(Ok(()), |why| Err(ProposeError::Stopped(why)))
     }
+}
+
+fn agreed_ms(node: NodeId, liveness: &Liveness, membership: &watch::Receiver<Membership>) -> Option<u64> {
+    let (own, peers) = ((node, liveness.wall_clock()), liveness.peer_clocks());
+    clock::agreed(own, &membership.borrow(), &peers)?.as_millis().try_into().ok()
 }
 
 impl Proposer for Gate {

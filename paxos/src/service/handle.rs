@@ -1,34 +1,25 @@
 //! The one handle of a service.
 
-use std::{boxed::Box, fmt, format, marker::PhantomData, string::ToString, sync::Arc};
+use std::{fmt, marker::PhantomData, sync::Arc};
 
-use async_trait::async_trait;
-use bytes::Bytes;
-
-use super::error::Error;
+use super::{
+    endpoint::Endpoint,
+    error::{Error, decode_answer, rejected},
+    history::{POSITIONED, Position},
+    watch::Watch,
+};
 use crate::{
     error::ProposeError,
     node::Read,
     typed::{Service, TypedError, decode_reply, encode_command, encode_query},
 };
 
-/// The way from a [`Handle`] to its service, for encoded requests. Implement it to reach the service over a
-/// protocol of your own.
-#[async_trait]
-pub trait Endpoint: Send + Sync + 'static {
-    /// Executes a command at most once, retrying through failures.
-    async fn call(&self, command: Bytes) -> Result<Bytes, Error>;
-
-    /// Answers a query.
-    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error>;
-}
-
 /// Sends commands and queries to the replicated service `S`.
 ///
 /// In a node, get one from [`Replica::handle`](super::Replica::handle), and in another process from
 /// `paxos_transports::client::connect`. Clones are cheap, and any number of requests may run concurrently.
 pub struct Handle<S> {
-    pub(super) endpoint: Arc<dyn Endpoint>,
+    endpoint: Arc<dyn Endpoint>,
     service: PhantomData<fn(S)>,
 }
 
@@ -67,19 +58,59 @@ impl<S: Service> Handle<S> {
         query: &S::Query,
     ) -> impl Future<Output = Result<S::Answer, Error>> + Send + use<S> {
         let (endpoint, query) = (self.endpoint.clone(), encode_query(query).map_err(rejected));
+        async move { decode_answer(&endpoint.query(read, query?).await?) }
+    }
+
+    /// Like [`query`](Self::query). A [`Feed`](super::Feed) after the position returns exactly the commands that the answer
+    /// lacks. The node's commands wait while this query runs, even in a SQLite service.
+    pub fn query_with_position(
+        &self,
+        query: &S::Query,
+    ) -> impl Future<Output = Result<(S::Answer, Position), Error>> + Send + use<S> {
+        let (endpoint, query) = (self.endpoint.clone(), encode_query(query).map_err(rejected));
         async move {
-            decode_reply(&endpoint.query(read, query?).await?).map_err(|error| match error {
-                TypedError::Propose(ProposeError::ReplyLost(why)) => {
-                    Error::Rejected(format!("cannot decode the answer: {why}"))
-                }
-                error => rejected(error),
-            })
+            Self::require_feed()?;
+            let answer = endpoint.query(Read::Linearizable, [POSITIONED, &query?].concat().into()).await?;
+            let is_older = || Error::Unavailable("the node runs a release that returns no positions".into());
+            let (position, answer) = Position::split_off(&answer).ok_or_else(is_older)?;
+            Ok((decode_answer(answer)?, position))
         }
     }
-}
 
-fn rejected(error: TypedError) -> Error {
-    Error::Rejected(error.to_string())
+    /// Follows the answer to a query, without polling. Give it a [topic](Service::topic) if there are many watches.
+    pub fn watch(&self, query: &S::Query) -> Watch<S> {
+        Watch::new(self.endpoint.clone(), encode_query(query).map_err(rejected))
+    }
+
+    /// Returns the first answer of a new [watch](Self::watch) that satisfies `condition`, or its first error.
+    pub fn wait_for<F: FnMut(&S::Answer) -> bool + Send>(
+        &self,
+        query: &S::Query,
+        mut condition: F,
+    ) -> impl Future<Output = Result<S::Answer, Error>> + Send + use<S, F> {
+        let mut watch = self.watch(query);
+        async move {
+            loop {
+                let answer = watch.next().await?;
+                if condition(&answer) {
+                    return Ok(answer);
+                }
+            }
+        }
+    }
+
+    /// For a server that passes on encoded requests.
+    #[doc(hidden)]
+    pub fn endpoint(&self) -> Arc<dyn Endpoint> {
+        self.endpoint.clone()
+    }
+
+    pub(super) fn require_feed() -> Result<(), Error> {
+        if S::FEED_BYTES == 0 {
+            return Err(Error::Rejected("the service has no feed; set its `FEED_BYTES`".into()));
+        }
+        Ok(())
+    }
 }
 
 impl<S> Clone for Handle<S> {

@@ -3,24 +3,28 @@
 //! ```text
 //! query  = 0xFF 'F', then in CBOR the position to continue after, or null for the end
 //! answer = a `Page`, as from a typed service
+//!
+//! query  = 0xFF 'P', a query of the service
+//! answer = 0xFF 'P', slot u64, command u64, its answer        little-endian
 //! ```
 //!
-//! No CBOR value starts with 0xFF, so the query cannot be mistaken for one of the service's own.
+//! No CBOR value starts with 0xFF, so these queries cannot be mistaken for one of the service's own.
 
-use std::{boxed::Box, collections::VecDeque, convert::Infallible, fmt, str::FromStr, sync::Arc, vec::Vec};
+use std::{collections::VecDeque, convert::Infallible, fmt, str::FromStr, sync::Arc, vec::Vec};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::error::Error;
 use crate::{
-    state_machine::{ApplyCommand, ParallelReader, QueryError, ReadView},
+    state_machine::ApplyCommand,
     typed::{Dispatcher, Service},
     types::Slot,
 };
 
 pub(super) const QUERY: &[u8] = b"\xffF";
+pub(super) const POSITIONED: &[u8] = b"\xffP";
 const PAGE_BYTES: usize = 1 << 20;
 /// A larger reply is not retained, so that a page fits a response to a remote handle.
 const MAX_REPLY_BYTES: usize = 4 << 20;
@@ -34,6 +38,17 @@ pub struct Position {
     slot: Slot,
     /// Identifies the command before it, which distinguishes the histories before and after a restore; 0 at the start.
     command: u64,
+}
+
+impl Position {
+    pub(super) fn prepend_to(self, answer: &[u8]) -> Bytes {
+        [POSITIONED, &self.slot.0.to_le_bytes(), &self.command.to_le_bytes(), answer].concat().into()
+    }
+
+    pub(super) fn split_off(answer: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = answer.strip_prefix(POSITIONED)?;
+        Some((Self { slot: Slot(rest.try_get_u64_le().ok()?), command: rest.try_get_u64_le().ok()? }, rest))
+    }
 }
 
 impl fmt::Display for Position {
@@ -72,6 +87,12 @@ impl Record {
 pub(super) struct Page {
     pub(super) start: Position,
     pub(super) records: Vec<Record>,
+}
+
+impl Page {
+    /// What a service without a feed stores. Every release discards a history that ends after its snapshot.
+    pub(super) const NONE: Self =
+        Self { start: Position { slot: Slot(u64::MAX), command: 0 }, records: Vec::new() };
 }
 
 /// Cheap to clone, for a snapshot.
@@ -120,6 +141,10 @@ impl History {
         }
     }
 
+    pub(super) fn end(&self) -> Position {
+        self.records.back().map_or(self.start, |last| last.position)
+    }
+
     pub(super) fn into_page(self) -> Page {
         Page { start: self.start, records: self.records.into_iter().map(Arc::unwrap_or_clone).collect() }
     }
@@ -133,7 +158,7 @@ impl History {
     }
 
     fn page(&self, after: Option<Position>) -> Option<Page> {
-        let start = after.unwrap_or_else(|| self.records.back().map_or(self.start, |last| last.position));
+        let start = after.unwrap_or_else(|| self.end());
         let mut next = 0;
         if start != self.start {
             let first = self.records.partition_point(|record| record.position.slot < start.slot);
@@ -151,22 +176,5 @@ impl History {
             start,
             records: self.records.range(next..).take_while(fits).map(|it| Record::clone(it)).collect(),
         })
-    }
-}
-
-/// Leaves the queries of feeds to the machine.
-pub(super) struct OwnQueries(pub(super) Arc<dyn ParallelReader>);
-
-impl ParallelReader for OwnQueries {
-    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
-        self.0.view()
-    }
-
-    fn max_views(&self) -> usize {
-        self.0.max_views()
-    }
-
-    fn accepts(&self, queries: &[Bytes]) -> bool {
-        !queries.iter().any(|query| query.starts_with(QUERY)) && self.0.accepts(queries)
     }
 }

@@ -1,20 +1,15 @@
 //! Adds a clock and a version to a state machine with sessions.
-//!
-//! ```text
-//! snapshot or checkpoint = ["PSVC" version u32, time u64,] that of the sessions        little-endian
-//!                        | "PSVF" version u32, time u64, length u64, the feed's history in CBOR, that of the sessions
-//! ```
-//!
-//! At version 0 the prefix is omitted, and the machine is indistinguishable from its sessions. Nodes that run only
-//! those can therefore share a group with it.
+//! At version 0 the machine is indistinguishable from its sessions. Nodes that run only those can therefore share a
+//! group with it.
 
 use std::{
     borrow::Cow,
     boxed::Box,
-    fmt, format,
-    io::{self, BufReader, Read as _, Write},
+    convert::Infallible,
+    fmt,
+    io::{self, Write},
     marker::PhantomData,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     vec::Vec,
 };
 
@@ -22,29 +17,23 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{
-    envelope::{self, Envelope},
-    history::{History, OwnQueries, Page, QUERY},
+    envelope,
+    history::{History, POSITIONED, Page, QUERY},
+    published::Published,
+    reader::WithClock,
+    state::{State, mix},
 };
 use crate::{
     forward_state_machine,
-    sessions::{Command, Sessions},
+    poison::scope,
+    sessions::Sessions,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
     },
-    typed::{
-        Service, Typed, TypedStateMachine,
-        context::{self, Stamp},
-        decode_command,
-    },
+    typed::{Service, Typed, TypedStateMachine, context, decode_command, timer, topics},
     types::{ProposalId, Slot},
 };
-
-const MAGIC: [u8; 4] = *b"PSVC";
-const MAGIC_WITH_HISTORY: [u8; 4] = *b"PSVF";
-
-/// The end of the year 9999, which every platform's `SystemTime` can hold.
-const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
 /// The state of the service `S` on one node, for [`Replica::start`](super::Replica::start).
 ///
@@ -55,7 +44,8 @@ pub struct Machine<S> {
     /// Not part of the digest, because replicas may retain different parts of it.
     history: History,
     pub(super) version: watch::Sender<u32>,
-    pub(super) applied: watch::Sender<Slot>,
+    pub(super) applied: Arc<watch::Sender<Slot>>,
+    pub(super) published: Arc<Published>,
     service: PhantomData<fn(S)>,
 }
 
@@ -74,14 +64,6 @@ impl<M: StateMachine> AnySessions for Sessions<M> {
     fn is_slow(&self, command: &[u8]) -> bool {
         envelope::payload(command).is_some_and(|payload| self.machine().may_be_slow(payload))
     }
-}
-
-/// The replicated state in addition to that of the sessions. At version 0 it is the default.
-#[derive(Clone, Copy, Debug, Default)]
-struct State {
-    version: u32,
-    /// The time of the latest command.
-    time_ms: u64,
 }
 
 impl<S: TypedStateMachine> Machine<S> {
@@ -105,7 +87,8 @@ impl<S: Service> Machine<S> {
         sessions.envelope_bytes = Some(envelope::stamp_bytes);
         Self {
             history: History::default(),
-            applied: watch::Sender::new(sessions.applied()),
+            applied: Arc::new(watch::Sender::new(sessions.applied())),
+            published: Arc::default(),
             sessions: Box::new(sessions),
             state: State::default(),
             version: watch::Sender::new(0),
@@ -118,99 +101,51 @@ impl<S: Service> Machine<S> {
         self.state.version = version;
     }
 
-    /// Applies a command's envelope to `state`, and returns the command's context.
-    fn open(state: &mut State, command: &ApplyCommand) -> Result<Option<Stamp>, MachineError> {
-        let (time_ms, seed) = match envelope::decode(&command.payload) {
-            Envelope::Raise { version, time_ms } => {
-                state.version = state.version.max(Self::supported(version)?);
-                (time_ms, 0)
-            }
-            Envelope::Stamped { time_ms, seed, .. } if state.version > 0 => (time_ms, seed),
-            Envelope::Stamped { .. } => {
-                return Err(MachineError::new(
-                    "an older program has saved this node's state, which now lacks the service's version: rebuild \
-                     the node from its peers",
-                ));
-            }
-            Envelope::Plain if state.version == 0 && Command::decode(&command.payload).is_none() => {
-                return Err(MachineError(format!(
-                    "slot {} holds a command without a session: a `service::Machine` can only take over a group \
-                     that has always run in `Sessions`",
-                    command.slot
-                )));
-            }
-            Envelope::Plain => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
-        };
-        if state.version == 0 {
-            return Ok(None);
-        }
-        state.time_ms = state.time_ms.max(time_ms.min(MAX_TIME_MS));
-        Ok(Some(Stamp { time_ms: state.time_ms, seed }))
-    }
-
-    fn supported(version: u32) -> Result<u32, MachineError> {
-        if version > S::VERSION {
-            return Err(MachineError::outdated(format!(
-                "the group has moved on to version {version} of the service, and this node runs version {}",
-                S::VERSION
-            )));
-        }
-        Ok(version)
-    }
-
-    /// Reads the prefix of a snapshot or checkpoint. Also returns the rest.
-    fn read_state(from: &mut dyn io::Read) -> Result<(State, Option<Page>, impl io::Read), MachineError> {
-        let mut read = |bytes: &mut [u8]| {
-            from.read_exact(bytes).map_err(|error| MachineError(format!("cannot read the snapshot: {error}")))
-        };
-        let (mut magic, mut version, mut time) = ([0; 4], [0; 4], [0; 8]);
-        read(&mut magic)?;
-        if ![MAGIC, MAGIC_WITH_HISTORY].contains(&magic) {
-            return Ok((State::default(), None, io::Cursor::new(magic.to_vec()).chain(from)));
-        }
-        read(&mut version)?;
-        read(&mut time)?;
-        let version = Self::supported(u32::from_le_bytes(version))?;
-        let state = State { version, time_ms: u64::from_le_bytes(time).min(MAX_TIME_MS) };
-        let (mut length, mut history) = ([0; 8], None);
-        if magic == MAGIC_WITH_HISTORY {
-            read(&mut length)?;
-            let page = ciborium::from_reader(BufReader::new((&mut *from).take(u64::from_le_bytes(length))));
-            history =
-                Some(page.map_err(|error| {
-                    MachineError(format!("cannot read the feed in the snapshot: {error}"))
-                })?);
-        }
-        Ok((state, history.filter(|_| S::FEED_BYTES > 0), io::Cursor::new(Vec::new()).chain(from)))
-    }
-
-    /// Omits the history until all members run this version, because an older one may be unable to read it.
     fn freeze(&self, sessions: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
-        let history = (S::FEED_BYTES > 0 && self.state.version == S::VERSION).then(|| self.history.clone());
-        Box::new(Frozen(self.state, (history, sessions)))
+        Box::new(Frozen(self.state, ((S::FEED_BYTES > 0).then(|| self.history.clone()), sessions)))
     }
 
     fn record(&mut self, executed: Vec<(ApplyCommand, Option<Bytes>)>) {
-        // The others are internal to the machine, like a migration, or were answered with an error and had no effect.
-        for (command, reply) in
-            executed.iter().filter(|(it, _)| decode_command::<S::Command>(&it.payload).is_ok())
-        {
-            let ProposalId { node, incarnation, sequence } = command.id;
-            let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-            self.history.add(command, id, reply.as_deref(), S::FEED_BYTES);
+        for (mut command, reply) in executed {
+            // Even if it was no longer due, because a replica that has lost the reply cannot know that.
+            if command.payload.starts_with(timer::PREFIX) {
+                command.payload = command.payload.slice(timer::PREFIX.len()..);
+            }
+            // The others are internal to the machine, like a migration, or were answered with an error and had no effect.
+            if decode_command::<S::Command>(&command.payload).is_ok() {
+                let ProposalId { node, incarnation, sequence } = command.id;
+                let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
+                self.history.add(&command, id, reply.as_deref(), S::FEED_BYTES);
+            }
         }
     }
 
-    fn own_queries(reader: Arc<dyn ParallelReader>) -> Arc<dyn ParallelReader> {
-        if S::FEED_BYTES > 0 { Arc::new(OwnQueries(reader)) } else { reader }
+    fn with_clock(&self, reader: Arc<dyn ParallelReader>) -> Arc<dyn ParallelReader> {
+        Arc::new(WithClock(reader, self.published.clone()))
     }
 
-    fn feed_query(&self, query: &[u8]) -> Option<Bytes> {
-        if S::FEED_BYTES > 0 { self.history.query(query) } else { None }
+    /// Answers the queries of the feed, and passes the service's own to `ask`.
+    fn answer<E>(&self, query: Bytes, ask: impl FnOnce(Bytes) -> Result<Bytes, E>) -> Result<Bytes, E> {
+        let ask = |query| context::with_query(self.published.clone(), || ask(query));
+        if S::FEED_BYTES == 0 {
+            return ask(query);
+        }
+        if query.starts_with(POSITIONED) {
+            return Ok(self.history.end().prepend_to(&ask(query.slice(POSITIONED.len()..))?));
+        }
+        self.history.query(&query).map_or_else(|| ask(query), Ok)
+    }
+
+    /// Continues from a snapshot or a checkpoint.
+    fn resume(&mut self, upto: Slot, state: State, history: Option<Page>) {
+        self.history = History::at(upto, history.filter(|_| S::FEED_BYTES > 0));
+        self.install(state);
+        self.published.watchers.reset();
     }
 
     fn install(&mut self, state: State) {
         self.state = state;
+        self.published.set_state(state);
         self.version.send_if_modified(|version| core::mem::replace(version, state.version) != state.version);
         self.applied.send_replace(self.sessions.applied());
     }
@@ -237,40 +172,46 @@ impl<S: Service> StateMachine for Machine<S> {
         // The state changes only with the sessions, because a run that has failed may be applied again.
         let (mut state, mut contexts) = (self.state, Vec::with_capacity(chosen.commands.len()));
         for command in chosen.commands {
-            let context = Self::open(&mut state, command).or_else(|error| command.track(|| Err(error)))?;
+            let context = state.advance(command, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
             contexts.extend(context.map(|context| (command.id, context)));
         }
         let commands = without_raises(chosen.commands);
-        let applied = context::with_run(contexts, || {
-            self.sessions.apply(Chosen { upto: chosen.upto, commands: &commands }, replies)
-        });
+        let run = Chosen { upto: chosen.upto, commands: &commands };
+        let (applied, changed) =
+            topics::collect(|| context::with_run(contexts, || self.sessions.apply(run, replies)));
         let executed = self.sessions.take_executed();
         applied?;
         self.record(executed);
+        if scope::skipped().iter().any(|command| envelope::is_timer(&command.payload)) {
+            self.published.has_skipped_timer.store(true, Relaxed);
+        }
         if !commands.is_empty() {
             self.install(state);
+            self.published.watchers.notify(&changed);
         }
         Ok(())
     }
 
     fn query(&self, query: Bytes) -> Bytes {
-        self.feed_query(&query).unwrap_or_else(|| self.sessions.query(query))
+        let Ok(answer) = self.answer(query, |query| Ok::<_, Infallible>(self.sessions.query(query)));
+        answer
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        self.feed_query(&query).map_or_else(|| self.sessions.try_query(query), Ok)
+        self.answer(query, |query| self.sessions.try_query(query))
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        !query.starts_with(QUERY) && self.sessions.query_may_be_slow(query)
+        !query.starts_with(QUERY)
+            && self.sessions.query_may_be_slow(query.strip_prefix(POSITIONED).unwrap_or(query))
     }
 
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        self.sessions.reader().map(Self::own_queries)
+        self.sessions.reader().map(|reader| self.with_clock(reader))
     }
 
     fn freeze_reader(&self) -> Option<Arc<dyn ParallelReader>> {
-        self.sessions.freeze_reader().map(Self::own_queries)
+        self.sessions.freeze_reader().map(|reader| self.with_clock(reader))
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
@@ -282,10 +223,9 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, history, mut rest) = Self::read_state(from)?;
+        let (state, history, mut rest) = State::read(from, S::VERSION)?;
         self.sessions.restore(upto, &mut rest)?;
-        self.history = History::at(upto, history);
-        self.install(state);
+        self.resume(upto, state, history);
         Ok(())
     }
 
@@ -323,12 +263,11 @@ impl<S: Service> Persistent for Machine<S> {
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, history, mut rest) = Self::read_state(from)?;
+        let (state, history, mut rest) = State::read(from, S::VERSION)?;
         self.database()?.reopen(upto, &mut rest)?;
         // The sessions ignore a checkpoint that is ahead of the database.
         if self.sessions.applied() == upto {
-            self.history = History::at(upto, history);
-            self.install(state);
+            self.resume(upto, state, history);
         }
         Ok(())
     }
@@ -340,36 +279,13 @@ impl<S> fmt::Debug for Machine<S> {
     }
 }
 
-impl State {
-    /// Zero for the default.
-    const fn digest(self) -> u64 {
-        mix(mix(self.time_ms) ^ self.version as u64)
-    }
-}
-
-/// The finalizer of SplitMix64. It maps zero to zero.
-const fn mix(mut bits: u64) -> u64 {
-    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ bits >> 31
-}
-
 /// The state, and the sessions' snapshot or digest at the same slot.
 struct Frozen<T>(State, T);
 
 impl SnapshotSource for Frozen<(Option<History>, Box<dyn SnapshotSource>)> {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        let Self(State { version, time_ms }, (history, sessions)) = *self;
-        if version > 0 {
-            let magic = if history.is_some() { MAGIC_WITH_HISTORY } else { MAGIC };
-            to.write_all(&[&magic[..], &version.to_le_bytes(), &time_ms.to_le_bytes()].concat())?;
-        }
-        if let Some(history) = history {
-            let mut bytes = Vec::new();
-            ciborium::into_writer(&history.into_page(), &mut bytes).map_err(io::Error::other)?;
-            to.write_all(&(bytes.len() as u64).to_le_bytes())?;
-            to.write_all(&bytes)?;
-        }
+        let Self(state, (history, sessions)) = *self;
+        state.write(history.map(History::into_page), to)?;
         sessions.write_to(to)
     }
 }

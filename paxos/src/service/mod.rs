@@ -4,6 +4,7 @@
 //! | type | role |
 //! |---|---|
 //! | [`Handle`] | Sends commands and queries. It is the same type in a node, in another process and in tests. |
+//! | [`Watch`] | Follows the answer to a query through a `Handle`. |
 //! | [`Feed`] | Follows the executed commands through a `Handle`. |
 //! | [`Machine`] | The service's state, ready to be replicated. |
 //! | [`Replica`] | Runs a `Machine` on one [`Node`](crate::Node). |
@@ -81,26 +82,42 @@
 //! command.
 
 mod clock;
+mod endpoint;
 mod envelope;
 mod error;
 mod feed;
 mod gate;
 mod handle;
 mod history;
+mod leading;
+mod local;
 mod machine;
+mod published;
+mod reader;
 mod replica;
+mod state;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod versions;
+mod watch;
+mod watchers;
 
 #[doc(hidden)]
-pub use self::envelope::{payload, raise, stamp, time_of};
 pub use self::{
+    endpoint::Cursor,
+    envelope::{payload, raise, stamp, time_of},
+};
+pub use self::{
+    endpoint::Endpoint,
     error::Error,
     feed::{Change, Feed, FeedError},
-    handle::{Endpoint, Handle},
+    handle::Handle,
     history::Position,
     machine::Machine,
     replica::{Origin, Replica},
+    watch::Watch,
 };
-pub use crate::typed::context::{Context, now, seed};
+pub use crate::typed::{
+    context::{Context, available_since, fencing_token, now, seed, version},
+    topics::{changed, changed_all},
+};

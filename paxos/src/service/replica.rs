@@ -1,24 +1,24 @@
 //! A service on one node.
 
-use std::{boxed::Box, fmt, format, string::String, time::Duration, vec::Vec};
+use std::{boxed::Box, fmt, format, string::String, sync::Arc, time::Duration, vec::Vec};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{
-    error::Error,
     gate::Gate,
-    handle::{Endpoint, Handle},
+    handle::Handle,
+    leading,
+    local::{self, Local},
     machine::Machine,
     versions,
 };
 use crate::{
     error::ProposeError,
-    node::{Group, Node, NodeError, Read},
+    node::{Group, Node, NodeError},
     sessions::{Batcher, ClientOptions, Proposer, SessionClient},
     state_machine::StateMachine,
-    typed::{Service, decode_command},
+    typed::{Service, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, NodeId, Slot},
 };
 
@@ -57,7 +57,7 @@ impl Origin {
 pub struct Replica<S> {
     gate: Gate,
     handle: Handle<S>,
-    applied: watch::Receiver<Slot>,
+    applied: Arc<watch::Receiver<Slot>>,
 }
 
 impl<S: Service> Replica<S> {
@@ -77,19 +77,24 @@ impl<S: Service> Replica<S> {
     ) -> Result<Self, NodeError> {
         Self::announce(node)?;
         let liveness = node.liveness();
-        let (active_version, applied) = (machine.version.subscribe(), machine.applied.subscribe());
+        let (active_version, applied) = (machine.version.subscribe(), Arc::new(machine.applied.subscribe()));
+        let (published, sender) = (machine.published.clone(), Arc::downgrade(&machine.applied));
         let group = origin.start(node, group, machine).await?;
         let gate = Gate {
             membership: group.membership(),
-            group,
-            liveness,
+            group: group.clone(),
+            liveness: liveness.clone(),
+            published: published.clone(),
             active_version,
             own_version: S::VERSION,
             version_of: version_of::<S>,
         };
+        let _ = published.clock.set(Box::new(gate.query_clock()));
         tokio::spawn(gate.clone().raise_version());
+        tokio::spawn(leading::run(gate.clone()));
+        tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied.clone()));
         let session = Batcher::spawn(SessionClient::new([gate.clone()], ClientOptions::default()));
-        Ok(Self { handle: Handle::new(Local { session, group: gate.group.clone() }), gate, applied })
+        Ok(Self { handle: Handle::new(Local::new(session, group, published, topic_of::<S>)), gate, applied })
     }
 
     /// Announces the service's version, as [`start`](Self::start) does. With [placement](crate::placement), call this
@@ -120,6 +125,12 @@ impl<S: Service> Replica<S> {
         self.handle.clone()
     }
 
+    /// Fails the current and all later watches and feeds at this replica, so that they do not delay a shutdown.
+    #[doc(hidden)]
+    pub fn end_watches(&self) {
+        self.gate.published.watchers.close("this node is shutting down".into());
+    }
+
     /// The group, for administration and for [tasks on the leader](Group::while_leader).
     pub const fn group(&self) -> &Group {
         &self.gate.group
@@ -128,9 +139,10 @@ impl<S: Service> Replica<S> {
     /// Notifies whenever this replica has applied commands or a snapshot, and holds the slot of the last one.
     ///
     /// Notifications are merged if the receiver is slow, so query the state after each. That query sees the
-    /// commands even if it is [stale](Read::Stale). The channel closes when the group stops.
+    /// commands even if it is [stale](crate::Read::Stale). The channel closes when the group stops.
     pub fn applied(&self) -> watch::Receiver<Slot> {
-        let mut applied = self.applied.clone();
+        let mut applied = watch::Receiver::clone(&self.applied);
+        self.gate.published.watchers.demand.notify_one();
         applied.mark_unchanged();
         applied
     }
@@ -176,18 +188,6 @@ fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {
     Ok(S::version_of(&command))
 }
 
-struct Local {
-    session: Batcher,
-    group: Group,
-}
-
-#[async_trait]
-impl Endpoint for Local {
-    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        Ok(self.session.call(command).await?)
-    }
-
-    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
-        Ok(self.group.query(read, query).await?)
-    }
+fn topic_of<S: Service>(query: &[u8]) -> Option<Topic> {
+    S::topic(&decode_query(query)?).map(Topic::of)
 }

@@ -187,7 +187,24 @@ fn the_stored_forms_are_stable() {
     assert_eq!(raise(2)[..], *b"\x03\x83\xf1\x1a\0\0\0\x02\x1b\0\0\0\0\0\0\0\x05");
     let mut machine = machine::<2>();
     apply(&mut machine, &[raise(2)]).unwrap();
-    assert_eq!(snapshot(&machine)[..20], *b"PSVC\x02\0\0\0\x05\0\0\0\0\0\0\0PSES");
+    assert_eq!(snapshot(&machine)[..16], *b"PSVF\x02\0\0\0\x05\0\0\0\0\0\0\0");
+}
+
+#[test]
+fn a_replica_with_a_snapshot_of_0_2_3_has_the_same_tokens_from_the_next_version_on() {
+    for clock_ms in [1, 5, 9] {
+        let (mut replayed, mut loaded) = (machine::<2>(), machine::<2>());
+        apply(&mut replayed, &[raise(1), bare(), bare()]).unwrap();
+        let new = snapshot(&replayed);
+        let sessions = new.windows(4).position(|bytes| bytes == b"PSES").unwrap();
+        let old = [b"PSVC\x01\0\0\0\x05\0\0\0\0\0\0\0", &new[sessions..]].concat();
+        loaded.restore(replayed.applied(), &mut &old[..]).unwrap();
+        assert_eq!(loaded.digest(), replayed.digest());
+
+        let next = [super::raise(2, loaded.published.state().time_of_raise(clock_ms))];
+        assert_eq!(apply(&mut loaded, &next), apply(&mut replayed, &next));
+        assert_eq!(snapshot(&loaded), snapshot(&replayed));
+    }
 }
 
 #[test]

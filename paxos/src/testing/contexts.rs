@@ -1,28 +1,52 @@
-//! Gives the commands of a test a time and a seed, as a [`Machine`](crate::service::Machine) would.
+//! Gives the commands and queries of a test their context, as a [`Machine`](crate::service::Machine) would.
 
 use core::time::Duration;
-use std::vec::Vec;
+use std::{sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use crate::{
     state_machine::{ApplyCommand, Chosen, MachineError, StateMachine},
-    typed::context::{Stamp, with_run},
+    typed::context::{QueryClock, Stamp, TOKENS_PER_MILLISECOND, with_query, with_run},
+    types::Slot,
 };
 
 /// The time of slot zero: the start of 2020.
 const START: Duration = Duration::from_hours(438_288);
 
-/// Applies a run. Each slot is one second after the one before it.
+/// The group seems to have had an outage every this many slots.
+const SLOTS_PER_OUTAGE: u64 = 64;
+
+/// Each slot is one second after the one before it.
+impl QueryClock for Slot {
+    fn read(&self) -> Stamp {
+        let millis = |slot: u64| (START + Duration::from_secs(slot.min(u32::MAX.into()))).as_millis() as u64;
+        let (time_ms, since_ms) = (millis(self.0), millis(self.0 - self.0 % SLOTS_PER_OUTAGE));
+        Stamp { time_ms, seed: 0, token: time_ms * TOKENS_PER_MILLISECOND, since_ms, version: u32::MAX }
+    }
+}
+
+/// Runs `apply` for commands that fill whole slots.
+pub(super) fn with_commands<T>(commands: &[ApplyCommand], apply: impl FnOnce() -> T) -> T {
+    let mut token = 0;
+    let context = |&ApplyCommand { slot, id, .. }: &ApplyCommand| {
+        let seed = (slot.0.rotate_left(32) ^ id.sequence).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let stamp = slot.read();
+        token = stamp.token.max(token + 1);
+        (id, Stamp { seed: seed ^ seed >> 32, token, ..stamp })
+    };
+    with_run(commands.iter().map(context).collect(), apply)
+}
+
 pub(super) fn apply(
     machine: &mut (impl StateMachine + ?Sized),
     chosen: Chosen<'_>,
     replies: &mut Vec<Bytes>,
 ) -> Result<(), MachineError> {
-    let context = |&ApplyCommand { slot, id, .. }: &ApplyCommand| {
-        let time = START + Duration::from_secs(slot.0.min(u32::MAX.into()));
-        let seed = (slot.0.rotate_left(32) ^ id.sequence).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (id, Stamp { time_ms: time.as_millis() as u64, seed: seed ^ seed >> 32 })
-    };
-    with_run(chosen.commands.iter().map(context).collect(), || machine.apply(chosen, replies))
+    with_commands(chosen.commands, || machine.apply(chosen, replies))
+}
+
+/// Runs a query at the time of the slot `applied`.
+pub(super) fn query<T>(applied: Slot, query: impl FnOnce() -> T) -> T {
+    with_query(Arc::new(applied), query)
 }

@@ -125,7 +125,9 @@ struct Check<'a, M> {
 
 impl<M: StateMachine> Check<'_, M> {
     fn view(&self, machine: &M) -> Result<View, String> {
-        let answers = self.queries.iter().map(|query| caught("query", || machine.query(query.clone())));
+        let answers = self.queries.iter().map(|query| {
+            caught("query", || super::contexts::query(machine.applied(), || machine.query(query.clone())))
+        });
         Ok(View {
             applied: machine.applied(),
             digest: machine.digest(),

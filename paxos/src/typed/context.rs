@@ -1,15 +1,18 @@
-//! The time and the seed of the command that is being applied.
+//! What a command or a query knows besides the state, such as the time.
 //!
-//! They are thread-local, because they have to reach the service through wrappers and traits that know nothing
-//! about them.
+//! It is thread-local, because it has to reach the service through wrappers and traits that know nothing about it.
 
 use core::cell::RefCell;
 use std::{
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
     vec::Vec,
 };
 
 use crate::{poison::scope::with, types::ProposalId};
+
+/// Keeps fencing tokens exact in JSON until the year 2109.
+pub(crate) const TOKENS_PER_MILLISECOND: u64 = 1 << 11;
 
 /// What a command may know of the outside world. It is the same on every replica, and after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +22,12 @@ pub struct Context {
     pub time: SystemTime,
     /// See [`seed`].
     pub seed: u64,
+    /// See [`fencing_token`].
+    pub fencing_token: u64,
+    /// See [`available_since`].
+    pub available_since: SystemTime,
+    /// See [`version`].
+    pub version: u32,
 }
 
 /// A [`Context`] as the log has it. Most commands never ask for theirs, so it is converted only on demand.
@@ -26,6 +35,27 @@ pub struct Context {
 pub(crate) struct Stamp {
     pub(crate) time_ms: u64,
     pub(crate) seed: u64,
+    pub(crate) token: u64,
+    pub(crate) since_ms: u64,
+    pub(crate) version: u32,
+}
+
+impl Stamp {
+    fn context(self) -> Context {
+        let time = |millis| UNIX_EPOCH + Duration::from_millis(millis);
+        Context {
+            time: time(self.time_ms),
+            seed: self.seed,
+            fencing_token: self.token,
+            available_since: time(self.since_ms),
+            version: self.version,
+        }
+    }
+}
+
+/// Supplies the context of a query, if that asks for it.
+pub(crate) trait QueryClock: Send + Sync {
+    fn read(&self) -> Stamp;
 }
 
 #[derive(Clone, Copy)]
@@ -43,21 +73,20 @@ struct Run {
 
 std::thread_local! {
     static RUN: RefCell<Run> = const { RefCell::new(Run { contexts: Vec::new(), next: 0 }) };
+    static QUERY: RefCell<Option<Arc<dyn QueryClock>>> = const { RefCell::new(None) };
     static CURRENT: RefCell<Option<Current>> = const { RefCell::new(None) };
 }
 
 impl Context {
-    /// A context for [`scope`](Self::scope).
+    /// A context for [`scope`](Self::scope), with the fencing token 1, no outage and every version active.
     pub const fn new(time: SystemTime, seed: u64) -> Self {
-        Self { time, seed }
+        Self { time, seed, fencing_token: 1, available_since: UNIX_EPOCH, version: u32::MAX }
     }
 
     /// The context of the command that this thread is applying, if it has one.
     pub fn current() -> Option<Self> {
         Some(match CURRENT.with_borrow(|current| *current)? {
-            Current::Logged(Stamp { time_ms, seed }) => {
-                Self::new(UNIX_EPOCH + Duration::from_millis(time_ms), seed)
-            }
+            Current::Logged(stamp) => stamp.context(),
             Current::Given(context) => context,
         })
     }
@@ -73,13 +102,49 @@ impl Context {
 ///
 /// The node that accepts a command reads its clock. If that clock is more than a second from the median of the
 /// voters' clocks, the node uses the median instead.
+/// In a query it is that clock of the answering node, and at least the time of the last command.
 ///
 /// # Panics
 ///
-/// Outside the `apply` of a service that runs in a [`Machine`](crate::service::Machine), for example in a query, or in a
+/// Outside the `apply` and the `query` of a service that runs in a [`Machine`](crate::service::Machine), or in a
 /// command of [version](crate::typed::Service::VERSION) 0 before all nodes are upgraded.
 pub fn now() -> SystemTime {
-    required().time
+    of_command_or_query().time
+}
+
+/// The time since which the group has been available without interruption. Nobody may have been able to renew a lease
+/// before it, so count a lease from this time if it is later than the last renewal.
+///
+/// Every change of the leader counts as an interruption, as do an upgrade and a restore. So does a stall of the leader
+/// for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
+///
+/// # Panics
+///
+/// As [`now`].
+pub fn available_since() -> SystemTime {
+    of_command_or_query().available_since
+}
+
+/// The active [version](crate::typed::Service::VERSION) of the service. All replicas see it rise at the same command, so
+/// `apply` can switch to a new behavior with it.
+///
+/// # Panics
+///
+/// As [`now`].
+pub fn version() -> u32 {
+    of_command_or_query().version
+}
+
+/// A number that is greater for every later command of the group, and small enough for SQL and JSON.
+///
+/// It is derived from the time. After a restore it therefore exceeds the tokens that the backup lacks, unless the
+/// clocks have been set back.
+///
+/// # Panics
+///
+/// As [`now`], and in a query.
+pub fn fencing_token() -> u64 {
+    required().fencing_token
 }
 
 /// A random number that belongs to the command that is being applied. It is not suitable for secrets.
@@ -88,16 +153,25 @@ pub fn now() -> SystemTime {
 ///
 /// # Panics
 ///
-/// As [`now`].
+/// As [`now`], and in a query.
 pub fn seed() -> u64 {
     required().seed
 }
 
 fn required() -> Context {
     Context::current().expect(
-        "`now` and `seed` are available only in the `apply` of a `paxos::service::Machine`; in a unit test, use \
+        "this is available only in the `apply` of a `paxos::service::Machine`; in a unit test, use \
          `Context::scope`",
     )
+}
+
+fn of_command_or_query() -> Context {
+    let of_query = || QUERY.with_borrow(|clock| Some(clock.as_ref()?.read().context()));
+    Context::current().or_else(of_query).unwrap_or_else(required)
+}
+
+pub(crate) fn with_query<T>(clock: Arc<dyn QueryClock>, answer: impl FnOnce() -> T) -> T {
+    with(&QUERY, Some(clock), answer)
 }
 
 /// Runs `apply` for a run whose commands have these contexts.
@@ -106,7 +180,7 @@ pub(crate) fn with_run<T>(contexts: Vec<(ProposalId, Stamp)>, apply: impl FnOnce
 }
 
 /// Runs `execute` in the context of a command of the current run, if it has one.
-pub(super) fn with_command<T>(id: ProposalId, execute: impl FnOnce() -> T) -> T {
+pub(crate) fn with_command<T>(id: ProposalId, execute: impl FnOnce() -> T) -> T {
     let context = RUN.with_borrow_mut(|Run { contexts, next }| {
         let indexed = contexts.iter().enumerate();
         let mut from_next = indexed.clone().skip(*next).chain(indexed);

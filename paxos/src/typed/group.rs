@@ -54,6 +54,10 @@ pub fn encode_query(query: &impl Serialize) -> Result<Bytes, TypedError> {
     Ok(bytes.into())
 }
 
+pub(crate) fn decode_query<Q: DeserializeOwned>(bytes: &[u8]) -> Option<Q> {
+    codec::decode(bytes).ok()
+}
+
 /// Decodes a typed service's reply to a command or its answer to a query.
 pub fn decode_reply<R: DeserializeOwned>(bytes: &[u8]) -> Result<R, TypedError> {
     if let Some(Ok(reply)) = bytes.strip_prefix(OK).map(codec::decode) {

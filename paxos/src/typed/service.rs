@@ -1,6 +1,11 @@
 //! Typed commands and queries for state of any kind.
 
-use std::{collections::BTreeSet, fmt, format, marker::PhantomData, string::ToString};
+use std::{
+    collections::BTreeSet,
+    fmt, format,
+    marker::PhantomData,
+    string::{String, ToString},
+};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -49,6 +54,13 @@ pub trait Service: 'static {
         let _ = command;
         1
     }
+
+    /// Names the part of the state that `query` reads. A [watch](crate::service::Watch) then runs it again only after
+    /// `apply` has passed that name to [`changed`](crate::service::changed). With `None`, it runs after every command.
+    fn topic(query: &Self::Query) -> Option<String> {
+        let _ = query;
+        None
+    }
 }
 
 #[diagnostic::do_not_recommend]
@@ -63,6 +75,10 @@ impl<M: TypedStateMachine> Service for M {
 
     fn version_of(command: &Self::Command) -> u32 {
         <M as TypedStateMachine>::version_of(command)
+    }
+
+    fn topic(query: &Self::Query) -> Option<String> {
+        <M as TypedStateMachine>::topic(query)
     }
 }
 

@@ -20,23 +20,30 @@ pub(crate) struct Gossip {
     pub(crate) is_disk_stalled: bool,
     /// For each node, when its maintenance was last set and when that ends, in Unix milliseconds.
     pub(crate) maintenance: Vec<(NodeId, (u64, u64))>,
+    /// The groups whose commits somebody on the sender waits for.
+    pub(crate) awaited: Vec<u64>,
 }
 
 impl Field for Gossip {
     fn size_hint(&self) -> usize {
-        2 + self.maintenance.size_hint()
+        2 + self.maintenance.size_hint() + self.awaited.size_hint()
     }
 
     fn put(&self, to: &mut FrameWriter) {
         KIND.put(to);
         self.is_disk_stalled.put(to);
         self.maintenance.put(to);
+        self.awaited.put(to);
     }
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         let _kind = u8::take(from)?;
         from.message = "Gossip";
-        Some(Self { is_disk_stalled: Field::take(from)?, maintenance: Field::take(from)? })
+        Some(Self {
+            is_disk_stalled: Field::take(from)?,
+            maintenance: Field::take(from)?,
+            awaited: Field::take(from)?,
+        })
     }
 }
 

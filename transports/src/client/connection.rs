@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use paxos::NodeId;
+use paxos::{NodeId, service::Cursor};
 use serde_bytes::ByteBuf;
 use tokio::{
     io::AsyncWriteExt,
@@ -25,9 +25,10 @@ use super::{
     ClientConfig,
     framing::{Reader, Writer, framed},
     protocol::{
-        COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Packed, Request,
-        Response, VERSION, View, Welcome,
+        COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, MAX_WATCH_BYTES, Operation, Packed,
+        Request, Response, VERSION, View, Welcome,
     },
+    watches::Waiting,
 };
 use crate::{
     lock::locked,
@@ -56,6 +57,8 @@ pub(super) struct Connection {
     max_batch_commands: usize,
     /// Enforces the node's limit on requests in flight.
     slots: Arc<Semaphore>,
+    pub(super) takes_watches: bool,
+    watches: Arc<Waiting>,
     next_id: AtomicU64,
     queue: mpsc::Sender<Queued>,
     /// Why new requests should go to another node.
@@ -93,7 +96,9 @@ impl Connection {
         let (view_sender, view) = watch::channel(welcome.view);
         let (queue, queued) = mpsc::channel(QUEUE_LENGTH);
         let failure = watch::Sender::new(None);
+        let watches = Arc::<Waiting>::default();
         let task = Task {
+            watches: watches.clone(),
             in_flight: Mutex::default(),
             max_response_bytes: welcome.max_response_bytes,
             view: view_sender,
@@ -112,6 +117,8 @@ impl Connection {
                 0
             },
             slots: Arc::new(Semaphore::new(slots)),
+            takes_watches: welcome.takes_watches,
+            watches,
             next_id: AtomicU64::new(0),
             queue,
             failure,
@@ -125,6 +132,24 @@ impl Connection {
         }
         let request = |id| Request::Execute { id, operation, payload: ByteBuf::from(payload) };
         self.send(1, request).await?.pop().unwrap_or(Err(Failure::Unknown))
+    }
+
+    /// See `Endpoint::watch`. The node must take watches.
+    pub(super) async fn watch(
+        &self,
+        query: Bytes,
+        after: Option<Cursor>,
+    ) -> Result<(Bytes, Cursor), Failure> {
+        let max = self.max_request_bytes.min(MAX_WATCH_BYTES);
+        if query.len() > max {
+            return Err(Failure::TooLarge { bytes: query.len(), max });
+        }
+        tokio::select! {
+            outcome = self.watches.watch(self.next_id.fetch_add(1, Relaxed), query, after) => {
+                outcome.map(|(answer, cursor)| (answer.into_vec().into(), cursor))
+            }
+            why = self.failed() => Err(Failure::Unreachable(why)),
+        }
     }
 
     /// Proposes commands in one request if the node permits that, and otherwise each in its own.
@@ -207,6 +232,7 @@ fn unsent() -> Failure {
 
 /// Performs the I/O of a [`Connection`].
 struct Task {
+    watches: Arc<Waiting>,
     in_flight: Mutex<HashMap<u64, Pending>>,
     max_response_bytes: usize,
     view: watch::Sender<View>,
@@ -240,6 +266,7 @@ impl Task {
                 Response::Done { id, result } => {
                     self.answer(id, [result.map(|bytes| bytes.into_vec().into())]);
                 }
+                Response::Watched { id, result } => self.watches.answer(id, result),
                 Response::Replies { id, replies } => {
                     let expected = locked(&self.in_flight)
                         .get(&id)
@@ -269,7 +296,20 @@ impl Task {
             if queue.is_empty() {
                 writer.flush().await?;
             }
-            match timeout(HEARTBEAT_INTERVAL, queue.recv()).await {
+            let next = tokio::select! {
+                next = timeout(HEARTBEAT_INTERVAL, queue.recv()) => next,
+                requests = self.watches.requests() => {
+                    for request in &requests {
+                        writer.queue(request).await?;
+                    }
+                    // A heartbeat is due even if every watch was cancelled before it was sent.
+                    if requests.is_empty() {
+                        writer.queue(&Request::Heartbeat).await?;
+                    }
+                    continue;
+                }
+            };
+            match next {
                 Ok(Some(queued)) if queued.pending.responder.is_closed() => {}
                 Ok(Some(Queued { id, request, pending })) => {
                     locked(&self.in_flight).insert(id, pending);

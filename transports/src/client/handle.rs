@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     NodeId, ProposeError, Read, ReadError,
-    service::{self, Endpoint, Handle},
+    service::{self, Cursor, Endpoint, Handle},
     sessions::{Batcher, Proposer, SessionClient, SessionError},
     transport::Peer,
     typed::Service,
@@ -90,13 +90,21 @@ impl Client {
     /// [`Failed`](ReadError::Failed) and [`TooLarge`](ReadError::TooLarge) are returned at once. At the
     /// deadline, the error of the last attempt is returned.
     pub async fn query(&self, read: Read, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
-        let query = query.into();
+        let query = &query.into();
+        self.read(|connection| async move { connection.execute(read.into(), query.clone()).await }).await
+    }
+
+    /// Retries a read on other nodes until the deadline.
+    async fn read<T, F>(&self, attempt: impl Fn(Arc<Connection>) -> F) -> Result<T, ReadError>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
         let start = Instant::now();
         let remaining = || self.deadline.saturating_sub(start.elapsed());
         loop {
             let connection = self.remote.connection(remaining()).await.map_err(ReadError::Unreachable)?;
             // A query may be slow, so it has no timeout per attempt. Heartbeats detect a dead node.
-            let answer = timeout(remaining(), connection.execute(read.into(), query.clone())).await;
+            let answer = timeout(remaining(), attempt(connection.clone())).await;
             let failure = match answer.unwrap_or(Err(Failure::Expired)) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
@@ -143,6 +151,26 @@ impl Endpoint for Client {
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, service::Error> {
         Ok(Self::query(self, read, query).await?)
     }
+
+    async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), service::Error> {
+        let query = &query;
+        let attempt = |connection: Arc<Connection>| async move {
+            if connection.takes_watches {
+                connection.watch(query.clone(), after).await.map(Some)
+            } else {
+                Ok(None)
+            }
+        };
+        let answer = if after.is_some() {
+            self.remote.while_routed(attempt).await?
+        } else {
+            self.read(attempt).await?
+        };
+        match answer {
+            Some(answer) => Ok(answer),
+            None => Cursor::poll(self, query.clone(), after).await,
+        }
+    }
 }
 
 /// The whole group as a single [`Proposer`]. Each attempt goes to the node that the routing task has chosen.
@@ -150,6 +178,21 @@ impl Endpoint for Client {
 pub(super) struct Remote(watch::Receiver<Route>);
 
 impl Remote {
+    /// Runs `attempt` once, without a timeout, and fails when the client moves to another node.
+    async fn while_routed<T, F>(&self, attempt: impl FnOnce(Arc<Connection>) -> F) -> Result<T, ReadError>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut route = self.0.clone();
+        let connection = route.borrow().connection.clone().map_err(ReadError::Unreachable)?;
+        let has_moved =
+            |route: &Route| !route.usable().is_some_and(|current| Arc::ptr_eq(current, &connection));
+        tokio::select! {
+            outcome = attempt(connection.clone()) => Ok(outcome?),
+            _ = route.wait_for(has_moved) => Err(ReadError::Unreachable("the client has moved to another node".into())),
+        }
+    }
+
     /// Waits up to `limit` for a usable connection.
     async fn connection(&self, limit: Duration) -> Result<Arc<Connection>, String> {
         let mut route = self.0.clone();

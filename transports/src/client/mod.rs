@@ -58,6 +58,7 @@ mod protocol;
 mod routing;
 mod server;
 mod typed;
+mod watches;
 
 #[cfg(fuzzing)]
 pub use self::protocol::fuzz;

@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use paxos::{ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot};
+use paxos::{ClusterId, GroupId, NodeId, ProposeError, Read, ReadError, Slot, service::Cursor};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -50,7 +50,13 @@ pub(super) struct Welcome {
     /// Whether the node accepts [`Request::ProposeAll`], as it does from release 0.2.4 on.
     #[serde(default)]
     pub(super) takes_batches: bool,
+    /// Whether the node accepts [`Request::Watch`], as it does for a `Replica` from release 0.2.4 on.
+    #[serde(default)]
+    pub(super) takes_watches: bool,
 }
+
+/// Bounds the memory of the watches that wait at a node.
+pub(super) const MAX_WATCH_BYTES: usize = 16 << 10;
 
 /// This many commands of a batch count as one request in flight.
 pub(super) const COMMANDS_PER_REQUEST: usize = 16;
@@ -85,6 +91,15 @@ pub(super) enum Request {
         timeout: Duration,
         commands: Packed,
     },
+    /// It may wait indefinitely, so it does not count as in flight.
+    Watch {
+        id: u64,
+        query: ByteBuf,
+        after: Option<Cursor>,
+    },
+    CancelWatch {
+        id: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -112,6 +127,7 @@ pub(super) enum Response {
     View(View),
     Done { id: u64, result: Result<ByteBuf, Failure> },
     Replies { id: u64, replies: Packed },
+    Watched { id: u64, result: Result<(ByteBuf, Cursor), Failure> },
 }
 
 impl Response {

@@ -16,7 +16,7 @@ use futures_util::{
 use paxos::{
     ClusterId, Group, GroupId, NodeId, ProposeError, Read,
     placement::{Map, Placement},
-    service::Replica,
+    service::{Endpoint, Replica},
     sessions::{Answer, Command, Proposer},
     typed::{self, TypedError, decode_command},
 };
@@ -37,6 +37,7 @@ use super::{
         COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response,
         VERSION, View, Welcome,
     },
+    watches::Served,
 };
 use crate::{
     lock::locked,
@@ -78,6 +79,8 @@ type Responses = (Vec<Response>, OwnedSemaphorePermit);
 struct Service {
     group: Group,
     propose: Arc<Propose>,
+    /// Serves watches.
+    endpoint: Option<Arc<dyn Endpoint>>,
 }
 
 impl fmt::Debug for Service {
@@ -89,12 +92,13 @@ impl fmt::Debug for Service {
 impl Server {
     /// Offers a service to the handles of other processes; see [`connect`](super::connect).
     pub fn serve_replica<S: typed::Service>(&self, replica: &Replica<S>) {
+        let endpoint = Some(replica.handle().endpoint());
         let (group, replica) = (replica.group().clone(), Arc::new(replica.clone()));
         let propose = move |commands, timeout| {
             let replica = replica.clone();
             async move { replica.propose_all(commands, timeout).await }.boxed()
         };
-        self.add(Service { group, propose: Arc::new(propose) });
+        self.add(Service { group, propose: Arc::new(propose), endpoint });
     }
 
     /// Offers a group that runs a typed machine with sessions, whose command type is `C`.
@@ -231,7 +235,7 @@ impl Accepted {
         let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
         let ServerConfig { max_request_bytes, max_response_bytes, max_requests_in_flight, .. } =
             server.0.config;
-        let welcome = |view| {
+        let welcome = |view, takes_watches| {
             let cluster = Some(cluster);
             Ok::<_, String>(Welcome {
                 max_request_bytes,
@@ -240,15 +244,16 @@ impl Accepted {
                 view,
                 cluster,
                 takes_batches: true,
+                takes_watches,
             })
         };
         match server.admit(&reader.receive(0).await?, cluster) {
             Ok(Admission::Served(service, slot)) => {
-                writer.send(&welcome(service.view())).await?;
+                writer.send(&welcome(service.view(), service.endpoint.is_some())).await?;
                 Ok(Some(Self { server: server.clone(), service, reader, writer, _slot: slot }))
             }
             Ok(Admission::Redirected(view)) => {
-                writer.send(&welcome(view)).await?;
+                writer.send(&welcome(view, false)).await?;
                 Ok(None)
             }
             Err(why) => {
@@ -286,7 +291,7 @@ impl Service {
             };
             join_all(commands.into_iter().map(one)).boxed()
         };
-        Self { group, propose: Arc::new(propose) }
+        Self { group, propose: Arc::new(propose), endpoint: None }
     }
 
     async fn read_requests(
@@ -300,10 +305,23 @@ impl Service {
         let slots = Arc::new(Semaphore::new(max_requests_in_flight));
         let acquire = |count| slots.clone().acquire_many_owned(count).map(|it| it.map_err(io::Error::other));
         let mut running = JoinSet::new();
+        let mut watches = Served::new(self.endpoint.clone(), max_response_bytes, max_requests_in_flight);
         loop {
             let mut slot = acquire(1).await?;
             let (id, operation, payloads) = match reader.receive(max_request_bytes).await? {
                 Request::Heartbeat => continue,
+                Request::Watch { id, query, after } => {
+                    let responses = responses.clone();
+                    let respond = move |response, slot| drop(responses.send((vec![response], slot)));
+                    watches
+                        .start((id, query.into_vec().into(), after), respond)
+                        .ok_or(io::ErrorKind::InvalidData)?;
+                    continue;
+                }
+                Request::CancelWatch { id } => {
+                    watches.cancel(id);
+                    continue;
+                }
                 Request::Execute { id, payload, .. } if payload.len() > max_request_bytes => {
                     let failure = Failure::TooLarge { bytes: payload.len(), max: max_request_bytes };
                     let _ = responses.send((vec![Response::Done { id, result: Err(failure) }], slot));

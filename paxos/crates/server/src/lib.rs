@@ -17,7 +17,7 @@
 //! | start with | to |
 //! |---|---|
 //! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
-//! | [`Server::start`] | run a [`Node`] inside a program that has its own `main` |
+//! | [`Server::embed`] | run a [`Node`] inside a program that has its own `main` |
 //! | [`Server::sharded`] | hold more data than fits on one machine |
 //! | [`node`] | serve another protocol than HTTP, or run your own state machines |
 //! | [`Admin`] | administer a cluster from Rust |
@@ -38,7 +38,7 @@
 //! | `net`, `platform` | listeners and TLS; the clock, threads, sockets and stores, which a simulation replaces |
 //! | `archive` | the object store, its format, and the uploader |
 //! | `restore` | the phases of a restore, its sources, and the replay of an archive |
-//! | `state` | the state of a node, from which its probes, its archiving and its admission follow |
+//! | `state`, `draining` | the state of a node, from which its probes, its archiving and its admission follow |
 //! | `error`, `config`, `state_file`, `manifest` | why a node cannot start, its settings, and what its data directory records |
 //! | `backup` | backup formats, and the walk over the directories of stopped nodes |
 //! | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
@@ -55,6 +55,7 @@ pub mod backup;
 pub mod cli;
 mod cluster;
 mod config;
+mod draining;
 mod duration;
 mod error;
 mod failure;
@@ -90,6 +91,7 @@ pub use self::{
     admin::Admin,
     archive::{ArchiveAccess, ArchiveConfig},
     config::{Automatic, Config, NodeConfig},
+    draining::Draining,
     failure::{Exit, Failure},
     http_error::HttpError,
     net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
@@ -129,3 +131,7 @@ pub struct ShardingManual;
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/testing.md")]
 pub struct TestingManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/coordination.md")]
+pub struct CoordinationManual;

@@ -4,9 +4,10 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use paxos::{
     ClusterId, GroupId, Read,
-    service::{Change, Endpoint, Error, Feed, FeedError, Handle, Position},
+    service::{Change, Cursor, Endpoint, Error, Feed, FeedError, Handle, Position},
     typed::Service,
 };
 use paxos_transports::client::{Client, ClientConfig};
@@ -17,6 +18,7 @@ use tokio::{
 };
 
 use crate::{
+    draining::Draining,
     failure::{Failure, Result},
     net::Certificates,
 };
@@ -36,9 +38,14 @@ pub struct Shards<S>(Arc<[Handle<S>]>);
 
 impl<S: Service> Shards<S> {
     /// `configs` must not be empty.
-    pub(crate) fn new(configs: Vec<ClientConfig>) -> Self {
+    pub(crate) fn new(configs: Vec<ClientConfig>, draining: Option<&Draining>) -> Self {
         Self(
-            configs.into_iter().map(|config| Handle::new(Lazy { config, client: OnceCell::new() })).collect(),
+            configs
+                .into_iter()
+                .map(|config| {
+                    Handle::new(Lazy { config, client: OnceCell::new(), draining: draining.cloned() })
+                })
+                .collect(),
         )
     }
 
@@ -73,7 +80,7 @@ impl<S: Service> Shards<S> {
             tasks.spawn(async move {
                 loop {
                     let change = feed.next().await;
-                    let has_failed = change.is_err();
+                    let has_failed = !matches!(change, Ok(_) | Err(FeedError::Undecodable(_)));
                     let _ = sender.send((index, change)).await;
                     if has_failed {
                         sleep(RETRY_DELAY).await;
@@ -145,6 +152,8 @@ impl Dialer<'_> {
 struct Lazy {
     config: ClientConfig,
     client: OnceCell<Client>,
+    /// That of the node in which this runs, if any.
+    draining: Option<Draining>,
 }
 
 impl Lazy {
@@ -166,5 +175,15 @@ impl Endpoint for Lazy {
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
         Endpoint::query(self.client().await?, read, query).await
+    }
+
+    async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
+        tokio::select! {
+            biased;
+            Some(()) = OptionFuture::from(self.draining.clone().map(Draining::wait)) => {
+                Err(Error::Unavailable("this node is shutting down".into()))
+            }
+            outcome = async { self.client().await?.watch(query, after).await } => outcome,
+        }
     }
 }

@@ -239,7 +239,9 @@ fn differing_answer(
     let mut random = Random::new(one.applied().0);
     (0..QUERIES).find_map(|_| {
         let query = workload.query(&mut random);
-        let answers = [one, other].map(|machine| machine.query(query.clone()));
+        let answers = [one, other].map(|machine| {
+            crate::testing::contexts::query(machine.applied(), || machine.query(query.clone()))
+        });
         let [first, second] = answers.each_ref().map(|answer| workload.show(PayloadKind::Answer, answer));
         let query = workload.show(PayloadKind::Query, &query);
         (answers[0] != answers[1]).then(|| format!("the query {query} is answered {first} and {second}"))

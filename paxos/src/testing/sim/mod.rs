@@ -178,7 +178,7 @@ pub use self::{
     rig::{DiskCopy, Ending, NodeCopy, Packet, Rig},
     sessions::Retrying,
     shrink::{Progress, Shrunk, shrink, shrink_with_progress},
-    typed::{OfTyped, TypedWorkload},
+    typed::{OfTyped, TypedAuditor, TypedScript, TypedWorkload},
 };
 pub use super::random::Random;
 

@@ -1,17 +1,48 @@
 //! Runs typed services in the simulator.
 
 use core::fmt::Debug;
-use std::{format, string::String};
+use std::{
+    boxed::Box,
+    format,
+    string::{String, ToString as _},
+    vec::Vec,
+};
 
 use bytes::Bytes;
 
 use super::{
     Random,
-    machine::{PayloadKind, Workload, readable},
+    machine::{Auditor, PayloadKind, Script, Workload, readable},
 };
-use crate::typed::{Typed, TypedStateMachine, decode_reply, encode_command, encode_query};
+use crate::{
+    state_machine::StateMachine as _,
+    typed::{
+        Typed, TypedStateMachine, decode_command, decode_query, decode_reply, digest, encode_command,
+        encode_query, timer,
+        topics::{self, Changed, Topic},
+    },
+};
+
+/// The share of requests that run the timer, if it is due.
+const TIMER_PERMILLE: u64 = 200;
+/// How many queries are drawn to check their topics.
+const WATCHES: usize = 32;
+
+/// Receives each executed command with its reply, in log order. It may call [`now`](crate::service::now) and the other
+/// functions of the command's context. An error fails the run.
+pub type TypedAuditor<S> =
+    Box<dyn FnMut(<S as TypedStateMachine>::Command, <S as TypedStateMachine>::Reply) -> Result<(), String>>;
+
+/// Like [`TypedWorkload::command`], and also receives the reply to its previous command. Without one, that command may have
+/// taken effect or may still do so.
+pub type TypedScript<S> = Box<
+    dyn FnMut(&mut Random, u64, Option<<S as TypedStateMachine>::Reply>) -> <S as TypedStateMachine>::Command,
+>;
 
 /// Generates the requests of a [`TypedStateMachine`]'s clients. Wrap it in [`OfTyped`] to run it.
+/// The service's time advances by one second per slot, whatever the simulator's clock shows, and it sees an outage every 64
+/// slots. Its timer runs some time after it is due. A command that changes the answer to a query without naming that
+/// query's topic fails the run.
 ///
 /// Failure reports format commands and replies with `Debug`.
 pub trait TypedWorkload: Sync {
@@ -27,11 +58,30 @@ pub trait TypedWorkload: Sync {
 
     /// Generates a query.
     fn query(&self, random: &mut Random) -> <Self::Service as TypedStateMachine>::Query;
+
+    /// A stateful client; see [`Workload::script`].
+    fn script(&self) -> Option<TypedScript<Self::Service>> {
+        None
+    }
+
+    /// A checker for the service's own invariants; see [`Workload::auditor`].
+    fn auditor(&self) -> Option<TypedAuditor<Self::Service>> {
+        None
+    }
 }
 
 /// Adapts a [`TypedWorkload`] to [`Workload`]: `run(seed, &options, &OfTyped(MyClients))`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OfTyped<W>(pub W);
+
+impl<W: TypedWorkload> OfTyped<W> {
+    fn has_timer(&self) -> bool {
+        let machine = self.machine();
+        let answer =
+            crate::testing::contexts::query(machine.applied(), || machine.try_query(timer::QUERY.into()));
+        answer.is_ok_and(|answer| !timer::is_absent(&answer))
+    }
+}
 
 impl<W: TypedWorkload> Workload for OfTyped<W> {
     type Machine = Typed<W::Service>;
@@ -41,8 +91,23 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
-        encode_command(&self.0.command(random, unique))
-            .expect("the workload's commands survive serialization")
+        request(self.has_timer(), random, |random| self.0.command(random, unique))
+    }
+
+    fn script(&self) -> Option<Box<dyn Script>> {
+        let (script, has_timer) = (self.0.script()?, self.has_timer());
+        Some(Box::new(Client::<W::Service> { script, has_timer, is_waiting: false, reply: None }))
+    }
+
+    fn auditor(&self) -> Option<Box<dyn Auditor>> {
+        let mut random = Random::new(0);
+        let queries = (0..WATCHES).map(|_| self.0.query(&mut random));
+        let watches: Vec<_> = queries
+            .filter_map(|query| Some((W::Service::topic(&query)?, encode_query(&query).ok()?)))
+            .collect();
+        let own = self.0.auditor();
+        (own.is_some() || !watches.is_empty())
+            .then(|| Box::new(Audit { state: self.0.service(), watches, own }) as _)
     }
 
     fn query(&self, random: &mut Random) -> Bytes {
@@ -51,11 +116,86 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
 
     fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
         match kind {
+            PayloadKind::Command if bytes == timer::ANY => "the timer's command".into(),
             PayloadKind::Command => show::<<W::Service as TypedStateMachine>::Command>(bytes),
             PayloadKind::Query => show::<<W::Service as TypedStateMachine>::Query>(bytes),
             PayloadKind::Reply => show_response::<<W::Service as TypedStateMachine>::Reply>(bytes),
             PayloadKind::Answer => show_response::<<W::Service as TypedStateMachine>::Answer>(bytes),
         }
+    }
+}
+
+fn request<C: serde::Serialize + serde::de::DeserializeOwned>(
+    has_timer: bool,
+    random: &mut Random,
+    command: impl FnOnce(&mut Random) -> C,
+) -> Bytes {
+    if has_timer && random.chance(TIMER_PERMILLE) {
+        return timer::ANY.into();
+    }
+    encode_command(&command(random)).expect("the workload's commands survive serialization")
+}
+
+struct Client<S: TypedStateMachine> {
+    script: TypedScript<S>,
+    has_timer: bool,
+    /// The command in flight is the script's own.
+    is_waiting: bool,
+    reply: Option<S::Reply>,
+}
+
+impl<S: TypedStateMachine> Script for Client<S> {
+    fn command(&mut self, random: &mut Random, unique: u64) -> Bytes {
+        let command =
+            request(self.has_timer, random, |random| (self.script)(random, unique, self.reply.take()));
+        self.is_waiting = command != timer::ANY;
+        command
+    }
+
+    fn ended(&mut self, _: &mut Random, reply: Option<&Bytes>) {
+        if self.is_waiting {
+            self.reply = reply.and_then(|reply| decode_reply(reply).ok());
+        }
+    }
+}
+
+/// Follows the log with its own copy of the state.
+struct Audit<S: TypedStateMachine> {
+    state: S,
+    /// Topics, each with a query.
+    watches: Vec<(String, Bytes)>,
+    own: Option<TypedAuditor<S>>,
+}
+
+impl<S: TypedStateMachine> Audit<S> {
+    fn answers(&self) -> Vec<Option<u64>> {
+        self.watches.iter().map(|(_, query)| digest(&self.state.query(decode_query(query)?))).collect()
+    }
+}
+
+impl<S: TypedStateMachine> Auditor for Audit<S> {
+    fn name(&self) -> &'static str {
+        "service"
+    }
+
+    fn applied(&mut self, logged: &Bytes, reply: &Bytes) -> Result<(), String> {
+        let command =
+            || if logged == timer::ANY { Some(self.state.timer()?.1) } else { decode_command(logged).ok() };
+        let (Some(command), Some(copy), false) = (command(), command(), timer::is_absent(reply)) else {
+            return Ok(());
+        };
+        let before = self.answers();
+        if let (_, Changed::Only(named)) = topics::collect(|| self.state.apply(copy)) {
+            for (((topic, _), before), after) in self.watches.iter().zip(before).zip(self.answers()) {
+                if before != after && !named.contains(&Topic::of(topic)) {
+                    return Err(format!(
+                        "a watch would miss this change: call `service::changed({topic:?})`"
+                    ));
+                }
+            }
+        }
+        let Some(own) = &mut self.own else { return Ok(()) };
+        own(command, decode_reply(reply).map_err(|error| error.to_string())?)
     }
 }
 

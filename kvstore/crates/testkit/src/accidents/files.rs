@@ -74,7 +74,7 @@ impl Accident {
             Self::Truncated | Self::Flipped => has_bytes,
             Self::MountPoint => path.is_dir(),
             // A directory with nothing but a lock is a new one.
-            Self::OnlyOneLeft => !path.ends_with("lock"),
+            Self::OnlyOneLeft => !path.to_string_lossy().ends_with("lock"),
         }
     }
 

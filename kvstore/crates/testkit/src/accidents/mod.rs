@@ -1,7 +1,8 @@
 //! Does everything that can happen to a file or folder to each one in a node's data directory.
 //!
 //! The node must then serve the right data, by itself or after a repair from its peers. Or it must refuse, name the
-//! file, and work again once that is put back. A run tries a sample, which `ACCIDENT_SEED` selects, or everything if
+//! file, and work again once that is put back. Only a log that is older as a whole is quarantined permanently.
+//! A run tries a sample, which `ACCIDENT_SEED` selects, or everything if
 //! `ACCIDENTS=all`.
 
 mod files;
@@ -67,6 +68,11 @@ fn survive(
         assert!(is_named || accident == Accident::OnlyOneLeft, "the refusal does not name {subject}");
         assert_ne!(accident, Accident::MountPoint, "nothing is wrong with a mount point");
         nodes.stop(false);
+        // The older log may have voted since, so the newer one is a rollback too. The voters trust neither again.
+        if accident == Accident::Older && log.contains("was rolled back") {
+            nodes.start_over();
+            return Some(false);
+        }
         damage.put_back();
         nodes.restart();
     }

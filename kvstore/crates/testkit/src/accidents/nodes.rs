@@ -152,6 +152,10 @@ impl<'a> Nodes<'a> {
         self.flags.insert(node, flags);
     }
 
+    pub(super) fn start_over(&mut self) {
+        *self = Self::new(self.program, self.origin, self.backend);
+    }
+
     pub(super) fn restart(&mut self) {
         self.start(self.victim, self.flags[&self.victim].clone());
     }

@@ -202,7 +202,7 @@ impl Admin {
     pub async fn connect_shards<S: Service>(&self) -> Result<Shards<S>> {
         let full = self.any_status().await?;
         let count = shard_count(&full).ok_or_else(|| Failure::usage("the service is not sharded"))?;
-        self.dialer(&full.report).shards(count).map(Shards::new)
+        self.dialer(&full.report).shards(count).map(|configs| Shards::new(configs, None))
     }
 
     fn dialer(&self, report: &Report) -> Dialer<'_> {

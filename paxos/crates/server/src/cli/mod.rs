@@ -16,6 +16,7 @@ mod command_line;
 mod config_file;
 mod credentials;
 mod demo;
+mod embedded;
 mod leader;
 mod main;
 mod member;

@@ -50,14 +50,14 @@ struct Standard<R> {
 }
 
 #[derive(Debug, Args)]
-struct Login {
+pub(super) struct Login {
     /// A file whose first line is the administrator's password, the same on all nodes
     #[arg(long, env = "PROGRAM_PASSWORD_FILE", value_name = "FILE", global = true)]
     password_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
-struct ServeFlags {
+pub(super) struct ServeFlags {
     /// Bootstrap the cluster from this unreplicated database, which is not changed
     ///
     /// Pass the flag to every node in --cluster. Only the one with the lowest id needs the file, and the others
@@ -167,14 +167,7 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
         certificates: Option<Certificates>,
         flags: &ArgMatches,
     ) -> Result<Arc<dyn Protocol>> {
-        let (program, Login { password_file }) =
-            (self.program(), Login::from_arg_matches(flags).map_err(Failure::usage)?);
-        let in_file = password_file.as_deref().map(Secret::from_file).transpose();
-        let in_file = in_file.map_err(|error| Failure::usage(format!("--password-file {error}")))?;
-        // There is no flag for the password itself, which would be visible in `ps`.
-        let in_variable =
-            std::env::var(program.variable("password")).ok().filter(|it| !it.is_empty()).map(Secret);
-        self.http = Http::new(program, in_file.or(in_variable), certificates);
+        self.http = log_in(self.program(), certificates, flags)?;
         let own = if let Contents::Application(it) = &self.server.contents { it.protocol() } else { None };
         Ok(own.unwrap_or_else(|| Arc::new(self.http.clone())))
     }
@@ -186,36 +179,10 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
     }
 
     fn server(self, node: NodeConfig, flags: &ArgMatches) -> Result<(Server<R>, Config)> {
-        let ServeFlags {
-            import,
-            listen,
-            http,
-            advertise_http,
-            tls_listen,
-            tls_http,
-            tls_peers,
-            tls_peer_name,
-        } = ServeFlags::from_arg_matches(flags).map_err(Failure::usage)?;
-        let plaintext = |given: Option<String>, tls: &Option<String>, default| {
-            given.as_deref().or(tls.is_none().then_some(default)).and_then(listener)
-        };
-        let (listen, http) =
-            (plaintext(listen, &tls_listen, DEFAULT_LISTEN), plaintext(http, &tls_http, DEFAULT_HTTP));
-        let Http { password, certificates, .. } = self.http;
-        let config = Config {
-            node,
-            import,
-            listen,
-            tls_listen,
-            http,
-            tls_http,
-            advertise_http,
-            password,
-            certificates,
-            tls_peers,
-            tls_peer_name,
-            platform: None,
-        };
+        let config = config(node, self.http, flags)?;
+        if config.mounted_at().is_some() {
+            return Err(Failure::usage("--http off needs --tls-http host:port, for administration"));
+        }
         Ok((self.server, config))
     }
 
@@ -244,6 +211,45 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
         );
         ("--tls-listen HOST:PORT --tls-http HOST:PORT", clients)
     }
+}
+
+pub(super) fn log_in(
+    program: Program,
+    certificates: Option<Certificates>,
+    flags: &ArgMatches,
+) -> Result<Http> {
+    let Login { password_file } = Login::from_arg_matches(flags).map_err(Failure::usage)?;
+    let in_file = password_file.as_deref().map(Secret::from_file).transpose();
+    let in_file = in_file.map_err(|error| Failure::usage(format!("--password-file {error}")))?;
+    // There is no flag for the password itself, which would be visible in `ps`.
+    let in_variable =
+        std::env::var(program.variable("password")).ok().filter(|it| !it.is_empty()).map(Secret);
+    Ok(Http::new(program, in_file.or(in_variable), certificates))
+}
+
+pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Result<Config> {
+    let ServeFlags { import, listen, http, advertise_http, tls_listen, tls_http, tls_peers, tls_peer_name } =
+        ServeFlags::from_arg_matches(flags).map_err(Failure::usage)?;
+    let plaintext = |given: Option<String>, tls: &Option<String>, default| {
+        given.as_deref().or(tls.is_none().then_some(default)).and_then(listener)
+    };
+    let (listen, http) =
+        (plaintext(listen, &tls_listen, DEFAULT_LISTEN), plaintext(http, &tls_http, DEFAULT_HTTP));
+    let Http { password, certificates, .. } = login;
+    Ok(Config {
+        node,
+        import,
+        listen,
+        tls_listen,
+        http,
+        tls_http,
+        advertise_http,
+        password,
+        certificates,
+        tls_peers,
+        tls_peer_name,
+        platform: None,
+    })
 }
 
 struct ServiceDemo {

@@ -34,7 +34,9 @@ pub struct Config {
     pub http: Option<String>,
     /// The TLS listener for the same.
     pub tls_http: Option<String>,
-    /// The address at which others reach `tls_http`, or else `http`, if it differs.
+    /// The address at which others reach `tls_http`, or else `http`, if it differs. Without either listener, it is
+    /// the URL of the program's own server with the node's [routes](crate::Node::routes): `http://host:port` or
+    /// `https://host:port`.
     pub advertise_http: Option<String>,
     /// The administrator's password, the same on all nodes. It is required unless `http` and `tls_http` are
     /// loopback addresses.
@@ -92,8 +94,9 @@ impl Config {
         for (flag, address) in [listen, tls_listen, http, tls_http] {
             check_listener(flag, address.as_ref())?;
         }
-        check_advertised("--advertise-http", self.advertise_http.as_ref())?;
-        if self.http.is_none() && self.tls_http.is_none() {
+        let mounted = self.mounted_at().map(str::to_owned);
+        check_advertised("--advertise-http", mounted.as_ref().or(self.advertise_http.as_ref()))?;
+        if self.http.is_none() && self.tls_http.is_none() && mounted.is_none() {
             return Err(
                 ConfigError::Requires("--http off", "--tls-http host:port, for administration").into()
             );
@@ -102,6 +105,12 @@ impl Config {
             self.own_certificate(program, flag)?;
         }
         Ok(())
+    }
+
+    /// The address of the program's own server, if only that has the node's routes.
+    pub(crate) fn mounted_at(&self) -> Option<&str> {
+        let url = self.advertise_http.as_ref().filter(|_| self.http.is_none() && self.tls_http.is_none())?;
+        url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))
     }
 
     /// For a node that is administered over HTTP.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use axum::Router;
+use axum::{Extension, Router};
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, ready, select_all};
 use paxos::metrics::Exposition;
 use paxos_backends::Backend;
@@ -29,16 +29,17 @@ use crate::{
     archive::Archiver,
     cluster::MembershipTask,
     config::Config,
+    draining::Draining,
     failure::{Exit, Failure, Result},
     http::{self, Limits, PoolEvent, Site},
     net::Certificates,
     platform::raise_open_files,
-    state::Event,
+    state::{Event, Stage},
     tasks::Tasks,
 };
 
 /// Long enough for a call that has just begun to end its retries.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 
 const MAX_CLIENTS: u64 = 10_000;
 
@@ -206,6 +207,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             if let Some((site, routes)) = routes {
                 let router =
                     routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(replica.clone())));
+                let router = router.layer(Extension(Draining(local.0.state.watch())));
                 let counted = local.clone();
                 site.attach(routes::unless_removed(&first, router), move |event| {
                     if let PoolEvent::Open(count) = event {
@@ -250,6 +252,26 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// password, `/metrics` requires it.
     pub fn monitoring_routes(&self) -> Router {
         routes::monitoring(&self.instance)
+    }
+
+    /// Everything that `--http` serves, for the program's own HTTP server. Add them with `Router::fallback_service`, so that
+    /// your own routes take precedence. Other nodes and the subcommands use only those below `/admin/`.
+    ///
+    /// # Errors
+    ///
+    /// The node has no password to protect them.
+    pub fn routes(&self) -> Result<Router, Failure> {
+        let why = "the node's routes would let anybody administer the cluster; set --password-file FILE";
+        self.instance
+            .password
+            .as_ref()
+            .map(|_| routes::all(&self.instance))
+            .ok_or_else(|| Failure::usage(why))
+    }
+
+    /// The signal that the shutdown has begun.
+    pub fn draining(&self) -> Draining {
+        Draining(self.instance.local.0.state.watch())
     }
 
     /// What `/status` reports.
@@ -307,17 +329,25 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     }
 
     /// Whether the node has [failed](Self::failed) in order to repair itself. Shut it down and start it again with
-    /// the same configuration, as `serve` does.
+    /// the same configuration, as
+    /// `serve` and [`Server::embed`](crate::Server::embed) do.
     pub fn needs_restart(&self) -> bool {
         matches!(self.instance.local.0.stop.get(), Some(Stop::Repair(_)))
+    }
+
+    pub(crate) async fn begin_shutdown(&self) {
+        let local = &self.instance.local;
+        local.0.state.advance(Event::ShutdownBegan);
+        consensus::hand_over(&self.consensus, local.0.request_timeout).await;
     }
 
     /// Stops gracefully: hands over leadership, answers the requests already received, and closes the stores. The
     /// operators' port closes last, so that it can report the shutdown.
     pub async fn shutdown(self) {
         let local = &self.instance.local;
-        local.0.state.advance(Event::ShutdownBegan);
-        consensus::hand_over(&self.consensus, local.0.request_timeout).await;
+        if local.0.state.get().stage != Stage::Stopping {
+            self.begin_shutdown().await;
+        }
         for server in &self.clients {
             server.tasks.stop(server.drain).await;
         }

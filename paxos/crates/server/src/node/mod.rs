@@ -61,6 +61,7 @@ pub(crate) use self::{
     definition::{Definition, Extras},
     directory::clear,
     layout::Kind,
+    lifecycle::DRAIN_TIMEOUT,
     routes::administration,
     witness::Witness,
 };

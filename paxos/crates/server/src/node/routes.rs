@@ -120,6 +120,11 @@ pub async fn serve_operators(
 }
 
 pub(super) fn attach(site: &Site, node: &Arc<Instance>) {
+    let running = Arc::clone(&node.running);
+    site.attach(all(node), move |event| running.on_http(event));
+}
+
+pub(super) fn all(node: &Arc<Instance>) -> Router {
     let pages = if node.is_witness {
         Router::new()
             .route("/", get("This node is a witness. Open the page of a node with data, or see /status.\n"))
@@ -136,8 +141,7 @@ pub(super) fn attach(site: &Site, node: &Arc<Instance>) {
             .route("/chosen", get(chosen));
         private = private.merge(administration(http, routes.with_state(Arc::clone(node))));
     }
-    let (private, running) = (Arc::clone(&node.running).routes(private), Arc::clone(&node.running));
-    site.attach(node.protect(private).merge(probes(node)), move |event| running.on_http(event));
+    node.protect(Arc::clone(&node.running).routes(private)).merge(probes(node))
 }
 
 pub(super) fn monitoring(node: &Arc<Instance>) -> Router {

@@ -149,7 +149,9 @@ impl Start<'_> {
 
     /// The advertised URL of the operators' port.
     fn url(&self, peer: &str) -> String {
-        url(self.http, self.config.advertise_http.as_deref(), peer).unwrap_or_default()
+        let advertised = self.config.advertise_http.as_deref();
+        let mounted = self.config.mounted_at().and(advertised).map(str::to_owned);
+        mounted.or_else(|| url(self.http, advertised, peer)).unwrap_or_default()
     }
 
     /// Only a service on TCP also accepts handles in other processes.

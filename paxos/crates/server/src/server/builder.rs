@@ -33,8 +33,7 @@ use crate::{
     shards::Shards,
 };
 
-/// Defines a server program. [`main`](Self::main) runs it with a command line, and [`start`](Self::start)
-/// inside another program.
+/// Defines a server program. [`main`](Self::main) runs it with a command line, and [`embed`](Self::embed) inside another program.
 ///
 /// `R` is what routes, tasks and metrics receive: the node's replica, or the [`Shards`].
 ///

@@ -1,6 +1,7 @@
 //! The builder of a server program.
 
 mod builder;
+mod embedding;
 mod extensions;
 
 pub(crate) use self::builder::Contents;

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     admin::Http,
     backup::{BackupFormat, file},
+    draining::Draining,
     error::StartError,
     failure::{Failure, Result},
     net::PeerTls,
@@ -87,6 +88,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
         let (open, root, is_sharded) = (state.open_machine(), data.clone(), state.shards() > 0);
         let reopen =
             move |group| Ok(open(&if is_sharded { root.shard(group) } else { root.clone() })?.into_machine());
+        let draining = Draining(starting.local.0.state.watch());
         let (replica, replicas) = if let State::Sharded { count, open, connect, announce } = state {
             announce(&starting.node).map_err(StartError::Consensus)?;
             let clients = starting
@@ -96,7 +98,10 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             let host = Host::new(starting, data, open, clients.clone());
             let placement = starting.start_placement(host.clone()).await?;
             clients.redirect_with(&placement);
-            (connect(dialer(starting).shards(count)?), Replicas::Sharded(placement, Box::new(host)))
+            (
+                connect(dialer(starting).shards(count)?, Some(&draining)),
+                Replicas::Sharded(placement, Box::new(host)),
+            )
         } else {
             let origin = match starting.origin() {
                 // Only the import creates the group of a restored cluster.
@@ -106,6 +111,11 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             let started = opened.expect("`open` precedes `start`").start(&starting.node, GROUP, origin).await;
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
             serving.group().suspend_requests(starting.local.is_restoring());
+            let watched = Arc::downgrade(&serving);
+            tokio::spawn(async move {
+                draining.wait().await;
+                watched.upgrade().inspect(|replica| replica.end_watches());
+            });
             (replica, Replicas::Single(serving))
         };
         Ok((replica, Arc::new(RunningService::new(starting, replicas, Arc::new(reopen)))))

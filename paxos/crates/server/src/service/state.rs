@@ -11,7 +11,7 @@ use paxos::{
 };
 use paxos_transports::{client, client::ClientConfig};
 
-use crate::{failure::Result, http_error::HttpError, service::directory::DataDir};
+use crate::{draining::Draining, failure::Result, http_error::HttpError, service::directory::DataDir};
 
 /// Opens the state in a data directory. Blocks.
 pub(crate) type Open<R> = Arc<dyn Fn(&DataDir) -> io::Result<Box<dyn Opened<R>>> + Send + Sync>;
@@ -31,7 +31,7 @@ pub(crate) enum State<R> {
         count: u16,
         open: Open<()>,
         /// Receives the configuration of a client of each shard.
-        connect: fn(Vec<ClientConfig>) -> R,
+        connect: fn(Vec<ClientConfig>, Option<&Draining>) -> R,
         announce: fn(&Node) -> Result<(), NodeError>,
     },
 }
@@ -83,6 +83,8 @@ pub(crate) trait Serving: Send + Sync {
     }
 
     fn offer(&self, _clients: &client::Server) {}
+
+    fn end_watches(&self) {}
 
     /// The active version of the service, and that of this program.
     fn versions(&self) -> (u32, u32) {
@@ -178,6 +180,10 @@ impl<S: Service> Serving for Replica<S> {
 
     fn offer(&self, clients: &client::Server) {
         clients.serve_replica(self);
+    }
+
+    fn end_watches(&self) {
+        Self::end_watches(self);
     }
 
     fn versions(&self) -> (u32, u32) {

@@ -189,6 +189,10 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
         self.sql.offer(clients);
     }
 
+    fn end_watches(&self) {
+        self.sql.end_watches();
+    }
+
     fn versions(&self) -> (u32, u32) {
         self.sql.versions()
     }

@@ -1,6 +1,14 @@
 //! Starts, kills and partitions the nodes of a test cluster.
 
-use std::{any::Any, collections::BTreeMap, fmt, io, path::Path, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    fmt, io,
+    path::Path,
+    pin::Pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use paxos::{
     GroupId, Member, Membership, Node, NodeId, SnapshotError, StorageError, TransportError,
@@ -21,12 +29,12 @@ use super::{
     hardware::Hardware,
 };
 
-const NODES: [u64; 3] = [1, 2, 3];
+pub(super) const NODES: [u64; 3] = [1, 2, 3];
 
 /// Anything that takes longer fails the test.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-type Open<S> = dyn Fn(&Path) -> io::Result<Machine<S>> + Send + Sync;
+pub(super) type Open<S> = dyn Fn(&Path) -> io::Result<Machine<S>> + Send + Sync;
 type Task<S> = dyn Fn(Replica<S>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
 
 /// Nodes 1, 2 and 3 of the service `S`; see the [module](super). Dropping it kills them.
@@ -38,6 +46,8 @@ pub struct Cluster<S> {
     processes: BTreeMap<u64, Process>,
     targets: watch::Sender<BTreeMap<u64, Target>>,
     hardware: Hardware,
+    /// When the cluster was started, on both clocks.
+    started: (SystemTime, Instant),
     #[cfg(feature = "sql")]
     databases: Databases,
 }
@@ -116,6 +126,7 @@ impl<S: Service> Cluster<S> {
             processes: BTreeMap::new(),
             targets: watch::Sender::default(),
             hardware: Hardware::new(plugins, NODES),
+            started: (SystemTime::now(), Instant::now()),
             #[cfg(feature = "sql")]
             databases: Databases::default(),
         };
@@ -153,6 +164,11 @@ impl<S: Service> Cluster<S> {
     pub async fn leader(&self) -> u64 {
         let leader = timeout(TIMEOUT, Targets(self.targets.subscribe()).wait_for_leader()).await;
         leader.expect("the cluster elects a leader").group.node().0
+    }
+
+    /// Those of the running nodes, whichever version they run.
+    pub(super) fn groups(&self) -> BTreeMap<u64, paxos::Group> {
+        self.targets.borrow().iter().map(|(node, target)| (*node, target.group.clone())).collect()
     }
 
     /// Runs `task` in every node, as a program's `main` would: now and after each restart, until the node is killed.
@@ -215,7 +231,8 @@ impl<S: Service> Cluster<S> {
             released(|| hardware.open_snapshots(node), |it| matches!(it, SnapshotError::Locked { .. })).await;
         let transport =
             released(|| hardware.bind(node), |it| matches!(it, TransportError::Listen { .. })).await;
-        let builder = Node::builder(log, transport);
+        let (wall, began) = self.started;
+        let builder = Node::builder(log, transport).wall_clock(move || wall + began.elapsed());
         let process = builder.config(config()).snapshots(snapshots).spawn().await.expect("the node starts");
         let members =
             Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));
@@ -269,6 +286,10 @@ fn config() -> Config {
     let mut config = Config::default();
     (config.replica.snapshot_entries, config.replica.keep_entries) = (16, 4);
     config.replica.max_laggard_entries = 0;
+    // Otherwise thousands of concurrent commands would fill only a few entries.
+    config.replica.max_batch_commands = 4;
+    // The cache would supply the entries that were trimmed.
+    config.replica.max_cache_bytes = 1;
     // With threads, a paused clock would advance while they work.
     config.storage_thread = false;
     config

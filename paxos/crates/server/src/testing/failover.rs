@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     Group, ProposeError, Read, ReadError,
-    service::{Endpoint, Error, Replica},
+    service::{Cursor, Endpoint, Error, Replica},
     sessions::{ClientOptions, Proposer, SessionClient},
     typed::Service,
 };
@@ -25,13 +25,26 @@ type ProposeAll =
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) group: Group,
+    endpoint: Arc<dyn Endpoint>,
     propose_all: Arc<ProposeAll>,
 }
 
 impl Target {
+    async fn while_leader<T, F>(self, attempt: impl FnOnce(Arc<dyn Endpoint>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut leader = self.group.leader();
+        tokio::select! {
+            outcome = attempt(self.endpoint) => outcome,
+            _ = leader.changed() => Err(ReadError::NotLeader { leader: None }.into()),
+        }
+    }
+
     pub(super) fn new<S: Service>(replica: Replica<S>) -> Self {
         Self {
             group: replica.group().clone(),
+            endpoint: replica.handle().endpoint(),
             propose_all: Arc::new(move |commands, limit| {
                 let replica = replica.clone();
                 Box::pin(async move { replica.propose_all(commands, limit).await })
@@ -61,19 +74,20 @@ impl Targets {
         }
     }
 
-    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, ReadError> {
-        loop {
-            let Target { group, .. } = self.wait_for_leader().await;
-            let mut leader = group.leader();
-            leader.mark_unchanged();
-            tokio::select! {
-                answer = group.query(read, query.clone()) => match answer {
-                    Ok(_) | Err(ReadError::Failed(_)) => return answer,
-                    Err(_) => sleep(POLL_INTERVAL).await,
-                },
-                _ = leader.changed() => {}
+    /// Retries a read at each new leader, until the deadline.
+    async fn read<T, F>(&self, attempt: impl Fn(Arc<dyn Endpoint>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let retry = async {
+            loop {
+                match self.wait_for_leader().await.while_leader(&attempt).await {
+                    Err(Error::Unavailable(_)) => sleep(POLL_INTERVAL).await,
+                    outcome => return outcome,
+                }
             }
-        }
+        };
+        timeout(ClientOptions::default().deadline, retry).await.map_err(|_| ReadError::Expired)?
     }
 }
 
@@ -104,7 +118,16 @@ impl Endpoint for Failover {
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
-        let answer = timeout(ClientOptions::default().deadline, self.targets.query(read, query)).await;
-        Ok(answer.unwrap_or(Err(ReadError::Expired))?)
+        let query = &query;
+        self.targets.read(|leader| async move { leader.query(read, query.clone()).await }).await
+    }
+
+    async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
+        let query = &query;
+        let attempt = |leader: Arc<dyn Endpoint>| async move { leader.watch(query.clone(), after).await };
+        if after.is_none() {
+            return self.targets.read(attempt).await;
+        }
+        self.targets.leader().ok_or(ReadError::NotLeader { leader: None })?.while_leader(attempt).await
     }
 }

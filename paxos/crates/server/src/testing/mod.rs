@@ -25,9 +25,10 @@
 //! # }
 //! ```
 //!
-//! The nodes run the production code with the default timeouts, on disks and a network in memory. They take
-//! snapshots every few commands, so that a restart or a partition exercises those too. For a service in memory,
-//! use `#[tokio::test(start_paused = true)]`: elections then take no real time. [`Cluster::start_on`] runs the
+//! The nodes run the production code with the default timeouts, on disks and a network in memory. They take snapshots every few commands, so a
+//! node that has missed 100 catches up from one. For a service in memory, use `#[tokio::test(start_paused = true)]`:
+//! elections and timers then take no real time, because [`service::now`](paxos::service::now) follows tokio's clock.
+//! [`Cluster::start_on`] runs the
 //! nodes on plug-ins instead.
 
 mod cluster;
@@ -35,7 +36,11 @@ mod failover;
 mod hardware;
 #[cfg(feature = "sql")]
 mod sql_workload;
+mod upgrade;
 
-pub use self::cluster::Cluster;
 #[cfg(feature = "sql")]
 pub use self::sql_workload::SqlWorkload;
+pub use self::{
+    cluster::Cluster,
+    upgrade::{Release, check_upgrade},
+};

@@ -3,18 +3,19 @@
 use std::{
     fmt,
     path::Path,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, OnceLock, PoisonError},
 };
 
 use bytes::Bytes;
 use paxos::{
+    StateMachine as _,
     service::{self, Machine},
     sessions::{Answer, Command},
     testing::{
         database::{Database, InDirectory},
         sim::{PayloadKind, Random, Workload},
     },
-    typed::{encode_command, encode_query},
+    typed::{encode_command, encode_query, timer},
 };
 use paxos_backends::sql::{self, SqlMachine, SqlService};
 use tempfile::TempDir;
@@ -26,11 +27,14 @@ const EPOCH_MS: i64 = 1_800_000_000_000;
 
 /// The service `S` for [`paxos::testing::sim::run`], on real files. Its migrations run first, and its commands get a
 /// time and a seed as in production. A run fails if replicas differ, or if no command succeeds.
+///
+/// Its time advances by a second or two per request, and its timer runs some time after it is due.
 pub struct SqlWorkload<S: SqlService> {
     command: fn(&mut Random, u64) -> S::Command,
     query: fn(&mut Random) -> S::Query,
     /// Those of the machines that explain a failure.
     directories: Mutex<Vec<TempDir>>,
+    has_timer: OnceLock<bool>,
 }
 
 impl<S: SqlService> SqlWorkload<S> {
@@ -39,7 +43,7 @@ impl<S: SqlService> SqlWorkload<S> {
         command: fn(&mut Random, u64) -> S::Command,
         query: fn(&mut Random) -> S::Query,
     ) -> Self {
-        Self { command, query, directories: Mutex::new(Vec::new()) }
+        Self { command, query, directories: Mutex::new(Vec::new()), has_timer: OnceLock::new() }
     }
 }
 
@@ -69,8 +73,13 @@ impl<S: SqlService> Workload for SqlWorkload<S> {
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
-        let command =
-            encode_command(&(self.command)(random, unique)).expect("the command survives serialization");
+        let has_timer =
+            || !self.machine().try_query(timer::QUERY.into()).is_ok_and(|answer| timer::is_absent(&answer));
+        let command = if *self.has_timer.get_or_init(has_timer) && random.chance(200) {
+            timer::ANY.into()
+        } else {
+            encode_command(&(self.command)(random, unique)).expect("the command survives serialization")
+        };
         let time_ms = EPOCH_MS.cast_unsigned() + 1_000 * unique;
         service::stamp(time_ms, random.below(u64::MAX), &Command::Bare(command).encode())
     }

@@ -3,6 +3,9 @@
 mod accidents;
 mod automatic;
 mod command_line;
+mod coordination;
+#[path = "../../examples/coordinator/state.rs"]
+mod coordinator;
 mod embedding;
 mod failures;
 mod feeds;
@@ -10,13 +13,17 @@ mod leader_tasks;
 mod manual;
 mod operations;
 mod other_protocols;
+mod own_main;
 mod point_in_time;
 mod processes;
+mod recipes;
 mod remote;
 mod shard_failures;
 mod sharding;
 mod simulation;
 mod sqlite;
 mod tally;
+mod timers;
 mod upgrades;
+mod watches;
 mod witness;

@@ -172,6 +172,10 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn pid(&self, node: usize) -> u32 {
+        self.nodes[&node].id()
+    }
+
     pub(crate) fn destroy(&mut self, node: usize) {
         self.kill(node);
         let _ = fs::remove_dir_all(self.path(&node.to_string()));

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use crate::{
     sessions::Answer,
     state_machine::{ApplyCommand, StateMachine},
+    testing::contexts,
     testing::sim::{
         erased::AnyWorkload,
         history::History,
         machine::{Auditor, PayloadKind},
         oracle::{Check, Violation},
     },
+    typed::context::with_command,
     types::{NodeId, Slot},
 };
 
@@ -149,8 +151,12 @@ impl Results {
             return Ok(());
         };
         self.audited = slot;
-        for (ApplyCommand { payload, .. }, reply) in commands.iter().zip(replies) {
-            let Err(detail) = auditor.applied(payload, reply) else { continue };
+        let violation = contexts::with_commands(commands, || {
+            commands.iter().zip(replies).find_map(|(ApplyCommand { id, payload, .. }, reply)| {
+                Some((payload, reply, with_command(*id, || auditor.applied(payload, reply)).err()?))
+            })
+        });
+        if let Some((payload, reply, detail)) = violation {
             let (command, reply) =
                 (workload.show(PayloadKind::Command, payload), workload.show(PayloadKind::Reply, reply));
             self.disputed = Some(slot);

@@ -202,7 +202,7 @@ impl StateMachine for Probed {
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
         // The workload may contain queries that its machine rejects.
-        let _ = self.machine.try_query(query);
+        let _ = crate::testing::contexts::query(self.applied(), || self.machine.try_query(query));
         Ok(answer_at(self.machine.applied()))
     }
 

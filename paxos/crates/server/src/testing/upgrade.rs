@@ -1,0 +1,221 @@
+//! Takes two releases of a service through a rolling upgrade.
+
+use std::{
+    collections::BTreeSet,
+    fmt, io,
+    panic::AssertUnwindSafe,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use paxos::{
+    Group, NodeId,
+    service::{Error, Handle, Machine, Replica},
+    typed::{Service, TypedStateMachine},
+};
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Cluster, NODES, Open};
+
+/// A node that has missed this many commands, one per slot, needs a snapshot.
+const MIN_COMMANDS: usize = 8;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+type Checked<T = ()> = Result<T, String>;
+
+/// One release of a service, for [`check_upgrade`].
+///
+/// Its `commands` are sent many times, in order. Include every kind, and let them leave something in each part of the state.
+pub struct Release<S: Service> {
+    open: Arc<Open<S>>,
+    /// Runs on the node that was opened last.
+    prepare: Box<dyn Fn(Group) -> BoxFuture<'static, Checked> + Send + Sync>,
+    commands: Vec<S::Command>,
+}
+
+impl<S: TypedStateMachine> Release<S> {
+    /// A service in memory with this initial state.
+    pub fn in_memory(state: S, commands: impl IntoIterator<Item = S::Command>) -> Self {
+        let state = Mutex::new(state);
+        Self::on_disk(
+            move |_| Ok(Machine::new(state.lock().unwrap_or_else(PoisonError::into_inner).clone())),
+            commands,
+        )
+    }
+}
+
+#[cfg(feature = "sql")]
+impl<S: paxos_backends::sql::SqlService> Release<paxos_backends::sql::SqlMachine<S>> {
+    /// A SQLite service, whose migrations run at each start.
+    pub fn sqlite(commands: impl IntoIterator<Item = S::Command>) -> Self {
+        use paxos_backends::sql;
+
+        let (opened, last) = tokio::sync::watch::channel(None);
+        let open = move |directory: &Path| {
+            let (sessions, database) = sql::open::<S>(directory.join("service.db"), sql::Options::default())?;
+            opened.send_replace(Some(database));
+            Ok(Machine::from(sessions))
+        };
+        let migrate = move |group| {
+            let database = last.borrow().clone().expect("a node is opened before it is prepared");
+            let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+            async move { database.migrate_at(&group, now).await.map_err(|error| error.to_string()) }.boxed()
+        };
+        Self { prepare: Box::new(migrate), ..Self::on_disk(open, commands) }
+    }
+}
+
+impl<S: Service> Release<S> {
+    /// Any service; `open` is as for [`Cluster::start_with`].
+    pub fn on_disk(
+        open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Self {
+        let commands = commands.into_iter().collect();
+        Self { open: Arc::new(open), prepare: Box::new(|_| async { Ok(()) }.boxed()), commands }
+    }
+
+    /// Restarts `node` with this release, from a snapshot of its own. Then it leads, and sends the commands that need at most
+    /// `version`.
+    async fn start(
+        &self,
+        cluster: &mut Cluster<impl Service>,
+        node: u64,
+        version: u32,
+    ) -> Checked<Replica<S>> {
+        save_snapshots(cluster).await?;
+        let started = AssertUnwindSafe(cluster.restart_with(node, &*self.open)).catch_unwind().await;
+        let replica = started.map_err(|panic| panic.downcast_ref::<String>().cloned().unwrap_or_default())?;
+        compare(cluster).await?;
+        (self.prepare)(replica.group().clone()).await?;
+        let lead = async || replica.group().transfer_leadership(NodeId(node)).await.is_ok().then_some(());
+        eventually(cluster, "the leadership is not transferred", lead).await?;
+        self.send(cluster, &replica.handle(), version).await.map(|()| replica)
+    }
+
+    /// Like [`start`](Self::start), after the node has missed so many commands of `old` that it needs a peer's snapshot.
+    async fn start_behind<Old: Service>(
+        &self,
+        cluster: &mut Cluster<Old>,
+        node: u64,
+        old: &Release<Old>,
+    ) -> Checked {
+        cluster.kill(node).await;
+        old.send(cluster, &cluster.handle(), Old::VERSION).await?;
+        let received =
+            self.start(cluster, node, Old::VERSION).await?.group().metrics().snapshot_received_bytes.get();
+        if received == 0 { Err(format!("node {node} has received no snapshot")) } else { Ok(()) }
+    }
+
+    async fn send(&self, cluster: &Cluster<impl Service>, handle: &Handle<S>, version: u32) -> Checked {
+        let commands =
+            self.commands.iter().enumerate().filter(|(_, command)| S::version_of(command) <= version);
+        for (index, command) in
+            std::iter::repeat_n(commands, MIN_COMMANDS.div_ceil(self.commands.len())).flatten()
+        {
+            let error = handle.call(command).await.err();
+            compare(cluster).await?;
+            match error {
+                None => {}
+                Some(Error::ReplyLost) => {
+                    return Err(format!("the caller cannot decode the reply to command {index}"));
+                }
+                Some(error) => return Err(format!("command {index} fails: {error}")),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<S: Service> fmt::Debug for Release<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Release").field("version", &S::VERSION).finish_non_exhaustive()
+    }
+}
+
+/// Takes three nodes from `old` to `new`, with a snapshot in each direction and a rollback on the way.
+///
+/// The error names the step at which a node has halted or not started, a command has failed, or the replicas' states have
+/// differed. Both releases need at least one command.
+pub async fn check_upgrade<Old: Service, New: Service>(
+    old: Release<Old>,
+    new: Release<New>,
+) -> Result<(), String> {
+    if old.commands.is_empty() || new.commands.is_empty() {
+        return Err("each release needs at least one command".into());
+    }
+    let step = |name: &'static str| move |why| format!("{name}: {why}");
+    let open = Arc::clone(&old.open);
+    let cluster = &mut Cluster::start_with(move |directory| open(directory)).await;
+    let [first, second, third] = NODES;
+    old.start(cluster, first, Old::VERSION).await.map_err(step("before the upgrade"))?;
+    new.start_behind(cluster, first, &old)
+        .await
+        .map_err(step("with the first new node, and a snapshot from an old one"))?;
+    new.start(cluster, second, Old::VERSION).await.map_err(step("with the second new node"))?;
+    old.start_behind(cluster, third, &old).await.map_err(step("with a new node's snapshot on an old one"))?;
+    old.start(cluster, second, Old::VERSION).await.map_err(step("after a rollback"))?;
+    new.start(cluster, second, Old::VERSION).await.map_err(step("when the upgrade is repeated"))?;
+    new.start(cluster, third, u32::MAX).await.map_err(step("after the upgrade"))?;
+    new.start(cluster, first, u32::MAX).await.map_err(step("after the upgrade and a restart"))?;
+    old.send(cluster, &cluster.handle(), Old::VERSION)
+        .await
+        .map_err(step("with an old client after the upgrade"))
+}
+
+async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {
+    // A leader keeps its log for a peer until it knows that the peer is down.
+    if cluster.groups().len() < NODES.len() {
+        sleep(Duration::from_secs(1)).await;
+    }
+    for (node, group) in cluster.groups() {
+        group
+            .save_snapshot()
+            .await
+            .map_err(|error| format!("node {node} cannot save a snapshot: {error}"))?;
+    }
+    Ok(())
+}
+
+/// Waits until the running nodes are at the same slot, and compares their digests.
+async fn compare(cluster: &Cluster<impl Service>) -> Checked {
+    let digests = async || {
+        let (mut slots, mut digests) = (BTreeSet::new(), BTreeSet::new());
+        for group in cluster.groups().into_values() {
+            group.read_barrier().await.ok()?;
+            let status = group.status().await;
+            slots.insert(status.applied);
+            digests.extend(status.digest);
+        }
+        (slots.len() == 1).then_some(digests)
+    };
+    match eventually(cluster, "the nodes do not catch up", digests).await?.len() {
+        0 => Err("the service has no digest, so its replicas cannot be compared".into()),
+        1 => Ok(()),
+        _ => Err("the replicas' states differ. Until the new version is active, both releases must execute each command \
+                  alike and serialize the same state; check `version_of`, and `skip_serializing_if` on new fields"
+            .into()),
+    }
+}
+
+async fn eventually<T>(
+    cluster: &Cluster<impl Service>,
+    failure: &str,
+    attempt: impl AsyncFn() -> Option<T>,
+) -> Checked<T> {
+    let began = Instant::now();
+    while began.elapsed() < TIMEOUT {
+        if let Some(outcome) = attempt().await {
+            return Ok(outcome);
+        }
+        if let Some((node, why)) =
+            cluster.groups().into_iter().find_map(|(node, group)| Some((node, group.halted()?)))
+        {
+            return Err(format!("node {node} has halted: {why}"));
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    Err(failure.into())
+}

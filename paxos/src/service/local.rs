@@ -1,0 +1,143 @@
+//! The endpoint of a replica on this node, where watches wait.
+//!
+//! A watch begins with a linearizable read, so it cannot go backward when it comes from another replica. From then on it
+//! reads locally, for as long as the replica keeps up with the group.
+
+use std::{
+    boxed::Box,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::{
+    sync::{Semaphore, watch},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use super::{
+    endpoint::{Cursor, Endpoint, hash},
+    error::Error,
+    published::Published,
+};
+use crate::{
+    error::ReadError,
+    node::{Group, Liveness, Read},
+    planted,
+    sessions::Batcher,
+    typed::topics::Topic,
+    types::Slot,
+};
+
+/// Watches that wake together must not crowd out other reads.
+const MAX_RUNNING_QUERIES: usize = 128;
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STALE: Read = Read::Stale { at_least: Slot::ZERO };
+
+pub(super) struct Local {
+    session: Batcher,
+    group: Group,
+    published: Arc<Published>,
+    topic_of: fn(&[u8]) -> Option<Topic>,
+    running: Arc<Semaphore>,
+}
+
+impl Local {
+    pub(super) fn new(
+        session: Batcher,
+        group: Group,
+        published: Arc<Published>,
+        topic_of: fn(&[u8]) -> Option<Topic>,
+    ) -> Self {
+        Self { session, group, published, topic_of, running: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)) }
+    }
+
+    /// Runs in a task, because a caller that stops polling would keep its permit.
+    async fn evaluate(&self, read: Read, query: Bytes) -> Result<Bytes, ReadError> {
+        let (group, running) = (self.group.clone(), self.running.clone());
+        let mut task = JoinSet::from_iter([async move {
+            let _permit = timeout(MAX_QUEUE_TIME, running.acquire()).await.map_err(|_| ReadError::Expired)?;
+            group.query(read, query).await
+        }]);
+        task.join_next().await.and_then(Result::ok).unwrap_or(Err(ReadError::Expired))
+    }
+}
+
+#[async_trait]
+impl Endpoint for Local {
+    async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        Ok(self.session.call(command).await?)
+    }
+
+    async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
+        Ok(self.group.query(read, query).await?)
+    }
+
+    async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
+        // In this order, a command is either counted, or signalled, or both.
+        let mut subscription = self.published.watchers.subscribe((self.topic_of)(&query))?;
+        let (seen_runs, seen_hash) = after.and_then(|cursor| cursor.seen).unzip();
+        if planted::is("watch_misses_change") && seen_runs.is_some() {
+            subscription.changed().await;
+        }
+        loop {
+            let (epoch, runs) = subscription.progress()?;
+            let read = match after {
+                None if !planted::is("watch_resumes_stale") => Read::Linearizable,
+                Some(cursor) if cursor.epoch != epoch => {
+                    return Err(Error::Unavailable("the watch must start again".into()));
+                }
+                _ => STALE,
+            };
+            if seen_runs != Some(runs) {
+                let answer = self.evaluate(read, query.clone()).await?;
+                let hash = hash(&answer);
+                if seen_hash != Some(hash) {
+                    return Ok((answer, Cursor { epoch, seen: Some((runs, hash)) }));
+                }
+            }
+            subscription.changed().await;
+        }
+    }
+}
+
+/// While anybody waits for this replica, has the leader notify it at once, and checks that it keeps up. The check sends
+/// nothing. Returns when the group has stopped.
+pub(super) async fn attend(
+    group: Group,
+    liveness: Arc<Liveness>,
+    published: Arc<Published>,
+    applied: Weak<watch::Sender<Slot>>,
+    _template: Arc<watch::Receiver<Slot>>,
+) {
+    let watchers = &published.watchers;
+    // One receiver is the template that `Replica::applied` clones.
+    let is_awaited =
+        || !watchers.is_empty() || applied.upgrade().is_some_and(|applied| applied.receiver_count() > 1);
+    let attend = async {
+        loop {
+            watchers.demand.notified().await;
+            group.await_commits(&liveness, true);
+            let mut before = (Slot::ZERO, Slot::ZERO);
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                let sync = group.in_sync(u64::MAX).await;
+                let (applied, known) = core::mem::replace(&mut before, (sync.applied, sync.known));
+                if !sync.in_sync || (sync.applied == applied && applied < known) {
+                    watchers.reset();
+                }
+                if !is_awaited() {
+                    break;
+                }
+            }
+            group.await_commits(&liveness, false);
+        }
+    };
+    tokio::select! {
+        why = group.wait_halted() => watchers.close(why),
+        () = attend => {}
+    }
+}

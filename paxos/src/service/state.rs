@@ -1,0 +1,188 @@
+//! What a [`Machine`](super::Machine) replicates in addition to its sessions, and the prefix of its snapshots.
+//!
+//! ```text
+//! prefix = ""                                                         at version 0
+//!        | "PSVC" version u32, time u64                               little-endian; written before 0.2.4
+//!        | "PSVF" version u32, time u64, length u64, `Extension` in CBOR
+//! ```
+//!
+//! All of it follows from the log alone, because a database that is ahead of its checkpoint executes nothing in a replay.
+
+use std::{
+    format,
+    io::{self, BufReader, Read, Write},
+    vec::Vec,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    envelope::{self, Envelope},
+    history::{Page, Position, Record},
+};
+use crate::{
+    planted,
+    sessions::Command,
+    state_machine::{ApplyCommand, MachineError},
+    typed::context::{Stamp, TOKENS_PER_MILLISECOND},
+    types::Ballot,
+};
+
+const MAGIC: [u8; 4] = *b"PSVC";
+const EXTENDED_MAGIC: [u8; 4] = *b"PSVF";
+/// The end of the year 9999, which every platform's `SystemTime` can hold.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+
+/// At version 0 it is the default.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct State {
+    pub(super) version: u32,
+    /// The time of the latest command.
+    pub(super) time_ms: u64,
+    continuity: Continuity,
+}
+
+/// A snapshot of 0.2.3 lacks this, so it is not part of the digest. The next new version makes it equal on all replicas,
+/// and a service can begin to use it only with a new version.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Continuity {
+    /// That of the latest command.
+    token: u64,
+    since_ms: u64,
+    /// The ballot of the last raise. Each leader repeats the raise to record when it began to serve. Commands that precede
+    /// that may have been stamped during the outage.
+    serving: Ballot,
+}
+
+/// Release 0.2.3 reads this as a [`Page`].
+#[derive(Serialize, Deserialize)]
+struct Extension {
+    start: Position,
+    records: Vec<Record>,
+    #[serde(default)]
+    continuity: Continuity,
+}
+
+impl State {
+    /// Applies a command's envelope in a program of version `own`, and returns the command's context.
+    #[inline]
+    pub(super) fn advance(
+        &mut self,
+        command: &ApplyCommand,
+        own: u32,
+    ) -> Result<Option<Stamp>, MachineError> {
+        let mut is_interrupted = command.ballot != self.continuity.serving;
+        let (time_ms, seed) = match envelope::decode(&command.payload) {
+            Envelope::Raise { version, time_ms } => {
+                self.version = self.version.max(supported(version, own)?);
+                self.continuity.serving = command.ballot;
+                is_interrupted = true;
+                (time_ms, 0)
+            }
+            Envelope::Stamped { time_ms, seed, .. } if self.version > 0 => (time_ms, seed),
+            Envelope::Stamped { .. } => {
+                return Err(MachineError::new(
+                    "an older program has saved this node's state, which now lacks the service's version: rebuild \
+                     the node from its peers",
+                ));
+            }
+            Envelope::Plain if self.version == 0 && Command::decode(&command.payload).is_none() => {
+                return Err(MachineError(format!(
+                    "slot {} holds a command without a session: a `service::Machine` can only take over a group \
+                     that has always run in `Sessions`",
+                    command.slot
+                )));
+            }
+            Envelope::Plain => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
+        };
+        if self.version == 0 {
+            return Ok(None);
+        }
+        self.time_ms = self.time_ms.max(time_ms.min(MAX_TIME_MS));
+        self.continuity.token =
+            self.continuity.token.saturating_add(1).max(self.time_ms * TOKENS_PER_MILLISECOND);
+        if is_interrupted && !planted::is("outage_goes_unnoticed") {
+            self.continuity.since_ms = self.time_ms;
+        }
+        Ok(Some(Stamp { seed, ..self.stamp(0) }))
+    }
+
+    /// The context at `clock_ms`, or at the latest command if that is later.
+    pub(super) fn stamp(&self, clock_ms: u64) -> Stamp {
+        let Continuity { token, since_ms, .. } = self.continuity;
+        let time_ms = self.time_ms.max(clock_ms.min(MAX_TIME_MS));
+        Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), version: self.version }
+    }
+
+    /// The time of a new version. It overtakes the tokens, so that those of all replicas continue from it.
+    pub(super) const fn time_of_raise(&self, clock_ms: u64) -> u64 {
+        let reached = self.continuity.token / TOKENS_PER_MILLISECOND;
+        if reached < clock_ms { clock_ms } else { reached + 100 }
+    }
+
+    /// Zero for the default.
+    pub(super) const fn digest(self) -> u64 {
+        mix(mix(self.time_ms) ^ self.version as u64)
+    }
+
+    pub(super) fn write(self, history: Option<Page>, to: &mut dyn Write) -> io::Result<()> {
+        let Self { version: version @ 1.., time_ms, continuity } = self else { return Ok(()) };
+        let Page { start, records } = history.unwrap_or(Page::NONE);
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&Extension { start, records, continuity }, &mut bytes)
+            .map_err(io::Error::other)?;
+        let length = (bytes.len() as u64).to_le_bytes();
+        to.write_all(
+            &[&EXTENDED_MAGIC[..], &version.to_le_bytes(), &time_ms.to_le_bytes(), &length].concat(),
+        )?;
+        to.write_all(&bytes)
+    }
+
+    /// Also returns the feed's history, and the rest of the snapshot.
+    pub(super) fn read(
+        from: &mut dyn Read,
+        own: u32,
+    ) -> Result<(Self, Option<Page>, impl Read), MachineError> {
+        let mut read = |bytes: &mut [u8]| {
+            from.read_exact(bytes).map_err(|error| MachineError(format!("cannot read the snapshot: {error}")))
+        };
+        let (mut magic, mut version, mut time, mut length) = ([0; 4], [0; 4], [0; 8], [0; 8]);
+        let (mut state, mut history) = (Self::default(), None);
+        read(&mut magic)?;
+        if ![MAGIC, EXTENDED_MAGIC].contains(&magic) {
+            return Ok((state, None, io::Cursor::new(magic.to_vec()).chain(from)));
+        }
+        read(&mut version)?;
+        read(&mut time)?;
+        state.version = supported(u32::from_le_bytes(version), own)?;
+        state.time_ms = u64::from_le_bytes(time).min(MAX_TIME_MS);
+        if magic == EXTENDED_MAGIC {
+            read(&mut length)?;
+            let Extension { start, records, continuity } =
+                ciborium::from_reader(BufReader::new((&mut *from).take(u64::from_le_bytes(length))))
+                    .map_err(|error| {
+                        MachineError(format!("cannot read the prefix of the snapshot: {error}"))
+                    })?;
+            state.continuity = continuity;
+            history = Some(Page { start, records });
+        }
+        state.continuity.token = state.continuity.token.max(state.time_ms * TOKENS_PER_MILLISECOND);
+        Ok((state, history, io::Cursor::new(Vec::new()).chain(from)))
+    }
+}
+
+fn supported(version: u32, own: u32) -> Result<u32, MachineError> {
+    if version > own {
+        return Err(MachineError::outdated(format!(
+            "the group has moved on to version {version} of the service, and this node runs version {own}"
+        )));
+    }
+    Ok(version)
+}
+
+/// The finalizer of SplitMix64. It maps zero to zero.
+pub(super) const fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ bits >> 31
+}
