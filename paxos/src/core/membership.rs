@@ -193,7 +193,8 @@ impl Base {
         self.log.note_commit_index(from, at);
         // Former members may have the only copies of the log, and the first one to announce it may hang.
         self.log.note_source(from);
-        if at > self.hints.members.0 {
+        // A peer that has lost its snapshot may know the slot of its membership, but not the members.
+        if at > self.hints.members.0 && membership.version > 0 {
             self.hints.members = (at, membership);
             self.update_addresses();
         }

@@ -23,6 +23,18 @@ fn a_joining_node_that_lost_the_membership_receives_it_again() {
 }
 
 #[test]
+fn a_peer_that_has_lost_its_membership_does_not_hide_the_members_from_a_joining_node() {
+    let mut rig = led_by(1, 3);
+    rig.join(4);
+    rig.change(1, &[add(4)], false);
+    rig.pass_for_where(&[1, 2, 3], 300, |packet| packet.to != 4);
+    let message = Message::Members { at: rig.status(1).chosen, membership: paxos::Membership::default() };
+    rig.deliver(Packet { from: 2, to: 4, message });
+    rig.pass(3_000);
+    assert_eq!(rig.status(4).standing, Standing::Learner);
+}
+
+#[test]
 fn a_joining_node_learns_that_a_member_has_moved() {
     let mut rig = led_by(1, 1);
     rig.propose(1, b"learned from the node that moves");

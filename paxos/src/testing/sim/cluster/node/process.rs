@@ -98,7 +98,12 @@ impl Process {
 
     pub(super) fn add_group(&mut self, outside: &mut Outside<'_, '_>, group: usize) -> Check {
         let incarnation = Incarnation(self.incarnation.0 << 16 | self.removals);
-        let mut instance = Instance::start(&mut outside.of(group, &mut self.event_loop), incarnation)?;
+        let mut instance = match Instance::start(&mut outside.of(group, &mut self.event_loop), incarnation) {
+            Err(refusal) if refusal.oracle == super::start::FOREIGN && outside.world.exceeds_tolerance() => {
+                return Ok(());
+            }
+            started => started?,
+        };
         if self.had_decisions {
             instance.guard.expect_decisions();
         }

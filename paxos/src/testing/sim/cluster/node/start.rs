@@ -1,6 +1,6 @@
 //! Recovers one group from a node's disk, and creates its host.
 
-use std::{boxed::Box, format, string::ToString, sync::Arc};
+use std::{boxed::Box, format, sync::Arc};
 
 use super::{
     event_loop::Context,
@@ -14,7 +14,6 @@ use crate::{
     host::{Host, Settings, Setup, Stateless, poison::Guard},
     recovery::{self, LogState, Opened},
     snapshot::SnapshotStore,
-    state_machine::MachineError,
     testing::sim::{
         coverage::{Coverage, Event, MachineEvent},
         disk::DiskState,
@@ -23,6 +22,9 @@ use crate::{
     },
     types::{Incarnation, Membership, Slot},
 };
+
+/// The violation of a replica that refuses to start, because its database is from another log.
+pub(super) const FOREIGN: &str = "foreign";
 
 pub(super) struct Started {
     pub(super) host: Host<Caller>,
@@ -102,9 +104,11 @@ fn open_machine(
     );
     let (own, state) = (cx.hardware.provenance(group), cx.hardware.disk.durable.group(cx.group.id()));
     let log = LogState { is_empty: *state == DiskState::default(), trimmed: state.trimmed };
-    let opened = call_machine(id, || {
-        recovery::open(store, own, log, &mut *machine).map_err(|error| MachineError(error.to_string()))
-    })?;
+    let opened =
+        call_machine(id, || Ok(recovery::open(store, own, log, &mut *machine)))?.map_err(|error| {
+            let oracle = if matches!(error, recovery::OpenError::Foreign(_)) { FOREIGN } else { "machine" };
+            Violation::new(oracle, format!("{id}: {error}"))
+        })?;
     cx.hardware.files[group].lock().set_checkpoint_usable(opened.is_checkpoint);
     cx.trace(|| format!("opens its machine at slot {}, reaching {}", machine.applied(), machine.reaches()));
     if opened.distrusted.is_some() {
