@@ -119,6 +119,8 @@ impl SqliteEngine {
             .locking_mode(SqliteLockingMode::Exclusive)
             .journal_mode(SqliteJournalMode::Wal)
             .synchronous(SqliteSynchronous::Full)
+            // On macOS, a plain `fsync` leaves the data in the drive's cache.
+            .pragma("fullfsync", "ON")
             // Applies only to new databases. One created without this setting reuses free pages but never
             // shrinks.
             .auto_vacuum(SqliteAutoVacuum::Incremental)
@@ -132,7 +134,7 @@ impl SqliteEngine {
         let connected = connected.map_err(|error| storage_error("opening", &self.path, error))?;
         let connection = self.connection.insert(connected);
         let settings =
-            sqlx::query("SELECT journal_mode, synchronous FROM pragma_journal_mode, pragma_synchronous")
+            sqlx::query("SELECT journal_mode, synchronous FROM pragma_journal_mode, pragma_synchronous, pragma_fullfsync WHERE fullfsync")
                 .fetch_one(&mut *connection)
                 .await
                 .and_then(|row| Ok((row.try_get::<String, _>(0)?, row.try_get::<i64, _>(1)?)))

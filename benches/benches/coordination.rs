@@ -76,7 +76,7 @@ async fn idle_watches(
     handles: &[Handle<Coordinator>],
     [watched, plain]: [&Service<Coordinator>; 2],
 ) {
-    let wait = |key| handles[key % handles.len()].wait_for(&format!("idle/{key}"), |_| false);
+    let wait = |key: usize| handles[key % handles.len()].wait_for(&format!("idle/{key}"), |_| false);
     let mut watches: JoinSet<_> = (0..WATCHES).map(wait).collect();
     sleep(Duration::from_secs(2)).await;
     for callers in [1, 64] {

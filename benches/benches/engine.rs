@@ -67,11 +67,11 @@ fn runtime() -> Runtime {
 /// Times a number of callers that each send a number of requests.
 type Subject<'a> = Box<dyn Fn(u64, u64) -> Duration + 'a>;
 
-fn subject<'a, T: Clone + Send + 'static, F, R, E>(
-    runtime: &'a Runtime,
+fn subject<T: Clone + Send + 'static, F, R, E>(
+    runtime: &Runtime,
     target: T,
     request: fn(&T) -> F,
-) -> Subject<'a>
+) -> Subject<'_>
 where
     F: Future<Output = Result<R, E>> + Send + 'static,
 {

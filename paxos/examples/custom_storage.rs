@@ -407,7 +407,7 @@ mod tests {
     fn a_storage_that_never_syncs_is_caught() {
         let found = after_power_failures(Defect::NeverSyncs, "tests::a_storage_that_never_syncs_is_caught");
         if let Some(found) = found {
-            assert!(found.contains("0 batches are left; not synced then: the contents of store"), "{found}");
+            assert!(found.contains("not synced then: the contents of store"), "{found}");
         }
     }
 

@@ -70,6 +70,15 @@ pub fn sync(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Has a file system that does not [overwrite in place](overwrites_in_place) finish its pending deletions.
+pub fn sync_file_system(path: &Path) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if !overwrites_in_place(path) {
+        rustix::fs::syncfs(File::open(path)?)?;
+    }
+    sync(path)
+}
+
 /// Durably creates a directory and any missing parents. An existing directory is made durable too, because
 /// its creator may have crashed before syncing it.
 pub fn create(path: &Path) -> io::Result<()> {
@@ -217,7 +226,7 @@ pub fn is_media_error(error: &io::Error) -> bool {
 
 /// Whether `path` is or contains a file with data. A lock is none, and an empty directory may be a mount point.
 pub fn has_data(path: &Path) -> bool {
-    if path.ends_with("lock") || path.ends_with(LOST_AND_FOUND) {
+    if path.ends_with("lock") || path.ends_with("LOCK") || path.ends_with(LOST_AND_FOUND) {
         return false;
     }
     match fs::read_dir(path) {
@@ -226,22 +235,37 @@ pub fn has_data(path: &Path) -> bool {
     }
 }
 
-/// Creates a placeholder file that reserves `bytes` of disk space. Fails where `fallocate` is unavailable.
+/// Creates a placeholder file that reserves `bytes` of disk space. Fails where only writing does that.
 pub fn occupy(path: &Path, bytes: u64) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
+    #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd"))]
     {
         let file = private().write(true).create(true).truncate(true).open(path)?;
-        let occupied = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
-        if let Err(error) = occupied {
-            let _ = fs::remove_file(path);
-            return Err(error.into());
-        }
-        Ok(())
+        let occupy = || {
+            rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+            // ZFS on Linux reports success, but reserves nothing.
+            let reserved = std::os::unix::fs::MetadataExt::blocks(&file.metadata()?).saturating_mul(512);
+            if reserved < bytes { Err(ErrorKind::Unsupported.into()) } else { Ok(()) }
+        };
+        occupy().inspect_err(|_| drop(fs::remove_file(path)))
     }
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(not(any(target_os = "linux", target_os = "macos", target_os = "freebsd")))]
     {
         let _ = (path, bytes);
         Err(ErrorKind::Unsupported.into())
+    }
+}
+
+/// Whether writing into an [occupied](occupy) file is known to need no more space. On btrfs, ZFS and APFS it may.
+pub fn overwrites_in_place(path: &Path) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        // ext4, XFS and tmpfs.
+        rustix::fs::statfs(path).is_ok_and(|found| [0xef53, 0x5846_5342, 0x0102_1994].contains(&found.f_type))
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = path;
+        false
     }
 }
 

@@ -118,8 +118,8 @@ pub mod testing;
 pub mod transport;
 #[cfg(feature = "runtime")]
 pub mod typed;
-#[cfg_attr(not(feature = "std"), allow(dead_code))]
-mod varint;
+#[doc(hidden)]
+pub mod varint;
 #[cfg(feature = "std")]
 pub mod wire;
 

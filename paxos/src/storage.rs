@@ -199,8 +199,15 @@ pub struct Owner {
 pub fn next_incarnation(last: Incarnation) -> Incarnation {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let milliseconds = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
+    #[cfg(feature = "testing")]
+    let milliseconds =
+        milliseconds.saturating_add(CLOCK_ERROR_MS.load(core::sync::atomic::Ordering::Relaxed));
     Incarnation(last.0.saturating_add(1).max(milliseconds))
 }
+
+/// Puts the clock of a test's writer process ahead, because a correct clock hides a lost incarnation.
+#[cfg(feature = "testing")]
+pub(crate) static CLOCK_ERROR_MS: core::sync::atomic::AtomicU64 = core::sync::atomic::AtomicU64::new(0);
 
 /// The durable storage of one node, shared by its groups.
 ///

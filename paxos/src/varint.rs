@@ -4,10 +4,11 @@
 use bytes::BufMut;
 
 /// The maximum encoded length of a `u64`.
-pub(crate) const MAX_BYTES: usize = 10;
+pub const MAX_BYTES: usize = 10;
 
 /// Appends a number.
-pub(crate) fn put(mut number: u64, to: &mut impl BufMut) {
+#[inline]
+pub fn put(to: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
         to.put_u8(number as u8 | 0x80);
         number >>= 7;
@@ -16,7 +17,8 @@ pub(crate) fn put(mut number: u64, to: &mut impl BufMut) {
 }
 
 /// Decodes a number from the front of `from`. Returns `None` if it is truncated or exceeds 64 bits.
-pub(crate) fn take(from: &mut &[u8]) -> Option<u64> {
+#[inline]
+pub fn take(from: &mut &[u8]) -> Option<u64> {
     let mut bytes = from.iter();
     let (mut number, mut shift) = (0, 0);
     loop {
@@ -44,7 +46,7 @@ mod tests {
     fn numbers_round_trip_and_invalid_encodings_are_refused() {
         for number in [0, 1, 127, 128, 300, 1 << 35, u64::MAX - 1, u64::MAX] {
             let mut bytes = Vec::new();
-            put(number, &mut bytes);
+            put(&mut bytes, number);
             assert!(bytes.len() <= MAX_BYTES);
             for cut in 0..bytes.len() {
                 assert_eq!(take(&mut &bytes[..cut]), None);

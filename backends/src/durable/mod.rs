@@ -144,6 +144,8 @@ pub(crate) struct Store<E> {
     reserve: Reserve,
     /// Released when the disk fills up, so that a service can still commit what reads and deletes need.
     headroom: Reserve,
+    /// Otherwise every commit needs free space, even within a file that was preallocated.
+    overwrites_in_place: bool,
     /// Declared after `engine`, so that the lock is released only after the engine is dropped.
     directory: Directory,
 }
@@ -174,13 +176,23 @@ impl<E: Engine> Store<E> {
         engine: E,
     ) -> Result<Self, StorageError> {
         let directory = Directory::open(path, backend, owner)?;
-        let [mut reserve, headroom] =
-            [RESERVE, HEADROOM].map(|name| Reserve::open(path, name, E::OPENING_BYTES));
+        let overwrites_in_place = paxos::directory::overwrites_in_place(path);
+        let reserved =
+            E::OPENING_BYTES.max(if overwrites_in_place { 0 } else { space::MIN_OVERWRITE_RESERVE });
+        let [mut reserve, headroom] = [RESERVE, HEADROOM].map(|name| Reserve::open(path, name, reserved));
         if require(path, reserve.bytes()).is_err() {
             reserve.release();
         }
         space::release_inodes_if_needed(path);
-        Ok(Self { reserve, headroom, directory, engine, state: State::Opened, changes: Changes::default() })
+        Ok(Self {
+            reserve,
+            headroom,
+            overwrites_in_place,
+            directory,
+            engine,
+            state: State::Opened,
+            changes: Changes::default(),
+        })
     }
 
     async fn load(&mut self) -> Result<(Recovered, Ledger), StorageError> {
@@ -228,7 +240,12 @@ impl<E: Engine> Store<E> {
             Extent { changes: MAX_SWEPT_SLOTS.max(2 * batch.ops.len() as u64), bytes: E::MAX_SWEPT_BYTES };
         loop {
             let extent = ledger.extent(batch, swept);
-            match self.engine.ensure_space(extent, ledger) {
+            let mut ensured = self.engine.ensure_space(extent, ledger);
+            if !self.overwrites_in_place {
+                ensured = ensured
+                    .and_then(|()| require(self.directory.path(), 2 * extent.bytes + space::OVERWRITE_BYTES));
+            }
+            match ensured {
                 Err(StorageError::Full { .. }) if swept.changes > MIN_SWEPT_SLOTS => {
                     swept.changes = MIN_SWEPT_SLOTS;
                 }

@@ -31,6 +31,10 @@ const RECLAIM_FRACTION: u64 = 32;
 /// Smaller amounts are never worth reclaiming immediately.
 const MIN_RECLAIM_BYTES: u64 = 256 << 10;
 
+/// What a commit may need in addition to its records where overwriting takes new space, and the least reserve there.
+pub(super) const OVERWRITE_BYTES: u64 = 2 << 20;
+pub(super) const MIN_OVERWRITE_RESERVE: u64 = 16 << 20;
+
 /// Whether the disk is full enough that `dropped` bytes should be reclaimed immediately.
 pub(super) fn should_reclaim(store: &Path, dropped: u64) -> bool {
     dropped >= MIN_RECLAIM_BYTES
@@ -111,6 +115,9 @@ impl Reserve {
     pub(super) fn release(&mut self) -> bool {
         let is_released = std::mem::take(&mut self.exists) && fs::remove_file(&self.path).is_ok();
         if is_released {
+            // A copy-on-write file system frees the space only then.
+            let _ = directory::sync_file_system(&self.path.with_file_name(""));
+
             tracing::warn!(file = %self.path.display(), "disk full: released the reserved space");
         }
         is_released
@@ -124,12 +131,21 @@ impl Reserve {
         self.next_try = commit + RETRY_COMMITS;
         let free = directory::disk_space(&self.path.with_file_name("")).map_or(0, |space| space.free);
         if free / MIN_RESERVES_FREE >= self.bytes {
-            match directory::occupy(&self.path, self.bytes) {
+            match directory::occupy(&self.path, self.bytes).or_else(|_| self.write()) {
                 Ok(()) => self.exists = true,
-                // The filesystem does not support preallocation.
-                Err(_) => self.bytes = 0,
+                Err(_) => drop(fs::remove_file(&self.path)),
             }
         }
+    }
+
+    /// Random bytes, because a file system without preallocation may compress.
+    fn write(&self) -> std::io::Result<()> {
+        let mut contents = vec![0; self.bytes as usize];
+        fastrand::Rng::new().fill(&mut contents);
+        std::io::Write::write_all(
+            &mut directory::private().write(true).create_new(true).open(&self.path)?,
+            &contents,
+        )
     }
 }
 

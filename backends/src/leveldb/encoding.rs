@@ -56,18 +56,7 @@ pub(super) fn decode_key(key: &[u8]) -> Option<Key> {
     }
 }
 
-pub(super) fn put_varint(to: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        to.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    to.push(number as u8);
-}
-
-pub(super) fn take_varint(from: &mut &[u8]) -> Option<u64> {
-    let last = from.iter().take(10).position(|byte| *byte < 0x80)?;
-    Some(from.split_off(..=last)?.iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
-}
+pub(super) use paxos::varint::{put as put_varint, take as take_varint};
 
 pub(super) fn take_bytes<'a>(from: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
     from.split_off(..usize::try_from(length).ok()?)

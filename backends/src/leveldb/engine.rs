@@ -54,6 +54,8 @@ pub(crate) struct LevelDbEngine {
     head: Option<Head>,
     /// Set between `load` and `start`.
     loading: Option<Loading>,
+    /// Last, so that it outlasts the head.
+    lock: Option<fs::File>,
 }
 
 /// What `load` has found.
@@ -84,7 +86,7 @@ impl LevelDbEngine {
     pub(super) fn new(path: PathBuf, fail_at: u64) -> Self {
         let files = Files::new(path, fail_at);
         let (tables, manifest) = (Tables::new(files.clone()), FIRST_MANIFEST.into());
-        Self { files, manifest, table_bytes: TABLE_BYTES, tables, head: None, loading: None }
+        Self { files, manifest, table_bytes: TABLE_BYTES, tables, head: None, loading: None, lock: None }
     }
 
     fn head(&mut self) -> Result<&mut Head, StorageError> {
@@ -107,6 +109,7 @@ impl LevelDbEngine {
             files.replace(CURRENT, format!("{FIRST_MANIFEST}\n").as_bytes())?;
         }
         find(CURRENT)?;
+        self.lock = Some(files.lock()?);
         self.manifest = String::from_utf8_lossy(&files.read(CURRENT)?).trim_end().into();
         find(&self.manifest)?;
         let manifest = Manifest::decode(&files.read(&self.manifest)?)
@@ -317,6 +320,8 @@ impl Engine for LevelDbEngine {
     }
 
     async fn close(&mut self, _: &Ledger) -> Result<(), StorageError> {
-        self.head.take().ok_or_else(closed)?.sync()
+        self.head.take().ok_or_else(closed)?.sync()?;
+        self.lock = None;
+        Ok(())
     }
 }

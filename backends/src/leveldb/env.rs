@@ -104,7 +104,7 @@ impl Env for HeadEnv {
         Ok(())
     }
 
-    /// Does nothing, because the store's directory is already locked.
+    /// Does nothing, because the engine holds the lock.
     fn lock(&self, _: &Path) -> Result<FileLock> {
         Ok(FileLock { id: String::new() })
     }

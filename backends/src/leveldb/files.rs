@@ -61,6 +61,22 @@ impl Files {
         })
     }
 
+    /// Takes LevelDB's own lock, because a tool that opens the database deletes its log.
+    pub(super) fn lock(&self) -> Result<File, StorageError> {
+        let path = self.path.join("LOCK");
+        let file = self.run("opening", &path, || {
+            directory::private().write(true).create(true).truncate(false).open(&path)
+        })?;
+        #[cfg(unix)]
+        let is_locked =
+            rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok();
+        #[cfg(not(unix))]
+        let is_locked = file.try_lock().is_ok();
+        is_locked
+            .then_some(file)
+            .ok_or_else(|| StorageError::Locked { directory: self.path.display().to_string() })
+    }
+
     pub(super) fn list(&self) -> Result<Vec<String>, StorageError> {
         self.run("listing", &self.path, || {
             fs::read_dir(&self.path)?

@@ -44,6 +44,8 @@ impl Head {
             // An old log may end in a torn record, and anything appended after it would be unreadable.
             reuse_logs: false,
             reuse_manifest: false,
+            // No compression, so that a record can be read without the rest of its block.
+            compressor: 0,
             write_buffer_size: usize::MAX,
             ..Options::default()
         };

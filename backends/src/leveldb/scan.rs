@@ -7,7 +7,7 @@
 //! entry  = shared key length, further key length, value length, further key bytes, value
 //! ```
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use paxos::StorageError;
 
@@ -24,26 +24,56 @@ const TRAILER_BYTES: u64 = 5;
 pub(super) struct Version {
     pub(super) key: Key,
     pub(super) sequence: u64,
-    /// Where the record is in the file. `None` for a deletion.
+    /// Where the record is in the file, or among its [`Compressed`] blocks. `None` for a deletion.
     pub(super) record: Option<Range<u64>>,
 }
 
+/// The blocks of a table that the original LevelDB has written with Snappy. Their contents get addresses beyond the end of
+/// the file.
+#[derive(Default)]
+pub(super) struct Compressed(Vec<(u64, Range<u64>)>);
+
+impl Compressed {
+    /// Like [`Reader::read`], for the range of any [`Version`].
+    pub(super) fn read(&self, table: &Reader, record: Range<u64>) -> Result<Vec<u8>, StorageError> {
+        let before = &self.0[..self.0.partition_point(|(address, _)| *address <= record.start)];
+        let Some((address, block)) = before.last() else { return table.read(record) };
+        let within = (record.start - address) as usize..(record.end - address) as usize;
+        Ok(contents(&table.read(block.clone())?)
+            .and_then(|it| it.get(within).map(Vec::from))
+            .unwrap_or_default())
+    }
+}
+
 /// Visits the versions in key order, each key's newest first. Returns `false` if it has skipped a damaged block.
-pub(super) fn scan(table: &Reader, bytes: u64, mut visit: impl FnMut(Version)) -> Result<bool, StorageError> {
+pub(super) fn scan(
+    table: &Reader,
+    bytes: u64,
+    compressed: &mut Compressed,
+    mut visit: impl FnMut(Version),
+) -> Result<bool, StorageError> {
     let damaged = || StorageError::Corrupt(format!("{}: the table's index is damaged", table.path.display()));
     let footer = table.read(bytes.saturating_sub(FOOTER_BYTES)..bytes)?;
     let from = &mut &footer[..];
     let index = take_handle(from, bytes).and_then(|_| take_handle(from, bytes)).ok_or_else(damaged)?;
     let mut blocks = Vec::new();
-    let indexed = entries(&table.read(index)?, |_, _, mut handle| {
+    let indexed = entries(&contents(&table.read(index)?).unwrap_or_default(), |_, _, mut handle| {
         take_handle(&mut handle, bytes).map(|it| blocks.push(it))
     });
     indexed.ok_or_else(damaged)?;
-    let mut is_intact = true;
+    let (mut is_intact, mut unused) = (true, bytes);
     for block in blocks {
-        let scanned = entries(&table.read(block.clone())?, |key, offset, value| {
+        let stored = table.read(block.clone())?;
+        let contents = contents(&stored).unwrap_or(Cow::Borrowed(&[]));
+        let mut address = block.start;
+        if let Cow::Owned(expanded) = &contents {
+            address = unused;
+            unused += expanded.len() as u64;
+            compressed.0.push((address, block));
+        }
+        let scanned = entries(&contents, |key, offset, value| {
             let (key, tag) = key.split_last_chunk()?;
-            let (tag, at) = (u64::from_le_bytes(*tag), block.start + offset as u64);
+            let (tag, at) = (u64::from_le_bytes(*tag), address + offset as u64);
             if let Some(key) = decode_key(key) {
                 let record = (tag & 0xff != 0).then_some(at..at + value.len() as u64);
                 visit(Version { key, sequence: tag >> 8, record });
@@ -62,10 +92,19 @@ fn take_handle(from: &mut &[u8], file_bytes: u64) -> Option<Range<u64>> {
     (end <= file_bytes).then_some(at..end)
 }
 
+/// An intact block without its trailer, decompressed if necessary.
+fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let (checked, _) = block.split_last_chunk().filter(|(checked, stored)| checksum(checked) == **stored)?;
+    match checked.split_last()? {
+        (0, plain) => Some(plain.into()),
+        (1, packed) => snap::raw::Decoder::new().decompress_vec(packed).ok().map(Cow::Owned),
+        _ => None,
+    }
+}
+
 /// Visits each key of an uncompressed block, with the offset of its value and that value.
 fn entries(block: &[u8], mut visit: impl FnMut(&[u8], usize, &[u8]) -> Option<()>) -> Option<()> {
-    let (checked, _) = block.split_last_chunk().filter(|(checked, stored)| checksum(checked) == **stored)?;
-    let (body, restarts) = checked.strip_suffix(&[0])?.split_last_chunk()?;
+    let (body, restarts) = block.split_last_chunk()?;
     let length = body.len().checked_sub((u32::from_le_bytes(*restarts) as usize).checked_mul(4)?)?;
     let (from, mut key) = (&mut body.get(..length)?, Vec::new());
     while !from.is_empty() {

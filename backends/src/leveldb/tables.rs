@@ -13,7 +13,7 @@ use super::{
     encoding::{KEY_BYTES, encode_key, sort_key},
     files::{Files, Reader},
     manifest::TableFile,
-    scan::{Version, scan},
+    scan::{Compressed, Version, scan},
 };
 use crate::durable::{GroupMap, Key, SlotMap, Visit};
 
@@ -34,6 +34,7 @@ fn size(record: Option<&Range<u64>>) -> u64 {
 
 struct Table {
     file: TableFile,
+    compressed: Compressed,
     /// The [`size`] of all its versions.
     bytes: u64,
     /// The [`size`] of those that are in the index.
@@ -132,12 +133,18 @@ impl Tables {
         file: TableFile,
         mut visit: impl FnMut(Version),
     ) -> Result<bool, StorageError> {
-        let mut table = Table { file, bytes: 0, live_bytes: 0, has_deletions: false };
-        let is_intact = scan(&self.files.open(&table.file.name())?, table.file.bytes, |version| {
-            table.bytes += size(version.record.as_ref());
-            table.has_deletions |= version.record.is_none();
-            visit(version);
-        })?;
+        let mut table =
+            Table { file, compressed: Compressed::default(), bytes: 0, live_bytes: 0, has_deletions: false };
+        let is_intact = scan(
+            &self.files.open(&table.file.name())?,
+            table.file.bytes,
+            &mut table.compressed,
+            |version| {
+                table.bytes += size(version.record.as_ref());
+                table.has_deletions |= version.record.is_none();
+                visit(version);
+            },
+        )?;
         self.by_rank.insert(rank, table);
         Ok(is_intact)
     }
@@ -176,7 +183,9 @@ impl Tables {
             _ if !self.files.path.join(table.file.name()).exists() => return Ok(Some(Bytes::new())),
             _ => self.files.open(&table.file.name())?,
         };
-        Ok(Some(self.open.insert((place.table, reader)).1.read(place.range.clone())?.into()))
+        Ok(Some(
+            table.compressed.read(&self.open.insert((place.table, reader)).1, place.range.clone())?.into(),
+        ))
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = &TableFile> {

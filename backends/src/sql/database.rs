@@ -14,6 +14,7 @@ use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
     Fingerprint, MigrationError, Options, SqlMachine, SqlService,
+    behavior::Behavior,
     error::with_path,
     ffi::lock,
     files,
@@ -157,7 +158,19 @@ impl<S: SqlService> Database<S> {
         self.run_migrations(group, Some(unix_ms)).await
     }
 
+    /// Stops a rolling upgrade to another SQLite at its first node, even if no command arrives meanwhile.
+    async fn agree_on_behavior(&self, group: &Group) -> Result<(), MigrationError> {
+        let own = Behavior::own().await.map_err(|error| MigrationError::OtherSqlite(error.to_string()))?;
+        // After an error, the check before each command remains.
+        let stored = async || self.read(Behavior::stored).await.ok().flatten();
+        if own != Behavior::legacy() && stored().await.is_none() {
+            migration::propose_idempotent(group, own.encode()).await?;
+        }
+        own.check(stored().await.unwrap_or(own), S::UNAFFECTED_BY).map_err(MigrationError::OtherSqlite)
+    }
+
     async fn run_migrations(&self, group: &Group, unix_ms: Option<i64>) -> Result<(), MigrationError> {
+        self.agree_on_behavior(group).await?;
         let done = self.read(async |connection| {
             sqlx::query_scalar("SELECT script FROM paxos_migrations ORDER BY version")
                 .fetch_all(connection)

@@ -7,6 +7,7 @@ use sqlx::{ConnectOptions, SqliteConnection, sqlite::SqliteConnectOptions};
 use super::{
     Value,
     ffi::{self, Collation, ServiceFunction},
+    files::flushing,
 };
 
 /// The functions and collations that [`SqlService::extend`](super::SqlService::extend) adds to every connection.
@@ -44,7 +45,7 @@ impl Extensions {
     }
 
     pub(super) async fn connect(&self, options: SqliteConnectOptions) -> sqlx::Result<SqliteConnection> {
-        let mut connection = options.disable_statement_logging().connect().await?;
+        let mut connection = flushing(options).disable_statement_logging().connect().await?;
         let mut locked = connection.lock_handle().await?;
         for (name, arguments, function) in &self.functions {
             ffi::define_function(&mut locked, name, *arguments, Arc::clone(function))?;

@@ -354,7 +354,7 @@ pub(super) async fn sync_database(connection: &mut SqliteConnection) -> sqlx::Re
         let out = (&raw mut file).cast();
         check(sys::sqlite3_file_control(db, c"main".as_ptr(), sys::SQLITE_FCNTL_FILE_POINTER, out))?;
         let sync = file.as_ref().and_then(|file| file.pMethods.as_ref()?.xSync);
-        Ok(check(sync.map_or(sys::SQLITE_MISUSE, |sync| sync(file, sys::SQLITE_SYNC_NORMAL)))?)
+        Ok(check(sync.map_or(sys::SQLITE_MISUSE, |sync| sync(file, sys::SQLITE_SYNC_FULL)))?)
     }
 }
 

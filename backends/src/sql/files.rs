@@ -100,3 +100,8 @@ impl Drop for Temporary {
         }
     }
 }
+
+/// On macOS, a plain `fsync` leaves the data in the drive's cache.
+pub(super) fn flushing(options: sqlx::sqlite::SqliteConnectOptions) -> sqlx::sqlite::SqliteConnectOptions {
+    options.pragma("fullfsync", "ON")
+}

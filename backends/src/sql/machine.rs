@@ -18,6 +18,7 @@ use paxos::{
 
 use super::{
     Outcome, SqlService,
+    behavior::Behavior,
     error::with_path,
     ffi::lock,
     files,
@@ -108,13 +109,22 @@ impl<S: SqlService> SqlMachine<S> {
         let writer = self.writer.as_mut().ok_or_else(closed)?;
         let failure =
             |error| MachineError(format!("slot {}: {}", command.slot, failure(&self.readers, error).0));
+        if let Some(declared) = Behavior::decode(&command.payload) {
+            return writer.declare_behavior(declared).map(|()| Bytes::new()).map_err(failure);
+        }
+        let migration = Migration::decode(&command.payload);
+        if migration.is_some() {
+            // Any other behavior is declared before the first migration.
+            writer.declare_behavior(Behavior::legacy()).map_err(failure)?;
+        }
+        command.track(|| writer.check_behavior::<S>().map_err(MachineError::outdated))?;
         if timer::is_command(&command.payload) {
             let read = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
             return timer::apply(command, writer, read, |writer, due| {
                 writer.apply::<S>(due, watch).map_err(failure)
             });
         }
-        if let Some(migration) = Migration::decode(&command.payload) {
+        if let Some(migration) = migration {
             paxos::service::changed_all();
             let outcome = command.track(|| writer.migrate::<S>(&migration, watch)).map_err(failure)?;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
@@ -272,6 +282,10 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
         let readers = Arc::clone(&self.readers);
         let _no_vacuum = lock(&readers.is_open);
+        // Only a backup gives a database data before it belongs to a log.
+        if self.state().provenance.is_none() && self.applied() > Slot::ZERO {
+            self.write(Writer::adopt_behavior)?;
+        }
         self.write(|writer| writer.set_provenance(Some(provenance)))
     }
 

@@ -15,6 +15,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::{
     Error, SqlService, Transaction,
+    behavior::Behavior,
     digest::{self, Table},
     orphans::Orphans,
     policy::Caller,
@@ -40,6 +41,9 @@ pub enum MigrationError {
         /// The error text.
         reason: String,
     },
+    /// This program's SQLite computes other results than that of the group; see [`SqlService::UNAFFECTED_BY`].
+    #[error("{0}")]
+    OtherSqlite(String),
     /// This node cannot propose the migration.
     #[error("cannot propose a migration: {0}")]
     Propose(#[from] ProposeError),
@@ -169,13 +173,24 @@ pub fn migration_commands<S: SqlService>(unix_ms: i64) -> Vec<Bytes> {
         script: (*script).to_owned(),
         unix_ms: Some(unix_ms),
     };
-    (1..).zip(S::MIGRATIONS).map(|it| Command::Bare(migration(it).encode()).encode()).collect()
+    let declaration =
+        futures_executor::block_on(Behavior::own()).ok().filter(|own| *own != Behavior::legacy());
+    let migrations = (1..).zip(S::MIGRATIONS).map(|it| migration(it).encode());
+    declaration
+        .map(Behavior::encode)
+        .into_iter()
+        .chain(migrations)
+        .map(|it| Command::Bare(it).encode())
+        .collect()
 }
 
 /// One line for a payload that is a migration, or a request for fingerprints.
 pub fn describe_builtin(payload: &[u8]) -> Option<String> {
     if payload == super::fingerprint::COMMAND {
         return Some("a comparison of the replicas".into());
+    }
+    if Behavior::decode(payload).is_some() {
+        return Some("the behavior of SQLite".into());
     }
     let Migration { version, script, .. } = Migration::decode(payload)?;
     let words: Vec<_> =

@@ -28,6 +28,7 @@
 //! `Node::shutdown` interrupts commands that have run for a second; they run again after the restart. Rust code
 //! that loops or blocks without running a statement cannot be interrupted.
 
+mod behavior;
 mod database;
 mod digest;
 mod error;

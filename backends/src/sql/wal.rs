@@ -108,7 +108,7 @@ impl Wal {
 
 /// Copies as much of the WAL into the database as the readers allow, without blocking the writer.
 async fn checkpoint(path: &Path) -> sqlx::Result<()> {
-    let options = SqliteConnectOptions::new().filename(path);
+    let options = super::files::flushing(SqliteConnectOptions::new().filename(path));
     let mut connection = options.disable_statement_logging().connect().await?;
     sqlx::raw_sql("PRAGMA wal_checkpoint(PASSIVE)").execute(&mut connection).await?;
     // Sync explicitly. SQLite syncs only once the whole WAL is copied, which would leave all the I/O to

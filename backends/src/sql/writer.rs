@@ -7,7 +7,9 @@ use paxos::{Provenance, Slot, directory, service::Context};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 
 use super::{
-    Error, Outcome, SqlService, Transaction, digest,
+    Error, Outcome, SqlService, Transaction,
+    behavior::Behavior,
+    digest,
     fault::{self, Cause},
     ffi::HookedConnection,
     files,
@@ -25,7 +27,7 @@ const FORMAT: i64 = 1;
 /// fail those migrations, so it must refuse the file.
 const FORMAT_WITH_ORPHANS: i64 = 2;
 
-/// `paxos_state` has one row. A backup has `paxos_migrations` only.
+/// `paxos_state` has one row, and perhaps another for the [`Behavior`]. A backup has `paxos_migrations` only.
 const SCHEMA: &str = "
     CREATE TABLE paxos_state (format INTEGER NOT NULL, applied INTEGER NOT NULL, digest INTEGER NOT NULL, provenance BLOB);
     CREATE TABLE IF NOT EXISTS paxos_migrations (version INTEGER PRIMARY KEY, script TEXT NOT NULL);";
@@ -56,6 +58,8 @@ pub(super) struct Writer {
     state: State,
     /// Whether the schema has, or once had, a deferred foreign key. Without one, the probe is unnecessary.
     may_defer: bool,
+    /// That of this program, and that of the group.
+    behavior: (Behavior, Option<Behavior>),
     wal: Wal,
     /// Commits are not synced; syncing this file makes all of them durable.
     wal_file: Arc<File>,
@@ -91,8 +95,16 @@ impl Writer {
         connection.execute(PROBE)?;
         let deferred = sqlx::query_scalar("SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%deferred%'");
         let may_defer = block_on(deferred.persistent(false).fetch_one(connection.sqlx()))?;
+        let behavior = (block_on(Behavior::own())?, block_on(Behavior::stored(connection.sqlx()))?);
         let transaction = Transaction::new(connection, options.max_result_bytes);
-        Ok(Self { transaction, state, may_defer, wal: Wal::new(page_bytes), wal_file: Arc::new(wal_file) })
+        Ok(Self {
+            transaction,
+            state,
+            may_defer,
+            behavior,
+            wal: Wal::new(page_bytes),
+            wal_file: Arc::new(wal_file),
+        })
     }
 
     pub(super) fn close(mut self) -> sqlx::Result<()> {
@@ -115,6 +127,23 @@ impl Writer {
         block_on(update.persistent(false).execute(self.connection().sqlx()))?;
         self.state.provenance = provenance;
         Ok(self.wal_file.sync_data()?)
+    }
+
+    /// Makes this program's behavior that of a new group, which starts from this data.
+    pub(super) fn adopt_behavior(&mut self) -> sqlx::Result<()> {
+        self.behavior.1 = Some(self.behavior.0);
+        block_on(self.behavior.0.store(self.connection().sqlx()))
+    }
+
+    /// Gives the group a behavior, unless it has one.
+    pub(super) fn declare_behavior(&mut self, declared: Behavior) -> sqlx::Result<()> {
+        let stored = block_on(Behavior::stored(self.connection().sqlx()))?;
+        self.behavior.1 = stored.or(Some(declared));
+        stored.map_or_else(|| block_on(declared.store(self.connection().sqlx())), |_| Ok(()))
+    }
+
+    pub(super) fn check_behavior<S: SqlService>(&self) -> Result<(), String> {
+        self.behavior.1.map_or(Ok(()), |group| self.behavior.0.check(group, S::UNAFFECTED_BY))
     }
 
     /// Starts the transaction of a batch.
@@ -330,5 +359,8 @@ async fn adopt<S: SqlService>(
         .bind(provenance.map(|provenance| provenance.to_bytes().to_vec()))
         .execute(connection.sqlx())
         .await?;
+    if provenance.is_some() {
+        Behavior::own().await?.store(connection.sqlx()).await?;
+    }
     Ok(connection.execute("COMMIT")?)
 }

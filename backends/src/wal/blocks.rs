@@ -31,16 +31,7 @@ pub(super) struct BlockFile {
 
 impl BlockFile {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        Self::open_as(path, OpenOptions::new().read(true).write(true))
-    }
-
-    /// Creates an empty file, which must not exist yet.
-    pub(super) fn create(path: &Path) -> io::Result<Self> {
-        Self::open_as(path, paxos::directory::private().write(true).create_new(true))
-    }
-
-    fn open_as(path: &Path, options: &OpenOptions) -> io::Result<Self> {
-        let file = options.open(path)?;
+        let file = OpenOptions::new().read(true).write(true).open(path)?;
         let direct = open_direct(path).ok();
         Ok(Self { file, direct })
     }
@@ -161,7 +152,7 @@ mod tests {
     fn direct_and_buffered_writes_are_both_readable() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("file");
-        let mut file = BlockFile::create(&path).expect("a new file");
+        let mut file = File::create(&path).and_then(|_| BlockFile::open(&path)).expect("a new file");
         let mut blocks = Blocks::default();
         blocks.zeroed(3 * BLOCK_BYTES).fill(1);
         file.write_all_at(blocks.as_slice(), 0).expect("aligned");

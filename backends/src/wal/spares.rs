@@ -35,6 +35,8 @@ const MAX_DISK_FRACTION: u64 = 4;
 /// Files are filled in chunks of this size, with pauses in between, so that concurrent commits are not
 /// delayed for long.
 const STEP_BYTES: usize = 128 << 10;
+/// Keeps the page cache from buffering a whole file and writing it in one burst.
+const MAX_UNSYNCED_BYTES: u64 = 4 << 20;
 
 /// A file that is not in use as a segment.
 #[derive(Debug)]
@@ -241,7 +243,7 @@ impl Drop for Spares {
     }
 }
 
-/// Creates a file that reads as zeros and owns its disk space, and syncs it. An incomplete file is deleted.
+/// Creates a file that reads as zeros and, if possible, owns its disk space, and syncs it. An incomplete file is deleted.
 fn prepare(path: PathBuf, bytes: u64, is_urgent: &AtomicBool) -> Result<Spare, StorageError> {
     match fill(&path, bytes, is_urgent) {
         Ok(()) => Ok(Spare { path, bytes }),
@@ -253,24 +255,27 @@ fn prepare(path: PathBuf, bytes: u64, is_urgent: &AtomicBool) -> Result<Spare, S
 }
 
 fn fill(path: &Path, bytes: u64, is_urgent: &AtomicBool) -> io::Result<()> {
-    // Without `fallocate`, only writing the whole file reserves its space.
-    let is_allocated = directory::occupy(path, bytes).is_ok();
-    let mut file = if is_allocated { BlockFile::open(path)? } else { BlockFile::create(path)? };
+    match directory::occupy(path, bytes) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            return Err(error);
+        }
+        // On such a file system, the store checks the free space before each commit.
+        Err(_) => directory::private().write(true).create_new(true).open(path)?.set_len(bytes)?,
+        Ok(()) => {}
+    }
+    let mut file = BlockFile::open(path)?;
     let mut zeros = Blocks::default();
     zeros.zeroed(STEP_BYTES);
     let mut filled = 0;
-    while filled < bytes && !(is_allocated && is_urgent.load(Ordering::Relaxed)) {
+    while filled < bytes && !is_urgent.load(Ordering::Relaxed) {
         zeros.truncate(usize::try_from(bytes - filled).unwrap_or(STEP_BYTES));
         let began = Instant::now();
         file.write_all_at(zeros.as_slice(), filled)?;
-        if !file.is_direct() {
-            // Otherwise the page cache would buffer the whole file and write it in one burst.
+        filled += zeros.as_slice().len() as u64;
+        if !file.is_direct() && filled.is_multiple_of(MAX_UNSYNCED_BYTES) {
             file.sync_all()?;
         }
-        filled += zeros.as_slice().len() as u64;
-        if !is_urgent.load(Ordering::Relaxed) {
-            thread::park_timeout(began.elapsed());
-        }
+        thread::park_timeout(began.elapsed());
     }
     file.sync_all()
 }

@@ -13,3 +13,5 @@ mod power;
 mod services;
 mod small_disk;
 mod support;
+mod systems;
+mod violations;

@@ -190,11 +190,11 @@ impl RaftNetworkV2<Types> for Line {
     }
 
     /// Pipelines the requests, which the default does not.
-    fn stream_append<'s, S>(
-        &'s mut self,
+    fn stream_append<S>(
+        &mut self,
         requests: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Sent<BoxStream<'s, Sent<AppendResult<Types>>>>>
+    ) -> BoxFuture<'_, Sent<BoxStream<'_, Sent<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {

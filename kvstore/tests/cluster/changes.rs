@@ -329,10 +329,9 @@ fn the_manuals_consumer_copies_and_follows_in_every_mode() {
         });
         for class in clients {
             ask::<()>(&mut client, "FLUSHALL");
-            let (limit, script) = (TIMEOUT.as_secs().to_string(), [consumer, CHECK_COPY].concat());
-            let arguments =
-                [&limit, python, "-c", &script, class, &HOST.to_string(), &cluster.resp[0].to_string()];
-            let output = Command::new("timeout").args(arguments).output().unwrap();
+            let script = [consumer, CHECK_COPY].concat();
+            let arguments = ["-c", &script, class, &HOST.to_string(), &cluster.resp[0].to_string()];
+            let output = kvstore_testkit::with_timeout(python).args(arguments).output().unwrap();
             assert!(
                 output.status.success(),
                 "{mode:?}, {class}: {}",

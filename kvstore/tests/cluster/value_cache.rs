@@ -227,6 +227,9 @@ fn a_corrupt_store_is_repaired_from_another_node_while_running_and_at_startup() 
 
 #[test]
 fn a_node_whose_program_was_replaced_restarts_for_a_repair_and_feeds_the_watchdog_meanwhile() {
+    if !cfg!(target_os = "linux") {
+        return kvstore_testkit::skip("only Linux can start a deleted program");
+    }
     let mut cluster = start(2, &[]);
     cluster.kill(1);
     cluster.flags.extend(CACHE.map(String::from));

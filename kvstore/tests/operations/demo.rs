@@ -36,8 +36,8 @@ fn wait_for_line(lines: &mut impl BufRead, wanted: &str) -> String {
 
 /// The processes that the demo started.
 fn children(demo: &Child) -> Vec<u32> {
-    let path = format!("/proc/{0}/task/{0}/children", demo.id());
-    let text = std::fs::read_to_string(path).expect("its children");
+    let listed = std::process::Command::new("pgrep").args(["-P", &demo.id().to_string()]).output();
+    let text = String::from_utf8_lossy(&listed.expect("pgrep runs").stdout).into_owned();
     text.split_ascii_whitespace().map(|pid| pid.parse().expect("a process id")).collect()
 }
 

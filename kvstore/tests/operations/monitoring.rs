@@ -87,6 +87,9 @@ fn panels_are_valid_select_one_job_and_tolerate_a_long_scrape_interval() {
 
 #[test]
 fn every_metric_in_the_rules_and_the_dashboard_exists() {
+    if !cfg!(target_os = "linux") {
+        return kvstore_testkit::skip("only Linux has all `process_` metrics");
+    }
     let archive = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start(1, &["--archive", &format!("file://{}", archive.path().display())]);
     let page = eventually("the metrics page", || http::metrics(cluster.http[0]));

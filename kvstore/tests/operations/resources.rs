@@ -79,7 +79,9 @@ fn idle_connections_cannot_exhaust_file_descriptors() {
         let connected = node.metric("kvstore_connected_clients");
         if connected.to_bits() == places.to_bits() { Ok(()) } else { Err(connected) }
     });
-    assert!(node.metric("process_open_fds") < node.metric("process_max_fds"));
+    if cfg!(target_os = "linux") {
+        assert!(node.metric("process_open_fds") < node.metric("process_max_fds"));
+    }
     assert!(node.set("no place").is_err());
     let code = http::get(node.cluster.http[0], "/livez").expect("HTTP is served").status;
     assert_eq!(code, 200);
@@ -191,7 +193,7 @@ fn json_logs_have_one_object_per_line() {
 
 #[test]
 fn shell_completions_and_man_pages_are_generated() {
-    let script = r#"source <("$0" completions bash); COMP_WORDS=(kvstore bac) COMP_CWORD=1
+    let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(kvstore bac) COMP_CWORD=1
         _kvstore kvstore bac kvstore; echo "${COMPREPLY[@]}""#;
     assert_eq!(Command::new("bash").args(["-c", script, program()]).output().unwrap().stdout, b"backup\n");
     let pages = tempfile::tempdir().unwrap();

@@ -84,9 +84,19 @@ fn newest_slot(found: &Found) -> Slot {
     found.newest.as_ref().map_or(Slot::ZERO, |header| header.upto)
 }
 
-/// Changes when Linux restarts. It is constant on other systems.
+/// Changes when the operating system restarts. Where that cannot be detected, it changes with the process.
 fn boot_id() -> u32 {
-    crc32c::crc32c(&std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default())
+    static ID: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
+        let sysctl =
+            |program| Some(std::process::Command::new(program).arg("kern.boottime").output().ok()?.stdout);
+        let id = match std::env::consts::OS {
+            "macos" => sysctl("/usr/sbin/sysctl"),
+            "freebsd" => sysctl("/sbin/sysctl"),
+            _ => std::fs::read("/proc/sys/kernel/random/boot_id").ok(),
+        };
+        id.filter(|id| !id.is_empty()).map_or_else(|| fastrand::u32(..), |id| crc32c::crc32c(&id))
+    });
+    *ID
 }
 
 /// Wakes the groups when the node halts, since they check for that only at the start of an iteration.

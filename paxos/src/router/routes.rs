@@ -59,7 +59,7 @@ impl Routes {
             return Err(self.unknown(machine));
         }
         let mut command = Vec::with_capacity(varint::MAX_BYTES + payload.len());
-        varint::put(machine.0.into(), &mut command);
+        varint::put(&mut command, machine.0.into());
         command.extend_from_slice(payload);
         Ok(command.into())
     }
@@ -114,7 +114,7 @@ pub(super) fn not_routed(id: Option<MachineId>) -> Bytes {
     };
     let mut reply = Vec::with_capacity(1 + varint::MAX_BYTES);
     reply.push(UNKNOWN);
-    varint::put(id.0.into(), &mut reply);
+    varint::put(&mut reply, id.0.into());
     reply.into()
 }
 

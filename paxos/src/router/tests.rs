@@ -90,7 +90,7 @@ fn router() -> Router {
 
 fn command(machine: MachineId, payload: &str) -> Bytes {
     let mut command = Vec::new();
-    varint::put(machine.0.into(), &mut command);
+    varint::put(&mut command, machine.0.into());
     command.extend_from_slice(payload.as_bytes());
     command.into()
 }

@@ -75,11 +75,11 @@ impl Frozen {
         sessions.sort_unstable_by_key(|(_, session)| session.used);
         let mut bytes = Vec::new();
         for word in self.limits.words() {
-            varint::put(word, &mut bytes);
+            varint::put(&mut bytes, word);
         }
         for number in [self.clock_ms, self.opening.lead_ms, self.last_id.0, self.hash, sessions.len() as u64]
         {
-            varint::put(number, &mut bytes);
+            varint::put(&mut bytes, number);
         }
         for (index, session) in sessions {
             for number in [
@@ -91,19 +91,19 @@ impl Frozen {
                 session.next,
                 session.ahead.len() as u64,
             ] {
-                varint::put(number, &mut bytes);
+                varint::put(&mut bytes, number);
             }
             for sequence in &session.ahead {
-                varint::put(*sequence, &mut bytes);
+                varint::put(&mut bytes, *sequence);
             }
             let none = SessionReplies::default();
             let cached = &self.replies.get(index).unwrap_or(&none).cached;
-            varint::put(cached.len() as u64, &mut bytes);
+            varint::put(&mut bytes, cached.len() as u64);
             for CachedReply { sequence, age, reply } in cached {
                 // Strip the `Answer::REPLY` tag.
                 let reply = reply.get(1..).unwrap_or_default();
                 for number in [*sequence, *age, reply.len() as u64] {
-                    varint::put(number, &mut bytes);
+                    varint::put(&mut bytes, number);
                 }
                 bytes.extend_from_slice(reply);
             }

@@ -55,8 +55,8 @@ impl Call {
     pub fn put(&self, to: &mut impl BufMut) {
         to.put_u8(CALL);
         to.put_u64_le(self.session.0);
-        varint::put(self.sequence, to);
-        varint::put(self.sequence.saturating_sub(self.acked), to);
+        varint::put(to, self.sequence);
+        varint::put(to, self.sequence.saturating_sub(self.acked));
         to.put_u64_le(self.stamp_ms);
     }
 
@@ -117,13 +117,13 @@ impl Command {
             Self::Call(call, payload) => return call.encode(payload),
             Self::Open { ttl_ms, stamp_ms } => {
                 bytes.push(OPEN);
-                varint::put(*ttl_ms, &mut bytes);
-                varint::put(*stamp_ms, &mut bytes);
+                varint::put(&mut bytes, *ttl_ms);
+                varint::put(&mut bytes, *stamp_ms);
             }
             Self::Close { session, stamp_ms } => {
                 bytes.push(CLOSE);
-                varint::put(session.0, &mut bytes);
-                varint::put(*stamp_ms, &mut bytes);
+                varint::put(&mut bytes, session.0);
+                varint::put(&mut bytes, *stamp_ms);
             }
             Self::Bare(payload) => {
                 bytes.push(BARE);
@@ -227,7 +227,7 @@ impl Answer {
         let number = |kind: u8, number| {
             let mut bytes = Vec::with_capacity(1 + varint::MAX_BYTES);
             bytes.push(kind);
-            varint::put(number, &mut bytes);
+            varint::put(&mut bytes, number);
             bytes.into()
         };
         match self {

@@ -1,6 +1,9 @@
 //! The conformance suite for [`SnapshotStore`], [`CheckpointStore`](crate::snapshot::CheckpointStore) and
 //! [`MetadataStore`](crate::snapshot::MetadataStore).
 //!
+//! [`check_durable`] adds power failures and damaged files. Neither can check how a store handles a full or failing disk or
+//! another version's format, or that `write_metadata` is fast.
+//!
 //! One macro call in a test file turns every check into a test:
 //!
 //! ```
@@ -29,6 +32,7 @@ macro_rules! ensure {
 }
 
 mod checkpoints;
+mod crashes;
 mod failure;
 mod fixture;
 mod metadata;
@@ -39,12 +43,12 @@ use self::checkpoints::{
     removing_snapshots_spares_newer_ones_and_the_checkpoint,
 };
 
-pub use self::failure::Failure;
 use self::failure::Outcome;
 use self::fixture::{
     A, B, Failing, Fixture, Open, gives, header, holds, holds_nothing, save, state, store_all, store_piece,
     whole,
 };
+pub use self::{crashes::check_durable, failure::Failure};
 
 use self::metadata::metadata_is_kept_by_group_and_kind_until_the_group_is_removed;
 
@@ -210,7 +214,11 @@ fn pieces_of_any_length_make_the_whole(fixture: &mut Fixture<'_>) -> Outcome {
         while pieces.len() < bytes.len() {
             let chunk = fixture.store().read_chunk(A, Slot(3), pieces.len() as u64, length)?;
             ensure!(chunk.total == bytes.len() as u64, "a total of {}", chunk.total);
-            ensure!(!chunk.data.is_empty(), "an empty chunk at offset {}", pieces.len());
+            ensure!(
+                (1..=length).contains(&chunk.data.len()),
+                "a chunk of {} bytes, for a limit of {length}",
+                chunk.data.len()
+            );
             pieces.extend(chunk.data);
         }
         ensure!(pieces == bytes, "chunks of {length} bytes do not add up to the snapshot");
@@ -232,6 +240,24 @@ fn a_transferred_snapshot_is_the_same(fixture: &mut Fixture<'_>) -> Outcome {
         fixture.reopen()?;
         holds(fixture.store(), A, upto, bytes)?;
     }
+    Ok(())
+}
+
+fn the_format_is_that_of_the_built_in_stores(fixture: &mut Fixture<'_>) -> Outcome {
+    let peer = crate::snapshot::MemorySnapshots::new();
+    store_all(&peer, 1, &fixture.transferred(A, 1, 100_000)?, 30_000)?;
+    holds(&peer, A, 1, 100_000)?;
+    save(&peer, A, 2, 100_000)?;
+    store_all(fixture.store(), 2, &whole(&peer, A, 2)?, 30_000)?;
+    holds(fixture.store(), A, 2, 100_000)
+}
+
+fn removing_a_group_ends_its_transfer(fixture: &mut Fixture<'_>) -> Outcome {
+    let sent = fixture.transferred(A, 9, 1_000)?;
+    store_piece(fixture.store(), 9, &sent, 0..500)?;
+    fixture.store().remove_group(A)?;
+    let stored = store_piece(fixture.store(), 9, &sent, 500..600)?;
+    ensure!(stored == Received::UpTo(0), "the transfer continues: {stored:?}");
     Ok(())
 }
 
@@ -422,6 +448,8 @@ suite! { ($)
     what_is_being_read_stays_readable,
     pieces_of_any_length_make_the_whole,
     a_transferred_snapshot_is_the_same,
+    the_format_is_that_of_the_built_in_stores,
+    removing_a_group_ends_its_transfer,
     an_incomplete_transfer_is_no_snapshot,
     a_transfer_goes_on_after_a_restart,
     a_piece_that_does_not_follow_changes_nothing,

@@ -240,6 +240,27 @@ async fn a_machine_that_blocks_delays_its_group_only() {
     node.shutdown().await.unwrap();
 }
 
+/// tokio keeps the task that a thread has woken last from the other threads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_machine_that_blocks_holds_up_at_most_one_caller_of_its_neighbor() {
+    let config = Config { storage_thread: true, ..config() };
+    let node = Node::spawn(config, Disk::new(1), Network::default().transport()).await.unwrap();
+    let neighbor = node.add_group(GroupId(0), members([1]), List::default()).await.unwrap();
+    node.add_group(GroupId(1), members([1]), List::default()).await.unwrap();
+    let (machine, gate) = List::gated();
+    let slow = node.add_group(GroupId(2), members([1]), machine).await.unwrap();
+    slow.propose(text("ready")).await.unwrap();
+    let mut callers: tokio::task::JoinSet<_> = (0..8).map(|_| neighbor.propose(text("before"))).collect();
+    let blocked = tokio::spawn(slow.propose(text("wait")));
+    gate.until_blocked().await;
+    while callers.len() > 1 {
+        callers.join_next().await.unwrap().unwrap().unwrap();
+    }
+    gate.open();
+    blocked.await.unwrap().unwrap();
+    node.shutdown().await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_fails_after_it_has_blocked_answers_the_requests_that_waited() {
     let config = Config { storage_thread: true, ..config() };

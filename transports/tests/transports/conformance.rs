@@ -130,6 +130,12 @@ enum Fault {
     TruncatesBatches,
     ReversesBatches,
     HidesBatchRefusals,
+    OverstatesItsLimit,
+    NeedsItsOwnRuntime,
+    RepeatsDisconnections,
+    AcceptsUnknownPeers,
+    SharesOneQueue,
+    IgnoresNewAddresses,
 }
 
 /// A transport that is correct except for one fault.
@@ -167,6 +173,9 @@ impl Faulty {
 impl Deliver for FaultyInbox {
     async fn deliver(&self, incoming: Incoming) -> Result<(), InboxClosed> {
         let Incoming::Frames(frames) = &incoming else {
+            if self.fault == Fault::RepeatsDisconnections && matches!(incoming, Incoming::Disconnected(_)) {
+                self.inner.deliver(incoming.clone()).await?;
+            }
             let hidden = match self.fault {
                 Fault::HidesDisconnections => matches!(incoming, Incoming::Disconnected(_)),
                 Fault::HidesConnections => matches!(incoming, Incoming::Connected(_)),
@@ -233,7 +242,16 @@ impl Transport for Faulty {
     }
 
     fn send(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
-        let result = self.inner.send(to, message);
+        let is_own_runtime = || tokio::runtime::Handle::current().metrics().num_workers() > 1;
+        let result = match self.fault {
+            Fault::OverstatesItsLimit if message.len() > 2 << 20 => Err(SendError::TooLarge),
+            Fault::NeedsItsOwnRuntime if !is_own_runtime() => Ok(()),
+            Fault::AcceptsUnknownPeers if to == NodeId(99) => Ok(()),
+            Fault::SharesOneQueue if to == NodeId(3) && self.refused.load(Ordering::SeqCst) > 0 => {
+                Err(SendError::Full)
+            }
+            _ => self.inner.send(to, message),
+        };
         if result == Err(SendError::Full) {
             self.refused.fetch_add(1, Ordering::SeqCst);
             match self.fault {
@@ -270,6 +288,9 @@ impl Transport for Faulty {
         let mut known = self.peers.lock().unwrap();
         if self.fault == Fault::KeepsFormerPeers {
             known.extend_from_slice(peers);
+        } else if self.fault == Fault::IgnoresNewAddresses {
+            let has_moved = |peer: &Peer| known.iter().any(|old| old.node == peer.node && old != peer);
+            *known = peers.iter().filter(|peer| !has_moved(peer)).cloned().collect();
         } else {
             *known = peers.to_vec();
         }
@@ -315,9 +336,19 @@ async fn noticed_by(fault: Fault) -> &'static str {
     let network = Network::new();
     // Only the scenarios that stop the receiver can fill this, however slowly it reads.
     network.set_queue_bytes(6 << 20);
-    let violation = conformance(|node, _| (Faulty::new(network.transport(node), fault), String::new()))
-        .await
-        .expect_err(&format!("{fault:?} was not detected"));
+    let count = AtomicUsize::new(0);
+    let new_address = || {
+        if fault == Fault::IgnoresNewAddresses {
+            count.fetch_add(1, Ordering::Relaxed).to_string()
+        } else {
+            String::new()
+        }
+    };
+    let violation = conformance(|node, before| {
+        (Faulty::new(network.transport(node), fault), before.map_or_else(new_address, String::from))
+    })
+    .await
+    .expect_err(&format!("{fault:?} was not detected"));
     println!("{fault:?}: {violation}");
     violation.scenario
 }
@@ -341,6 +372,12 @@ async fn planted_faults_are_detected() {
         (Fault::DelaysControl, "control_overtakes_bulk"),
         (Fault::HidesDisconnections, "a_peer_that_closes_is_disconnected_and_one_that_returns_is_connected"),
         (Fault::KeepsFormerPeers, "peers_come_and_go"),
+        (Fault::OverstatesItsLimit, "a_frame_within_the_stated_limit_is_carried"),
+        (Fault::NeedsItsOwnRuntime, "another_runtime_may_send"),
+        (Fault::RepeatsDisconnections, "a_disconnection_follows_a_connection"),
+        (Fault::AcceptsUnknownPeers, "sends_to_nobody_are_refused"),
+        (Fault::SharesOneQueue, "a_stuck_peer_does_not_disturb_the_others"),
+        (Fault::IgnoresNewAddresses, "a_peer_may_move_to_another_address"),
         (Fault::DeliversAfterClose, "close_stops_deliveries"),
         (Fault::AcceptsSecondStart, "misuse_is_an_error"),
     ];

@@ -16,12 +16,15 @@ pub fn check(store: &dyn BlobStore) {
     a_delete_removes_only_its_blobs(store);
     ids_are_listed_in_order_and_by_group(store);
     threads_work_concurrently(store);
+    a_large_batch_is_complete_for_every_thread(store);
 }
 
 /// Runs [`check`], and then checks that synced changes survive both a restart and a killed process.
 ///
 /// `open` opens or creates a store in the directory that it is given, which is below `scratch`. A kill is
-/// simulated by copying the files of an open store, so a missing `fsync` goes unnoticed.
+/// simulated by copying the files of an open store, so only `check_power_failures`, of the feature `testing`, notices a missing `fsync`.
+///
+/// Nothing checks the cost of `list`, what `reclaim` frees, or that a failed read is an error. A node verifies each blob itself.
 pub fn check_durable(scratch: &Path, mut open: impl FnMut(&Path) -> io::Result<Arc<dyn BlobStore>>) {
     check(&*open(&scratch.join("basics")).expect("a new store opens"));
 
@@ -94,6 +97,15 @@ fn ids_are_listed_in_order_and_by_group(store: &dyn BlobStore) {
     }
 }
 
+fn a_large_batch_is_complete_for_every_thread(store: &dyn BlobStore) {
+    let all: Vec<_> = (0..1_200).map(|number| BlobId::new(4, number)).collect();
+    thread::scope(|scope| _ = scope.spawn(|| put(store, &all, 2_000)));
+    assert!(list(store, 4) == all, "a large put is complete, and other threads see it at once");
+    put(store, &all[..1], 2_000);
+    store.delete(&all[1..]).expect("delete succeeds");
+    assert!(list(store, 4) == all[..1], "a large delete is complete");
+}
+
 fn threads_work_concurrently(store: &dyn BlobStore) {
     let work = |group| {
         let id = |number| BlobId::new(group, number);
@@ -154,3 +166,66 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
         copy(&from.join(&name), &to.join(&name))
     })
 }
+
+/// Checks a store under power failures, like [a log](paxos::testing::storage::crashes). Call it at the start of a `#[test]`,
+/// which it runs a second time. `test` is that test's path, as the test runner prints it.
+#[cfg(any(test, feature = "testing"))]
+pub fn check_power_failures(test: &str, open: impl Fn(&Path) -> io::Result<Arc<dyn BlobStore>>) {
+    use paxos::testing::storage::crashes::{Script, run_as_test, run_script};
+
+    /// The lengths of the blobs 0 to 2 after each step, which ends with a sync.
+    const STEPS: [(&str, [Option<usize>; 3]); 5] = [
+        ("the store's creation", [None; 3]),
+        ("a synced put", [Some(100), None, None]),
+        ("a second synced put", [Some(100), Some(50_000), None]),
+        ("a synced delete", [None, Some(50_000), None]),
+        ("a large synced put", [None, Some(50_000), Some(1_100_000)]),
+    ];
+
+    struct Changes<F>(F);
+
+    impl<F: Fn(&Path) -> io::Result<Arc<dyn BlobStore>>> Script for Changes<F> {
+        fn steps(&self) -> Vec<&'static str> {
+            STEPS.map(|(name, _)| name).into()
+        }
+
+        fn write(&self, directory: &Path, done: &mut dyn FnMut(&str)) -> Result<(), String> {
+            let (store, mut held) = (self.0(directory).expect("a new store opens"), [None; 3]);
+            for (_, wanted) in STEPS {
+                for number in (0..3).filter(|number| held[*number] != wanted[*number]) {
+                    let id = [BlobId::new(0, number as u64)];
+                    match wanted[number] {
+                        Some(len) => put(&*store, &id, len),
+                        None => store.delete(&id).expect("delete succeeds"),
+                    }
+                }
+                store.sync().expect("sync succeeds");
+                held = wanted;
+                done("");
+            }
+            Ok(())
+        }
+
+        fn verify(&self, directory: &Path, notes: &[&str]) -> Result<(), String> {
+            let store = match self.0(directory) {
+                // A node replaces such a store, which has held nothing yet.
+                Err(error) if notes.is_empty() && error.kind() == io::ErrorKind::InvalidData => return Ok(()),
+                opened => opened.map_err(|error| format!("the store cannot be opened again: {error}"))?,
+            };
+            for number in 0..3 {
+                let id = BlobId::new(0, number as u64);
+                let found = store.get(id).map_err(|error| error.to_string())?.map(Vec::from);
+                let mut allowed = STEPS.iter().skip(notes.len().saturating_sub(1)).take(2);
+                if !allowed.any(|(_, lengths)| found == lengths[number].map(|len| contents(id, len))) {
+                    return Err(format!("{id} is lost, incomplete or back again"));
+                }
+            }
+            Ok(())
+        }
+    }
+
+    run_as_test(test, |arguments| run_script(arguments, || Changes(&open)));
+}
+
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ pub mod workloads;
 
 pub use addresses::{HOST, Host, free_port_block, free_ports};
 pub use cluster::Cluster;
-pub use process::{is_alive, kvstore, program, run, signal, wait_for_end};
+pub use process::{is_alive, kvstore, program, run, signal, wait_for_end, with_timeout};
 pub use redis_server::RedisServer;
 pub use tools::{has_tool, missing, skip};
 pub use wait::{TIMEOUT, eventually};

@@ -1,8 +1,8 @@
 //! Runs the commands in a section of the manual.
 
-use std::{env, fs, path::Path, process::Command};
+use std::{env, fs, path::Path};
 
-use crate::{TIMEOUT, free_ports};
+use crate::{free_ports, with_timeout};
 
 /// Exits on the first failure, and stops all background jobs.
 const PRELUDE: &str = "set -euo pipefail; trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n";
@@ -22,8 +22,8 @@ pub fn run_section(page: &str, heading: &str, program: &Path) -> String {
     let directory = tempfile::tempdir().expect("a temporary directory");
     fs::write(directory.path().join("script"), [PRELUDE, &script].concat()).expect("the script is written");
     let programs = program.parent().expect("the program is in a directory");
-    let output = Command::new("timeout")
-        .args([&TIMEOUT.as_secs().to_string(), "bash", "script"])
+    let output = with_timeout("bash")
+        .arg("script")
         .current_dir(&directory)
         .env("PATH", format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default()))
         .env("no_proxy", "127.0.0.1")

@@ -1,7 +1,6 @@
 //! Running and signalling the `kvstore` binary.
 
 use std::{
-    path::Path,
     process::{Child, Command, Output, Stdio},
     sync::LazyLock,
 };
@@ -54,6 +53,17 @@ pub fn wait_for_end(child: &mut Child) -> std::process::ExitStatus {
 
 /// Whether the process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
-    stat.is_ok_and(|stat| !stat.contains(") Z "))
+    let state =
+        Command::new("ps").args(["-o", "stat=", "-p", &pid.to_string()]).output().expect("ps runs").stdout;
+    state.trim_ascii().first().is_some_and(|state| *state != b'Z')
+}
+
+/// A command that is ended after [`TIMEOUT`](crate::TIMEOUT), on systems that have the tool for that.
+pub fn with_timeout(program: &str) -> Command {
+    if cfg!(target_os = "macos") {
+        return Command::new(program);
+    }
+    let mut command = Command::new("timeout");
+    command.args([&crate::TIMEOUT.as_secs().to_string(), program]);
+    command
 }

@@ -12,6 +12,7 @@ mod described;
 mod events;
 mod large_strings;
 mod payloads;
+mod processors;
 mod random;
 mod same;
 mod tracked;

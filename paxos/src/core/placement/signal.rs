@@ -67,7 +67,7 @@ impl From<Signal> for Message {
         };
         let mut payload = Vec::new();
         for number in numbers {
-            varint::put(number, &mut payload);
+            varint::put(&mut payload, number);
         }
         kind.message(vec![payload.into()])
     }

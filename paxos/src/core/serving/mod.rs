@@ -84,7 +84,7 @@ impl Base {
     /// Sends a `Learn` or `FetchSnapshot`, preceded by this node's window.
     pub(super) fn request_transfer(&mut self, peer: NodeId, request: Message) {
         let mut window = Vec::new();
-        varint::put(Limits::of_log(&self.config).max_window as u64, &mut window);
+        varint::put(&mut window, Limits::of_log(&self.config).max_window as u64);
         self.send(peer, Extension::Window.message(vec![window.into()]));
         self.send(peer, request);
     }

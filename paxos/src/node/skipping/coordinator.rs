@@ -55,8 +55,8 @@ impl Group {
     /// A member has that evidence if it has run since before the command was chosen, or each of its processes since
     /// then has ended with a record of its progress. A graceful shutdown, a pause, a panic, an error and a stall
     /// leave one. An abort leaves one only in a command that the state machine says `may_be_slow`, or soon after a
-    /// restart. The records are not synced, so they do not count after a reboot. Only Linux reveals a reboot: on
-    /// other systems, treat a skip after a power failure as forced. A membership change after the command usually
+    /// restart. The records are not synced, so they do not count after a reboot. On a system other than Linux,
+    /// macOS and FreeBSD, every restart counts as one. A membership change after the command usually
     /// needs `force`, because a former member cannot be asked.
     ///
     /// The other commands in the slot are applied. A caller that still waits, or retries in its session

@@ -19,9 +19,10 @@ pub(super) fn metadata_is_kept_by_group_and_kind_until_the_group_is_removed(
     if fixture.store().metadata().is_none() {
         return Ok(());
     }
-    let places =
-        [(A, Metadata::Progress), (A, Metadata::Skips), (B, Metadata::Progress), (B, Metadata::Skips)];
-    for (group, kind) in places {
+    let places = [Metadata::Progress, Metadata::Skips, Metadata::Evidence]
+        .into_iter()
+        .flat_map(|kind| [(A, kind), (B, kind)]);
+    for (group, kind) in places.clone() {
         metadata(fixture)?.write_metadata(group, kind, b"an earlier and longer record")?;
         metadata(fixture)?.write_metadata(group, kind, format!("{group} {kind:?}").as_bytes())?;
     }

@@ -157,3 +157,29 @@ pub(super) async fn trims_and_entries_share_a_batch(fixture: &mut Fixture<'_>) -
     fixture.holds(batches).await?;
     Ok(())
 }
+
+pub(super) async fn an_empty_synced_batch_makes_earlier_ones_durable(fixture: &mut Fixture<'_>) -> Outcome {
+    let (mut opened, mut model, ops) = (fixture.open().await?, Model::default(), vec![hard_state(A, 1, 0)]);
+    model.apply(&ops);
+    opened.write_unsynced(ops).await?;
+    opened.write(vec![]).await?;
+    drop(opened);
+    fixture.open().await?.is_like(&model).await
+}
+
+pub(super) async fn a_large_batch_is_complete(fixture: &mut Fixture<'_>) -> Outcome {
+    let large = (1..=17).map(|slot| accept_entry(B, slot, 1, commands(vec![slot as u8; 1 << 20])));
+    fixture.holds([accept_run(A, 1..=10_000), large.chain([hard_state(C, 1, 0)]).collect()]).await.map(drop)
+}
+
+pub(super) async fn maintenance_ends_and_changes_nothing(fixture: &mut Fixture<'_>) -> Outcome {
+    let mut model = fixture.holds([accept_run(A, 1..=500), accept_run(B, 1..=500)]).await?;
+    let (mut opened, ops) = (fixture.open().await?, vec![trim(A, 490), remove(B), accept(B, 7, 2)]);
+    model.apply(&ops);
+    opened.write(ops).await?;
+    opened.reclaim().await?;
+    opened.storage.check_files().await?;
+    opened.reads_like(&model).await?;
+    drop(opened);
+    fixture.open().await?.is_like(&model).await
+}

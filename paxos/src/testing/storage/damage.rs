@@ -100,6 +100,8 @@ pub(super) async fn a_damaged_slot_is_reported_and_never_read(fixture: &mut Fixt
         let reported = |finding: &Finding| matches!(finding, Finding::Damaged { group, .. } if *group == A);
         let findings = &opened.recovered.findings;
         ensure!(findings.iter().any(reported), "no damage among the findings: {findings:?}");
+        let all = opened.storage.read(A, Slot(1)..Slot::MAX, usize::MAX).await.map(|entries| entries.len());
+        ensure!(matches!(all, Err(StorageError::Corrupt(_))), "a read across a damaged slot returns {all:?}");
         for (slot, accepted) in &model.groups[&A].slots {
             let read = opened.storage.read(A, *slot..slot.next(), usize::MAX).await;
             if slots.contains(slot) {

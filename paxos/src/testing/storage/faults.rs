@@ -36,8 +36,17 @@ async fn run(mut storage: alloc::boxed::Box<dyn Storage>, before: Model) -> Outc
     for ops in workload() {
         let mut next = model.clone();
         next.apply(&ops);
-        match storage.write(WriteBatch { sync: true, ops }).await {
+        match storage.write(WriteBatch { sync: true, ops: ops.clone() }).await {
             Ok(()) => model = next,
+            Err(StorageError::NoRoom { batch, .. }) => {
+                ensure!(batch.sync && batch.ops == ops, "`NoRoom` does not return the batch that was passed");
+                let read = storage.read(A, Slot(1)..Slot::MAX, usize::MAX).await.ok();
+                ensure!(
+                    read == Some(model.read(A, Slot(1)..Slot::MAX, usize::MAX)),
+                    "after `NoRoom`, the store is changed or unusable"
+                );
+                return Ok(Run { allowed: vec![model], has_failed: true });
+            }
             Err(StorageError::Misuse(what)) => {
                 return Err(Failure(format!("a disk error was reported as misuse: {what}")));
             }

@@ -15,6 +15,9 @@
 //! These checks cannot detect a missing sync. [`crashes`] adds tests with killed processes and power
 //! failures. They do not look at what a store consumes either, which [`Endurance`] does.
 //!
+//! No suite can check that `reclaim` does a *bounded* part of its work, that `check_files` is quick or notices damage, or that a
+//! discarded write is reported as a finding.
+//!
 //! [`run_all`] runs the suite without the test harness and returns a [`Report`]. If your store's disk can be
 //! made to fail, or its records can be corrupted, implement [`Place`] instead of passing a closure. The suite
 //! then also injects an error at each disk operation in turn, and checks how corruption is reported.
@@ -254,6 +257,15 @@ impl Opened {
         self.storage.write(WriteBatch { sync: true, ops }).await
     }
 
+    async fn reclaim(&mut self) -> Outcome {
+        for _ in 0..100_000 {
+            if !self.storage.reclaim().await? {
+                return Ok(());
+            }
+        }
+        Err(Failure("`reclaim` never returns false".into()))
+    }
+
     async fn write_unsynced(&mut self, ops: Vec<WriteOp>) -> Result<(), StorageError> {
         self.storage.write(WriteBatch { sync: false, ops }).await
     }
@@ -376,6 +388,9 @@ suite! { ($)
         misuse_does_not_end_the_store,
         unsynced_batches_survive_as_a_prefix,
         a_synced_batch_makes_earlier_ones_durable,
+        an_empty_synced_batch_makes_earlier_ones_durable,
+        a_large_batch_is_complete,
+        maintenance_ends_and_changes_nothing,
         trimming_drops_everything_up_to_the_mark,
         trimming_everything_leaves_the_mark,
         trimming_beyond_the_last_slot_is_fine,

@@ -37,11 +37,15 @@ pub(super) async fn two_stores_have_two_storage_ids(fixture: &mut Fixture<'_>) -
 }
 
 pub(super) async fn every_opening_is_a_new_incarnation(fixture: &mut Fixture<'_>) -> Outcome {
-    let mut last = 0;
+    // A store that replaces a lost one must not repeat its incarnations.
+    let mut last = crate::storage::next_incarnation(crate::Incarnation(0)).0.saturating_sub(3_600_000);
     for run in 0..6 {
         let mut opened = fixture.open().await?;
         let incarnation = opened.recovered.incarnation.0;
-        ensure!(incarnation > last, "incarnation {last} is followed by {incarnation}");
+        ensure!(
+            incarnation > last,
+            "incarnation {last} is followed by {incarnation}; use `next_incarnation`"
+        );
         last = incarnation;
         // Cover every way to stop: with and without a write, with and without a close.
         if run % 3 == 1 {

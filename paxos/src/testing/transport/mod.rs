@@ -14,7 +14,8 @@
 //! address, if the new transport must use the same one. Configure queues of at most [`MAX_QUEUE_BYTES`].
 //!
 //! The suite runs in real time but makes no assertions about timing. It waits up to [`TIMEOUT`] for each
-//! expected event.
+//! expected event. It cannot check the counters, the detection of duplicates, that `close` has ended every task, or that
+//! other clusters are kept out, whose frames a node drops itself.
 
 mod harness;
 mod plugin;

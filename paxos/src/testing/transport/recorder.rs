@@ -81,6 +81,16 @@ impl Recorder {
         (of(true), of(false))
     }
 
+    /// Whether each `Disconnected` has followed a `Connected`.
+    pub(super) fn are_events_paired(&self, peer: NodeId) -> bool {
+        let mut is_connected = false;
+        let log = self.log();
+        log.events
+            .iter()
+            .filter(|(of, _)| *of == peer)
+            .all(|(_, made)| std::mem::replace(&mut is_connected, *made) || *made)
+    }
+
     /// Waits until a connection to this node exists.
     pub(super) async fn connected(&self, to: NodeId) -> Result<(), String> {
         self.until(&format!("Connected({to}) to be delivered"), |recorder| {

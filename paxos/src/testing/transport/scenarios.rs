@@ -37,6 +37,9 @@ scenarios! {
     a_peer_may_move_to_another_address,
     a_node_that_is_not_known_yet_is_let_in_and_answered_once_it_is_known,
     a_node_that_is_not_known_yet_fills_its_queue_only,
+    a_frame_within_the_stated_limit_is_carried,
+    another_runtime_may_send,
+    a_disconnection_follows_a_connection,
     close_stops_deliveries,
     misuse_is_an_error,
 }
@@ -449,6 +452,46 @@ async fn a_node_that_is_not_known_yet_fills_its_queue_only(harness: &Harness<'_>
     }
     close(&nodes).await;
     Ok(())
+}
+
+async fn a_frame_within_the_stated_limit_is_carried(harness: &Harness<'_>) -> Outcome {
+    let nodes = harness.nodes(2).await?;
+    // More than a node's default limit on a command, and more than many queues hold.
+    let bytes = nodes[0].transport.max_frame_bytes().min(9 << 20).saturating_sub(256);
+    for lane in Lane::ALL {
+        send_with_retry(harness, &nodes[0], NodeId(2), &nodes[0].frame(lane, 1, bytes)).await?;
+        nodes[1].recorder.all_in_order(NodeId(1), lane, 1).await?;
+    }
+    close(&nodes).await;
+    Ok(())
+}
+
+async fn another_runtime_may_send(harness: &Harness<'_>) -> Outcome {
+    let nodes = harness.nodes(2).await?;
+    let (transport, frame) = (nodes[0].transport.clone(), nodes[0].frame(Lane::Control, 1, 100));
+    let (_running, stopped) = tokio::sync::oneshot::channel::<()>();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|it| it.to_string())?;
+    std::thread::spawn(move || {
+        runtime.block_on(async { (transport.send(NodeId(2), &frame), stopped.await) })
+    });
+    nodes[1].recorder.all_in_order(NodeId(1), Lane::Control, 1).await?;
+    close(&nodes).await;
+    Ok(())
+}
+
+async fn a_disconnection_follows_a_connection(harness: &Harness<'_>) -> Outcome {
+    let mut nodes = harness.nodes(2).await?;
+    nodes.remove(1).transport.close().await;
+    nodes[0].recorder.disconnected(NodeId(2)).await?;
+    introduce(&[&nodes[0]]);
+    nodes.push(harness.node(2, None).await?);
+    introduce(&[&nodes[0], &nodes[1]]);
+    nodes[0].recorder.connected(NodeId(2)).await?;
+    close(&nodes).await;
+    ensure(nodes[0].recorder.are_events_paired(NodeId(2)), || {
+        "a peer that was not connected was disconnected".into()
+    })
 }
 
 async fn close_stops_deliveries(harness: &Harness<'_>) -> Outcome {

@@ -264,10 +264,10 @@ pub(super) fn read(
 }
 
 fn read_first(from: &mut Reader<impl Read>, mut store: Store) -> io::Result<Store> {
-    let revision = from.take_varint()?;
-    let (keys, nodes) = (from.take_varint()?, from.take_varint()?);
+    let revision = from.take_u64()?;
+    let (keys, nodes) = (from.take_u64()?, from.take_u64()?);
     for _ in 0..keys {
-        let revision = from.take_varint()?;
+        let revision = from.take_u64()?;
         let (key, value) = (from.take_string()?, from.take_string()?);
         store.database_mut(0).insert(&key, &value, revision);
     }
@@ -282,23 +282,23 @@ fn read_sections(
     mut stubs: Option<&mut StubReader>,
 ) -> io::Result<Store> {
     let version = ClusterVersion(
-        u16::try_from(from.take_varint()?).map_err(|_| invalid("invalid cluster version in the snapshot"))?,
+        u16::try_from(from.take_u64()?).map_err(|_| invalid("invalid cluster version in the snapshot"))?,
     );
     if version > ClusterVersion::NEWEST {
         return Err(invalid(&version.unsupported().0));
     }
     store.upgrade(version, None);
-    store.shards = u16::try_from(from.take_varint()?)
+    store.shards = u16::try_from(from.take_u64()?)
         .map(Shards::new)
         .map_err(|_| invalid("invalid number of groups in the snapshot"))?;
-    let (clock, revision) = (from.take_varint()?, from.take_varint()?);
+    let (clock, revision) = (from.take_u64()?, from.take_u64()?);
     store.set_clock_and_revision(clock, revision);
     loop {
-        let (kind, count) = (from.take_varint()?, from.take_varint()?);
+        let (kind, count) = (from.take_u64()?, from.take_u64()?);
         match kind {
             END => return Ok(store),
             DATABASE => {
-                let number = u8::try_from(from.take_varint()?)
+                let number = u8::try_from(from.take_u64()?)
                     .map_err(|_| invalid("invalid database number in the snapshot"))?;
                 read_database(from, count, store.database_mut(number), stubs.as_deref_mut())?;
             }
@@ -306,7 +306,7 @@ fn read_sections(
             SETTINGS => read_settings(from, count, &mut store)?,
             SCRIPTS => {
                 for _ in 0..count {
-                    let (used, text) = (from.take_varint()?, from.take_string()?);
+                    let (used, text) = (from.take_u64()?, from.take_string()?);
                     store.scripts.add(&text, used, None);
                 }
             }
@@ -317,7 +317,7 @@ fn read_sections(
                     Some(Map::from_bytes(&from.take_string()?).map_err(|why| invalid(&why))?.into());
             }
             USERS => {
-                let revision = from.take_varint()?;
+                let revision = from.take_u64()?;
                 let text = |from: &mut Reader<_>| {
                     String::from_utf8(from.take_string()?).map_err(|_| invalid("a user is not UTF-8"))
                 };
@@ -325,14 +325,13 @@ fn read_sections(
                 store.users = Users::new(revision, (0..count).map(user).collect::<io::Result<_>>()?);
             }
             IMPORT => store.set_import(Import {
-                id: from.take_varint()?,
-                next: from.take_varint()?,
-                clock: from.take_varint()?,
-                lease_end: from.take_varint()?,
+                id: from.take_u64()?,
+                next: from.take_u64()?,
+                clock: from.take_u64()?,
+                lease_end: from.take_u64()?,
             }),
             MEMORY_LIMIT => {
-                let numbers =
-                    [from.take_varint()?, from.take_varint()?, from.take_varint()?, from.take_varint()?];
+                let numbers = [from.take_u64()?, from.take_u64()?, from.take_u64()?, from.take_u64()?];
                 let limit = MemoryLimit::from_numbers(numbers);
                 store.memory = Some(limit.ok_or_else(|| invalid("invalid memory limit in the snapshot"))?);
             }
@@ -349,13 +348,13 @@ fn read_database(
 ) -> io::Result<()> {
     let (mut loader, mut key, mut value) = (Loader::new(keyspace), Vec::new(), Vec::new());
     for _ in 0..keys {
-        let (revision, expires_at) = (from.take_varint()?, from.take_varint()?);
+        let (revision, expires_at) = (from.take_u64()?, from.take_u64()?);
         let expires_at = Some(expires_at).filter(|expires_at| *expires_at > 0);
         from.take_string_into(&mut key)?;
-        let (kind, keyspace) = (from.take_varint()?, &mut *loader.keyspace);
+        let (kind, keyspace) = (from.take_u64()?, &mut *loader.keyspace);
         if let Some(stubs) = stubs.as_deref_mut().filter(|_| kind == STUB) {
             // The stub of a collection grows with it, and may exceed the limit for strings.
-            let len = from.take_varint()? as usize;
+            let len = from.take_u64()? as usize;
             keyspace
                 .put_record(&key, Record::read_stub(stubs, &from.take(len)?, &key, revision, expires_at)?);
             continue;
@@ -393,7 +392,7 @@ fn read_sparse_string(from: &mut Reader<impl Read>, disk: Option<&Disk>) -> io::
     let (len, mut string) = (from.take_length()?, StringBuf::default());
     string.pad(len);
     let mut add = sealing(disk);
-    for _ in 0..from.take_varint()? {
+    for _ in 0..from.take_u64()? {
         let (offset, piece) = (from.take_length()?, from.take_string()?);
         if offset + piece.len() > len {
             return Err(invalid("a piece of a string in the snapshot lies beyond its end"));
@@ -408,11 +407,11 @@ fn read_sparse_string(from: &mut Reader<impl Read>, disk: Option<&Disk>) -> io::
 
 fn read_tables(from: &mut Reader<impl Read>, kind: Kind, disk: Option<&Disk>) -> io::Result<Tables> {
     let (mut tables, mut add) = (Tables::new(kind), sealing(disk));
-    if from.take_varint()? != kind.tables() as u64 {
+    if from.take_u64()? != kind.tables() as u64 {
         return Err(invalid("a value in the snapshot has an unknown layout: upgrade this node"));
     }
     for table in 0..kind.tables() {
-        for _ in 0..from.take_varint()? {
+        for _ in 0..from.take_u64()? {
             let (key, value) = (from.take_string()?, from.take_string()?);
             tables[table].push(&key, &value);
             if let Some(disk) = add(key.len() + value.len()) {
@@ -424,26 +423,25 @@ fn read_tables(from: &mut Reader<impl Read>, kind: Kind, disk: Option<&Disk>) ->
 }
 
 fn read_functions(from: &mut Reader<impl Read>, libraries: u64) -> io::Result<Functions> {
-    let revision = from.take_varint()?;
+    let revision = from.take_u64()?;
     let sources = (0..libraries).map(|_| from.take_string()).collect::<io::Result<Vec<_>>>()?;
     Functions::from_sources(revision, sources.iter().map(Vec::as_slice))
         .map_err(|error| invalid(&format!("a function library in the snapshot cannot be loaded: {error}")))
 }
 
 fn read_changes(from: &mut Reader<impl Read>, streams: u64) -> io::Result<Changes> {
-    let changes =
-        Changes { settings_revision: from.take_varint()?, epoch: from.take_varint()?, stream: None };
+    let changes = Changes { settings_revision: from.take_u64()?, epoch: from.take_u64()?, stream: None };
     if streams == 0 {
         return Ok(changes);
     }
     let settings = ChangeSettings {
         patterns: String::from_utf8(from.take_string()?)
             .map_err(|_| invalid("a key pattern is not UTF-8"))?,
-        max_memory: from.take_varint()?,
-        max_value_bytes: from.take_varint()?,
+        max_memory: from.take_u64()?,
+        max_value_bytes: from.take_u64()?,
     };
-    let (revision, name) = (from.take_varint()?, from.take_string()?);
-    if from.take_varint()? != u64::from(Kind::Stream.number()) {
+    let (revision, name) = (from.take_u64()?, from.take_string()?);
+    if from.take_u64()? != u64::from(Kind::Stream.number()) {
         return Err(invalid("the change stream in the snapshot is not a stream"));
     }
     let stream = ChangeStream::new(settings, &name, read_tables(from, Kind::Stream, None)?, revision);
@@ -452,7 +450,7 @@ fn read_changes(from: &mut Reader<impl Read>, streams: u64) -> io::Result<Change
 
 fn read_nodes(from: &mut Reader<impl Read>, nodes: u64, store: &mut Store) -> io::Result<()> {
     for _ in 0..nodes {
-        let node = from.take_varint()?;
+        let node = from.take_u64()?;
         let mut text =
             || String::from_utf8(from.take_string()?).map_err(|_| invalid("an address is not UTF-8"));
         let addresses = NodeAddresses { resp: text()?, http: text()? };
@@ -462,7 +460,7 @@ fn read_nodes(from: &mut Reader<impl Read>, nodes: u64, store: &mut Store) -> io
 }
 
 fn read_settings(from: &mut Reader<impl Read>, count: u64, store: &mut Store) -> io::Result<()> {
-    store.settings.revision = from.take_varint()?;
+    store.settings.revision = from.take_u64()?;
     let mut text = || String::from_utf8(from.take_string()?).map_err(|_| invalid("a setting is not UTF-8"));
     for _ in 0..count {
         store.settings.values.insert(text()?, text()?);
@@ -549,14 +547,14 @@ impl<R: Read> Reader<R> {
         Ok(taken)
     }
 
-    fn take_varint(&mut self) -> io::Result<u64> {
+    fn take_u64(&mut self) -> io::Result<u64> {
         let mut number = [0; 8];
         self.0.read_exact(&mut number).map_err(|_| invalid("the snapshot is truncated"))?;
         Ok(u64::from_le_bytes(number))
     }
 
     fn take_length(&mut self) -> io::Result<usize> {
-        let bytes = usize::try_from(self.take_varint()?).ok().filter(|bytes| *bytes <= MAX_STRING_BYTES);
+        let bytes = usize::try_from(self.take_u64()?).ok().filter(|bytes| *bytes <= MAX_STRING_BYTES);
         bytes.ok_or_else(|| invalid("a string of the snapshot is too long"))
     }
 

@@ -15,7 +15,8 @@ pub(crate) mod limits;
 pub(crate) mod patterns;
 pub(crate) mod reply;
 pub(crate) mod slots;
-pub(crate) mod varint;
+
+pub(crate) use paxos::varint::{put as put_varint, take as take_varint};
 pub(crate) mod version;
 
 pub(crate) use self::{
@@ -31,6 +32,5 @@ pub(crate) use self::{
     patterns::{Denied, Patterns},
     reply::{Outcome, Reply, finish_reply, normalize_nulls},
     slots::{HASH_SLOTS, Shards, hash_slot, tagged_slot},
-    varint::{put_varint, take_varint},
     version::ClusterVersion,
 };

@@ -25,7 +25,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 /// bits of the mantissa. Numbers too large for this yield whatever bits end up there.
 fn bits(m: &mut Machine<'_>, arguments: Arguments, place: usize) -> Result<i32, Fault> {
     const SHIFT: f64 = 6_755_399_441_055_744.0;
-    Ok((check::number(m, arguments, place)? + SHIFT).to_bits() as i32)
+    Ok(crate::number::bits(check::number(m, arguments, place)? + SHIFT) as i32)
 }
 
 fn change(m: &mut Machine<'_>, arguments: Arguments, function: impl Fn(i32) -> i32) -> Result<usize, Fault> {

@@ -35,6 +35,18 @@ async fn the_transport_conforms() {
 }
 
 #[test]
+fn snapshots_are_durable() {
+    paxos::testing::snapshots::check_durable("conformance::snapshots_are_durable", |path| {
+        (SNAPSHOTS.open)(path, 1)
+    });
+}
+
+#[test]
+fn values_are_durable() {
+    kvstore_blobs::conformance::check_power_failures("conformance::values_are_durable", VALUES.open);
+}
+
+#[test]
 fn the_value_store_conforms() {
     kvstore_blobs::conformance::check_durable(tempfile::tempdir().unwrap().path(), VALUES.open);
 }

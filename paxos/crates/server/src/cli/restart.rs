@@ -22,6 +22,7 @@ pub(super) fn exec() -> io::Error {
 }
 
 /// Returns whether [`exec`] started this process, and if so restores its name. Call it on the main thread.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has renamed it"))]
 pub(super) fn resume(name: &str) -> bool {
     let is_restarted = env::var_os(MARKER).is_some();
     // Linux names a process after the file that was executed, which was `exe`.

@@ -227,13 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_dropped_on_a_closed_pipe_or_a_full_disk() {
+    fn lines_are_dropped_on_a_closed_pipe_or_a_file_that_cannot_be_written() {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
-        for (output, is_gone) in [
-            (Output::start(writer), true),
-            (Output::start(File::options().write(true).open("/dev/full").unwrap()), false),
-        ] {
+        for (output, is_gone) in
+            [(Output::start(writer), true), (Output::start(File::open("/dev/null").unwrap()), false)]
+        {
             output.write(b"one\ntwo\n");
             output.flush(TIMEOUT);
             output.write(b"three\n");

@@ -46,6 +46,7 @@ impl<const RELEASE: u32> SqlService for Ledger<RELEASE> {
 
     const MIGRATIONS: &[&str] = MIGRATIONS.split_at(RELEASE as usize).0;
     const VERSION: u32 = RELEASE;
+    const UNAFFECTED_BY: &[&str] = if RELEASE == 2 { &["float-to-text"] } else { &[] };
 
     fn version_of(command: &Command) -> u32 {
         if matches!(command, Command::Clear) { 2 } else { 1 }

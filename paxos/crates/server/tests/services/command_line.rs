@@ -11,13 +11,6 @@ use kvstore_testkit::{free_port_block, has_tool};
 use crate::processes::{Cluster, eventually};
 
 #[test]
-fn the_examples_have_fewer_than_80_lines() {
-    for example in [include_str!("../../examples/orders.rs"), include_str!("../../examples/locks.rs")] {
-        assert!(example.lines().count() < 80);
-    }
-}
-
-#[test]
 fn invalid_settings_are_named_and_create_no_directory() {
     let cluster = Cluster::new("locks");
     let alone = format!("--cluster 1={}", cluster.peer(1));

@@ -119,7 +119,7 @@ impl<const BUG: u8> TypedWorkload for Simulated<BUG> {
             match command {
                 Command::Grant(ttl) => _ = leases.insert(token, (service::now(), ttl)),
                 Command::Renew(lease) => {
-                    _ = leases.entry(lease).and_modify(|(start, _)| *start = service::now())
+                    _ = leases.entry(lease).and_modify(|(start, _)| *start = service::now());
                 }
                 Command::Revoke(lease) => _ = leases.remove(&lease),
                 Command::Put { lease: Some(lease), .. } if holder != Some(lease) => {

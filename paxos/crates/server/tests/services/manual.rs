@@ -38,6 +38,9 @@ fn block(text: &str) -> String {
 
 #[test]
 fn a_cluster_is_started_rebuilt_replaced_and_restored_as_written() {
+    if kvstore_testkit::HOST.ip() == std::net::Ipv4Addr::LOCALHOST {
+        return kvstore_testkit::skip("this system has only one loopback address");
+    }
     if !has_tool("openssl") {
         return;
     }

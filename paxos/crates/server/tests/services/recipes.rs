@@ -40,7 +40,7 @@ macro_rules! release {
             const FEED_BYTES: usize = 1 << 10;
 
             fn version_of(command: &Command) -> u32 {
-                if matches!(Some(command), $new) { $version } else { 1 }
+                if matches!([Some(command)], [$new]) { $version } else { 1 }
             }
 
             fn apply(&mut self, command: Command) {

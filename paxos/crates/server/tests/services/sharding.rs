@@ -163,7 +163,8 @@ fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are
     cluster.ok("sql extract online one.db --group 24");
     ('a'..='z').for_each(|tenant| assert_eq!(post(&cluster, 1, tenant, "second"), "2 200"));
     // Only one shard is written after this time, and its leader lacks some of the others.
-    let time = Command::new("date").args(["-u", "-d", "+1 second", "+%FT%TZ"]).output().unwrap().stdout;
+    let later = if cfg!(target_os = "linux") { "-d+1 second" } else { "-v+1S" };
+    let time = Command::new("date").args(["-u", later, "+%FT%TZ"]).output().unwrap().stdout;
     eventually("The replay", || {
         post(&cluster, 1, '0', "later");
         cluster.run(&format!("archive verify {archive} --to {}", String::from_utf8_lossy(&time))).1

@@ -65,9 +65,9 @@ async fn a_lease_outlasts_every_kind_of_outage() {
             (1..=3).for_each(|node| cluster.partition(node));
         }
         if outage == "pause" {
-            tokio::time::advance(MINUTE).await
+            tokio::time::advance(MINUTE).await;
         } else {
-            sleep(MINUTE).await
+            sleep(MINUTE).await;
         }
         cluster.heal();
         for node in dead {

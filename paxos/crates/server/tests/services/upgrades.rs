@@ -87,3 +87,29 @@ fn an_outdated_node_that_halts_at_startup_is_not_reported_as_catching_up() {
         eventually("upgrade it", || cluster.run(&format!("status --endpoints {}", cluster.http(3))).1);
     assert!(!status.contains("catching up with a leader"), "{status}");
 }
+
+#[tokio::test]
+async fn a_program_with_another_sqlite_runs_only_if_it_is_unaffected_or_after_a_restore() {
+    use paxos_server::sql::sqlx::{self, Connection as _};
+
+    let mut cluster = processes::Cluster::new("ledger");
+    let alone = format!("--cluster 1={}", cluster.peer(1));
+    cluster.start(1, &alone);
+    eventually("1 200", || cluster.get(1, "/0/add"));
+    cluster.stop(1);
+    // Now the file is as release 0.2.3 leaves it, with SQLite 3.51.
+    let mut file =
+        sqlx::SqliteConnection::connect(cluster.path("1/ledger.db").to_str().unwrap()).await.unwrap();
+    sqlx::raw_sql("DELETE FROM paxos_state WHERE rowid > 1").execute(&mut file).await.unwrap();
+    file.close().await.unwrap();
+    cluster.ok("backup save backup --data-dir 1");
+
+    cluster.expect(&cluster.serve(1, ""), 1, "differs in \"float-to-text\"");
+    cluster.release = "2";
+    cluster.start(1, "");
+    eventually("2 200", || cluster.get(1, "/0/add"));
+
+    cluster.release = "1";
+    cluster.bootstrap("--restore backup");
+    eventually("2 200", || cluster.get(3, "/0/add"));
+}

@@ -19,6 +19,8 @@ pub(super) enum Kept {
     Synced,
     /// Also a random subset of the unsynced changes, of which the last may be torn.
     Some,
+    /// Everything, as when only the process is killed.
+    All,
 }
 
 impl fmt::Display for Kept {
@@ -26,6 +28,7 @@ impl fmt::Display for Kept {
         f.write_str(match self {
             Self::Synced => "losing all unsynced data",
             Self::Some => "losing some unsynced data",
+            Self::All => "losing nothing that was written",
         })
     }
 }
@@ -95,6 +98,9 @@ impl File {
     }
 
     fn left(&self, kept: Kept, random: &mut Random) -> Vec<u8> {
+        if kept == Kept::All {
+            return self.contents();
+        }
         let mut contents = self.synced.clone();
         if kept == Kept::Some {
             let survives = self.since.iter().filter(|_| random.chance(500));
@@ -282,7 +288,7 @@ impl Disk {
 
     /// Writes the directory to `at`, as a power failure at this moment would leave it.
     pub(super) fn leave(&self, kept: Kept, random: &mut Random, at: &Path) -> io::Result<()> {
-        let all_names = kept == Kept::Some && random.chance(500);
+        let all_names = kept == Kept::All || (kept == Kept::Some && random.chance(500));
         let names = if all_names { &self.names } else { &self.synced_names };
         for (path, entry) in names {
             let below = path.strip_prefix(&self.root).map_err(io::Error::other)?;

@@ -26,27 +26,34 @@
 //!
 //! For the second test, `strace` records every system call that changes the directory, and the moment at
 //! which each batch is acknowledged. The test then reconstructs the directory as a power failure would have
-//! left it, at many points in the trace and in two ways: with only the synced data, and with a random subset
-//! of the unsynced writes, of which the last may be torn. The store must open each reconstruction.
+//! left it, during and after each kind of batch: with only
+//! the synced data, with everything, and with a random subset of the unsynced writes, of which the last may be torn. The
+//! largest batch has 2 MiB. The store must open each reconstruction.
 
+mod batches;
 mod disk;
+mod power;
+mod process;
 mod trace;
 mod writer;
 
 use std::{
     format, fs,
     io::{BufRead, BufReader},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    string::{String, ToString},
-    vec::Vec,
+    path::Path,
+    process::{Child, Command},
+    string::String,
 };
 
-pub use self::writer::{act_as_writer, whole_batches, writer};
+#[doc(hidden)]
+pub use self::power::{Script, run_as_test, run_script};
 use self::{
-    disk::{Disk, Kept},
-    trace::Event,
-    writer::acknowledged,
+    batches::Batches,
+    process::{acknowledged, new_directory, setup_failed, this_program},
+};
+pub use self::{
+    power::Verdict,
+    writer::{act_as_writer, whole_batches, writer},
 };
 use super::{Failure, Outcome};
 use crate::{
@@ -56,20 +63,6 @@ use crate::{
 
 /// How many times the writer is killed, unless `PAXOS_KILL_CYCLES` is set.
 const KILLS: u64 = 4;
-/// The number of batches in the traced run.
-const BATCHES: u64 = 40;
-/// The number of points in the trace at which a power failure is simulated.
-const POWER_FAILURES: usize = 24;
-
-/// The result of a test that did not fail.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use]
-pub enum Verdict {
-    /// The property holds.
-    Holds,
-    /// The test cannot run on this machine, for the given reason.
-    Skipped(String),
-}
 
 /// Repeatedly kills a process that is writing a store, and checks that every acknowledged batch is intact.
 ///
@@ -128,88 +121,35 @@ pub fn power_failures_lose_nothing<S: Storage>(
     open: impl Fn(&Path, Owner) -> Result<S, StorageError>,
 ) -> Result<Verdict, Failure> {
     act_as_writer(&open);
-    let traces = Command::new("strace").args(["-o", "/dev/null", "true"]).stderr(Stdio::null()).status();
-    if !traces.is_ok_and(|status| status.success()) {
-        return Ok(Verdict::Skipped("strace is not installed, or is not permitted to trace".into()));
+    let verdict = run_script(arguments, || Batches::new(&open))?;
+    if verdict == Verdict::Holds {
+        a_failed_sync_is_fatal(arguments)?;
     }
-    let directory = new_directory()?;
-    let root = directory.path().canonicalize().map_err(setup_failed)?;
-    let store = root.join("store");
-    let log = root.join("trace");
-    fs::create_dir(&store).map_err(setup_failed)?;
-    let mut strace = Command::new("strace");
-    strace.args(trace::OPTIONS).arg("-o").arg(&log).arg(this_program()?);
-    let written = writer(strace, arguments, &store, Some(BATCHES)).output().map_err(setup_failed)?;
-    ensure!(
-        written.status.success(),
-        "the writer failed: {}{}",
-        String::from_utf8_lossy(&written.stdout),
-        String::from_utf8_lossy(&written.stderr)
-    );
-    let events = trace::read(&log, &store).map_err(setup_failed)?;
-    let acknowledgements = events.iter().filter(|event| matches!(event, Event::Acknowledged(_)));
-    ensure!(
-        acknowledgements.count() as u64 == BATCHES,
-        "the writer's trace is incomplete; try a newer version of strace"
-    );
-    replay_with_power_failures(&store, &events, &root.join("left"), &open)?;
-    Ok(Verdict::Holds)
+    Ok(verdict)
 }
 
-/// Replays the events, and simulates a power failure after some of them.
-fn replay_with_power_failures<S: Storage>(
-    store: &Path,
-    events: &[Event],
-    left: &Path,
-    open: &impl Fn(&Path, Owner) -> Result<S, StorageError>,
-) -> Outcome {
-    let mut random = Random::new(events.len() as u64);
-    let mut moments: Vec<usize> = (0..POWER_FAILURES).map(|_| random.index(events.len())).collect();
-    // Move half of the failures to just after an acknowledgement, where a missing sync is most likely to
-    // show.
-    let is_acknowledgement = |at: &usize| matches!(events.get(*at), Some(Event::Acknowledged(_)));
-    for moment in moments.iter_mut().step_by(2) {
-        *moment = (*moment..events.len()).find(is_acknowledgement).unwrap_or(*moment);
-    }
-    let mut disk = Disk::new(store);
-    let mut last = 0;
-    for (at, event) in events.iter().enumerate() {
-        disk.apply(event);
-        if let Event::Acknowledged(batch) = event {
-            last = *batch;
-        }
-        if !moments.contains(&at) {
-            continue;
-        }
-        for kept in [Kept::Synced, Kept::Some] {
-            disk.leave(kept, &mut random, left).map_err(setup_failed)?;
-            let found = whole_batches(left, open);
-            let failure_with = |what: String| {
-                Failure(format!(
-                    "the power failed after batch {last} was acknowledged, {kept}: {what}{}",
-                    disk.at_risk()
-                ))
-            };
-            let found = found.map_err(|failure| failure_with(failure.to_string()))?;
-            if found != last && found != last + 1 {
-                return Err(failure_with(format!("{found} batches are left")));
-            }
-            fs::remove_dir_all(left).map_err(setup_failed)?;
-        }
-    }
+/// Has the 30th sync of each thread fail. The writer itself checks that the store is poisoned.
+fn a_failed_sync_is_fatal(arguments: &[&str]) -> Outcome {
+    let (store, other) = (new_directory()?, new_directory()?);
+    let (mut strace, log) = (Command::new("strace"), other.path().join("trace"));
+    strace.args([
+        "-f",
+        "-e",
+        "trace=fdatasync,fsync",
+        "-e",
+        "inject=fdatasync,fsync:error=EIO:when=30",
+        "-o",
+    ]);
+    strace.arg(&log).arg(this_program()?);
+    let written = writer(strace, arguments, store.path(), Some(60)).output().map_err(setup_failed)?;
+    let printed = String::from_utf8_lossy(&written.stdout);
+    let has_failed = fs::read_to_string(log).map_err(setup_failed)?.contains("(INJECTED)");
+    ensure!(
+        !has_failed || printed.contains("\nerror "),
+        "a sync has failed, and the store has ignored or retried it"
+    );
+    ensure!(!printed.contains("not `Poisoned`"), "{}", printed.trim_end().lines().last().unwrap_or_default());
     Ok(())
-}
-
-fn new_directory() -> Outcome<tempfile::TempDir> {
-    tempfile::tempdir().map_err(setup_failed)
-}
-
-fn this_program() -> Outcome<PathBuf> {
-    std::env::current_exe().map_err(setup_failed)
-}
-
-fn setup_failed(error: std::io::Error) -> Failure {
-    Failure(format!("cannot set up the test: {error}"))
 }
 
 /// Used by [`storage_crash_conformance!`](crate::storage_crash_conformance). `test` is the test's full path,
@@ -221,19 +161,10 @@ pub fn run_check<S: Storage>(
     open: impl Fn(&Path, Owner) -> Result<S, StorageError>,
 ) {
     let test = test.split_once("::").map_or(test, |(_, path)| path);
-    let arguments = [test, "--exact", "--nocapture", "--test-threads=1"];
-    let verdict = match property {
-        "kills" => kills_lose_nothing(&arguments, open).map(|()| Verdict::Holds),
-        _ => power_failures_lose_nothing(&arguments, open),
-    };
-    match verdict {
-        Ok(Verdict::Holds) => {}
-        // Not `eprintln!`: the harness captures that and discards it when the test passes.
-        Ok(Verdict::Skipped(why)) => {
-            _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("\nSKIPPED {test}: {why}\n"));
-        }
-        Err(failure) => panic!("{failure}"),
-    }
+    run_as_test(test, |arguments| match property {
+        "kills" => kills_lose_nothing(arguments, open).map(|()| Verdict::Holds),
+        _ => power_failures_lose_nothing(arguments, open),
+    });
 }
 
 /// Tests a storage under kills and power failures: `storage_crash_conformance!(name, open)` expands to a

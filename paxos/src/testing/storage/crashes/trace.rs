@@ -10,7 +10,7 @@ use std::{
     vec::Vec,
 };
 
-use super::writer::acknowledged;
+use super::process::acknowledged;
 
 /// Traces every system call that can change a file, with file names and the full data written.
 pub(super) const OPTIONS: [&str; 6] = [
@@ -193,9 +193,11 @@ fn event(call: &str, result: &str) -> Option<Event> {
         "write" | "writev" | "pwrite64" | "pwritev" | "pwritev2" => {
             let mut data = arguments.strings().concat();
             data.truncate(usize::try_from(result_number?).ok()?);
-            let text = String::from_utf8_lossy(&data);
             if handle()? == 1 {
-                return text.lines().find_map(acknowledged).map(Event::Acknowledged);
+                return String::from_utf8_lossy(&data)
+                    .lines()
+                    .find_map(acknowledged)
+                    .map(Event::Acknowledged);
             }
             let place = match name {
                 "pwrite64" | "pwritev" => 1,

@@ -2,18 +2,22 @@
 
 use std::{
     env, format,
-    io::Write,
     path::Path,
-    process::{self, Command, Stdio},
+    process::{Command, Stdio},
     string::ToString,
     vec::Vec,
 };
 
 use bytes::Bytes;
 
-use super::super::{
-    Failure, OWNER, Outcome,
-    support::{ballot, hard_state},
+use super::{
+    super::{
+        Failure, OWNER, Outcome,
+        support::{ballot, hard_state},
+    },
+    batches::Batches,
+    power::act_as_traced,
+    process::{block_on, exit, print_line},
 };
 use crate::{
     storage::{Finding, Owner, Storage, StorageError, WriteBatch},
@@ -41,35 +45,11 @@ pub fn writer(mut command: Command, arguments: &[&str], directory: &Path, batche
 /// where the previous writer stopped, then exits. Prints `batch N` to standard output when batch N is
 /// acknowledged, and `error` with the reason if the store fails.
 pub fn act_as_writer<S: Storage>(open: impl Fn(&Path, Owner) -> Result<S, StorageError>) {
+    act_as_traced(|| Batches::new(&open));
     let (Some(directory), Ok(batches)) = (env::var_os(DIRECTORY), env::var(BATCHES)) else {
         return;
     };
-    let written = block_on(write(directory.as_ref(), batches.parse().unwrap_or(u64::MAX), open));
-    if let Err(failure) = written {
-        print_line(&format!("error {failure}"));
-        process::exit(1);
-    }
-    process::exit(0);
-}
-
-fn print_line(line: &str) {
-    // Use a single write, so that the line appears in one system call of the trace.
-    let mut out = std::io::stdout().lock();
-    let printed = out.write_all(format!("\n{line}\n").as_bytes()).and_then(|()| out.flush());
-    if printed.is_err() {
-        // The parent process is gone.
-        process::exit(1);
-    }
-}
-
-/// Parses the batch number from a line of the writer's output.
-pub(super) fn acknowledged(line: &str) -> Option<u64> {
-    line.trim().strip_prefix("batch ")?.parse().ok()
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime can be built").block_on(future)
+    exit(block_on(write(directory.as_ref(), batches.parse().unwrap_or(u64::MAX), open)));
 }
 
 async fn write<S: Storage>(
@@ -163,15 +143,4 @@ async fn count<S: Storage>(
     }
     storage.close().await?;
     Ok(count)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_complete_lines_are_acknowledgements() {
-        let lines = ["batch 12", "\nbatch 7\n", "batch", "batch x", "error batch 3"];
-        assert_eq!(lines.map(acknowledged), [Some(12), Some(7), None, None, None]);
-    }
 }
