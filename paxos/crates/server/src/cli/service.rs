@@ -152,12 +152,11 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
     }
 
     fn adjust(&self, flag: Arg) -> Arg {
-        match (flag.get_long(), &self.server.contents) {
-            (Some("endpoints"), _) => {
+        match flag.get_long() {
+            Some("endpoints") => {
                 flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203")
             }
-            (Some("sharded"), Contents::Service(_)) => flag.hide(true),
-            (Some("import"), Contents::Service(state)) => flag.hide(!state.can_import()),
+            Some(name) if is_useless(name, &self.server.contents) => flag.hide(true),
             _ => flag,
         }
     }
@@ -272,6 +271,11 @@ impl Demo for ServiceDemo {
         print_line!("routes  {}", urls.join("  "));
         print_line!("\ntry     {} status --endpoints {}", self.program, options.http(1));
     }
+}
+
+/// Whether the flag does not apply to this kind of service.
+pub(super) fn is_useless<R>(flag: &str, contents: &Contents<R>) -> bool {
+    matches!(contents, Contents::Service(state) if flag == "sharded" || (flag == "import" && !state.can_import()))
 }
 
 #[cfg(test)]

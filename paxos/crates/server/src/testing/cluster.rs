@@ -46,10 +46,24 @@ pub struct Cluster<S> {
     processes: BTreeMap<u64, Process>,
     targets: watch::Sender<BTreeMap<u64, Target>>,
     hardware: Hardware,
-    /// When the cluster was started, on both clocks.
-    started: (SystemTime, Instant),
+    pub(super) clock: Clock,
     #[cfg(feature = "sql")]
     databases: Databases,
+}
+
+/// The nodes' wall clock, which follows tokio's clock from a reading of both.
+#[derive(Clone)]
+pub(super) struct Clock(watch::Sender<(SystemTime, Instant)>);
+
+impl Clock {
+    pub(super) fn now(&self) -> SystemTime {
+        let (wall, at) = *self.0.borrow();
+        wall + at.elapsed()
+    }
+
+    pub(super) fn jump(&self, by: Duration) {
+        self.0.send_modify(|(wall, _)| *wall += by);
+    }
 }
 
 /// The `Database` that was last opened in each directory.
@@ -126,7 +140,7 @@ impl<S: Service> Cluster<S> {
             processes: BTreeMap::new(),
             targets: watch::Sender::default(),
             hardware: Hardware::new(plugins, NODES),
-            started: (SystemTime::now(), Instant::now()),
+            clock: Clock(watch::Sender::new((SystemTime::now(), Instant::now()))),
             #[cfg(feature = "sql")]
             databases: Databases::default(),
         };
@@ -231,8 +245,8 @@ impl<S: Service> Cluster<S> {
             released(|| hardware.open_snapshots(node), |it| matches!(it, SnapshotError::Locked { .. })).await;
         let transport =
             released(|| hardware.bind(node), |it| matches!(it, TransportError::Listen { .. })).await;
-        let (wall, began) = self.started;
-        let builder = Node::builder(log, transport).wall_clock(move || wall + began.elapsed());
+        let clock = self.clock.clone();
+        let builder = Node::builder(log, transport).wall_clock(move || clock.now());
         let process = builder.config(config()).snapshots(snapshots).spawn().await.expect("the node starts");
         let members =
             Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));

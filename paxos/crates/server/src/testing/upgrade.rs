@@ -6,15 +6,17 @@ use std::{
     panic::AssertUnwindSafe,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use paxos::{
     Group, NodeId,
+    node::Read,
     service::{Error, Handle, Machine, Replica},
-    typed::{Service, TypedStateMachine},
+    typed::{Service, TypedStateMachine, decode_command, decode_reply, timer},
 };
+
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, NODES, Open};
@@ -23,6 +25,11 @@ use super::cluster::{Cluster, NODES, Open};
 const MIN_COMMANDS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How many runs of the timer are followed, and for how long. Later ones are reached by a jump of the clock, which is an outage.
+const TIMER_RUNS: usize = 16;
+const TIMER_WAIT: Duration = Duration::from_mins(1);
+
+type Client<S> = dyn Fn(Handle<S>) -> BoxFuture<'static, Result<(), Error>> + Send + Sync;
 type Checked<T = ()> = Result<T, String>;
 
 /// One release of a service, for [`check_upgrade`].
@@ -33,6 +40,7 @@ pub struct Release<S: Service> {
     /// Runs on the node that was opened last.
     prepare: Box<dyn Fn(Group) -> BoxFuture<'static, Checked> + Send + Sync>,
     commands: Vec<S::Command>,
+    clients: Vec<Box<Client<S>>>,
 }
 
 impl<S: TypedStateMachine> Release<S> {
@@ -60,7 +68,7 @@ impl<S: paxos_backends::sql::SqlService> Release<paxos_backends::sql::SqlMachine
         };
         let migrate = move |group| {
             let database = last.borrow().clone().expect("a node is opened before it is prepared");
-            let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
             async move { database.migrate_at(&group, now).await.map_err(|error| error.to_string()) }.boxed()
         };
         Self { prepare: Box::new(migrate), ..Self::on_disk(open, commands) }
@@ -74,7 +82,23 @@ impl<S: Service> Release<S> {
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Self {
         let commands = commands.into_iter().collect();
-        Self { open: Arc::new(open), prepare: Box::new(|_| async { Ok(()) }.boxed()), commands }
+        Self {
+            open: Arc::new(open),
+            prepare: Box::new(|_| async { Ok(()) }.boxed()),
+            commands,
+            clients: Vec::new(),
+        }
+    }
+
+    /// Adds a client that runs after the commands, for those that need an earlier reply, such as a fencing token. It runs only
+    /// while this release's version is active.
+    #[must_use]
+    pub fn with_client<F>(mut self, client: impl Fn(Handle<S>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Error>> + Send + 'static,
+    {
+        self.clients.push(Box::new(move |handle| client(handle).boxed()));
+        self
     }
 
     /// Restarts `node` with this release, from a snapshot of its own. Then it leads, and sends the commands that need at most
@@ -101,12 +125,12 @@ impl<S: Service> Release<S> {
         cluster: &mut Cluster<Old>,
         node: u64,
         old: &Release<Old>,
-    ) -> Checked {
+    ) -> Checked<Replica<S>> {
         cluster.kill(node).await;
         old.send(cluster, &cluster.handle(), Old::VERSION).await?;
-        let received =
-            self.start(cluster, node, Old::VERSION).await?.group().metrics().snapshot_received_bytes.get();
-        if received == 0 { Err(format!("node {node} has received no snapshot")) } else { Ok(()) }
+        let replica = self.start(cluster, node, Old::VERSION).await?;
+        let received = replica.group().metrics().snapshot_received_bytes.get();
+        if received == 0 { Err(format!("node {node} has received no snapshot")) } else { Ok(replica) }
     }
 
     async fn send(&self, cluster: &Cluster<impl Service>, handle: &Handle<S>, version: u32) -> Checked {
@@ -125,6 +149,11 @@ impl<S: Service> Release<S> {
                 Some(error) => return Err(format!("command {index} fails: {error}")),
             }
         }
+        for client in self.clients.iter().filter(|_| S::VERSION <= version) {
+            let outcome = client(handle.clone()).await;
+            compare(cluster).await?;
+            outcome.map_err(|error| format!("a client fails: {error}"))?;
+        }
         Ok(())
     }
 }
@@ -138,7 +167,8 @@ impl<S: Service> fmt::Debug for Release<S> {
 /// Takes three nodes from `old` to `new`, with a snapshot in each direction and a rollback on the way.
 ///
 /// The error names the step at which a node has halted or not started, a command has failed, or the replicas' states have
-/// differed. Both releases need at least one command.
+/// differed. Both releases need at least one command. The check waits up to two minutes for timers, so pause the clock or use
+/// short deadlines.
 pub async fn check_upgrade<Old: Service, New: Service>(
     old: Release<Old>,
     new: Release<New>,
@@ -151,18 +181,46 @@ pub async fn check_upgrade<Old: Service, New: Service>(
     let cluster = &mut Cluster::start_with(move |directory| open(directory)).await;
     let [first, second, third] = NODES;
     old.start(cluster, first, Old::VERSION).await.map_err(step("before the upgrade"))?;
-    new.start_behind(cluster, first, &old)
+    let upgraded = new
+        .start_behind(cluster, first, &old)
         .await
         .map_err(step("with the first new node, and a snapshot from an old one"))?;
+    run_timer(cluster, upgraded).await.map_err(step("when a new node runs the timer"))?;
     new.start(cluster, second, Old::VERSION).await.map_err(step("with the second new node"))?;
     old.start_behind(cluster, third, &old).await.map_err(step("with a new node's snapshot on an old one"))?;
-    old.start(cluster, second, Old::VERSION).await.map_err(step("after a rollback"))?;
+    let rolled_back = old.start(cluster, second, Old::VERSION).await.map_err(step("after a rollback"))?;
+    run_timer(cluster, rolled_back).await.map_err(step("when an old node runs the timer"))?;
     new.start(cluster, second, Old::VERSION).await.map_err(step("when the upgrade is repeated"))?;
     new.start(cluster, third, u32::MAX).await.map_err(step("after the upgrade"))?;
     new.start(cluster, first, u32::MAX).await.map_err(step("after the upgrade and a restart"))?;
     old.send(cluster, &cluster.handle(), Old::VERSION)
         .await
         .map_err(step("with an old client after the upgrade"))
+}
+
+/// Lets time pass until `replica` has no timer that may run before the upgrade is complete.
+async fn run_timer<Old: Service, S: Service>(cluster: &Cluster<Old>, replica: Replica<S>) -> Checked {
+    let wait_until = Instant::now() + TIMER_WAIT;
+    for _ in 0..TIMER_RUNS {
+        let read = async || replica.group().query(Read::Linearizable, timer::QUERY.into()).await.ok();
+        let answer = eventually(cluster, "the timer cannot be read", read).await?;
+        let Ok(Some((at_ms, ciborium::Value::Bytes(command)))) = decode_reply(&answer) else { break };
+        if decode_command(&command).is_ok_and(|command| S::version_of(&command) > Old::VERSION) {
+            break;
+        }
+        let left = (UNIX_EPOCH + Duration::from_millis(at_ms))
+            .duration_since(cluster.clock.now())
+            .unwrap_or_default();
+        if left < wait_until.duration_since(Instant::now()) {
+            sleep(left).await;
+        } else {
+            cluster.clock.jump(left);
+        }
+        let has_run = async || read().await.filter(|later| *later != answer);
+        eventually(cluster, "the timer's command does not move or clear it", has_run).await?;
+        compare(cluster).await?;
+    }
+    compare(cluster).await
 }
 
 async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {
@@ -213,7 +271,7 @@ async fn eventually<T>(
         if let Some((node, why)) =
             cluster.groups().into_iter().find_map(|(node, group)| Some((node, group.halted()?)))
         {
-            return Err(format!("node {node} has halted: {why}"));
+            return Err(format!("node {node} has halted; check `version_of`. Its log says: {why}"));
         }
         sleep(Duration::from_millis(10)).await;
     }

@@ -218,6 +218,71 @@ async fn a_timer_that_is_added_with_an_old_command_is_found() {
     );
 }
 
+/// A lease that ends by its timer or with its token, and then counts `STEP`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Lease<const STEP: u64> {
+    held: Option<(SystemTime, u64)>,
+    ended: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Leasing {
+    Grant { seconds: u64 },
+    End { token: u64 },
+}
+
+impl<const STEP: u64> TypedStateMachine for Lease<STEP> {
+    type Command = Leasing;
+    type Reply = u64;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, command: Leasing) -> u64 {
+        match command {
+            Leasing::Grant { seconds } => {
+                self.held = Some((
+                    service::now() + std::time::Duration::from_secs(seconds),
+                    service::fencing_token(),
+                ));
+            }
+            Leasing::End { token } => {
+                self.ended += self.held.take_if(|held| held.1 == token).map_or(0, |_| STEP)
+            }
+        }
+        self.held.map_or(0, |held| held.1)
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn timer(&self) -> Option<(SystemTime, Leasing)> {
+        self.held.map(|(until, token)| (until, Leasing::End { token }))
+    }
+}
+
+fn leases<const STEP: u64>(seconds: u64) -> Release<Lease<STEP>> {
+    Release::in_memory(Lease::default(), [Leasing::Grant { seconds }])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_only_a_late_timer_reaches_is_found() {
+    for seconds in [30, 30 * 86_400] {
+        assert_eq!(Box::pin(check_upgrade(leases::<1>(seconds), leases::<1>(seconds))).await, Ok(()));
+        assert_fails(
+            Box::pin(check_upgrade(leases::<1>(seconds), leases::<2>(seconds))).await,
+            "states differ",
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_only_a_client_with_a_token_reaches_is_found() {
+    let old = leases::<1>(30).with_client(async |lease| {
+        let token = lease.call(&Leasing::Grant { seconds: 30 }).await?;
+        lease.call(&Leasing::End { token }).await.map(drop)
+    });
+    assert_fails(Box::pin(check_upgrade(old, leases::<2>(30))).await, "states differ");
+}
+
 struct Table<const VERSION: u32>;
 
 impl<const VERSION: u32> SqlService for Table<VERSION> {
