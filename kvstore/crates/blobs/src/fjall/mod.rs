@@ -71,8 +71,16 @@ impl FjallBlobs {
             journal::truncate(directory)?;
             database = open();
         }
-        let database = database.map_err(to_io)?;
-        let blobs = database.keyspace("blobs", keyspace_options).map_err(to_io)?;
+        let failed = |error| match to_io(error) {
+            // The store's creation was interrupted.
+            error if error.kind() == io::ErrorKind::AlreadyExists => {
+                io::Error::new(io::ErrorKind::InvalidData, error)
+            }
+            error => error,
+        };
+        let database = database.map_err(failed)?;
+        let blobs = database.keyspace("blobs", keyspace_options).map_err(failed)?;
+        sync_directories(directory)?;
         // The count of garbage is not stored, so assume that the last process left some.
         let garbage = AtomicU64::new(blobs.disk_space());
         Ok(Self { directory: directory.to_owned(), blobs, database, garbage, unsealed: Mutex::new(0) })
@@ -135,6 +143,17 @@ fn check_format(directory: &Path) -> io::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// fjall does not sync the directories of a new keyspace.
+fn sync_directories(directory: &Path) -> io::Result<()> {
+    for entry in directory.read_dir()? {
+        let path = entry?.path();
+        if path.is_dir() {
+            sync_directories(&path)?;
+        }
+    }
+    paxos::directory::sync(directory)
 }
 
 fn keyspace_options() -> KeyspaceCreateOptions {
