@@ -63,7 +63,7 @@ impl Archive {
     }
 
     pub(super) async fn cause_fault(&self, cluster: &Cluster) {
-        match fastrand::u8(..4) {
+        match cluster.world.plan.seed % 4 {
             0 => self.cause_outage(&cluster.world).await,
             1 => reject_requests(cluster, &cluster.members(), fastrand::u64(10..90)).await,
             2 => reject_requests(cluster, &cluster.shuffled_members()[fastrand::usize(..3)..], 100).await,

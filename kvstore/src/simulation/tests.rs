@@ -27,9 +27,9 @@ const SITUATIONS: &[(&str, Filter)] = &[
         plan.has(Automatic) && plan.incidents.contains(&Incident::Replacement)
     }),
     ("a member is replaced", |plan| !plan.has(Automatic) && plan.incidents.contains(&Incident::Replacement)),
-    ("the object store throttles a request", |plan| plan.has(Archive)),
-    ("the object store denies a request", |plan| plan.has(Archive)),
-    ("the object store loses an object", |plan| plan.has(Archive)),
+    ("the object store throttles a request", |plan| plan.has(Archive) && matches!(plan.seed % 4, 1 | 2)),
+    ("the object store denies a request", |plan| plan.has(Archive) && matches!(plan.seed % 4, 1 | 2)),
+    ("the object store loses an object", |plan| plan.has(Archive) && plan.seed % 4 == 3),
     ("a consumer gets a gap", |plan| plan.has(ChangeStream)),
     ("a key is evicted", |plan| plan.evicts),
     ("the lists are checked", |plan| plan.workloads.contains(&Workload::Lists)),

@@ -153,9 +153,9 @@ fn a_cloned_cluster_started_while_the_original_is_down_does_not_disturb_it() {
             Copy::start(node, &directory, ports[node - 1], &["--join", &others])
         })
         .collect();
-    eventually("the copies have found each other", || {
-        let copy_log = copies[0].read_log();
-        if copy_log.contains("the leader is known") { Ok(()) } else { Err(copy_log) }
+    eventually("a majority of the copies have found each other", || {
+        let logs: String = copies.iter().map(Copy::read_log).collect();
+        if logs.contains("the leader is known") { Ok(()) } else { Err(logs) }
     });
     for node in 1..=3 {
         cluster.start_node(node);

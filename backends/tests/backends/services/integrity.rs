@@ -183,7 +183,9 @@ fn a_node_is_rebuilt_from_the_intact_peer_and_the_replicas_can_be_compared() {
 
     // Node 2 is the only peer that node 3 can reach at first.
     cluster.processes.remove(&3);
-    fs::remove_file(cluster.path(3).join("orders.db")).unwrap();
+    for file in ["orders.db", "orders.db-wal"] {
+        fs::remove_file(cluster.path(3).join(file)).unwrap();
+    }
     cluster.processes.remove(&1);
     cluster.start("serve", 3);
     eventually(|| {

@@ -153,6 +153,8 @@ impl SqlService for Released {
     type Query = ();
     type Answer = ();
 
+    const UNAFFECTED_BY: &[&str] = &["float-to-text"];
+
     async fn apply(tx: &mut Transaction, request: Request) -> Outcome<Self> {
         let (item, change) = match request {
             Request::Restock(item, count) => (item, i64::from(count)),
@@ -217,7 +219,7 @@ enum Fault {
 const FAULTS: [Fault; 7] = [
     Fault::Pause,
     Fault::Kill(&[]),
-    Fault::Kill(&["orders.db"]),
+    Fault::Kill(&["orders.db", "orders.db-wal"]),
     Fault::Kill(&["log", "snapshots"]),
     Fault::Kill(&["log", "snapshots", "orders.db", "orders.db-wal", "orders.db-shm"]),
     Fault::KillAll,

@@ -60,6 +60,7 @@ impl SqlService for Shell {
     type Query = String;
     type Answer = String;
 
+    const UNAFFECTED_BY: &[&str] = &["float-to-text"];
     const MIGRATIONS: &[&str] =
         &["CREATE TABLE IF NOT EXISTS t (k PRIMARY KEY, v)", "CREATE INDEX by_v ON t (v)"];
 
@@ -107,6 +108,8 @@ macro_rules! like_shell {
         type Rejection = String;
         type Query = String;
         type Answer = String;
+
+        const UNAFFECTED_BY: &[&str] = Shell::UNAFFECTED_BY;
 
         async fn apply(transaction: &mut sql::Transaction, steps: Self::Command) -> sql::Outcome<Self> {
             Shell::apply(transaction, steps).await

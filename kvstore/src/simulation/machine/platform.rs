@@ -53,8 +53,14 @@ impl platform::Platform for Process {
     fn offload(&self, job: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
         let process = self.clone();
         tokio::spawn(async move {
-            process.disk_delay().await;
-            job();
+            // The end of a process releases the job's file locks.
+            let run = async {
+                process.disk_delay().await;
+                job();
+            };
+            if process.ended.run_until_cancelled(run).await.is_none() {
+                std::future::pending::<()>().await;
+            }
         })
     }
 
