@@ -17,7 +17,7 @@ use crate::{config::Config, failure::Failure, program::Program, server::Server};
 /// These concern the process or the service's routes, which belong to the other program.
 const OMITTED: [&str; 4] = ["config", "witness", "listen", "tls-listen"];
 
-impl<R> Server<R> {
+impl<R: 'static> Server<R> {
     /// Adds the flags of a node to a program's own `command`. If a name is taken, the node's flag gets the prefix `node-`.
     pub fn add_flags(&self, mut command: Command) -> Command {
         for (name, flag) in offered(&node_command(self.program)) {

@@ -274,7 +274,7 @@ impl Demo for ServiceDemo {
 }
 
 /// Whether the flag does not apply to this kind of service.
-pub(super) fn is_useless<R>(flag: &str, contents: &Contents<R>) -> bool {
+pub(super) fn is_useless<R: 'static>(flag: &str, contents: &Contents<R>) -> bool {
     matches!(contents, Contents::Service(state) if flag == "sharded" || (flag == "import" && !state.can_import()))
 }
 
