@@ -170,7 +170,11 @@ impl<'a> Connection<'a> {
     /// `None` if `sql` has only blanks and comments. SQLite reports the execution of that as a misuse, which would
     /// halt the replica.
     fn statement(&self, sql: &str) -> Result<Option<CachedStatement<'_>>> {
-        let statement = self.raw.prepare_cached(sql)?;
+        let statement = match self.raw.prepare_cached(sql) {
+            // Later versions of rusqlite have an error for this, which 0.39 cannot name.
+            Err(error) if format!("{error:?}") == "Empty" => return Ok(None),
+            prepared => prepared?,
+        };
         let is_empty =
             statement.readonly() && statement.column_count() == 0 && statement.expanded_sql().is_none();
         Ok((!is_empty).then_some(statement))
