@@ -20,7 +20,7 @@ pub(crate) struct Gossip {
     pub(crate) is_disk_stalled: bool,
     /// For each node, when its maintenance was last set and when that ends, in Unix milliseconds.
     pub(crate) maintenance: Vec<(NodeId, (u64, u64))>,
-    /// The groups whose commits somebody on the sender waits for.
+    /// The groups for whose commits a watcher or feed on the sender waits.
     pub(crate) awaited: Vec<u64>,
 }
 

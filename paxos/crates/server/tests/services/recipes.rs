@@ -246,7 +246,7 @@ impl<const STEP: u64> TypedStateMachine for Lease<STEP> {
                 ));
             }
             Leasing::End { token } => {
-                self.ended += self.held.take_if(|held| held.1 == token).map_or(0, |_| STEP)
+                self.ended += self.held.take_if(|held| held.1 == token).map_or(0, |_| STEP);
             }
         }
         self.held.map_or(0, |held| held.1)

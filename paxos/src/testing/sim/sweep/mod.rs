@@ -2,7 +2,7 @@
 //!
 //! A *schedule* runs one [operation](operations) on an otherwise fault-free cluster:
 //!
-//! 1. Just before some message arrives, the network is partitioned anew, or the sender or the receiver restarts and
+//! 1. Just before some message arrives, the network is partitioned again, or the sender or the receiver restarts and
 //!    loses its unsynced writes.
 //! 2. The same happens before a later message.
 //! 3. One node dies permanently: after its next message has arrived, or else when the network heals.
