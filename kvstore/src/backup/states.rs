@@ -253,6 +253,11 @@ pub(super) fn write_state(file: &mut Writer<impl Write>, state: Store) -> io::Re
                 part::encode([&part], record.key, &mut commands);
                 file.record(&Record { is_more: number > 0, value: &commands, ..record })?;
             }
+            for words in kvstore_engine::producer_commands(stored) {
+                commands.clear();
+                resp::write::command(&mut commands, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                file.record(&Record { is_more: true, value: &commands, ..record })?;
+            }
         } else if len <= MAX_WHOLE_STRING_BYTES {
             file.record(&Record { value: &stored.read_string(0..len), ..record })?;
         } else {

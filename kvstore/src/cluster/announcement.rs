@@ -55,6 +55,12 @@ impl MemoryUsage {
 pub(crate) struct GroupSet([u64; Shards::MAX_GROUPS as usize / 64]);
 
 impl GroupSet {
+    pub(crate) fn insert(&mut self, group: usize) {
+        if let Some(word) = self.0.get_mut(group / 64) {
+            *word |= 1 << (group % 64);
+        }
+    }
+
     pub(crate) fn contains(&self, group: usize) -> bool {
         self.0.get(group / 64).is_some_and(|word| word >> (group % 64) & 1 == 1)
     }
@@ -71,11 +77,7 @@ impl GroupSet {
 impl FromIterator<usize> for GroupSet {
     fn from_iter<I: IntoIterator<Item = usize>>(groups: I) -> Self {
         let mut set = Self::default();
-        for group in groups {
-            if let Some(word) = set.0.get_mut(group / 64) {
-                *word |= 1 << (group % 64);
-            }
-        }
+        groups.into_iter().for_each(|group| set.insert(group));
         set
     }
 }

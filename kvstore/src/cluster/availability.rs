@@ -19,7 +19,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 use super::{replicas::Replicas, view::View};
 
@@ -51,6 +54,7 @@ impl Availability {
 #[derive(Debug, Default)]
 pub(crate) struct AvailabilityMonitor {
     current: AtomicU8,
+    leaderless_since: watch::Sender<Option<Instant>>,
 }
 
 impl AvailabilityMonitor {
@@ -60,6 +64,11 @@ impl AvailabilityMonitor {
             1 => Availability::CutOff,
             _ => Availability::Removed,
         }
+    }
+
+    /// For how long no group has had a leader.
+    pub(crate) fn leaderless_for(&self) -> Duration {
+        self.leaderless_since.borrow().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     pub(crate) fn is_serving(&self) -> bool {
@@ -80,10 +89,12 @@ impl AvailabilityMonitor {
         on_lost: impl Fn(&str),
     ) {
         let mut changes = view.subscribe();
-        let mut leaderless_since = None;
+
         while replicas.groups() > 0 {
             let has_leader = replicas.local().iter().any(|replica| replica.leader().is_some());
-            leaderless_since = if has_leader { None } else { leaderless_since.or(Some(Instant::now())) };
+            let leaderless_since =
+                (!has_leader).then(|| self.leaderless_since.borrow().unwrap_or_else(Instant::now));
+            self.leaderless_since.send_replace(leaderless_since);
             let deadline =
                 leaderless_since.filter(|_| !timeout.is_zero()).and_then(|since| since.checked_add(timeout));
             let pending_deadline = deadline.filter(|deadline| Instant::now() < *deadline);

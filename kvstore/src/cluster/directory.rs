@@ -33,12 +33,20 @@ pub(crate) struct Directory {
     own: NodeAddresses,
     tls: OnceLock<NodeTls>,
     sentinel: OnceLock<NodeAddresses>,
+    zone: OnceLock<String>,
     entries: RwLock<BTreeMap<u64, NodeAddresses>>,
 }
 
 impl Directory {
     pub(crate) fn new(node: NodeId, own: NodeAddresses) -> Self {
-        Self { node, own, tls: OnceLock::new(), sentinel: OnceLock::new(), entries: RwLock::default() }
+        Self {
+            node,
+            own,
+            tls: OnceLock::new(),
+            sentinel: OnceLock::new(),
+            zone: OnceLock::new(),
+            entries: RwLock::default(),
+        }
     }
 
     /// Takes effect only before the first call of [`tls`](Self::tls).
@@ -48,6 +56,16 @@ impl Directory {
 
     pub(crate) fn tls(&self) -> &NodeTls {
         self.tls.get_or_init(NodeTls::default)
+    }
+
+    pub(crate) fn set_zone(&self, zone: &str) {
+        // It becomes a line of `INFO`.
+        let _ = self.zone.set(zone.replace(char::is_control, " "));
+    }
+
+    /// This node's `--zone`; empty if it has none.
+    pub(crate) fn zone(&self) -> &str {
+        self.zone.get().map_or("", String::as_str)
     }
 
     pub(crate) fn set_sentinel_address(&self, resp: String) {

@@ -13,6 +13,7 @@ mod directory;
 mod expiry;
 mod functions;
 mod load;
+mod matched;
 mod peers;
 mod replica;
 mod replicas;
@@ -25,13 +26,14 @@ mod writer;
 
 pub(crate) use self::{
     advertised::ADVERTISED_REQUEST,
-    announcement::{Announcement, MemoryUsage},
+    announcement::{Announcement, GroupSet, MemoryUsage},
     availability::Availability,
     calls::{Callee, Calls, Incoming},
     chosen::{CHOSEN_REQUEST, fetch_chosen, report_chosen},
     copies::COPIES_REQUEST,
     functions::{FUNCTIONS_REQUEST, copy_functions, function_operands, offer_functions},
     load::Load,
+    matched::{MATCHED_REQUEST, fetch_followers, known_followers, report_matched},
     peers::Peers,
     replica::{LOCAL, Replica},
     state::Cluster,

@@ -81,6 +81,29 @@ impl Replica {
         *self.leader.borrow()
     }
 
+    /// Waits until there is a leader, or until requests fail for another reason than the lack of one.
+    pub(crate) async fn wait_for_leader(&self) {
+        // The read also wakes a quiesced group.
+        let read = async {
+            if !matches!(
+                self.read_barrier().await,
+                Ok(_)
+                    | Err(ReadError::Stopped(_)
+                        | ReadError::Left
+                        | ReadError::Failed(_)
+                        | ReadError::NotLeader { .. })
+            ) {
+                std::future::pending::<()>().await;
+            }
+        };
+        let mut leader = self.watch_leader();
+        tokio::select! {
+            biased;
+            _ = leader.wait_for(Option::is_some) => {}
+            () = read => {}
+        }
+    }
+
     pub(crate) fn identity(&self) -> Option<paxos::GroupIdentity> {
         self.group.identity()
     }

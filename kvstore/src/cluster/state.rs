@@ -8,11 +8,7 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_engine::{HASH_SLOTS, NodeAddresses, Shards, Totals};
-use paxos::{
-    GroupId, NodeId,
-    node::{Group, GroupStatus},
-    storage::Owner,
-};
+use paxos::{GroupId, NodeId, node::Group, storage::Owner};
 use paxos_server::admin::LocalNode;
 use tokio::time::timeout;
 
@@ -210,10 +206,6 @@ impl Cluster {
         if let Some(first) = self.replicas.first() {
             self.directory.run(first, &self.view).await;
         }
-    }
-
-    pub(crate) async fn statuses(&self) -> Vec<GroupStatus> {
-        join_all(self.residents().iter().map(|replica| replica.status())).await
     }
 
     /// The size of each local replica; `None` for one that cannot be read.

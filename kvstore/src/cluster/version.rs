@@ -1,6 +1,7 @@
 //! The version gate: an operation is accepted only once every member of the cluster supports it.
 
 use std::{
+    collections::BTreeMap,
     sync::{PoisonError, RwLock, RwLockReadGuard},
     time::Duration,
 };
@@ -22,9 +23,6 @@ use super::{
     writer::Proposal,
 };
 use crate::planted::{self, Bug};
-
-// With a later version, the gate must follow replicas as they arrive, and cap their version by the first group's.
-const _: () = assert!(ClusterVersion::NEWEST.0 == op::PLACE.since.0);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const GROUPS_PER_CHECK: usize = 64;
@@ -50,7 +48,7 @@ pub(crate) struct VersionGate {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct State {
-    /// The lowest version of the groups that this node serves.
+    /// The lowest version of the groups. In a sharded cluster, only the first one and those that this node leads count.
     active: ClusterVersion,
     blocker: Option<String>,
 }
@@ -98,14 +96,16 @@ impl VersionGate {
         }
     }
 
-    /// Returns when all groups that this node serves are at the newest version, which is final.
+    /// Returns when all groups are known to be at the newest version, which is final. In a sharded cluster that may
+    /// never happen, because an older group can still arrive.
     pub(crate) async fn run(&self, replicas: &Replicas, sharding: &Sharding, peers: &Peers) {
         let (started, count) = (Instant::now(), replicas.groups());
         let mut versions = vec![ClusterVersion::FIRST; count];
         let mut rotation = (0..count).cycle();
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while self.active() < ClusterVersion::NEWEST {
+        while self.active() < ClusterVersion::NEWEST || versions.iter().any(|it| *it < ClusterVersion::NEWEST)
+        {
             ticks.tick().await;
             let groups = rotation.by_ref().take(count.min(GROUPS_PER_CHECK));
             let groups = groups.filter(|group| versions[*group] < ClusterVersion::NEWEST);
@@ -115,7 +115,8 @@ impl VersionGate {
                 versions[replica.index] = found.unwrap_or(versions[replica.index]);
             }
             // Sharding required this version of every group. A replica that is absent or empty cannot show that.
-            if sharding.is_on() && !planted::is(Bug::AbsentReplicaHasFirstVersion) {
+            let is_sharded = sharding.is_on() && !planted::is(Bug::AbsentReplicaHasFirstVersion);
+            if is_sharded {
                 versions.iter_mut().for_each(|version| *version = op::PLACE.since.max(*version));
             }
             checked.retain(|replica| versions[replica.index] < ClusterVersion::NEWEST);
@@ -123,14 +124,22 @@ impl VersionGate {
             let is_starting = started.elapsed() <= STARTUP_GRACE;
             let (mut blocker, mut upgrades) = (None, Vec::new());
             for replica in &checked {
-                match next_version(versions[replica.index], &announcements(replica, peers, is_starting)) {
+                // A group can move to any node, and every node is a member of the first group.
+                let concerned = replicas.first().into_iter().chain([&**replica]);
+                let members: BTreeMap<_, _> =
+                    concerned.flat_map(|it| announcements(it, peers, is_starting)).collect();
+                match next_version(versions[replica.index], &Vec::from_iter(members)) {
                     Ok(next) if replica.is_leader() => upgrades.push(upgrade(replica, next, count)),
                     Err(reason) if !is_starting => blocker = Some(reason),
                     _ => {}
                 }
             }
-            let active = versions.iter().copied().min().unwrap_or(ClusterVersion::NEWEST);
-            self.set(State { active, blocker });
+            let counts = |group: &usize| {
+                !is_sharded || *group == 0 || replicas.get(*group).is_some_and(|it| it.is_leader())
+            };
+            let lowest = (0..count).filter(counts).map(|group| versions[group]).min();
+            let active = lowest.unwrap_or(ClusterVersion::NEWEST).max(self.active());
+            self.set(State { active, blocker: blocker.filter(|_| active < ClusterVersion::NEWEST) });
             join_all(upgrades).await;
         }
     }

@@ -8,6 +8,7 @@ use kvstore_engine::{ClusterVersion, ReadBatch, is_light_write};
 use paxos::{Read, ReadError, node::Answers};
 
 use super::{
+    departure::Departure,
     request::{Failure, Request},
     steps::Coordinator,
 };
@@ -30,6 +31,8 @@ const MAX_INTERLEAVED_READS: usize = 128;
 /// order of its requests.
 #[derive(Debug)]
 pub(crate) struct Batch {
+    groups: usize,
+    /// One for each group, or none while the connection is idle.
     lanes: Vec<Lane>,
     mixed: Option<Mixed>,
     /// Whether the connection's window is backed by the node's budget.
@@ -61,13 +64,13 @@ struct Lane {
 }
 
 impl Batch {
-    pub(crate) fn new(groups: usize) -> Self {
-        let lanes = (0..groups).map(|_| Lane::default()).collect();
-        Self { lanes, mixed: None, is_extended: false, has_heavy_writes: false, epoch: 0 }
+    pub(crate) const fn new(groups: usize) -> Self {
+        Self { groups, lanes: Vec::new(), mixed: None, is_extended: false, has_heavy_writes: false, epoch: 0 }
     }
 
     /// Must be called after commands are received, and before they are added.
-    pub(crate) const fn begin_window(&mut self, is_extended: bool) {
+    pub(crate) fn begin_window(&mut self, is_extended: bool) {
+        self.lanes.resize_with(self.groups, Lane::default);
         self.is_extended = is_extended;
         self.expire_confirmations();
     }
@@ -161,7 +164,7 @@ impl Batch {
 
     /// Frees the memory of a batch that has finished.
     pub(crate) fn release_buffers(&mut self) {
-        self.lanes.fill_with(Lane::default);
+        self.lanes = Vec::new();
     }
 
     /// Answers a batch that consists of one read, if that is short and has nothing to wait for. The command must
@@ -179,6 +182,7 @@ impl Batch {
     pub(crate) async fn submit_single(
         &mut self,
         coordinator: &Coordinator,
+        departure: Departure<'_>,
         group: usize,
     ) -> Result<Bytes, Failure> {
         let lane = &mut self.lanes[group];
@@ -187,15 +191,19 @@ impl Batch {
             None => Request::Read(lane.consistency(self.epoch), lane.reads.pop().ok_or_else(missing)?),
         };
         let confirms = !matches!(request, Request::Read(Read::Bounded { .. }, _));
-        let reply = coordinator.submit(group, request).await?;
+        let reply = coordinator.submit_unless(departure, group, request).await?;
         lane.confirmed_in = confirms.then_some(self.epoch);
         Ok(reply)
     }
 
     /// Submits the writes; returns whether any of them may have been executed.
-    pub(crate) async fn submit_writes(&mut self, coordinator: &Coordinator) -> bool {
+    pub(crate) async fn submit_writes(
+        &mut self,
+        coordinator: &Coordinator,
+        departure: Departure<'_>,
+    ) -> bool {
         let bytes = self.lanes.iter().flat_map(|lane| &lane.writes).map(|write| write.command().len()).sum();
-        let _in_flight = match coordinator.reserve(bytes).await {
+        let _in_flight = match coordinator.reserve(departure, bytes).await {
             Ok(permit) => permit,
             Err(failure) => {
                 self.lanes.iter_mut().for_each(|lane| lane.fail_writes(&failure));
@@ -211,24 +219,32 @@ impl Batch {
                 lane.fail_writes(&Failure::MOVED);
                 continue;
             };
-            coordinator.update_limit(&replica).await;
+
+            if replica.leader().is_some() {
+                coordinator.update_limit(&replica).await;
+            }
             lanes.push(lane);
             replicas.push(replica);
         }
-        let submitted = lanes.into_iter().zip(&replicas).map(|(lane, replica)| {
-            let results = replica.write_batch(std::mem::take(&mut lane.writes));
-            async move {
-                let results: Vec<_> =
-                    results.await.into_iter().map(|result| result.map_err(Failure::Write)).collect();
-                if results.iter().any(Result::is_ok) {
-                    lane.confirmed_in = Some(epoch);
+        let submitted = lanes.into_iter().zip(&replicas).map(|(lane, replica)| async move {
+            if replica.leader().is_none() {
+                if let Err(failure) = coordinator.wait_for_leader(departure, replica).await {
+                    lane.fail_writes(&failure);
+                    return false;
                 }
-                lane.results = results.into_iter();
-                lane.results
-                    .as_slice()
-                    .iter()
-                    .any(|result| result.as_ref().err().is_none_or(Failure::may_have_executed))
+                coordinator.update_limit(replica).await;
             }
+            let results = replica.write_batch(std::mem::take(&mut lane.writes));
+            let results: Vec<_> =
+                results.await.into_iter().map(|result| result.map_err(Failure::Write)).collect();
+            if results.iter().any(Result::is_ok) {
+                lane.confirmed_in = Some(epoch);
+            }
+            lane.results = results.into_iter();
+            lane.results
+                .as_slice()
+                .iter()
+                .any(|result| result.as_ref().err().is_none_or(Failure::may_have_executed))
         });
         join_all(submitted.collect::<Vec<_>>()).await.contains(&true)
     }

@@ -2,6 +2,7 @@
 //! [`Coordinator`]: admit, route, encode, submit.
 
 mod batch;
+mod departure;
 mod error;
 mod job;
 mod quota;
@@ -10,6 +11,7 @@ mod steps;
 
 pub(crate) use self::{
     batch::Batch,
+    departure::Departure,
     error::{RequestError, invalid},
     job::{JOB_REQUEST, Job, Write, serve_job},
     quota::{HISTORY_REQUEST, Quota, export_accesses, monitor_quota, receive_accesses},

@@ -44,6 +44,8 @@ pub(crate) enum Failure {
     Skipped,
     /// A command was not executed, because too few nodes of a restored cluster have the data.
     Restoring,
+    /// A command was not executed, because its client had left.
+    Departed,
 }
 
 impl Failure {

@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use super::{
+    departure::Departure,
     error::RequestError,
     quota::{Quota, settle_limits, update_limit},
     request::{Caller, Failure, Request},
@@ -210,15 +211,28 @@ impl Coordinator {
         encoded.freeze()
     }
 
-    pub(crate) async fn submit(&self, group: usize, request: Request) -> Result<Bytes, Failure> {
+    pub(crate) fn submit(
+        &self,
+        group: usize,
+        request: Request,
+    ) -> impl Future<Output = Result<Bytes, Failure>> {
+        self.submit_unless(Departure::Never, group, request)
+    }
+
+    pub(crate) async fn submit_unless(
+        &self,
+        departure: Departure<'_>,
+        group: usize,
+        request: Request,
+    ) -> Result<Bytes, Failure> {
         match request {
             Request::Read(read, query) => {
                 let reply = self.replica(group).map_err(Failure::Read)?.query(read, query);
                 reply.await.map_err(Failure::Read)
             }
             Request::Write(proposal) => {
-                let _in_flight = self.reserve(proposal.command().len()).await?;
-                self.write(group, proposal).await
+                let _in_flight = self.reserve(departure, proposal.command().len()).await?;
+                self.write(departure, group, proposal).await
             }
         }
     }
@@ -226,15 +240,37 @@ impl Coordinator {
     /// Submits a change of settings, even during a restore, which may be waiting for a higher `maxmemory`.
     pub(crate) async fn submit_settings(&self, request: Request) -> Result<Bytes, Failure> {
         match request {
-            Request::Write(proposal) if self.cluster.is_restoring() => self.write(0, proposal).await,
+            Request::Write(proposal) if self.cluster.is_restoring() => {
+                self.write(Departure::Never, 0, proposal).await
+            }
             request => self.submit(0, request).await,
         }
     }
 
-    async fn write(&self, group: usize, proposal: Proposal) -> Result<Bytes, Failure> {
+    async fn write(
+        &self,
+        departure: Departure<'_>,
+        group: usize,
+        proposal: Proposal,
+    ) -> Result<Bytes, Failure> {
         let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
+        self.wait_for_leader(departure, &replica).await?;
         self.update_limit(&replica).await;
         replica.write(proposal).await.map_err(Failure::Write)
+    }
+
+    /// Keeps a client's write out of a group without a leader, whose queue it could not be withdrawn from.
+    pub(super) async fn wait_for_leader(
+        &self,
+        departure: Departure<'_>,
+        replica: &Replica,
+    ) -> Result<(), Failure> {
+        if matches!(departure, Departure::Never) || replica.leader().is_some() {
+            return Ok(());
+        }
+        let mut elected = Box::pin(timeout(self.cluster.settings.request_timeout, replica.wait_for_leader()));
+        let elected = departure.race(elected.as_mut()).await.ok_or(Failure::Departed)?;
+        elected.map_err(|_| Failure::Write(WriteError::Proposal(ProposeError::Expired)))
     }
 
     /// A group can move away between the routing of a command and its execution.
@@ -244,7 +280,11 @@ impl Coordinator {
 
     /// Waits until writes of this size may be proposed. Keep the result until they are answered. Meanwhile
     /// their connection is not read from.
-    pub(super) async fn reserve(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, Failure> {
+    pub(super) async fn reserve(
+        &self,
+        departure: Departure<'_>,
+        bytes: usize,
+    ) -> Result<Option<SemaphorePermit<'_>>, Failure> {
         if bytes > 0 && self.cluster.is_restoring() {
             return Err(Failure::Restoring);
         }
@@ -256,7 +296,8 @@ impl Coordinator {
         if let Ok(permit) = self.in_flight.try_acquire_many(bytes) {
             return Ok(Some(permit));
         }
-        let permit = Box::pin(timeout(limit, self.in_flight.acquire_many(bytes))).await;
+        let mut permit = Box::pin(timeout(limit, self.in_flight.acquire_many(bytes)));
+        let permit = departure.race(permit.as_mut()).await.ok_or(Failure::Departed)?;
         // The semaphore is never closed.
         permit.map(Result::ok).map_err(|_| {
             let has_leaders = self.cluster.residents().iter().all(|replica| replica.leader().is_some());
@@ -369,7 +410,7 @@ impl Coordinator {
                 "the cluster is being restored, and serves clients once a majority of its initial members has the \
                  data{NOT_EXECUTED}"
             )),
-            Failure::Skipped => self.unavailable(format!(
+            Failure::Departed => RequestError::Unavailable(format!("the client has closed its connection{NOT_EXECUTED}")), Failure::Skipped => self.unavailable(format!(
                 "this node could not order the read after the write before it{NOT_EXECUTED}"
             )),
             Failure::Write(WriteError::ReplyLost) => {

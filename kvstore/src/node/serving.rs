@@ -77,6 +77,7 @@ impl Serving {
         let mut tls = NodeTls::new(starting.security.clone(), config.resp.is_none());
         (tls.clients, tls.client_auth) = (addresses.tls_resp.clone(), config.tls.client_auth);
         cluster.directory.set_tls(tls);
+        cluster.directory.set_zone(&config.automatic.zone);
         if let Some(address) = &addresses.sentinel {
             cluster.directory.set_sentinel_address(address.clone());
             tracing::info!(sentinel = address, "listening for Sentinel clients");

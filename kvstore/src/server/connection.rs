@@ -1,11 +1,13 @@
 //! The event loop of one connection: read, execute, write. It never blocks on a client that does not read.
 
 use std::{
+    ops::ControlFlow,
     pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
 
+use kvstore_engine::Flags;
 use tokio::{
     sync::futures::Notified,
     time::{Instant, timeout, timeout_at},
@@ -21,7 +23,7 @@ use super::{
 use crate::{
     net::Duplex,
     resp::{Parser, ProtocolError, write},
-    services::clients::{ConnectionState, Disconnect, Endpoints, Session, Usage},
+    services::clients::{Clients, ConnectionState, Disconnect, Endpoints, Session, Usage},
 };
 
 /// The command budget is spent in portions of this size.
@@ -107,7 +109,24 @@ impl Drop for Connection<'_> {
 }
 
 impl<'a> Connection<'a> {
+    /// The state of a running command takes several kilobytes, which an idle connection frees with its buffers.
     async fn run(&mut self) -> Result<(), Failure> {
+        loop {
+            self.socket.exchange(Some(0), false, pin!(self.session.handle.wakeup.notified())).await?;
+            if let Some(reason) = self.session.handle.disconnect_reason() {
+                return Err(Failure::Dropped(reason));
+            }
+            if self.socket.was_idle {
+                self.pipeline.end();
+            }
+            if Box::pin(self.run_until_idle()).await?.is_break() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Breaks once the connection is closed.
+    async fn run_until_idle(&mut self) -> Result<ControlFlow<()>, Failure> {
         let handle = Arc::clone(&self.session.handle);
         let mut wakeup = pin!(handle.wakeup.notified());
         let (mut is_drained, mut drain_deadline) = (false, None);
@@ -119,6 +138,11 @@ impl<'a> Connection<'a> {
                     Box::pin(self.extend_window()).await;
                 }
                 if self.has_work() {
+                    if self.socket.has_grown_buffers() && self.may_block() {
+                        self.socket.release_buffers();
+                    }
+                    // Invalidations precede the replies to the commands that were sent after their writes.
+                    handle.outbox.take(self.session.resp3, &mut self.socket.replies);
                     let now = self.pipeline.begin_window(self.window.is_extended());
                     self.report_usage(now);
                 }
@@ -134,16 +158,25 @@ impl<'a> Connection<'a> {
                 !self.session.is_closed() && handle.outbox.take(self.session.resp3, &mut self.socket.replies);
             let is_stalled = has_pushes || !is_done;
             if is_done && (self.session.is_closed() || self.socket.is_eof || is_drained) {
-                return Ok(self.socket.close().await?);
+                return Ok(ControlFlow::Break(self.socket.close().await?));
             }
             self.socket.try_flush()?;
             if is_stalled && self.socket.replies.has_capacity() {
                 continue;
             }
+            let is_answered = is_done && self.socket.is_empty();
+            if is_answered && self.env.services.clients.retain_too_much() {
+                self.release_buffers();
+            }
             self.report_usage(Instant::now());
             self.report_backlog();
             is_drained = is_done && handle.is_draining();
-            let is_answered = is_done && self.socket.is_empty();
+            if is_answered
+                && !is_drained
+                && self.socket.allocated + self.socket.replies.allocated() + self.pipeline.buffer_bytes() == 0
+            {
+                return Ok(ControlFlow::Continue(()));
+            }
             let exchange = self.exchange(is_stalled, &mut reservation, wakeup.as_mut());
             let event = if is_drained {
                 let deadline = *drain_deadline.get_or_insert_with(|| Instant::now() + DRAIN_GRACE);
@@ -155,6 +188,9 @@ impl<'a> Connection<'a> {
             if event == Event::Woken {
                 wakeup.set(handle.wakeup.notified());
                 is_drained = false;
+                if is_answered && Clients::has_stale_buffers(&self.session) {
+                    self.release_buffers();
+                }
                 if let Some(reason) = handle.disconnect_reason() {
                     return Err(Failure::Dropped(reason));
                 }
@@ -168,6 +204,23 @@ impl<'a> Connection<'a> {
     /// Whether a parsed command, or the protocol error after the last one, is unanswered.
     fn has_work(&self) -> bool {
         !self.parser.is_empty() || self.protocol_error.is_some()
+    }
+
+    /// Whether the input ends with a blocking command, which keeps its buffers for as long as it waits.
+    fn may_block(&self) -> bool {
+        let last =
+            self.parser.len().checked_sub(1).filter(|_| self.parser.consumed() == self.socket.input.len());
+        let spec = last.and_then(|last| {
+            self.env.table.catalog.find(self.parser.command(last, &self.socket.input).get(0))
+        });
+        spec.is_some_and(|spec| spec.flags.has(Flags::BLOCKING))
+    }
+
+    /// All input must be answered.
+    fn release_buffers(&mut self) {
+        self.socket.release_buffers();
+        self.pipeline.release_buffers();
+        self.parser = Parser::new(self.env.cluster.settings.limits);
     }
 
     fn parse(&mut self) {
@@ -275,9 +328,9 @@ impl<'a> Connection<'a> {
             received: *received,
             sent: replies.sent,
             input: input.len(),
-            input_capacity: input.capacity(),
+            input_capacity: self.socket.allocated,
             output: replies.bytes.len(),
-            output_capacity: replies.bytes.capacity(),
+            output_capacity: replies.allocated() + self.pipeline.buffer_bytes(),
             queued_commands: (transaction.phase != Phase::Idle).then_some(transaction.queued.len()),
             queued_bytes: transaction.bytes(),
             watched_keys: transaction.watched.len(),

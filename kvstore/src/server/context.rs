@@ -1,6 +1,6 @@
 //! The interface of command handlers: how they are declared, and what they work with.
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, pin::pin, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Command, Flags, Keys, Machine, Operation, Reply};
@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::{retry::RetryGuard, transaction::Transaction};
 use crate::{
-    cluster::{Callee, Cluster},
-    coordinator::{Caller, Coordinator, Failure, Request, RequestError, invalid},
+    cluster::{Callee, Cluster, GroupSet},
+    coordinator::{Caller, Coordinator, Departure, Failure, Request, RequestError, invalid},
     net::Duplex,
     resp::{Args, write},
     services::{
@@ -184,6 +184,8 @@ impl Table {
 pub(super) struct Local {
     pub(super) transaction: Transaction,
     pub(super) retry: RetryGuard,
+    /// The groups that this connection has written to, for `WAIT`.
+    pub(super) written: GroupSet,
     pub(super) backup: Option<BackupStream>,
     /// The masters in the last topology that this connection was given.
     pub(super) masters: Option<std::collections::BTreeSet<paxos::NodeId>>,
@@ -238,11 +240,34 @@ impl<'a> Context<'a> {
         self.env.coordinator.inspect_at(self.env.coordinator.consistency(self.caller()), group, inspect)
     }
 
+    fn departure(&self) -> Departure<'a> {
+        if self.spec.flags.has(Flags::BLOCKING) {
+            Departure::AnyClose(self.socket)
+        } else {
+            Departure::LateClose(self.socket)
+        }
+    }
+
+    /// Runs `wait`. If the client leaves meanwhile, closes the connection and fails.
+    pub(super) async fn while_connected<T>(
+        &mut self,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, RequestError> {
+        self.departure().race(pin!(wait)).await.ok_or_else(|| {
+            self.session.close();
+            self.env.coordinator.explain(&Failure::Departed)
+        })
+    }
+
     pub(super) async fn submit(&mut self, group: usize, request: Request) -> Result<Bytes, Failure> {
         let is_write = matches!(request, Request::Write(_));
-        let result = self.env.coordinator.submit(group, request).await;
+        let result = self.env.coordinator.submit_unless(self.departure(), group, request).await;
+        if matches!(result, Err(Failure::Departed)) {
+            self.session.close();
+        }
         if is_write && result.as_ref().err().is_none_or(Failure::may_have_executed) {
             self.local.retry.record_write();
+            self.local.written.insert(group);
         }
         result
     }

@@ -137,7 +137,7 @@ impl Server {
             auth.run(),
             stats.sample_memory(|| quota.memory.tracker.used_memory()),
             self.services.config.run(),
-            clients.close_idle(|| self.services.pause.is_on()),
+            clients.watch_idle(|| self.services.pause.is_on()),
             sentinel::publish_events(&self.cluster, clients, pubsub),
             traffic.run(&metrics.commands, &TABLE.catalog, &self.cluster.peers, || [
                 stats.keyspace_hits(),

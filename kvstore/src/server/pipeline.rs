@@ -11,7 +11,7 @@
 //! covers several: those clients split a pipeline by hash slot, and rely on no order between slots. A client
 //! can also ask for that.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use kvstore_engine::{Flags, Operation, Reply};
@@ -26,7 +26,7 @@ use super::{
     transaction::{Queued, Transaction},
 };
 use crate::{
-    coordinator::{Batch, Failure, Request, RequestError},
+    coordinator::{Batch, Departure, Failure, Request, RequestError},
     net::Duplex,
     resp::{Args, Parser, write},
     services::{
@@ -58,6 +58,10 @@ impl<'a> Io<'a> {
     /// write.
     pub(super) fn try_flush(&mut self) {
         let _ = self.replies.try_flush(self.stream);
+    }
+
+    const fn departure(&self) -> Departure<'a> {
+        Departure::LateClose(self.stream)
     }
 
     fn args(&self, position: usize) -> Args<'a> {
@@ -141,11 +145,15 @@ impl Pipeline {
         self.started
     }
 
-    /// Frees the memory that an extended window has used, once all its commands are answered.
+    /// Frees the memory that a window has used, once all its commands are answered.
     pub(super) fn release_buffers(&mut self) {
-        self.pending.shrink_to(BASE_COMMANDS);
-        self.transactions.shrink_to(BASE_COMMANDS);
+        (self.pending, self.transactions, self.handler_reply) = Default::default();
         self.batch.release_buffers();
+    }
+
+    /// The memory that [`release_buffers`](Self::release_buffers) frees.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        self.pending.capacity() * size_of::<Pending>() + self.handler_reply.capacity()
     }
 
     /// Ends the pipeline: the client has all replies and has sent nothing more.
@@ -188,7 +196,9 @@ impl Pipeline {
                 allowed = Box::pin(services.auth.check_provisionally(io.session, spec)).await;
             } else {
                 let timeout = env.cluster.settings.request_timeout.saturating_sub(self.started.elapsed());
-                services.auth.users.wait_until_known(timeout).await;
+                if io.departure().race(pin!(services.auth.users.wait_until_known(timeout))).await.is_none() {
+                    return self.abandon(spec, io);
+                }
             }
         }
         if let Err(error) = allowed.and_then(|()| checks::check(env, io.session, spec, args)) {
@@ -202,7 +212,12 @@ impl Pipeline {
                 return false;
             }
             let may_write = pause::is_write(env, &self.local.transaction, spec, args).await;
-            if !services.pause.wait(may_write, &io.session.handle).await {
+            io.try_flush();
+            if Departure::AnyClose(io.stream)
+                .race(pin!(services.pause.wait(may_write, &io.session.handle)))
+                .await
+                != Some(true)
+            {
                 io.session.close();
                 return true;
             }
@@ -252,6 +267,14 @@ impl Pipeline {
         };
         self.pending.push(Pending::Rejected(error));
         None
+    }
+
+    /// Drops a command whose client has left, with the batch before it. Returns true, like [`push`](Self::push).
+    fn abandon(&mut self, spec: &CommandSpec, io: &mut Io<'_>) -> bool {
+        io.env.services.stats.count_rejection(spec);
+        self.pending.clear();
+        io.session.close();
+        true
     }
 
     fn reject(&mut self, spec: &CommandSpec, error: RequestError, env: Env<'_>) {
@@ -316,7 +339,17 @@ impl Pipeline {
         {
             return false;
         }
-        env.coordinator.wait_until_ready(operation, args.len() - 1).await;
+        if io
+            .departure()
+            .race(pin!(env.coordinator.wait_until_ready(operation, args.len() - 1)))
+            .await
+            .is_none()
+        {
+            return self.abandon(call.spec, io);
+        }
+        if self.pending.is_empty() && blocking::may_overtake(env, io.session.database, operation, args) {
+            Box::pin(blocking::hand_off(env, io.session.database, operation, args)).await;
+        }
         env.services.monitors.observe(io.session, call.spec, args);
         let caller = env.caller(io.session);
         match self.local.retry.check().and_then(|()| env.coordinator.accept(caller, operation, args)) {
@@ -415,6 +448,9 @@ impl Pipeline {
                 self.pending.push(Pending::Interleaved(call, group));
             }
             request => {
+                if self.is_write_batch {
+                    self.local.written.insert(group);
+                }
                 self.batch.push(env.cluster, group, request);
                 self.pending.push(pending(call, group));
             }
@@ -460,6 +496,7 @@ impl Pipeline {
                 shared.await;
             }
             io.try_flush();
+            self.handler_reply = BytesMut::new();
         }
         let (resp3, handle) = (io.session.resp3, Arc::clone(&io.session.handle));
         let (local, reply, socket) = (&mut self.local, &mut self.handler_reply, io.stream);
@@ -478,6 +515,9 @@ impl Pipeline {
             // Time spent blocked is not latency.
             self.started = Instant::now();
         }
+        if spec.flags.has(Flags::WRITE) && spec.keys.is_none() {
+            self.local.written = (0..env.cluster.replicas.groups()).collect();
+        }
         if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
             self.local.retry.record_write();
         }
@@ -488,8 +528,8 @@ impl Pipeline {
         result
     }
 
-    /// Submits the batch, and writes all pending replies. Returns false if the reply buffer fills up; the
-    /// next call continues from there.
+    /// Submits the batch, and writes all pending replies. Returns false if the reply buffer fills up, or if the
+    /// client has left; the next call continues from there.
     pub(super) async fn flush(&mut self, io: &mut Io<'_>) -> bool {
         let env = io.env;
         match self.pending[..] {
@@ -499,7 +539,7 @@ impl Pipeline {
                 let is_fast = call.spec.flags.has(Flags::FAST);
                 let result = match is_fast.then(|| self.batch.try_read(env.cluster, group)) {
                     Some(Some(reply)) => Ok(reply),
-                    _ => self.batch.submit_single(env.coordinator, group).await,
+                    _ => self.batch.submit_single(env.coordinator, io.departure(), group).await,
                 };
                 if self.is_write_batch && result.as_ref().err().is_none_or(Failure::may_have_executed) {
                     self.local.retry.record_write();
@@ -510,7 +550,7 @@ impl Pipeline {
                 self.answered = 1;
             }
             // The outcomes of all writes are known before the client sees any error.
-            _ if self.is_write_batch && self.batch.submit_writes(env.coordinator).await => {
+            _ if self.is_write_batch && self.batch.submit_writes(env.coordinator, io.departure()).await => {
                 self.local.retry.record_write();
             }
             _ => {}
@@ -521,7 +561,7 @@ impl Pipeline {
         self.pending.clear();
         self.batch.finish();
         (self.answered, self.read_keys, self.only_group) = (0, 0, None);
-        true
+        !io.session.is_closed()
     }
 
     async fn write_pending(&mut self, io: &mut Io<'_>) -> bool {
@@ -532,6 +572,7 @@ impl Pipeline {
             self.answered += 1;
             match pending {
                 Pending::Ready(reply) => io.reply(&reply),
+                Pending::Deferred(_) if io.session.is_closed() => {}
                 Pending::Deferred(call) => self.run_handler(call, io).await,
                 Pending::Rejected(error) => self.write_error(error, io),
                 Pending::Batched(call, group)
@@ -589,6 +630,9 @@ impl Pipeline {
             }
             Ok(reply) => io.reply(&reply),
             Err(failure) => {
+                if matches!(failure, Failure::Departed) {
+                    io.session.close();
+                }
                 let (key, listener) =
                     (call.spec.keys.of(args).next().unwrap_or_default(), io.session.endpoints.listener);
                 self.write_error(io.env.coordinator.explain_for(&failure, group, key, listener), io);

@@ -51,7 +51,7 @@ pub(super) struct Socket {
     pub(super) received: u64,
     read_bytes: usize,
     /// The largest capacity that `input` has had.
-    allocated: usize,
+    pub(super) allocated: usize,
     pub(super) is_eof: bool,
     /// No input was available when the last [`exchange`](Self::exchange) began.
     pub(super) was_idle: bool,
@@ -88,9 +88,24 @@ impl Socket {
     pub(super) fn consume(&mut self, bytes: usize) {
         self.input.advance(bytes);
         if self.input.is_empty() && self.allocated > MAX_IDLE_BUFFER_BYTES {
-            self.input = BytesMut::new();
-            self.allocated = 0;
+            self.shrink_input();
         }
+    }
+
+    /// Moves the input to a buffer of its own size.
+    pub(super) fn shrink_input(&mut self) {
+        (self.input, self.allocated) = (BytesMut::from(&self.input[..]), self.input.len());
+    }
+
+    /// Frees the unused parts of both buffers.
+    pub(super) fn release_buffers(&mut self) {
+        self.shrink_input();
+        self.replies.release();
+        self.read_bytes = MIN_READ_BYTES;
+    }
+
+    pub(super) fn has_grown_buffers(&self) -> bool {
+        self.allocated.max(self.replies.allocated()) > MIN_READ_BYTES
     }
 
     pub(super) fn try_flush(&mut self) -> io::Result<()> {
@@ -100,8 +115,8 @@ impl Socket {
     /// Writes replies and reads input until something happens. It is cancel safe.
     ///
     /// `wanted_bytes` is how much the parser still needs, or `None` to read nothing. A write ends the call
-    /// only if nothing is being read, or if it frees the reply capacity that the next command is waiting for
-    /// (`is_stalled`).
+    /// only if nothing is being read, if it was the last one, or if it frees the reply capacity that the next
+    /// command is waiting for (`is_stalled`).
     pub(super) async fn exchange(
         &mut self,
         wanted_bytes: Option<usize>,
@@ -112,7 +127,11 @@ impl Socket {
         self.was_idle = false;
         poll_fn(|context| {
             let has_written = self.poll_write(context)?;
-            if has_written && (wanted_bytes.is_none() || (is_stalled && self.replies.has_capacity())) {
+            if has_written
+                && (wanted_bytes.is_none()
+                    || self.replies.bytes.is_empty()
+                    || (is_stalled && self.replies.has_capacity()))
+            {
                 return Poll::Ready(Ok(Event::Written));
             }
             if let Some(wanted_bytes) = wanted_bytes
@@ -139,9 +158,13 @@ impl Socket {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>, wanted_bytes: usize) -> Poll<io::Result<()>> {
+        let was_released = self.allocated == 0;
         self.input.reserve(wanted_bytes.max(self.read_bytes));
         self.allocated = self.allocated.max(self.input.capacity());
         let read = pin!(self.stream.read_buf(&mut self.input)).poll(context);
+        if was_released && read.is_pending() {
+            self.shrink_input();
+        }
         read.map_ok(|read| {
             self.is_eof = read == 0;
             self.received += read as u64;

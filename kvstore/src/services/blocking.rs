@@ -1,7 +1,7 @@
 //! The queues of clients that are blocked on keys. They are served in the order of their arrival.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -38,8 +38,8 @@ struct Queue {
     awaited: Awaited,
     /// Sorted by ID, which is the order of arrival.
     waiting: VecDeque<(u64, Arc<Notify>)>,
-    /// The number of clients that have left the queue to pop an element.
-    claims: usize,
+    /// The clients that have left the queue to pop an element.
+    claims: BTreeSet<u64>,
 }
 
 impl Queue {
@@ -111,6 +111,18 @@ impl BlockedClients {
         state.waiters > 0 || state.last_departure.is_some_and(|at| at.elapsed() < RETURN_WINDOW)
     }
 
+    /// The ID of the last client that has blocked.
+    pub(crate) fn newest(&self) -> u64 {
+        self.lock().next_id
+    }
+
+    /// The lowest ID of the clients that wait for `awaited` at a key, or are popping it.
+    pub(crate) fn oldest(&self, database: u8, key: &Bytes, awaited: &Awaited) -> Option<u64> {
+        self.lock().with_queue(&(database, key.clone()), awaited, |queue| {
+            queue.waiting.front().map(|(id, _)| id).into_iter().chain(queue.claims.first()).min().copied()
+        })
+    }
+
     pub(crate) fn key_count(&self) -> usize {
         self.lock().queues.len()
     }
@@ -141,11 +153,15 @@ impl State {
         // Most keys have a single queue.
         let queues = self.queues.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
         let at = queues.iter().position(|queue| queue.awaited == *awaited).unwrap_or_else(|| {
-            queues.push(Queue { awaited: awaited.clone(), waiting: VecDeque::new(), claims: 0 });
+            queues.push(Queue {
+                awaited: awaited.clone(),
+                waiting: VecDeque::new(),
+                claims: BTreeSet::new(),
+            });
             queues.len() - 1
         });
         let result = change(&mut queues[at]);
-        if queues[at].waiting.is_empty() && queues[at].claims == 0 {
+        if queues[at].waiting.is_empty() && queues[at].claims.is_empty() {
             queues.swap_remove(at);
             if queues.is_empty() {
                 self.queues.remove(key);
@@ -178,15 +194,15 @@ impl Waiter<'_> {
     pub(crate) fn claim(&self, key: &[u8], elements: usize) -> Option<Claim<'_>> {
         let key = self.key(key)?;
         let is_claimed = self.blocked.lock().with_queue(key, &self.awaited, |queue| {
-            if elements <= queue.claims {
+            if elements <= queue.claims.len() {
                 return false;
             }
             let is_first = queue.position(self.id) == 0;
             if is_first {
                 queue.leave(self.id);
-                queue.claims += 1;
+                queue.claims.insert(self.id);
             }
-            if elements > queue.claims {
+            if elements > queue.claims.len() {
                 queue.wake();
             }
             is_first
@@ -194,10 +210,17 @@ impl Waiter<'_> {
         is_claimed.then(|| Claim { waiter: self, key })
     }
 
+    /// Whether this client is at the head of any of its queues.
+    pub(crate) fn is_first(&self) -> bool {
+        self.keys.iter().any(|key| {
+            self.blocked.lock().with_queue(key, &self.awaited, |queue| queue.position(self.id) == 0)
+        })
+    }
+
     /// How many elements at one of this client's keys are claimed.
     pub(crate) fn claims(&self, key: &[u8]) -> usize {
         self.key(key)
-            .map_or(0, |key| self.blocked.lock().with_queue(key, &self.awaited, |queue| queue.claims))
+            .map_or(0, |key| self.blocked.lock().with_queue(key, &self.awaited, |queue| queue.claims.len()))
     }
 
     fn key(&self, name: &[u8]) -> Option<&Key> {
@@ -235,7 +258,7 @@ pub(crate) struct Claim<'a> {
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         self.waiter.blocked.lock().with_queue(self.key, &self.waiter.awaited, |queue| {
-            queue.claims -= 1;
+            queue.claims.remove(&self.waiter.id);
             queue.join(self.waiter);
             queue.wake();
         });

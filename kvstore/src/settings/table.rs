@@ -110,6 +110,7 @@ const SETTINGS: &[Setting] = &[
     row(ChangeSettings::MAX_MEMORY, Some(Bytes(64 << 10, i64::MAX as u64)), ChangeSettings::DEFAULT_MAX_MEMORY, Effect::ChangeStream),
     row(ChangeSettings::MAX_VALUE, Some(Bytes(0, 16 << 10)), "0", Effect::ChangeStream),
 
+    startup("availability-zone", "zone"),
     startup("cluster-enabled", "cluster-mode"),
     startup("port", "resp"),
     startup("protected-mode", "protected-mode"),

@@ -107,7 +107,9 @@ impl Cluster {
     async fn check_admitted(&self, node: u64) {
         let Some(server) = self.processes.store(node) else { return };
         let disk = server.cluster.peers.node().map(|consensus| consensus.identity().storage);
-        for GroupStatus { replica, .. } in server.cluster.statuses().await {
+        for GroupStatus { replica, .. } in
+            futures_util::future::join_all(server.cluster.residents().iter().map(|it| it.status())).await
+        {
             if replica.membership.member(NodeId(node)).and_then(|member| member.storage) != disk {
                 let group = replica.group;
                 self.world

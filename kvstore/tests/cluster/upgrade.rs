@@ -52,6 +52,10 @@ struct Mixed {
 
 impl Mixed {
     fn start(program: &Path, storage: &str) -> Self {
+        Self::start_with(program, storage, &[])
+    }
+
+    fn start_with(program: &Path, storage: &str, flags: &[&str]) -> Self {
         let mut cluster = Self {
             directory: tempfile::tempdir().expect("a temporary directory"),
             storage: storage.to_owned(),
@@ -59,7 +63,7 @@ impl Mixed {
             nodes: (0..4).map(|_| None).collect(),
         };
         for node in 1..=3 {
-            cluster.run(node, program, &[]);
+            cluster.run(node, program, flags);
         }
         cluster.all_are_ready();
         cluster
@@ -448,6 +452,53 @@ fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
             assert_eq!(cluster.log(3)[logged..].contains("received a peer's snapshot"), by_snapshot);
             assert_eq!([1, 2, 3].map(|node| cluster.malformed_frames(node)).concat(), "");
         }
+    }
+}
+
+#[cfg(feature = "wal")]
+#[test]
+fn no_shard_is_raised_while_any_node_runs_the_last_release() {
+    let Some(released) = released(LAST) else { return };
+    let (new, flags) = (Path::new(program()), ["--groups", "9", "--sharded", "--route", "redirect"]);
+    let mut cluster = Mixed::start_with(&released, "wal", &flags);
+    cluster.run(4, &released, &flags);
+    eventually("some groups have moved", || match cluster.status(4)? {
+        status
+            if status["ready"] == true
+                && status["groups"].as_array().is_some_and(|groups| (4..9).contains(&groups.len())) =>
+        {
+            Ok(())
+        }
+        status => Err(status.to_string()),
+    });
+    // Only the key's group decides about an option.
+    let is_raised = |cluster: &Mixed, key: usize| {
+        eventually("a leader answers", || {
+            let ask = |node| cmd("BITOP").arg("ONE").arg(key).arg(key).exec(&mut cluster.client(node)?);
+            (1..=4)
+                .map(ask)
+                .find(|reply| reply.as_ref().err().is_none_or(|error| error.to_string().contains("syntax")))
+                .ok_or(())
+        })
+        .is_ok()
+    };
+    (1..=3).for_each(|node| cluster.replace(node, new, &flags));
+    eventually("node 4 blocks the upgrade", || {
+        cluster.status(3)?["level_obstacle"]
+            .to_string()
+            .contains("node 4 runs an older")
+            .then_some(())
+            .ok_or(String::new())
+    });
+    assert!(!(0..60).any(|key| is_raised(&cluster, key)));
+    cluster.replace(4, new, &flags);
+    eventually("every group is raised", || {
+        (0..60).all(|key| is_raised(&cluster, key)).then_some(()).ok_or(())
+    });
+    for node in 1..=4 {
+        eventually("the node enables new commands", || {
+            (cluster.status(node)?["level"] == 6).then_some(()).ok_or(String::new())
+        });
     }
 }
 

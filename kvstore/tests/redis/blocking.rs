@@ -220,8 +220,8 @@ fn a_pipelined_blocking_pop_keeps_its_order_and_overtakes_no_client() {
     assert_eq!(answer(&mut client, "PING", 7), "+PONG\r\n");
     client.write_all(b"SET k 2\r\nBLPOP q 0\r\n").unwrap();
     client.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(std::io::read_to_string(client).unwrap(), "");
     ask::<()>(&mut other, "CLIENT UNPAUSE").unwrap();
-    assert_eq!(std::io::read_to_string(client).unwrap(), "+OK\r\n");
     assert_eq!(ask(&mut other, "LLEN q"), Ok(1));
 }
 

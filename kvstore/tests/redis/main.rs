@@ -28,6 +28,7 @@
 mod acl;
 mod blocking;
 mod commands;
+mod connections;
 mod differential;
 mod expiry;
 mod info;

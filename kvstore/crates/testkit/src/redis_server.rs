@@ -19,8 +19,12 @@ pub struct RedisServer {
 impl RedisServer {
     /// Starts `redis-server`, or the program that `REDIS_SERVER` names; `None` if it is not installed.
     pub fn start() -> Option<Self> {
-        let program = std::env::var("REDIS_SERVER").unwrap_or_else(|_| "redis-server".into());
-        if !has_tool(&program) {
+        Self::of(&std::env::var("REDIS_SERVER").unwrap_or_else(|_| "redis-server".into()))
+    }
+
+    /// Starts `program`; `None` if it is not installed.
+    pub fn of(program: &str) -> Option<Self> {
+        if !has_tool(program) {
             return None;
         }
         let directory = tempfile::tempdir().expect("a directory");

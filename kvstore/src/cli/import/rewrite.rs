@@ -28,6 +28,7 @@ pub(super) fn rewrite<'a>(command: &[&'a [u8]]) -> Vec<Words<'a>> {
         }
         (b"SET", _) => without(command, 3, SET_OPTIONS),
         (b"HSETEX", _) => without(command, 2, HSETEX_OPTIONS),
+        (b"XADD", [_, rest @ ..]) if is_duplicate(rest) => return Vec::new(),
         (b"XADD" | b"XTRIM", _) => without(command, 2, TRIM_OPTIONS),
         _ => command.to_vec(),
     };
@@ -74,25 +75,35 @@ const TRIM_OPTIONS: Options = Options {
     dropped: &[("LIMIT", 1), ("KEEPREF", 0), ("IDMP", 2), ("IDMPAUTO", 1)],
 };
 
-/// Removes the dropped options. Options begin at `start`, and end before the first word that is not one.
+/// Whether the arguments after the key of an `XADD` are those of a repeated message. Redis replicates it with `*` in
+/// place of an ID, although it has added nothing.
+fn is_duplicate(mut rest: &[&[u8]]) -> bool {
+    let is_idempotent = take_options(&mut rest, TRIM_OPTIONS)
+        .iter()
+        .any(|(option, _)| is(option[0], "IDMP") || is(option[0], "IDMPAUTO"));
+    is_idempotent && matches!(rest, [b"*", ..])
+}
+
+/// Removes the dropped options, which begin at `start`.
 fn without<'a>(words: &[&'a [u8]], start: usize, options: Options) -> Words<'a> {
     let (head, mut rest) = words.split_at(start.min(words.len()));
-    let mut result = head.to_vec();
+    let kept = take_options(&mut rest, options).into_iter().filter(|(_, is_kept)| *is_kept);
+    head.iter().chain(kept.flat_map(|(option, _)| option)).chain(rest).copied().collect()
+}
+
+/// Consumes the leading options. Returns the words of each, and whether it is kept.
+fn take_options<'w, 'a>(rest: &mut &'w [&'a [u8]], options: Options) -> Vec<(&'w [&'a [u8]], bool)> {
+    let mut found = Vec::new();
     while let [word, after @ ..] = rest {
         let find = |list: &[(&str, usize)]| list.iter().find(|(name, _)| is(word, name)).map(|it| 1 + it.1);
         let has_operator = (is(word, "MAXLEN") || is(word, "MINID")) && matches!(after, [b"=" | b"~", ..]);
         let kept = find(options.kept).map(|length| length + usize::from(has_operator));
-        let Some((option, after)) = kept.or(find(options.dropped)).and_then(|it| rest.split_at_checked(it))
-        else {
+        let Some(option) = kept.or(find(options.dropped)).and_then(|length| rest.split_off(..length)) else {
             break;
         };
-        if kept.is_some() {
-            result.extend(option);
-        }
-        rest = after;
+        found.push((option, kept.is_some()));
     }
-    result.extend(rest);
-    result
+    found
 }
 
 #[cfg(test)]
@@ -126,6 +137,9 @@ mod tests {
             ("SET NX XX IFDNE NX PXAT 9 GET", "SET NX XX PXAT 9"),
             ("SET a", "SET a"),
             ("HSETEX h FNX PXAT 9 FIELDS 1 NX FXX", "HSETEX h PXAT 9 FIELDS 1 NX FXX"),
+            ("XADD s IDMP p i MAXLEN ~ 1 * a 1", ""),
+            ("XADD s IDMPAUTO p * a 1", ""),
+            ("XADD s IDMP * * 5-0 * *", "XADD s 5-0 * *"),
             ("XADD s IDMP p i MAXLEN = 1 LIMIT 10 5-0 LIMIT 3", "XADD s MAXLEN = 1 5-0 LIMIT 3"),
             ("XTRIM s DELREF MINID 5 LIMIT 1000", "XTRIM s DELREF MINID 5"),
             ("JSON.SET k $ 1", "JSON.SET k $ 1"),

@@ -78,7 +78,7 @@ fn every_directive_is_converted_omitted_or_listed() {
 #[test]
 fn users_never_gain_permissions() {
     let conversion = convert(
-        "user default on nopass ~* &* alldbs +@all\nuser ann on nopass ~it's:* +get +json.get (~b alldbs +set)\n\
+        "user default on nopass ~* &* alldbs +@all\nuser ann on nopass ~it's:* +get +graph.query (~b alldbs +set)\n\
          user bob on nopass ~* +@all db=1",
     );
     assert_eq!(
@@ -89,7 +89,7 @@ fn users_never_gain_permissions() {
             "ACL SETUSER default reset on nopass ~* &* +@all",
         ]
     );
-    assert!(conversion.losses[0].contains("user ann: the rule '+json.get' is dropped"));
+    assert!(conversion.losses[0].contains("user ann: the rule '+graph.query' is dropped"));
     assert!(conversion.losses[1].contains("user bob: the user is disabled"));
 }
 

@@ -14,9 +14,7 @@ pub(super) fn convert(rules: &[String], has_all_channels: bool) -> (Vec<String>,
     // `acl-pubsub-default` applies to a new user, to `reset`, and to each selector.
     let channels = if has_all_channels { "allchannels" } else { "resetchannels" };
     let _ = user.apply(channels);
-    // Valkey writes `alldbs` for a user or a selector that may use all databases.
-    let rules = rules.iter().map(String::as_str).filter(|rule| !rule.eq_ignore_ascii_case("alldbs"));
-    for rule in join_selectors(rules) {
+    for rule in join_selectors(rules.iter().map(String::as_str)) {
         let applied = match rule.strip_prefix('(') {
             Some(selector) => user.apply(&format!("({channels} {selector}")),
             None if rule.eq_ignore_ascii_case("reset") => {

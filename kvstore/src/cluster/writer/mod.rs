@@ -1,8 +1,9 @@
 //! Exactly-once writes to a group, in one client session per process.
 //!
 //! A proposal can end with an unknown outcome, for example when a snapshot that may contain it is installed.
-//! It is then retried under the same session and sequence number until it has a reply or times out. `UNKNOWN`
-//! is therefore reported only after a timeout, if the session expired while the outcome was unknown, or if
+//! It is then retried under the same session and sequence number until it has a reply or times out. The
+//! timeout is extended for a group that is only slow. `UNKNOWN` is therefore reported only if the group has stalled,
+//! if the session expired while the outcome was unknown, or if
 //! the reply is no longer cached. An abandoned command cannot be executed once a later write of this process
 //! is applied.
 //!

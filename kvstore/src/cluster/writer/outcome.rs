@@ -121,3 +121,17 @@ pub(super) fn retries(
     }
     (!positions.is_empty()).then_some((positions, delay))
 }
+
+/// Marks as unknown the commands that may have been executed and have only run out of time. Returns whether there are any.
+pub(super) fn reopen_timed_out(attempts: &mut [Attempt], maybe_executed: &[bool]) -> bool {
+    let mut is_any = false;
+    for (attempt, _) in attempts.iter_mut().zip(maybe_executed).filter(|(_, maybe)| **maybe) {
+        if let Attempt::Unknown
+        | Attempt::Rejected(_)
+        | Attempt::Final(Err(WriteError::Proposal(ProposeError::Expired))) = attempt
+        {
+            (*attempt, is_any) = (Attempt::Unknown, true);
+        }
+    }
+    is_any
+}

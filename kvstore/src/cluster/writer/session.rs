@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::select;
 use paxos::{
     ProposeError,
     node::Group,
@@ -15,12 +16,14 @@ use paxos::{
 use tokio::time::Instant;
 
 use super::{
-    outcome::{Attempt, INITIAL_BACKOFF, WriteError, WriteResult, retries},
+    outcome::{Attempt, INITIAL_BACKOFF, WriteError, WriteResult, reopen_timed_out, retries},
     proposal::Proposal,
 };
 
 /// The session expires after this long without a write, as measured by other nodes' clocks.
 const SESSION_TTL: Duration = Duration::from_hours(1);
+/// While the group makes progress, a write waits this many further timeouts for an outcome that is unknown.
+const OVERTIME: u32 = 15;
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -69,7 +72,7 @@ impl State {
 
 /// The sequence numbers of a batch. Dropping them finishes the batch, whatever its outcome.
 #[derive(Debug)]
-struct Sequences<'a, P: Proposer> {
+struct Sequences<'a, P: Progress> {
     writer: &'a Writer<P>,
     session: SessionId,
     batch: u64,
@@ -77,13 +80,13 @@ struct Sequences<'a, P: Proposer> {
     acked: u64,
 }
 
-impl<P: Proposer> Sequences<'_, P> {
+impl<P: Progress> Sequences<'_, P> {
     fn call(&self, index: usize, stamp_ms: u64) -> Call {
         Call { session: self.session, sequence: self.first + index as u64, acked: self.acked, stamp_ms }
     }
 }
 
-impl<P: Proposer> Drop for Sequences<'_, P> {
+impl<P: Progress> Drop for Sequences<'_, P> {
     fn drop(&mut self) {
         let mut state = self.writer.state();
         if state.session == Some(self.session) {
@@ -92,7 +95,28 @@ impl<P: Proposer> Drop for Sequences<'_, P> {
     }
 }
 
-impl<P: Proposer> Writer<P> {
+/// Tells a group that is slow from one that has stopped.
+pub(crate) trait Progress: Proposer {
+    /// Returns once further waiting for a proposal is pointless, given the timeout of a request.
+    fn stalled(&self, timeout: Duration) -> impl Future<Output = ()> + Send;
+}
+
+impl Progress for Group {
+    async fn stalled(&self, timeout: Duration) {
+        let (mut leader, applied) = (self.leader(), &self.metrics().applied_index);
+        let mut last = (applied.get(), Instant::now());
+        while tokio::time::timeout(timeout / 4, leader.wait_for(Option::is_some)).await.is_ok() {
+            tokio::time::sleep(timeout / 4).await;
+            if applied.get() > last.0 {
+                last = (applied.get(), Instant::now());
+            } else if last.1.elapsed() >= 2 * timeout {
+                return;
+            }
+        }
+    }
+}
+
+impl<P: Progress> Writer<P> {
     pub(crate) fn new(group: P, unix_time: Duration) -> Self {
         let origin = (Instant::now(), unix_time);
         Self { group, state: Mutex::default(), opening: tokio::sync::Mutex::default(), origin }
@@ -128,9 +152,9 @@ impl<P: Proposer> Writer<P> {
             match numbered {
                 Ok((sequences, commands, outcomes)) => {
                     let attempts: Vec<Attempt> = outcomes.await.into_iter().map(Attempt::of).collect();
-                    self.retry(sequences, commands, attempts, deadline).await
+                    self.retry(sequences, commands, attempts, deadline, timeout).await
                 }
-                Err(proposals) => self.write_first(proposals, deadline).await,
+                Err(proposals) => self.write_first(proposals, deadline, timeout).await,
             }
         }
     }
@@ -145,10 +169,10 @@ impl<P: Proposer> Writer<P> {
             let command = proposal.with_call(&sequences.call(0, self.stamp_ms(now)));
             match Attempt::of(self.group.propose(command.clone(), timeout).await) {
                 Attempt::Final(result) => return result,
-                open => Box::pin(self.retry(sequences, vec![command], vec![open], deadline)).await,
+                open => Box::pin(self.retry(sequences, vec![command], vec![open], deadline, timeout)).await,
             }
         } else {
-            Box::pin(self.write_first(vec![proposal], deadline)).await
+            Box::pin(self.write_first(vec![proposal], deadline, timeout)).await
         };
         let unknown = || Err(WriteError::Proposal(ProposeError::Unknown));
         results.pop().unwrap_or_else(unknown)
@@ -179,7 +203,12 @@ impl<P: Proposer> Writer<P> {
     }
 
     /// Opens a session and then proposes the batch.
-    async fn write_first(&self, proposals: Vec<Proposal>, deadline: Instant) -> Vec<WriteResult> {
+    async fn write_first(
+        &self,
+        proposals: Vec<Proposal>,
+        deadline: Instant,
+        timeout: Duration,
+    ) -> Vec<WriteResult> {
         if let Err(error) = self.open(None, deadline).await {
             return vec![Err(WriteError::Proposal(error)); proposals.len()];
         }
@@ -190,7 +219,7 @@ impl<P: Proposer> Writer<P> {
         let commands = numbered(proposals, &sequences);
         let outcomes = self.propose(commands.clone(), deadline).await;
         let attempts = outcomes.into_iter().map(Attempt::of).collect();
-        self.retry(sequences, commands, attempts, deadline).await
+        self.retry(sequences, commands, attempts, deadline, timeout).await
     }
 
     /// Opens a session, unless one other than `expired` is already open. An error means nothing was executed.
@@ -227,19 +256,40 @@ impl<P: Proposer> Writer<P> {
         }
     }
 
-    /// Retries commands until all have a final result or the deadline is near.
-    async fn retry(
-        &self,
-        mut sequences: Sequences<'_, P>,
+    /// Finds the results of commands after their first attempts.
+    async fn retry<'a>(
+        &'a self,
+        mut sequences: Sequences<'a, P>,
         mut commands: Vec<Bytes>,
         mut attempts: Vec<Attempt>,
         deadline: Instant,
+        timeout: Duration,
     ) -> Vec<WriteResult> {
         let mut maybe_executed = vec![false; attempts.len()];
+        self.retry_until(deadline, &mut sequences, &mut commands, &mut attempts, &mut maybe_executed).await;
+        if reopen_timed_out(&mut attempts, &maybe_executed) {
+            let deadline = deadline + timeout * OVERTIME;
+            let retried =
+                self.retry_until(deadline, &mut sequences, &mut commands, &mut attempts, &mut maybe_executed);
+            select(Box::pin(self.group.stalled(timeout)), Box::pin(retried)).await;
+        }
+        let attempts = attempts.into_iter().zip(maybe_executed);
+        attempts.map(|(attempt, maybe_executed)| attempt.into_result(maybe_executed)).collect()
+    }
+
+    /// Retries commands until all have a final result or the deadline is near. It is cancel safe.
+    async fn retry_until<'a>(
+        &'a self,
+        deadline: Instant,
+        sequences: &mut Sequences<'a, P>,
+        commands: &mut [Bytes],
+        attempts: &mut [Attempt],
+        maybe_executed: &mut [bool],
+    ) {
         let mut backoff = INITIAL_BACKOFF;
         let started = Instant::now();
         let timeout = deadline.saturating_duration_since(started);
-        while let Some((positions, delay)) = retries(&attempts, &mut maybe_executed) {
+        while let Some((positions, delay)) = retries(attempts, maybe_executed) {
             // Under overload, keep retrying to slow the client down, but fail after half of the timeout.
             let is_rejected = delay.is_some() && !positions.iter().any(|at| maybe_executed[*at]);
             let timeout = if is_rejected { timeout / 2 } else { timeout };
@@ -253,25 +303,24 @@ impl<P: Proposer> Writer<P> {
                 let Some(new) = opened.ok().and_then(|()| self.reserve(commands.len())) else {
                     break;
                 };
-                sequences = new;
+                *sequences = new;
                 // A command that may have been executed in the expired session must keep its number.
-                renumber(&mut commands, positions.iter().filter(|at| !maybe_executed[**at]), &sequences);
+                renumber(commands, positions.iter().filter(|at| !maybe_executed[**at]), sequences);
             } else {
                 tokio::time::sleep(delay).await;
                 backoff = (backoff * 2).min(MAX_BACKOFF);
             }
             let repeated = positions.iter().map(|at| commands[*at].clone()).collect();
+            positions.iter().for_each(|at| attempts[*at] = Attempt::Unknown);
             let outcomes = self.propose(repeated, deadline).await;
             for (at, outcome) in positions.into_iter().zip(outcomes) {
                 attempts[at] = Attempt::of(outcome);
             }
         }
-        let attempts = attempts.into_iter().zip(maybe_executed);
-        attempts.map(|(attempt, maybe_executed)| attempt.into_result(maybe_executed)).collect()
     }
 }
 
-fn numbered<P: Proposer>(proposals: Vec<Proposal>, sequences: &Sequences<'_, P>) -> Vec<Bytes> {
+fn numbered<P: Progress>(proposals: Vec<Proposal>, sequences: &Sequences<'_, P>) -> Vec<Bytes> {
     let stamp_ms = sequences.writer.stamp_ms(Instant::now());
     let numbered =
         |(index, proposal): (usize, Proposal)| proposal.with_call(&sequences.call(index, stamp_ms));
@@ -279,7 +328,7 @@ fn numbered<P: Proposer>(proposals: Vec<Proposal>, sequences: &Sequences<'_, P>)
 }
 
 /// Moves commands that were not executed to another session.
-fn renumber<'a, P: Proposer>(
+fn renumber<'a, P: Progress>(
     commands: &mut [Bytes],
     which: impl Iterator<Item = &'a usize>,
     sequences: &Sequences<'_, P>,

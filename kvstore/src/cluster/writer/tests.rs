@@ -23,6 +23,7 @@ struct Inner {
     /// The faults of the next proposals.
     plan: VecDeque<Fault>,
     proposed: usize,
+    makes_progress: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,12 +97,21 @@ impl Proposer for FaultyGroup {
     }
 }
 
+impl Progress for FaultyGroup {
+    async fn stalled(&self, _: Duration) {
+        if self.0.lock().unwrap().makes_progress {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 fn group() -> (FaultyGroup, Writer<FaultyGroup>) {
     let group = FaultyGroup(Arc::new(Mutex::new(Inner {
         machine: Sessions::with_limits(Machine::default(), session_limits()),
         slot: 0,
         plan: VecDeque::new(),
         proposed: 0,
+        makes_progress: false,
     })));
     (group.clone(), Writer::new(group, START))
 }
@@ -237,4 +247,17 @@ async fn a_batch_in_flight_stays_executable_after_later_ones_finish() {
     drop(sequences);
     let state = writer.state();
     assert_eq!(state.acked(), state.next);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_outlasts_its_timeout_only_in_a_group_that_makes_progress() {
+    for (makes_progress, expected) in
+        [(true, Ok(":2\r\n".into())), (false, Err(WriteError::Proposal(ProposeError::Unknown)))]
+    {
+        let ((group, writer), timeout) = (group(), Duration::from_secs(2));
+        writer.write_one(append("a"), timeout).await.unwrap();
+        group.0.lock().unwrap().makes_progress = makes_progress;
+        group.0.lock().unwrap().plan.extend([Fault::LoseReply, Fault::Stall, Fault::Reject]);
+        assert_eq!(writer.write_one(append("b"), timeout).await, expected);
+    }
 }

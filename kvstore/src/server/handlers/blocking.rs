@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, future::pending, pin::pin, sync::Arc, time::Dur
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use kvstore_engine::{Awaited, CommandError, Operation, Ready, Reply, Wait, op};
+use kvstore_engine::{Awaited, CommandError, Flags, Kind, Operation, Ready, Reply, Wait, op};
 use paxos::{ReadError, node::Read};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -46,6 +46,10 @@ const YIELD_DELAY: Duration = Duration::from_millis(1);
 /// A client first trusts the local replica, which normally sees a new element promptly. After this long, or
 /// at its timeout, it probes linearizably, so that it does not wait in vain on a node that is cut off.
 const LOCAL_TRUST: Duration = Duration::from_millis(100);
+/// How often a consumer with `CLAIM` looks for entries that have become idle or were released. Neither is an event.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest wait for a [`hand_off`].
+const MAX_HAND_OFF: Duration = Duration::from_millis(250);
 /// Each key costs a few hundred bytes.
 const MAX_KEYS: usize = 10_000;
 
@@ -77,17 +81,74 @@ pub(in crate::server) fn early_attempt(
     (is_first && has_leader && socket.closed_by_peer().now_or_never().is_none()).then_some(operation)
 }
 
+/// Whether a command could see or take an element that is due to a client that is blocked on this node.
+pub(in crate::server) fn may_overtake(
+    env: Env<'_>,
+    database: u8,
+    operation: &Operation,
+    args: Args<'_>,
+) -> bool {
+    let command = &operation.command;
+    matches!(command.group, "list" | "sorted-set" | "generic")
+        && !command.flags.has(Flags::DENYOOM)
+        && command.keys.of(args).any(|key| env.services.blocked.is_awaited(database, key))
+}
+
+/// Waits until the clients that are blocked on the keys of a command have taken what is there. In Redis they do so
+/// within the push, but here each pop is a write of its own.
+pub(in crate::server) async fn hand_off(env: Env<'_>, database: u8, operation: &Operation, args: Args<'_>) {
+    let (blocked, newest) = (&env.services.blocked, env.services.blocked.newest());
+    let served = async {
+        for key in operation.command.keys.of(args).map(Bytes::copy_from_slice) {
+            let Some(replica) = env.cluster.replicas.get(env.cluster.shards.group_of(&key)) else { continue };
+            loop {
+                let name = key.clone();
+                let kind = replica.inspect(LOCAL, move |machine| {
+                    Some(
+                        machine
+                            .store()
+                            .databases()
+                            .find(|(number, _)| *number == database)?
+                            .1
+                            .get(&name)?
+                            .kind(),
+                    )
+                });
+                let awaited = match kind.await {
+                    Ok(Some(Kind::List)) => Awaited::List,
+                    Ok(Some(Kind::Zset)) => Awaited::SortedSet,
+                    _ => break,
+                };
+                if env.services.pause.is_on()
+                    || blocked.oldest(database, &key, &awaited).is_none_or(|id| id > newest)
+                {
+                    break;
+                }
+                sleep(YIELD_DELAY).await;
+            }
+        }
+    };
+    let _ = tokio::time::timeout(MAX_HAND_OFF, served).await;
+}
+
 async fn block(cx: &mut Context<'_>) -> HandlerResult {
     let (env, args, started) = (cx.env, cx.args, Instant::now());
     let operation = op::named(args.get(0));
     let found = operation.and_then(|operation| Some((operation, Wait::of(operation, args)?)));
     let (operation, wait) = found.ok_or_else(|| invalid!("'{}' is not a blocking command", cx.spec.name))?;
-    env.coordinator.wait_until_ready(operation, args.len() - 1).await;
+    cx.while_connected(env.coordinator.wait_until_ready(operation, args.len() - 1)).await?;
     let group = env.coordinator.accept(cx.caller(), operation, args)?;
     if wait.keys.len() > MAX_KEYS {
         return Err(invalid!("a client can block on at most {MAX_KEYS} keys"));
     }
     let (database, listener) = (cx.session.database, cx.session.endpoints.listener);
+    // Consumers that claim after different idle times wait for different entries, so they have separate queues.
+    let queue = match (&wait.awaits, min_idle(&wait.awaits, args)) {
+        (Awaited::ConsumerGroup(name), Some(idle)) => {
+            Awaited::ConsumerGroup([name, &b"\0CLAIM "[..], idle].concat().into())
+        }
+        (awaits, _) => awaits.clone(),
+    };
     let mut call = BlockingCall {
         env,
         operation,
@@ -95,11 +156,7 @@ async fn block(cx: &mut Context<'_>) -> HandlerResult {
         group,
         database,
         listener,
-        waiter: env.services.blocked.enqueue(
-            database,
-            wait.keys.iter().map(|key| args.get(*key)),
-            wait.awaits.clone(),
-        ),
+        waiter: env.services.blocked.enqueue(database, wait.keys.iter().map(|key| args.get(*key)), queue),
         awaits: wait.awaits,
         resolved_ids: BTreeMap::new(),
     };
@@ -178,6 +235,7 @@ impl BlockingCall<'_> {
             sleep_until(deadline.map_or(trusted_until, |deadline| deadline.min(trusted_until))).await;
             self.probe(self.env.cluster.settings.read).await
         });
+        let claims = min_idle(&self.awaits, cx.args).is_some();
         while !client.is_closing() {
             match client.unblocked() {
                 Some(Unblock::Timeout) => return Ok(None),
@@ -195,6 +253,9 @@ impl BlockingCall<'_> {
                     self.pop(cx, probe?).await?
                 }
                 () = until(deadline), if !needs_confirmation => return Ok(None),
+                () = sleep(CLAIM_INTERVAL), if claims => {
+                    if self.waiter.is_first() { self.retry(cx).await? } else { None }
+                }
             };
             if reply.is_some() {
                 return Ok(reply);
@@ -205,7 +266,10 @@ impl BlockingCall<'_> {
     }
 
     async fn retry(&self, cx: &mut Context<'_>) -> Attempt {
-        self.env.services.pause.wait(self.operation.is_write(), &cx.session.handle).await;
+        let client = Arc::clone(&cx.session.handle);
+        if !cx.while_connected(self.env.services.pause.wait(self.operation.is_write(), &client)).await? {
+            return Ok(None);
+        }
         // The user may have lost its permissions while the client was blocked.
         self.env.services.auth.users.check(cx.session, cx.spec, cx.args)?;
         self.check_route(cx)?;
@@ -255,9 +319,9 @@ impl BlockingCall<'_> {
     }
 
     async fn probe(&self, read: Read) -> Result<Probe, RequestError> {
-        let (database, args) = (self.database, Arc::clone(&self.args));
+        let (database, args, now) = (self.database, Arc::clone(&self.args), self.env.cluster.clock.now());
         let Ok(replica) = self.replica() else { return Ok(Probe::Elsewhere) };
-        match replica.inspect_values(read, move |machine| machine.database(database, None).probe(&args)).await
+        match replica.inspect_values(read, move |machine| machine.database(database, now).probe(&args)).await
         {
             Ok(found) => Ok(found.map_or_else(Probe::Error, Probe::Ready)),
             Err(ReadError::Left) => Ok(Probe::Elsewhere),
@@ -313,6 +377,10 @@ impl BlockingCall<'_> {
     fn explain(&self, failure: &Failure) -> RequestError {
         self.env.coordinator.explain_for(failure, self.group, self.key(), self.listener)
     }
+}
+
+fn min_idle<'a>(awaits: &Awaited, args: Args<'a>) -> Option<&'a [u8]> {
+    Wait::min_idle(args).filter(|_| matches!(awaits, Awaited::ConsumerGroup(_)))
 }
 
 fn unless_null(reply: Bytes) -> Option<Bytes> {

@@ -70,7 +70,7 @@ fn is_zero(id: &[u8]) -> bool {
 async fn start_consumer(cx: &mut Context<'_>) -> HandlerResult {
     let (coordinator, args, is_xadd) = (cx.env.coordinator, cx.args, is(cx.args.get(0), "XADD"));
     let (operation, key) = if is_xadd { (&op::XADD, args.get(1)) } else { (&op::XGROUP, args.get(2)) };
-    coordinator.wait_until_ready(operation, args.len() - 1).await;
+    cx.while_connected(coordinator.wait_until_ready(operation, args.len() - 1)).await?;
     let group = coordinator.accept(cx.caller(), operation, args)?;
     let (name, database) = (key.to_vec(), cx.session.database);
     let find = move |machine: &Machine| {

@@ -19,20 +19,22 @@ pub(super) const ROWS: &[Row] =
         .traits(Traits::SENTINEL.and(Traits::NOT_PAUSED).and(Traits::KEEPS_CACHING))
         .subcommands(SUBCOMMANDS)];
 
-const KILL: &str = "<ip:port> | (ID <id> | ADDR <ip:port> | LADDR <ip:port> | TYPE <type> | USER <name> | \
-                    MAXAGE <seconds> | SKIPME (YES|NO)) ...";
-const LIST: &str = "[TYPE (NORMAL|MASTER|REPLICA|PUBSUB) | ID <id> ...]";
+const FILTERS: &str = "[ID <id> ...] [TYPE (NORMAL|MASTER|PRIMARY|REPLICA|SLAVE|PUBSUB)] [USER <user>] \
+    [ADDR <ip:port>] [LADDR <ip:port>] [IP <ip>] [SKIPME (YES|NO)] [MAXAGE <seconds>] [IDLE <seconds>] [NAME <name>] \
+    [FLAGS <flags>] [LIB-NAME <name>] [LIB-VER <version>] [DB <database>] [CAPA <letters>] [<NOT-filter> <value>]";
 const TRACKING: &str = "(ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]";
 
 const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand::new("caching", 3, "(YES|NO)", "Choose whether the next command's keys are tracked")
         .sets_context(),
+    Subcommand::new("capa", -3, "<capability> ...", "Declare what this client supports"),
     Subcommand::new("getname", 2, "", "Return this connection's name"),
     Subcommand::new("getredir", 2, "", "Return the client that receives this connection's invalidations"),
     Subcommand::new("id", 2, "", "Return this connection's ID"),
     Subcommand::new("info", 2, "", "Return information about this connection"),
-    Subcommand::new("kill", -3, KILL, "Disconnect clients").admin(),
-    Subcommand::new("list", -2, LIST, "Return the connected clients").admin(),
+    Subcommand::new("kill", -3, FILTERS, "Disconnect the clients that match, or the one at <ip:port>")
+        .admin(),
+    Subcommand::new("list", -2, FILTERS, "Return the connected clients").admin(),
     Subcommand::new("no-evict", 3, "(ON|OFF)", "Exempt this connection from maxmemory-clients").admin(),
     Subcommand::new("no-touch", 3, "(ON|OFF)", "Keep this connection's reads from affecting eviction"),
     Subcommand::new("pause", -3, "<timeout> [WRITE|ALL]", "Suspend all clients for <timeout> ms").admin(),
@@ -57,6 +59,10 @@ async fn client(cx: &mut Context<'_>) -> HandlerResult {
     let options = cx.args.skip(2);
     match cx.subcommand {
         "caching" => return tracking::caching(cx),
+        "capa" => {
+            cx.session.follows_redirects |= options.from(0).any(|capability| is(capability, "REDIRECT"));
+            return cx.session_changed();
+        }
         "getname" if cx.session.name.is_empty() => write::null(cx.reply),
         "getname" => write::bulk(cx.reply, cx.session.name.as_bytes()),
         "getredir" => write::integer(cx.reply, cx.session.tracking_redirect()),

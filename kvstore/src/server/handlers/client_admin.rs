@@ -1,6 +1,6 @@
 //! The subcommands of `CLIENT` that act on other connections, which may be on any node.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use kvstore_engine::{
@@ -9,11 +9,12 @@ use kvstore_engine::{
     Reply,
 };
 
+use super::client_filter::{conditions, kill_filter, list_filter};
 use crate::{
     coordinator::{RequestError, invalid},
     resp::{Args, excerpt, is, number, write},
     server::context::{Context, Env, HandlerResult},
-    services::clients::{Session, Unblock},
+    services::clients::Unblock,
 };
 
 /// `count-clients filter*`: the reply is the number of clients that `CLIENT KILL filter*` would disconnect.
@@ -71,7 +72,7 @@ fn run(env: Env<'_>, args: Args<'_>, caller: Option<u64>) -> Result<Outcome, Req
     let (options, mut outcome) = (args.skip(2), Outcome::default());
     match &args.get(1).to_ascii_lowercase()[..] {
         b"kill" => outcome.clients = env.services.clients.kill(kill_filter(options, caller)?) as u64,
-        b"list" => outcome.lines = list(env, options)?.into_bytes(),
+        b"list" => outcome.lines = list(env, options, caller)?.into_bytes(),
         b"pause" => pause(env, options)?,
         b"unblock" => outcome.clients = unblock(env, options)?.into(),
         b"unpause" => env.services.pause.end(),
@@ -105,36 +106,8 @@ fn unblock(env: Env<'_>, options: Args<'_>) -> Result<bool, RequestError> {
     Ok(env.services.clients.with(id, |session| session.handle.unblock(how)).unwrap_or_default())
 }
 
-/// One condition of `CLIENT KILL` or `CLIENT LIST`.
-type Filter<'a> = Box<dyn Fn(&Session) -> bool + 'a>;
-
-fn type_filter(name: &[u8]) -> Result<Filter<'static>, RequestError> {
-    if is(name, "NORMAL") || is(name, "PUBSUB") {
-        let is_subscribed = is(name, "PUBSUB");
-        Ok(Box::new(move |session| session.handle.is_subscribed() == is_subscribed))
-    } else if ["MASTER", "REPLICA", "SLAVE"].iter().any(|known| is(name, known)) {
-        // Nodes do not connect to each other as clients.
-        Ok(Box::new(|_| false))
-    } else {
-        Err(invalid!("Unknown client type '{}'", excerpt(name)))
-    }
-}
-
-fn positive(arg: &[u8]) -> Option<u64> {
-    number::integer(arg).and_then(|number| u64::try_from(number).ok()).filter(|number| *number > 0)
-}
-
-fn list(env: Env<'_>, options: Args<'_>) -> Result<String, RequestError> {
-    let filter: Filter<'_> = match options.len() {
-        0 => Box::new(|_| true),
-        2 if is(options.get(0), "TYPE") => type_filter(options.get(1))?,
-        2.. if is(options.get(0), "ID") => {
-            let ids: Option<BTreeSet<u64>> = options.from(1).map(positive).collect();
-            let ids = ids.ok_or_else(|| invalid!("Invalid client ID"))?;
-            Box::new(move |session| ids.contains(&session.id))
-        }
-        _ => return Err(Syntax.into()),
-    };
+fn list(env: Env<'_>, options: Args<'_>, caller: Option<u64>) -> Result<String, RequestError> {
+    let filter = list_filter(options, caller)?;
     let catalog = &env.table.catalog;
     let lines = env.services.clients.collect(|session| filter(session).then(|| session.describe(catalog)));
     Ok(lines.concat())
@@ -144,8 +117,10 @@ fn list(env: Env<'_>, options: Args<'_>) -> Result<String, RequestError> {
 /// connection only within one node: a host can use the same port for connections to different nodes.
 async fn check_kill(env: Env<'_>, options: Args<'_>, caller: u64) -> HandlerResult {
     let local = count(env, options, Some(caller))?;
-    let filters = || options.from(0).zip(options.from(1)).step_by(2);
-    for (_, user) in filters().filter(|(name, _)| is(name, "USER")) {
+    let filters = || conditions(options);
+    for user in
+        filters().filter(|(name, _)| is(name, "USER") || is(name, "NOT-USER")).flat_map(|(_, users)| users)
+    {
         if env.services.auth.users.find(&String::from_utf8_lossy(user)).is_none() {
             return Err(invalid!("No such user '{}'", excerpt(user)));
         }
@@ -176,40 +151,4 @@ pub(super) fn count_matches(env: Env<'_>, options: Args<'_>, reply: &mut BytesMu
 fn count(env: Env<'_>, options: Args<'_>, caller: Option<u64>) -> Result<usize, RequestError> {
     let matches = kill_filter(options, caller)?;
     Ok(env.services.clients.collect(|session| matches(session).then_some(())).len())
-}
-
-/// Selects the clients of `CLIENT KILL`.
-fn kill_filter(options: Args<'_>, caller: Option<u64>) -> Result<Filter<'_>, RequestError> {
-    // An invalid address matches no client.
-    let address = |text| str::from_utf8(text).ok().and_then(|text| text.parse::<SocketAddr>().ok());
-    if options.len() == 1 {
-        let peer = address(options.get(0));
-        return Ok(Box::new(move |session| Some(session.endpoints.peer) == peer));
-    }
-    let (mut filters, mut skipped) = (Vec::<Filter<'_>>::new(), caller);
-    let mut rest = options.from(0);
-    while let Some(option) = rest.next() {
-        let value = rest.next().ok_or(Syntax)?;
-        match &option.to_ascii_uppercase()[..] {
-            b"ID" => {
-                let id = positive(value).ok_or_else(|| invalid!("client-id should be greater than 0"))?;
-                filters.push(Box::new(move |session| session.id == id));
-            }
-            b"MAXAGE" => {
-                number::integer(value).ok_or_else(|| invalid!("maxage is not an integer or out of range"))?;
-                let seconds = positive(value).ok_or_else(|| invalid!("maxage should be greater than 0"))?;
-                filters.push(Box::new(move |session| session.age().as_secs() >= seconds));
-            }
-            b"ADDR" => filters.push(Box::new(move |session| Some(session.endpoints.peer) == address(value))),
-            b"LADDR" => filters
-                .push(Box::new(move |it| it.endpoints.local.is_some_and(|it| Some(it) == address(value)))),
-            b"TYPE" => filters.push(type_filter(value)?),
-            b"USER" => filters.push(Box::new(move |session| session.access.name().as_bytes() == value)),
-            b"SKIPME" if is(value, "YES") || is(value, "NO") => {
-                skipped = caller.filter(|_| is(value, "YES"));
-            }
-            _ => return Err(Syntax.into()),
-        }
-    }
-    Ok(Box::new(move |session| Some(session.id) != skipped && filters.iter().all(|filter| filter(session))))
 }

@@ -16,7 +16,7 @@ use crate::{
     server::context::{ALWAYS, Context, HandlerResult, Row, Run},
     services::{
         acl::categories::of as categories,
-        catalog::{Catalog, CommandSpec, Subcommand, Traits, since},
+        catalog::{Argument, Catalog, CommandSpec, Form, Subcommand, Traits, arguments, since, tips},
     },
 };
 
@@ -117,8 +117,9 @@ fn describe(name: &str, command: &Command, parts: &[Named], reply: &mut BytesMut
     let categories = categories(name, command);
     write::set(reply, categories.len());
     categories.iter().for_each(|category| write::simple(reply, &format!("@{category}")));
-    // No command tips.
-    write::array(reply, 0);
+    let tips = tips(name);
+    write::set(reply, tips.len());
+    texts(reply, &tips);
     describe_key_specs(name, command, reply);
     write::array(reply, parts.len());
     parts.iter().for_each(|(name, command)| describe(name, command, &[], reply));
@@ -220,21 +221,46 @@ fn document(catalog: &Catalog, args: Args<'_>, reply: &mut BytesMut) {
     let found = select(catalog, args, |spec| (spec.name.to_owned(), spec.command));
     write::map(reply, found.iter().flatten().count());
     for ((name, command), parts) in found.into_iter().flatten() {
-        document_one(&name, &command, usize::from(!parts.is_empty()), reply);
+        document_one(catalog, &name, &command, usize::from(!parts.is_empty()), reply);
         if !parts.is_empty() {
             texts(reply, &["subcommands"]);
             write::map(reply, parts.len());
-            parts.iter().for_each(|(name, command)| document_one(name, command, 0, reply));
+            parts.iter().for_each(|(name, command)| document_one(catalog, name, command, 0, reply));
         }
     }
 }
 
 /// Starts a command's `COMMAND DOCS` entry; the caller appends `more` fields.
-fn document_one(name: &str, command: &Command, more: usize, reply: &mut BytesMut) {
+fn document_one(catalog: &Catalog, name: &str, command: &Command, more: usize, reply: &mut BytesMut) {
     texts(reply, &[name]);
-    write::map(reply, 3 + more);
+    let arguments = arguments(catalog, name);
+    write::map(reply, 3 + usize::from(!arguments.is_empty()) + more);
     let summary = command.summary.trim().trim_end_matches('.');
     texts(reply, &["summary", summary, "since", since(name), "group", command.group]);
+    if !arguments.is_empty() {
+        document_arguments(&arguments, reply);
+    }
+}
+
+fn document_arguments(arguments: &[Argument], reply: &mut BytesMut) {
+    texts(reply, &["arguments"]);
+    write::array(reply, arguments.len());
+    for Argument { form, token, is_optional, is_repeated } in arguments {
+        let (name, kind, parts) = match form {
+            Form::Word => (token.unwrap_or_default(), "pure-token", None),
+            Form::Value(name) => (*name, if name.ends_with("key") { "key" } else { "string" }, None),
+            Form::Sequence(parts) => ("sequence", "block", Some(parts)),
+            Form::Choice(parts) => ("choice", "oneof", Some(parts)),
+        };
+        write::map(reply, 3 + usize::from(token.is_some()) + usize::from(parts.is_some()));
+        texts(reply, &["name", name, "type", kind]);
+        token.iter().for_each(|token| texts(reply, &["token", token]));
+        texts(reply, &["flags"]);
+        let flags = [is_optional.then_some("optional"), is_repeated.then_some("multiple")];
+        write::set(reply, flags.iter().flatten().count());
+        flags.iter().flatten().for_each(|flag| write::simple(reply, flag));
+        parts.iter().for_each(|parts| document_arguments(parts, reply));
+    }
 }
 
 fn get_keys(catalog: &Catalog, args: Args<'_>, with_flags: bool, reply: &mut BytesMut) -> HandlerResult {

@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Row] = &[Row::new(
         .admin(),
     Subcommand::new("resetstat", 2, "", "Reset the statistics of INFO").admin(),
     Subcommand::new("rewrite", 2, "", "Do nothing: CONFIG SET is already persistent").admin(),
-    Subcommand::new("set", -4, "<name> <value> ...", "Change settings on all nodes, persistently").admin(),
+    Subcommand::new("set", -4, "(<name> <value>) ...", "Change settings on all nodes, persistently").admin(),
 ])];
 
 async fn config(cx: &mut Context<'_>) -> HandlerResult {
@@ -60,6 +60,7 @@ fn get(cx: &mut Context<'_>, patterns: Args<'_>) {
 fn value(Env { cluster, services, .. }: Env<'_>, setting: &Setting) -> String {
     let yes_or_no = |is_set| if is_set { "yes" } else { "no" };
     let value = match setting.name {
+        "availability-zone" => cluster.directory.zone(),
         "cluster-enabled" => yes_or_no(cluster.is_redis_cluster()),
         "port" => cluster.settings.addresses.host_and_port().1,
         "protected-mode" => yes_or_no(services.auth.users.protected_mode),

@@ -123,7 +123,8 @@ async fn hello(cx: &mut Context<'_>) -> HandlerResult {
     session.resp3 = resp3;
     env.services.clients.update(session);
     let has_role = session.endpoints.port == Port::Data;
-    write::map(reply, 6 + usize::from(has_role));
+    let zone = env.cluster.directory.zone();
+    write::map(reply, 6 + usize::from(has_role) + usize::from(!zone.is_empty()));
     // Some clients enable client-side caching only for "redis". `INFO` reports the real server name.
     texts(reply, &["server", "redis", "version", REDIS_VERSION]);
     number_field(reply, "proto", if resp3 { 3 } else { 2 });
@@ -134,5 +135,8 @@ async fn hello(cx: &mut Context<'_>) -> HandlerResult {
     }
     texts(reply, &["modules"]);
     write::array(reply, 0);
+    if !zone.is_empty() {
+        texts(reply, &["availability_zone", zone]);
+    }
     Ok(())
 }

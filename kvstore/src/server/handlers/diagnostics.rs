@@ -176,7 +176,7 @@ async fn memory(cx: &mut Context<'_>) -> HandlerResult {
             let (keys, bytes) = (tracker.keys(), tracker.used_memory());
             write::map(cx.reply, 5);
             number_field(cx.reply, "total.allocated", platform::resident_bytes().unwrap_or_default());
-            number_field(cx.reply, "clients.normal", env.services.clients.buffered_bytes() as u64);
+            number_field(cx.reply, "clients.normal", env.services.clients.memory() as u64);
             number_field(cx.reply, "keys.count", keys);
             number_field(cx.reply, "keys.bytes-per-key", bytes.checked_div(keys).unwrap_or_default());
             number_field(cx.reply, "dataset.bytes", bytes);

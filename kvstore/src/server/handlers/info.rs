@@ -130,6 +130,7 @@ fn server(out: &mut Fields, Env { cluster, services, .. }: Env<'_>, session: &Se
     out.add("server_time_usec", UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
     out.add("uptime_in_seconds", uptime);
     out.add("uptime_in_days", uptime / 86_400);
+    out.add("availability_zone", cluster.directory.zone());
     out.add("kvstore_node_id", settings.node);
     out.add("kvstore_cluster", &settings.cluster);
     let identity = cluster.replicas.first().and_then(Replica::identity);
@@ -167,8 +168,10 @@ fn memory(out: &mut Fields, services: &Services) {
     out.add_size("maxmemory", services.tuning.max_memory.get());
     out.add("kvstore_effective_maxmemory", services.quota.memory.limit().unwrap_or_default());
     out.add("maxmemory_policy", services.quota.memory.policy());
-    out.add("mem_clients_normal", services.clients.buffered_bytes());
+    out.add("mem_clients_normal", services.clients.memory());
+    out.add("mem_not_counted_for_evict", 0);
     out.add("lazyfree_pending_objects", 0);
+    out.add("lazyfreed_objects", 0);
 }
 
 fn tiering(out: &mut Fields, cluster: &Cluster) {
@@ -256,17 +259,27 @@ fn stats(out: &mut Fields, env: Env<'_>) {
 fn replication(out: &mut Fields, cluster: &Cluster, session: &Session) {
     let role = Role::of(cluster, session);
     out.add("role", role.name());
+    let first = cluster.replicas.first();
+    // As in `ROLE`, the offset is the first group's last applied slot.
+    let offset = first.map_or(0, |replica| replica.metrics().applied_index.get());
     if let Role::Replica(master) = role {
-        let link = if master.is_some() { "up" } else { "down" };
-        let master = master.unwrap_or_default();
+        let (is_up, master) = (master.is_some(), master.unwrap_or_default());
         out.add("master_host", master.host_and_port().0);
         out.add("master_port", master.host_and_port().1);
-        out.add("master_link_status", link);
+        out.add("master_link_status", if is_up { "up" } else { "down" });
+        out.add("master_last_io_seconds_ago", if is_up { 0 } else { -1 });
+        out.add("master_sync_in_progress", u8::from(is_up && !first.is_some_and(Replica::has_caught_up)));
+        out.add("slave_read_repl_offset", offset);
+        out.add("slave_repl_offset", offset);
+        if !is_up {
+            out.add("master_link_down_since_seconds", cluster.availability.leaderless_for().as_secs());
+        }
+        out.add("slave_priority", 100);
+        out.add("slave_read_only", 0);
+        out.add("replica_announced", 1);
     }
-    let first = cluster.replicas.first();
     out.add("connected_slaves", 0);
-    // As in `ROLE`, the offset is the first group's last applied slot.
-    out.add("master_repl_offset", first.map_or(0, |replica| replica.metrics().applied_index.get()));
+    out.add("master_repl_offset", offset);
     out.add("kvstore_role", if first.is_some_and(Replica::is_leader) { "leader" } else { "follower" });
     out.add(
         "kvstore_leader",

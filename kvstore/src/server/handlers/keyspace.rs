@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use kvstore_engine::{
+    ClusterVersion,
     CommandError::{InvalidCursor, Syntax},
     Cursor, Flags, HASH_SLOTS, MAX_REPLY_BYTES, Page,
 };
@@ -113,6 +114,19 @@ async fn page(
     Ok(page.await??)
 }
 
+/// The meaning of a small cursor depends on the cluster version, which another node may have seen rise already.
+async fn expand(cx: &Context<'_>, cursor: Cursor) -> Result<Cursor, RequestError> {
+    cx.env.cluster.version.wait_for(ClusterVersion::V6, cx.env.cluster.settings.request_timeout).await;
+    let expanded = cursor.expanded(ClusterVersion::V6);
+    if expanded == cursor {
+        return Ok(cursor);
+    }
+    if cx.env.cluster.version.active() >= ClusterVersion::V6 {
+        return Ok(expanded);
+    }
+    cx.env.coordinator.inspect(0, move |machine| cursor.expanded(machine.store().version())).await
+}
+
 /// A cursor is a position in slot order, so it is valid on every node and after a failover.
 async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     let shards = cx.env.cluster.shards;
@@ -132,7 +146,7 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     };
     let next_visible =
         |slot| visible.iter().map(|group| shards.slots(*group).start).find(|start| *start >= slot);
-    let mut cursor = cursor.ok_or(InvalidCursor)?;
+    let mut cursor = expand(cx, cursor.ok_or(InvalidCursor)?).await?;
     if cursor == Cursor::at(0) {
         cursor = next_visible(0).map_or(cursor, Cursor::at);
     }
@@ -141,7 +155,7 @@ async fn scan(cx: &mut Context<'_>) -> HandlerResult {
     let (page, end) = (page(cx, group, cursor, options).await?, shards.slots(group).end);
     let next = if page.next == Cursor::at(end) { next_visible(end).map(Cursor::at) } else { Some(page.next) };
     write::array(cx.reply, 2);
-    texts(cx.reply, &[&next.map_or(0, Cursor::number).to_string()]);
+    texts(cx.reply, &[&next.map_or(0, |next| next.shortened(cluster.version.active())).to_string()]);
     list(cx.reply, &page.keys);
     Ok(())
 }

@@ -12,6 +12,7 @@ pub(super) mod blocking;
 mod changes;
 mod client;
 mod client_admin;
+mod client_filter;
 mod cluster;
 mod command;
 mod config;

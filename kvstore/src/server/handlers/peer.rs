@@ -16,8 +16,8 @@ use super::{
 use crate::{
     admin::status::{OUT_OF_SYNC_REQUEST, groups_out_of_sync},
     cluster::{
-        ADVERTISED_REQUEST, CHOSEN_REQUEST, COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, offer_functions,
-        report_chosen,
+        ADVERTISED_REQUEST, CHOSEN_REQUEST, COPIES_REQUEST, FUNCTIONS_REQUEST, Incoming, MATCHED_REQUEST,
+        offer_functions, report_chosen, report_matched,
     },
     coordinator::{HISTORY_REQUEST, JOB_REQUEST, Job, Write, export_accesses, invalid, serve_job},
     resp::{Args, excerpt, is, write},
@@ -59,6 +59,7 @@ async fn dispatch(env: Env<'_>, request: &Incoming, reply: &mut BytesMut) -> Han
             env.cluster.advertised.record(&ids.map(paxos::NodeId).collect());
         }
         CHOSEN_REQUEST => report_chosen(&env.cluster.replicas, reply),
+        MATCHED_REQUEST => report_matched(&env.cluster.replicas, args, reply).await,
         HISTORY_REQUEST => export_accesses(&services.quota.memory, args.get(1), reply),
         COPIES_REQUEST => env.cluster.copies.report(&env.cluster.replicas, reply).await,
         OUT_OF_SYNC_REQUEST => write::simple(reply, &groups_out_of_sync(env.cluster).await),

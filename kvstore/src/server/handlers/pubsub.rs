@@ -101,7 +101,7 @@ fn select_publish(env: Env<'_>, _: Args<'_>) -> Run {
 }
 
 async fn wait_and_publish(cx: &mut Context<'_>) -> HandlerResult {
-    cx.env.services.pubsub.wait_for_capacity().await;
+    cx.while_connected(cx.env.services.pubsub.wait_for_capacity()).await?;
     publish(cx)
 }
 

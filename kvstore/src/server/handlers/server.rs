@@ -1,17 +1,18 @@
 //! Commands about the server as a whole. Some exist only because programs expect them of Redis.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use kvstore_engine::{
     CommandError::{NotAnInteger, Syntax},
     Flags,
 };
-use paxos::{GroupId, Slot, node::GroupStatus};
-use tokio::time::Instant;
+use paxos::Slot;
+use tokio::time::sleep;
 
 use super::reply::{list, texts};
 use crate::{
-    cluster::Cluster,
+    cluster::{Calls, Replica, fetch_followers, known_followers},
     coordinator::{RequestError, invalid},
     resp::{is, number, write},
     server::{
@@ -21,7 +22,7 @@ use crate::{
     },
     services::{
         catalog::{Subcommand, Traits},
-        clients::Port,
+        clients::{Port, Unblock},
     },
 };
 
@@ -60,9 +61,13 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 /// How often `WAIT` checks the followers' progress.
-const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MIN_WAIT_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_WAIT_INTERVAL: Duration = Duration::from_millis(50);
 
 fn save(cx: &mut Context<'_>) -> HandlerResult {
+    if is(cx.args.get(1), "CANCEL") {
+        return Err(invalid!("Background saving is currently not in progress or scheduled"));
+    }
     cx.ok()
 }
 
@@ -86,8 +91,9 @@ fn shutdown(cx: &mut Context<'_>) -> HandlerResult {
     if is(cx.args.get(1), "ABORT") {
         return Err(invalid!("No shutdown in progress."));
     }
-    if !cx.args.from(1).all(|option| ["NOSAVE", "SAVE", "NOW", "FORCE"].iter().any(|known| is(option, known)))
-    {
+    if !cx.args.from(1).all(|option| {
+        ["NOSAVE", "SAVE", "NOW", "FORCE", "SAFE", "FAILOVER"].iter().any(|known| is(option, known))
+    }) {
         return Err(Syntax.into());
     }
     if !cx.env.cluster.settings.shutdown.allows(cx.session.endpoints.is_local()) {
@@ -145,33 +151,58 @@ async fn wait_aof(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 /// The arguments `numreplicas timeout` are at `position`.
-async fn wait_for_replicas(cx: &Context<'_>, position: usize) -> Result<usize, RequestError> {
+async fn wait_for_replicas(cx: &mut Context<'_>, position: usize) -> Result<usize, RequestError> {
     let wanted = number::integer(cx.args.get(position)).and_then(|wanted| usize::try_from(wanted).ok());
     let wanted = wanted.ok_or(NotAnInteger)?;
     let timeout = number::integer(cx.args.get(position + 1));
     let timeout = timeout.ok_or_else(|| invalid!("timeout is not an integer or out of range"))?;
     let timeout = Duration::from_millis(u64::try_from(timeout).map_err(|_| invalid!("timeout is negative"))?);
-    let started = Instant::now();
-    let statuses = cx.env.cluster.statuses().await;
-    let written = statuses.iter().map(|status| (status.replica.group, status.replica.chosen)).collect();
-    loop {
-        let replicas = replicas_at(cx.env.cluster, &written).await;
-        let is_timed_out = !timeout.is_zero() && started.elapsed() >= timeout;
-        if replicas >= wanted || is_timed_out || cx.session.handle.is_closing() {
-            return Ok(replicas);
+    let mut groups = join_all(written_replicas(cx).into_iter().map(|replica| async move {
+        let slot = replica.status().await.replica.chosen;
+        (known_followers(&replica, slot).await, slot, replica)
+    }))
+    .await;
+    let (client, calls) = (Arc::clone(&cx.session.handle), &cx.env.cluster.calls);
+    let _blocked = client.block();
+    let counted =
+        groups.iter_mut().map(|(count, slot, replica)| count_followers(calls, replica, *slot, count, wanted));
+    let interrupted = async {
+        while !client.is_closing() && client.unblocked().is_none() {
+            client.interrupt.notified().await;
         }
-        tokio::time::sleep(WAIT_POLL_INTERVAL).await;
+    };
+    tokio::select! {
+        biased;
+        _ = join_all(counted) => {}
+        () = cx.socket.closed_by_peer() => cx.session.close(),
+        () = interrupted => {}
+        () = sleep(timeout), if !timeout.is_zero() => {}
     }
+    if client.unblocked() == Some(Unblock::Error) {
+        return Err(RequestError::Unblocked);
+    }
+    Ok(groups.iter().map(|(count, ..)| *count).min().unwrap_or_default())
 }
 
-/// How many other nodes are known to have every group's log up to these committed slots. A follower knows
-/// only that a majority has them.
-async fn replicas_at(cluster: &Cluster, slots: &BTreeMap<GroupId, Slot>) -> usize {
-    let counts = cluster.statuses().await.into_iter().filter_map(|GroupStatus { replica, .. }| {
-        let (slot, majority) = (slots.get(&replica.group)?, replica.membership.voters().count() / 2);
-        let matched = replica.peers.values().filter(|peer| peer.matched >= *slot).count();
-        let is_leader = replica.leader.is_some_and(|ballot| ballot.node == cluster.settings.node);
-        Some(if is_leader { matched.max(majority) } else { majority })
-    });
-    counts.min().unwrap_or_default()
+/// The local replicas of the groups that the connection has written to, or else all.
+fn written_replicas(cx: &Context<'_>) -> Vec<Arc<Replica>> {
+    let (written, others): (Vec<_>, _) =
+        cx.env.cluster.residents().into_iter().partition(|it| cx.local.written.contains(it.index));
+    if written.is_empty() { others } else { written }
+}
+
+/// Raises `count` to the number of followers that have `slot`, until it has reached `wanted`.
+async fn count_followers(calls: &Calls, replica: &Replica, slot: Slot, count: &mut usize, wanted: usize) {
+    let mut interval = MIN_WAIT_INTERVAL;
+    while *count < wanted {
+        let now = match fetch_followers(calls, replica, slot).await {
+            Some(count) => count,
+            None => known_followers(replica, slot).await,
+        };
+        *count = now.max(*count);
+        if *count < wanted {
+            sleep(interval).await;
+        }
+        interval = MAX_WAIT_INTERVAL.min(2 * interval);
+    }
 }

@@ -77,11 +77,23 @@ const OBJECT: &[Subcommand] = &[
 ];
 
 const XGROUP: &[Subcommand] = &[
-    Subcommand::new("create", -5, "<key> <group> <id|$> ...", "Create a group").of_key(STORE),
+    Subcommand::new(
+        "create",
+        -5,
+        "<key> <group> (<id>|$) [MKSTREAM] [ENTRIESREAD <count>]",
+        "Create a group",
+    )
+    .of_key(STORE),
     Subcommand::new("createconsumer", 5, "<key> <group> <consumer>", "Create a consumer").of_key(STORE),
     Subcommand::new("delconsumer", 5, "<key> <group> <consumer>", "Remove a consumer").of_key(WRITE),
     Subcommand::new("destroy", 4, "<key> <group>", "Remove a group").of_key(WRITE),
-    Subcommand::new("setid", -5, "<key> <group> <id|$> ...", "Set a group's last delivered ID").of_key(WRITE),
+    Subcommand::new(
+        "setid",
+        -5,
+        "<key> <group> (<id>|$) [ENTRIESREAD <count>]",
+        "Set a group's last delivered ID",
+    )
+    .of_key(WRITE),
 ];
 
 const XINFO: &[Subcommand] = &[

@@ -47,7 +47,7 @@ async fn multi(cx: &mut Context<'_>) -> HandlerResult {
         return Err(invalid!("MULTI calls can not be nested"));
     }
     cx.local.transaction.phase = Phase::Queueing;
-    cx.env.coordinator.wait_until_ready(&op::EXEC, 0).await;
+    cx.while_connected(cx.env.coordinator.wait_until_ready(&op::EXEC, 0)).await?;
     // The transaction stays open, so that the commands after `MULTI` are not executed on their own.
     cx.env.coordinator.check_version("multi", op::EXEC.since).inspect_err(|_| cx.local.transaction.fail())?;
     cx.ok()
@@ -204,7 +204,7 @@ async fn execute(cx: &mut Context<'_>, transaction: &Transaction) -> HandlerResu
         return write_replies(cx, &transaction.queued, [].into_iter()).await;
     };
     if transaction.may_add_data {
-        cx.env.coordinator.wait_until_ready(&op::EXEC, 0).await;
+        cx.while_connected(cx.env.coordinator.wait_until_ready(&op::EXEC, 0)).await?;
         cx.env.services.quota.admit().map_err(|error| RequestError::ExecAbort(format!("of: {error}")))?;
     }
     if !transaction.tracked_reads.is_empty() {

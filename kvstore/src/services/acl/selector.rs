@@ -57,6 +57,12 @@ impl Selector {
             "resetkeys" => self.patterns.keys.clear(),
             "allchannels" => self.add_channels("*")?,
             "resetchannels" => self.patterns.channels.clear(),
+            "alldbs" => {}
+            _ if lower == "resetdbs" || lower.starts_with("db=") => {
+                return Err(
+                    "A user cannot be restricted to databases; restrict its keys with patterns instead",
+                );
+            }
             "allcommands" => self.set_commands("@all", true),
             "nocommands" => self.set_commands("@all", false),
             _ => match lower.split_at_checked(1) {
@@ -265,7 +271,9 @@ impl fmt::Display for Selector {
 /// Rejects a command rule whose target does not exist: a mistyped deny rule would deny nothing.
 fn validate(catalog: &Catalog, target: &str, is_allowed: bool) -> Result<(), &'static str> {
     let exists = match (target.strip_prefix('@'), target.rsplit_once('|')) {
-        (Some(category), _) => categories::member(category).is_some(),
+        (Some(category), _) => {
+            categories::member(category).is_some() || unsupported::CATEGORIES.contains(&category)
+        }
         // As in Redis, a command without subcommands can be allowed for one first argument (`+select|0`), but
         // not denied for one.
         (None, Some((command, argument))) if is_allowed && is_known(catalog, command) => {

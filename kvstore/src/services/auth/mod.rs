@@ -8,6 +8,7 @@ mod log;
 mod replication;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod users;
 
 pub(crate) use self::{

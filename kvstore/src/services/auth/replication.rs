@@ -190,11 +190,13 @@ impl Auth {
             session.abort_if(true);
             return Err(Users::not_loaded());
         }
-        tokio::time::sleep(self.users.delay(session)).await;
+        let delays = self.users.delays(session);
+        tokio::time::sleep(delays.of_all).await;
         let name = String::from_utf8_lossy(name);
         // Another node may have just created the user or changed the password.
         let is_current = self.users.accept(&name, password) || self.refresh().await;
         if !self.users.authenticate(session, &name, password) {
+            tokio::time::sleep(delays.of_failure).await;
             session.abort_if(!is_current);
             return Err(RequestError::WrongPassword);
         }

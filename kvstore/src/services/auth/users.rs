@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
     sync::{
         Arc, Mutex, PoisonError, RwLock, RwLockReadGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -14,7 +13,10 @@ use kvstore_engine::{Flags, acl::Denied};
 use paxos::metrics::Counter;
 use tokio::time::Instant;
 
-use super::log::Log;
+use super::{
+    log::Log,
+    throttle::{Delays, Throttle},
+};
 use crate::{
     coordinator::{RequestError, invalid},
     net::{Login, Secret},
@@ -27,11 +29,6 @@ use crate::{
     settings::Tuned,
 };
 
-/// The maximum delay imposed on a login after failed logins from the same address.
-const MAX_LOGIN_DELAY: Duration = Duration::from_secs(1);
-/// Failed logins are counted for at most this many addresses.
-const MAX_FAILING_ADDRESSES: usize = 10_000;
-
 /// The users as this node knows them, and its record of denied access.
 #[derive(Debug)]
 pub(crate) struct Users {
@@ -39,8 +36,7 @@ pub(crate) struct Users {
     /// Incremented under the write lock of `current` whenever that changes; 0 until the users are loaded.
     version: AtomicU64,
     current: RwLock<Snapshot>,
-    /// Failed logins since the last successful one.
-    failures: Mutex<BTreeMap<IpAddr, u32>>,
+    throttle: Mutex<Throttle>,
     pub(crate) log: Log,
     pub(crate) failed_logins: Counter,
     /// The default user with the password of `--password-file`, in force until the cluster stores a user.
@@ -70,7 +66,7 @@ impl Users {
             catalog,
             version: AtomicU64::default(),
             current: RwLock::default(),
-            failures: Mutex::default(),
+            throttle: Mutex::default(),
             log: Log::new(log_entries),
             failed_logins: Counter::default(),
             initial,
@@ -174,18 +170,14 @@ impl Users {
     pub(crate) fn authenticate(&self, session: &mut Session, name: &str, password: &[u8]) -> bool {
         let version = self.version();
         let user = self.find(name).filter(|user| user.accepts(password) && !self.rejects_remote(session));
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(user) = user {
-            failures.remove(&session.endpoints.peer.ip());
+            throttle.record_success(session.endpoints.peer.ip());
             session.access = Access::of(Some((name.into(), user)), version);
             return true;
         }
-        let count = failures.entry(session.endpoints.peer.ip()).or_default();
-        *count = count.saturating_add(1);
-        if failures.len() > MAX_FAILING_ADDRESSES {
-            failures.pop_first();
-        }
-        drop(failures);
+        throttle.record_failure(session.endpoints.peer.ip(), name, password);
+        drop(throttle);
         self.failed_logins.increment();
         self.log.record(&session.describe(self.catalog), "auth", b"AUTH", name);
         false
@@ -198,10 +190,8 @@ impl Users {
     }
 
     /// How long the next login from this client's address has to wait.
-    pub(crate) fn delay(&self, session: &Session) -> Duration {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let backoff = |count: &u32| Duration::from_millis(5 << count.min(&10)).min(MAX_LOGIN_DELAY);
-        failures.get(&session.endpoints.peer.ip()).map_or(Duration::ZERO, backoff)
+    pub(super) fn delays(&self, session: &Session) -> Delays {
+        self.throttle.lock().unwrap_or_else(PoisonError::into_inner).delays(session.endpoints.peer.ip())
     }
 
     /// The current definition of a connection's user; `None` if that user was deleted.

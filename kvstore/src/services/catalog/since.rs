@@ -65,9 +65,12 @@ const NAMES: &[(&str, &str)] = &[
     ),
     ("7.2.0", "client|no-touch client|setinfo waitaof"),
     ("7.4.0", "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl"),
-    ("8.0.0", "hgetdel hgetex hsetex script|show"),
+    ("8.0.0", "client|capa hgetdel hgetex hsetex script|show"),
     ("8.2.0", "xackdel xdelex"),
     ("8.4.0", "delex digest msetex"),
+    ("8.6.0", "xcfgset"),
+    ("8.6.2", "xidmprecord"),
+    ("8.8.0", "increx xnack"),
     // Only Valkey has these commands.
     ("9.0.0", "delifeq"),
     ("9.1.0", "clusterscan"),

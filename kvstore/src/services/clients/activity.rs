@@ -19,7 +19,7 @@ pub(crate) struct Activity {
 /// The state of a connection before or after a batch of commands. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    /// When this was recorded; `None` until the connection's first report.
+    /// When bytes were last received or sent; `None` until the connection's first report.
     pub(crate) at: Option<Instant>,
     pub(crate) received: u64,
     pub(crate) sent: u64,
@@ -31,6 +31,12 @@ pub(crate) struct Usage {
     pub(crate) queued_commands: Option<usize>,
     pub(crate) queued_bytes: usize,
     pub(crate) watched_keys: usize,
+}
+
+impl Usage {
+    pub(super) const fn capacity(&self) -> usize {
+        self.input_capacity + self.output_capacity
+    }
 }
 
 impl Activity {
@@ -55,6 +61,11 @@ impl Activity {
 
     /// Returns the previous value.
     pub(super) fn replace_usage(&self, usage: Usage) -> Usage {
-        std::mem::replace(&mut self.usage.lock().unwrap_or_else(PoisonError::into_inner), usage)
+        let mut current = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = current
+            .at
+            .filter(|_| (current.received, current.sent) == (usage.received, usage.sent))
+            .or(usage.at);
+        std::mem::replace(&mut current, Usage { at, ..usage })
     }
 }

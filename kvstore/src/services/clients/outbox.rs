@@ -99,6 +99,7 @@ impl Outbox {
             // A socket error surfaces when the command's reply is written.
             let _ = replies.try_flush(stream);
             if replies.bytes.is_empty() {
+                replies.release();
                 self.filled.notified().await;
             } else {
                 let _ = poll_fn(|context| stream.poll_writable(context)).await;

@@ -19,6 +19,10 @@ use super::{
 use crate::settings::Tuning;
 
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A connection releases its buffers after this long without traffic.
+const BUFFER_LIFETIME: Duration = Duration::from_secs(1);
+/// While all buffers together exceed this or `maxmemory-clients`, a connection releases its own whenever they are empty.
+const MAX_RETAINED_BYTES: u64 = 16 << 20;
 
 /// The connected clients.
 #[derive(Debug, Default)]
@@ -29,6 +33,8 @@ pub struct Clients {
     total: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
     buffered_bytes: AtomicUsize,
+    /// The capacity of all buffers, used or not.
+    allocated_bytes: AtomicUsize,
     is_stopping: AtomicBool,
     /// Clients disconnected for [`Disconnect::BufferLimit`].
     pub(crate) buffer_limit_disconnects: Counter,
@@ -83,6 +89,9 @@ impl Clients {
     /// Publishes a connection's usage, and adds its new traffic to the totals.
     pub(crate) fn report(&self, session: &Session, usage: Usage) {
         let before = session.handle.activity.replace_usage(usage);
+        if usage.capacity() != before.capacity() {
+            self.allocated_bytes.fetch_add(usage.capacity().wrapping_sub(before.capacity()), Relaxed);
+        }
         for (total, new) in [
             (&self.received_bytes, usage.received - before.received),
             (&self.sent_bytes, usage.sent - before.sent),
@@ -95,6 +104,7 @@ impl Clients {
 
     pub(crate) fn remove(&self, session: &Session) {
         self.set_buffered(session, 0, 0, usize::MAX);
+        self.allocated_bytes.fetch_sub(session.handle.activity.usage().capacity(), Relaxed);
         self.lock().remove(&session.id);
     }
 
@@ -119,14 +129,37 @@ impl Clients {
         }
     }
 
+    /// Whether connections must not keep empty buffers.
+    pub(crate) fn retain_too_much(&self) -> bool {
+        self.allocated_bytes.load(Relaxed) as u64 > MAX_RETAINED_BYTES.min(self.tuning.client_memory_limit())
+    }
+
+    /// Whether a connection has empty buffers that it has not used recently.
+    pub(crate) fn has_stale_buffers(session: &Session) -> bool {
+        let usage = session.handle.activity.usage();
+        usage.capacity() > 0 && usage.input + usage.output == 0 && session.idle_time() >= BUFFER_LIFETIME
+    }
+
+    /// The buffers, queued commands and push messages of all clients.
+    pub(crate) fn memory(&self) -> usize {
+        self.lock().values().map(Session::memory).sum()
+    }
+
+    #[cfg(test)]
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes.load(Relaxed)
     }
 
-    /// Enforces the `timeout` setting, except while `is_paused`. Never returns.
-    pub(crate) async fn close_idle(&self, is_paused: impl Fn() -> bool) {
+    /// Wakes the connections with stale buffers, and enforces the `timeout` setting, except while `is_paused`. Never returns.
+    pub(crate) async fn watch_idle(&self, is_paused: impl Fn() -> bool) {
         loop {
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+            if self.allocated_bytes.load(Relaxed) > 0 {
+                self.lock()
+                    .values()
+                    .filter(|it| Self::has_stale_buffers(it))
+                    .for_each(|it| it.handle.wakeup.notify_one());
+            }
             let timeout = Duration::from_secs(self.tuning.idle_seconds.get());
             if timeout.is_zero() || is_paused() {
                 continue;

@@ -7,7 +7,7 @@ use bytes::{Buf, BytesMut};
 use crate::net::Duplex;
 
 const MIN_LIMIT_BYTES: usize = 1 << 20;
-/// An idle connection releases a buffer that has grown beyond this.
+/// A buffer that has grown beyond this is released as soon as it is empty.
 pub(crate) const MAX_IDLE_BUFFER_BYTES: usize = 256 << 10;
 
 /// Replies that have not been written to the socket yet.
@@ -18,6 +18,8 @@ pub(crate) struct ReplyBuffer {
     pub(crate) limit: usize,
     /// The bytes written to the socket so far.
     pub(crate) sent: u64,
+    /// The capacity of `bytes` before a partial write has advanced it.
+    allocated: usize,
 }
 
 impl ReplyBuffer {
@@ -38,17 +40,30 @@ impl ReplyBuffer {
         Ok(())
     }
 
+    pub(crate) fn allocated(&self) -> usize {
+        self.allocated.max(self.bytes.capacity())
+    }
+
+    /// Frees the buffer if it is empty.
+    pub(crate) fn release(&mut self) {
+        if self.bytes.is_empty() {
+            (self.bytes, self.allocated) = Default::default();
+        }
+    }
+
     pub(crate) fn consume(&mut self, written: usize) -> io::Result<()> {
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
         self.sent += written as u64;
         if written < self.bytes.len() {
+            self.allocated = self.allocated();
             self.bytes.advance(written);
-        } else if self.bytes.capacity() > MAX_IDLE_BUFFER_BYTES {
-            self.bytes = BytesMut::new();
-        } else {
-            self.bytes.clear();
+            return Ok(());
+        }
+        self.bytes.clear();
+        if self.allocated() > MAX_IDLE_BUFFER_BYTES {
+            self.release();
         }
         Ok(())
     }

@@ -126,6 +126,8 @@ pub(crate) struct Session {
     pub(crate) is_monitor: bool,
     /// `CLIENT NO-EVICT`: `maxmemory-clients` never disconnects this client.
     pub(crate) no_evict: bool,
+    /// `CLIENT CAPA REDIRECT`, which only the filters of `CLIENT LIST` and `CLIENT KILL` look at.
+    pub(crate) follows_redirects: bool,
     pub(crate) handle: Arc<ClientHandle>,
     connected: Instant,
 }
@@ -156,6 +158,7 @@ impl Session {
             tracking: None,
             is_monitor: false,
             no_evict: false,
+            follows_redirects: false,
             handle,
             connected: Instant::now(),
         }
@@ -270,12 +273,12 @@ impl Session {
             local = local.map(|local| local.to_string()).unwrap_or_default(),
             age = self.age().as_secs(),
             idle = self.idle_time().as_secs(),
-            flags = self.flags(&usage),
+            flags = self.flags(),
             multi = usage.queued_commands.map_or(-1, |count| count as i64),
             free = usage.input_capacity - input,
             pushes = handle.outbox.count(),
             unsent = output + handle.outbox.bytes(),
-            total = usage.input_capacity + output_capacity + queued_bytes + handle.outbox.bytes(),
+            total = self.memory(),
             events = if output > 0 { "rw" } else { "r" },
             command = self.last_command(catalog).unwrap_or_else(|| "NULL".into()),
             user = self.access.name(),
@@ -285,11 +288,16 @@ impl Session {
         )
     }
 
-    fn flags(&self, usage: &Usage) -> String {
+    pub(super) fn memory(&self) -> usize {
+        let usage = self.handle.activity.usage();
+        usage.capacity() + usage.queued_bytes + self.handle.outbox.bytes()
+    }
+
+    pub(crate) fn flags(&self) -> String {
         let flags = [
             ('O', self.is_monitor),
             ('P', self.handle.is_subscribed()),
-            ('x', usage.queued_commands.is_some()),
+            ('x', self.handle.activity.usage().queued_commands.is_some()),
             ('b', self.handle.is_blocked()),
             ('t', self.tracking.is_some()),
             ('B', self.tracking.is_some_and(|tracking| tracking.mode == TrackingMode::Broadcast)),

@@ -511,3 +511,24 @@ fn the_target_rejects_malformed_batches_and_restricted_users() {
     assert!(denied.is_err_and(|error| error.code() == Some("NOPERM")));
     assert_eq!(contents(&cluster), Contents::new());
 }
+
+#[test]
+fn the_newest_commands_of_redis_and_valkey_are_followed() {
+    let of_redis = "XADD x 1 a 1; XADD x IDMP p one * a 2; XADD x IDMP p one * a 2; XADD x IDMPAUTO p * a 3; \
+        XADD x IDMPAUTO p * a 3; XCFGSET x IDMP-MAXSIZE 5; XIDMPRECORD x p two 1; XGROUP CREATE x g 0; \
+        XREADGROUP GROUP g c STREAMS x >; XREADGROUP GROUP g d CLAIM 0 STREAMS x >; XNACK x g FATAL IDS 1 1; \
+        INCREX a BYFLOAT 1.5 EX 9999; INCREX b UBOUND 5; BITOP DIFF c a b; BITOP ONE d a b; ZADD z 5 m; \
+        ZUNIONSTORE u 2 z z AGGREGATE COUNT; DELEX b IFEQ 1; HSETEX h EX 9999 FIELDS 2 a 1 b 2; HGETDEL h FIELDS 1 a";
+    let of_valkey = "GEOADD g 1 1 in 9 9 out; GEOSEARCHSTORE s g BYPOLYGON 3 0 0 4 0 0 3; SET a 1; DELIFEQ a 1; \
+        HSETEX h NX EX 9999 FIELDS 2 a 1 b 2; HGETEX h PERSIST FIELDS 1 a; HINCRBYFLOAT h b 0.5; MSETEX 1 m 1 EX 9999";
+    for (program, commands) in [("redis-server-8", of_redis), ("valkey-server-9", of_valkey)] {
+        if !has_tool(program) {
+            continue;
+        }
+        let (cluster, source) = (Cluster::start(1, &[]), Redis::of(program, ""));
+        let import = Import::in_sync(&cluster, &source.url());
+        commands.split("; ").for_each(|command| source.run(command));
+        import.signal("-TERM");
+        import.assert_exit(0, "no differences");
+    }
+}

@@ -31,10 +31,14 @@ pub(super) struct Redis {
 
 impl Redis {
     pub(super) fn start(config: &str) -> Self {
+        Self::of(&redis_server(), config)
+    }
+
+    pub(super) fn of(program: &str, config: &str) -> Self {
         let (port, directory) = (free_ports(1)[0], tempfile::tempdir().expect("a directory"));
         let defaults = format!("bind 127.0.0.1\nport {port}\nsave \"\"\nrepl-diskless-sync-delay 0");
         fs::write(directory.path().join("redis.conf"), format!("{defaults}\n{config}")).expect("a file");
-        let mut command = Command::new(redis_server());
+        let mut command = Command::new(program);
         let mode = config.starts_with("sentinel").then_some("--sentinel");
         command.arg("redis.conf").args(mode).current_dir(&directory).stdout(Stdio::null());
         let redis = Self { process: command.spawn().expect("redis-server starts"), port, directory };

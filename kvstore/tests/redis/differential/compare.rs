@@ -100,7 +100,8 @@ pub(crate) fn run(
     count: u64,
 ) -> Differences {
     let is_recent = theirs.knows("HEXPIRE");
-    let is_redis_8 = theirs.knows("DIGEST");
+    let is_redis_8 = theirs.knows("INCREX");
+    let is_valkey = !is_redis_8 && theirs.knows("DELIFEQ");
     let mut comparison = Comparison {
         theirs,
         ours,
@@ -118,6 +119,7 @@ pub(crate) fn run(
         let mut pipeline = Vec::new();
         for _ in 0..=random.below(MAX_PIPELINE) {
             match mode {
+                _ if is_valkey => pipeline.push(commands::of_valkey(&mut random)),
                 _ if is_recent && random.one_in(12) => pipeline.push(commands::field_ttl(&mut random)),
                 _ if is_redis_8 && random.one_in(2) => pipeline.push(commands::of_redis_8(&mut random)),
                 Mode::Direct => pipeline.extend(commands::next(&mut random)),

@@ -26,8 +26,8 @@ fn setting(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().expect("the setting is a number"))
 }
 
-fn compare_replies(mode: Mode) {
-    let Some(redis) = RedisServer::start() else { return };
+fn compare_replies(redis: Option<RedisServer>, mode: Mode) {
+    let Some(redis) = redis else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let commands = setting("AS_REDIS_COMMANDS", 5_000);
     for version in ["2", "3"] {
@@ -39,12 +39,22 @@ fn compare_replies(mode: Mode) {
 
 #[test]
 fn random_commands_get_the_same_replies_as_in_redis() {
-    compare_replies(Mode::Direct);
+    compare_replies(RedisServer::start(), Mode::Direct);
+}
+
+#[test]
+fn random_commands_get_the_same_replies_as_in_redis_8() {
+    compare_replies(RedisServer::of("redis-server-8"), Mode::Direct);
+}
+
+#[test]
+fn the_options_of_valkey_get_the_same_replies_as_there() {
+    compare_replies(RedisServer::of("valkey-server-9"), Mode::Direct);
 }
 
 #[test]
 fn scripts_see_the_same_replies_as_in_redis() {
-    compare_replies(Mode::Scripted);
+    compare_replies(RedisServer::start(), Mode::Scripted);
 }
 
 #[cfg(all(feature = "wal", feature = "fjall"))]

@@ -123,6 +123,10 @@ pub(crate) fn are_equivalent(command: &Command, queued: &[Command], theirs: &Rep
             };
             stable_part(theirs) == stable_part(ours)
         }
+        // With `CLAIM`, idle times differ, as does the order of entries that were delivered in the same millisecond.
+        b"XREADGROUP" if !are_errors && command.iter().any(|word| word.eq_ignore_ascii_case(b"CLAIM")) => {
+            without_idle_times(theirs) == without_idle_times(ours)
+        }
         // Redis 7.2 changed the quotes in the error, and 7.4 added the ID `+`.
         b"XREAD" | b"XREADGROUP" => {
             are_errors && theirs.line.starts_with(b"-ERR Unbalanced")
@@ -149,6 +153,17 @@ pub(crate) fn must_differ(command: &Command, queued: &[Command], theirs: &Reply,
             .any(|(command, (theirs, ours))| must_differ(command, &[], theirs, ours)),
         // `kvstore` treats numbers of 2^128 or more as infinite.
         b"INCRBYFLOAT" | b"HINCRBYFLOAT" => theirs.text.len() > 38 && ours.is_error(),
+        // Redis 8 accepts a repeated condition, and has other errors for a malformed list of fields.
+        b"HEXPIRE" | b"HPEXPIRE" | b"HEXPIREAT" | b"HPEXPIREAT" => {
+            let error = String::from_utf8_lossy(&ours.line).to_lowercase();
+            ours.is_error()
+                && error.contains("fields")
+                && (theirs.is_error()
+                    || command.iter().filter(|word| word.len() == 2 && word[0].is_ascii_alphabetic()).count()
+                        > 1)
+        }
+        // Valkey rejects hexadecimal coordinates.
+        b"GEOADD" | b"GEOSEARCH" => theirs.is_error() && command.iter().any(|word| word.starts_with(b"0x")),
         // After one score has overflowed, Redis rejects all later ones.
         b"SORT" | b"SORT_RO" => theirs.line.starts_with(b"-ERR One or more scores") && !ours.is_error(),
         // The generated IDs depend on each server's clock.
@@ -191,13 +206,24 @@ fn stable_part(reply: &Reply, is_whole: bool) -> Reply {
     let mut items = reply.items.iter().filter(|item| !is_idle_consumer(item));
     while let Some(item) = items.next() {
         let names_other = OTHERS[..if is_whole { 6 } else { 9 }].contains(&&item.text[..]);
-        if names_other || item.text == b"consumers" {
+        // `kvstore` reports these only for streams that use the feature.
+        let is_optional =
+            ["idmp-", "pids-", "iids-", "nacked-"].iter().any(|it| item.text.starts_with(it.as_bytes()));
+        if names_other || is_optional || item.text == b"consumers" {
             items.next();
         } else {
             stable.items.push(stable_part(item, is_whole));
         }
     }
     stable
+}
+
+fn without_idle_times(reply: &Reply) -> Reply {
+    let mut items: Vec<_> = reply.items.iter().map(without_idle_times).collect();
+    if items.len() == 4 && items[2].kind() == b':' {
+        items.remove(2);
+    }
+    sorted(&Reply { items, ..reply.clone() })
 }
 
 /// Sorts the entries of all maps, because maps returned by a script are unordered.

@@ -133,11 +133,11 @@ fn smembers(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
 
 fn sscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let scan = MemberScan::from(operands.required()?)?;
+    let scan = MemberScan::from(ctx, operands.required()?)?;
     let Some(record) = ctx.find(key, Kind::Set)? else {
         return write_page(ctx, reply, 0, [].into_iter());
     };
-    let scan = scan.with(operands, false)?;
+    let scan = scan.with(ctx, operands, "SSCAN")?;
     let (members, mut page) = (Set::of(record.tables(ctx.pins())), scan.page(ctx));
     let found: Vec<_> = members.walk(scan.position(), |at, name| page.choose(at, name, 0)).collect();
     write_page(ctx, reply, page.finish()?, found.into_iter())

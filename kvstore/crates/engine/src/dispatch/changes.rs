@@ -4,7 +4,7 @@ use std::iter;
 
 use crate::commands::prelude::*;
 use crate::exec::Operation;
-use crate::op::{XACK, XAUTOCLAIM, XCLAIM, XGROUP, XREADGROUP};
+use crate::op::{XACK, XAUTOCLAIM, XCLAIM, XGROUP, XNACK, XREADGROUP};
 use crate::spec::{Malformed, Opcode, changes::stream_name};
 use crate::store::{ChangeSettings, Store};
 use crate::types::changes;
@@ -18,8 +18,8 @@ operations! {
 }
 
 /// These change consumer groups, but no entries.
-const CONSUMER_OPERATIONS: [Opcode; 5] =
-    [XACK.code, XAUTOCLAIM.code, XCLAIM.code, XGROUP.code, XREADGROUP.code];
+const CONSUMER_OPERATIONS: [Opcode; 6] =
+    [XACK.code, XAUTOCLAIM.code, XCLAIM.code, XGROUP.code, XNACK.code, XREADGROUP.code];
 
 fn configure(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let mut number = || integer_in::<u64>(operands.required()?).ok_or(CommandError::NotAnInteger);

@@ -11,7 +11,7 @@ use kvstore_resp::Args;
 
 use crate::commands::{
     prelude::*,
-    stream::{ReadRequest, undelivered},
+    stream::{ReadRequest, deliverable},
 };
 use crate::exec::{Dispatch, Operation, Timeout, reads_nested};
 use crate::types::{List, SortedSet};
@@ -49,6 +49,12 @@ pub struct Wait {
 }
 
 impl Wait {
+    /// The argument of `CLAIM` in a call of `XREADGROUP`. Such a call can become ready without a write.
+    #[doc(hidden)]
+    pub fn min_idle(args: Args<'_>) -> Option<&[u8]> {
+        stream_option(args, "CLAIM")
+    }
+
     /// Describes a call of `operation`. Returns `None` if it does not block.
     pub fn of(operation: &Operation, args: Args<'_>) -> Option<Self> {
         let (kind, timeout) = operation.blocking?;
@@ -116,12 +122,12 @@ pub(crate) fn probe(
     let operation = dispatch.by_name(args.required()?).ok_or_else(|| invalid("unknown command"))?;
     let kind = operation.blocking.map(|(kind, _)| kind);
     let in_group = kind == Some(Kind::Stream) && operation.is_write();
-    let group = if in_group { ReadRequest::parse(ctx, args.clone(), true)?.group } else { None };
+    let request = in_group.then(|| ReadRequest::parse(ctx, args.clone(), true)).transpose()?;
     let mut ready = Vec::new();
     for position in awaited_keys(operation, arguments.len(), |at| arguments[at]) {
         let key = arguments[position];
-        let elements = match (group, kind) {
-            (Some((group, _)), _) => undelivered(ctx, key, group)?,
+        let elements = match (&request, kind) {
+            (Some(request), _) => deliverable(ctx, key, request)?,
             // Ignore a type error here. If no other key is ready, the dry run below reports it.
             (None, Some(Kind::List)) => ctx.list(key).map_or(0, List::len),
             (None, _) => ctx.zset(key).map_or(0, SortedSet::len),

@@ -24,8 +24,8 @@ register! {
     commands::internal, commands::list::index, commands::list::push_pop, commands::pubsub, commands::server,
     commands::set, commands::sorted_set::basic, commands::sorted_set::combine, commands::sorted_set::pop,
     commands::sorted_set::range, commands::stream::claim, commands::stream::delete, commands::stream::entries,
-    commands::stream::groups, commands::stream::info, commands::string::basic, commands::string::conditional,
-    commands::string::lcs, dispatch::changes, dispatch::import, dispatch::memory, dispatch::probe,
+    commands::stream::groups, commands::stream::idempotence, commands::stream::info, commands::string::basic, commands::string::conditional,
+    commands::string::increx, commands::string::lcs, dispatch::changes, dispatch::import, dispatch::memory, dispatch::probe,
     dispatch::script::eval, dispatch::script::fcall, dispatch::transaction,
 }
 

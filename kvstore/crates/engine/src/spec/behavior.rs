@@ -75,6 +75,14 @@ pub(crate) struct Behavior {
     pub(crate) import_locks_keys: bool,
     /// `XREAD` and the ACL checks of scripts recognize the names of change streams.
     pub(crate) has_change_stream: bool,
+    /// Commands accept the options of Redis 8.8 and Valkey 9.1, such as `XADD IDMP` and `XREADGROUP CLAIM`.
+    pub(crate) has_redis_8_options: bool,
+    /// A delivery count stays at `i64::MAX`, which is the mark of `XNACK FATAL`.
+    pub(crate) caps_delivery_counts: bool,
+    /// The pages of a scan end only at positions that have a short cursor.
+    pub(crate) has_short_cursors: bool,
+    /// Scripts can call `INFO`.
+    pub(crate) scripts_call_info: bool,
 }
 
 const V1: Behavior = Behavior {
@@ -117,6 +125,10 @@ const V1: Behavior = Behavior {
     copy_unshares: false,
     import_locks_keys: false,
     has_change_stream: false,
+    has_redis_8_options: false,
+    caps_delivery_counts: false,
+    has_short_cursors: false,
+    scripts_call_info: false,
 };
 
 const V2: Behavior = Behavior { has_ttl_options: true, has_only_strings: false, ..V1 };
@@ -179,10 +191,18 @@ const V5: Behavior = Behavior {
     ..V4
 };
 
+const V6: Behavior = Behavior {
+    has_redis_8_options: true,
+    caps_delivery_counts: true,
+    has_short_cursors: true,
+    scripts_call_info: true,
+    ..V5
+};
+
 impl Behavior {
     #[inline]
     pub(crate) const fn at(version: ClusterVersion) -> &'static Self {
-        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5];
+        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6];
         // A group halts at an entry that raises it to an unknown version.
         let row = version.0.saturating_sub(1) as usize;
         &ROWS[if row < ROWS.len() { row } else { ROWS.len() - 1 }]

@@ -27,8 +27,10 @@ impl ClusterVersion {
     /// The memory limit is replicated. It applies to each command as it runs, and bounds the memory of scripts.
     /// Adds the change stream.
     pub const V5: Self = Self(5);
+    /// Adds the commands and options of Redis 8.8 and Valkey 9.1, and scan cursors that fit 31 bits.
+    pub const V6: Self = Self(6);
     /// The newest version that this release knows.
-    pub const NEWEST: Self = Self::V5;
+    pub const NEWEST: Self = Self::V6;
 
     /// The error with which a node halts if its group reaches this version and the node does not know it.
     pub(crate) fn unsupported(self) -> MachineError {

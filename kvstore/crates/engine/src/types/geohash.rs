@@ -138,6 +138,43 @@ pub(crate) enum Shape {
     Box { width: f64, height: f64 },
 }
 
+/// A polygon whose edges are straight lines in longitude and latitude, so none crosses the 180th meridian.
+#[derive(Clone, Debug)]
+pub(crate) struct Polygon(pub(crate) Vec<Point>);
+
+impl Polygon {
+    /// Whether a ray from `point` to the east crosses an odd number of edges.
+    pub(crate) fn contains(&self, point: Point) -> bool {
+        let crosses = |(from, to): &(&Point, &Point)| {
+            let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);
+            (from.latitude > point.latitude) != (to.latitude > point.latitude)
+                && point.longitude < from.longitude + share * (to.longitude - from.longitude)
+        };
+        self.0.iter().zip(self.0.iter().cycle().skip(1)).filter(crosses).count() % 2 == 1
+    }
+
+    /// The mean of the vertices in space, projected to the surface. Distances are measured from it.
+    pub(crate) fn center(&self) -> Point {
+        let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+        for vertex in &self.0 {
+            let (longitude, latitude) = (radians(vertex.longitude), radians(vertex.latitude));
+            x += libm::cos(latitude) * libm::cos(longitude);
+            y += libm::cos(latitude) * libm::sin(longitude);
+            z += libm::sin(latitude);
+        }
+        Point { longitude: degrees(libm::atan2(y, x)), latitude: degrees(libm::atan2(z, libm::hypot(x, y))) }
+    }
+
+    /// A box around `center` that encloses the polygon. A degree is nowhere longer than at the equator.
+    pub(crate) fn bounds(&self, center: Point) -> Shape {
+        let extent = |of: fn(&Point) -> f64| {
+            2.0 * RADIUS
+                * radians(self.0.iter().map(|vertex| (of(vertex) - of(&center)).abs()).fold(0.0, f64::max))
+        };
+        Shape::Box { width: extent(|point| point.longitude), height: extent(|point| point.latitude) }
+    }
+}
+
 /// A shape around a center.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Area {

@@ -21,6 +21,7 @@ pub(crate) struct LongDouble {
 }
 
 impl LongDouble {
+    pub(crate) const MAX: Self = Self { negative: false, mantissa: u64::MAX, exponent: 64 };
     const INFINITE: Self = Self { negative: false, mantissa: 1 << 63, exponent: i32::MAX };
 
     /// Parses like C's `strtold`, but rejects trailing bytes.
@@ -65,7 +66,18 @@ impl LongDouble {
         }
     }
 
-    const fn is_finite(self) -> bool {
+    pub(crate) const fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+
+    /// An integer that has the order of the number.
+    pub(crate) fn rank(self) -> i128 {
+        let exponent = i128::from(self.exponent) - i128::from(i32::MIN);
+        let magnitude = if self.mantissa == 0 { 0 } else { exponent << 64 | i128::from(self.mantissa) };
+        if self.negative { -magnitude } else { magnitude }
+    }
+
+    pub(crate) const fn is_finite(self) -> bool {
         self.exponent <= 64
     }
 

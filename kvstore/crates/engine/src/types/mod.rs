@@ -13,6 +13,7 @@ pub(crate) mod lcs;
 pub(crate) mod list;
 pub(crate) mod long_double;
 pub(crate) mod parts;
+pub(crate) mod producers;
 pub(crate) mod set;
 pub(crate) mod stream;
 pub(crate) mod string;
@@ -20,7 +21,7 @@ pub(crate) mod zset;
 
 pub(crate) use self::{
     bitfield::BitField,
-    geohash::{Area, Point, Shape},
+    geohash::{Area, Point, Polygon, Shape},
     hash::{Field, Hash, HashMut},
     hyperloglog::{Sketch, Union, cached_count},
     lcs::{Match, Subsequence},

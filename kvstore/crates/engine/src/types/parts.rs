@@ -7,6 +7,7 @@ use kvstore_rdb::part::{self, Part, Parts, StreamId};
 use super::{
     hash::Hash,
     list::List,
+    producers::Producers,
     set::Set,
     stream::{Entry, Group, Id, Pending, Stream},
     zset::SortedSet,
@@ -98,4 +99,36 @@ fn pending_parts(record: &Record, name: Vec<u8>, group: Group) -> impl Iterator<
         Some(batch)
     });
     batches.flatten()
+}
+
+/// The commands that restore what [`parts`] cannot express: a stream's limits for idempotent producers, and the
+/// idempotent IDs of its entries.
+#[doc(hidden)]
+pub fn producer_commands(record: &Record) -> Vec<part::Words> {
+    if record.kind() != Kind::Stream {
+        return Vec::new();
+    }
+    let pins = Pins::bulk();
+    let stream = Stream::of(record.tables(&pins));
+    let Some(settings) = Producers::of(stream).settings() else { return Vec::new() };
+    let [seconds, messages] = [settings.seconds, settings.messages].map(|it| it.to_string().into_bytes());
+    let limits = vec![
+        "XCFGSET".into(),
+        record.key().into(),
+        "IDMP-DURATION".into(),
+        seconds,
+        "IDMP-MAXSIZE".into(),
+        messages,
+    ];
+    let records =
+        Producers::of(stream).since(Id::MIN).filter(|(_, id)| stream.contains(*id)).map(|(message, id)| {
+            vec![
+                "XIDMPRECORD".into(),
+                record.key().into(),
+                message.producer,
+                message.name,
+                id.to_string().into(),
+            ]
+        });
+    iter::once(limits).chain(records).collect()
 }

@@ -7,8 +7,10 @@
 //! | | `g`, group name | [`Group`] |
 //! | consumers | group, consumer name | [`Consumer`] |
 //! | | consumer | consumer name |
+//! | | a number below all groups | see [`producers`](super::producers) |
 //! | pending | group, entry ID | [`Delivery`] |
 //! | | consumer, entry ID | |
+//! | | the group's [time index](Group::has_time_index), delivery time, entry ID | |
 //!
 //! Pending entries often refer to groups and consumers, so both are identified by number; see [`Owner`].
 
@@ -21,7 +23,7 @@ const ENTRIES: usize = 0;
 
 const GROUPS: usize = 1;
 
-const CONSUMERS: usize = 2;
+pub(super) const CONSUMERS: usize = 2;
 
 const PENDING: usize = 3;
 
@@ -63,8 +65,13 @@ impl Id {
         self.0.checked_sub(1).map(Self)
     }
 
-    fn key(self) -> [u8; 16] {
+    pub(super) fn key(self) -> [u8; 16] {
         self.0.to_be_bytes()
+    }
+
+    /// Decodes the ID at the start of `bytes`.
+    pub(super) fn from_key(bytes: &[u8]) -> Self {
+        bytes.first_chunk().map_or(Self::MIN, |key| Self(u128::from_be_bytes(*key)))
     }
 
     /// Decodes the ID at the end of a row's key.
@@ -96,6 +103,8 @@ pub(crate) struct Owner(u64);
 
 impl Owner {
     const GROUP_BITS: u32 = 32;
+    /// The consumer of an entry that `XNACK` has released.
+    const NOBODY: Self = Self(0);
 
     fn key(self, rest: &[u8]) -> Vec<u8> {
         [&self.0.to_be_bytes(), rest].concat()
@@ -114,7 +123,7 @@ impl Owner {
 }
 
 /// The position of `key`, or its insertion point.
-fn insertion_point(rows: Rows<'_>, key: &[u8]) -> usize {
+pub(super) fn insertion_point(rows: Rows<'_>, key: &[u8]) -> usize {
     rows.find(key).unwrap_or_else(|insertion_point| insertion_point)
 }
 
@@ -150,6 +159,8 @@ pub(crate) struct Group {
     pub(crate) last: Id,
     /// The number of entries ever added up to and including `last`, if known.
     pub(crate) read: Option<u64>,
+    /// Whether the pending entries are also ordered by delivery time. The first `XREADGROUP CLAIM` sets this.
+    pub(crate) has_time_index: bool,
 }
 
 /// A member of a consumer group.
@@ -172,13 +183,13 @@ pub(crate) struct Delivery {
     pub(crate) count: u64,
 }
 
-fn encoded<const COUNT: usize>(numbers: [u64; COUNT]) -> Vec<u8> {
+pub(super) fn encoded<const COUNT: usize>(numbers: [u64; COUNT]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 * COUNT);
     numbers.into_iter().for_each(|number| put_varint(&mut bytes, number));
     bytes
 }
 
-fn decoded<const COUNT: usize>(mut bytes: &[u8]) -> [u64; COUNT] {
+pub(super) fn decoded<const COUNT: usize>(mut bytes: &[u8]) -> [u64; COUNT] {
     [(); COUNT].map(|()| take_varint(&mut bytes).unwrap_or_default())
 }
 
@@ -189,8 +200,18 @@ fn or_zero(number: Option<u64>) -> u64 {
 
 impl Group {
     fn decode(bytes: &[u8]) -> Self {
-        let [owner, millis, number, read] = decoded(bytes);
-        Self { owner: Owner(owner), last: Id::new(millis, number), read: read.checked_sub(1) }
+        let [owner, millis, number, read, has_time_index] = decoded(bytes);
+        Self {
+            owner: Owner(owner),
+            last: Id::new(millis, number),
+            read: read.checked_sub(1),
+            has_time_index: has_time_index > 0,
+        }
+    }
+
+    /// A key of the time index, which has the last number of the group. No consumer gets that one.
+    fn time_key(&self, at: u64, id: Id) -> Vec<u8> {
+        [&(self.owner.0 | u64::from(u32::MAX)).to_be_bytes()[..], &at.to_be_bytes(), &id.key()].concat()
     }
 }
 
@@ -202,6 +223,19 @@ impl Consumer {
 }
 
 impl Delivery {
+    /// The state after `XNACK`: any consumer may claim the entry at once.
+    pub(crate) const fn released(count: u64) -> Self {
+        Self { consumer: Owner::NOBODY, at: 0, count }
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        self.consumer == Owner::NOBODY
+    }
+
+    pub(crate) fn is_idle_for(&self, millis: u64, now: u64) -> bool {
+        self.is_released() || now.saturating_sub(self.at) >= millis
+    }
+
     fn decode(bytes: &[u8]) -> Self {
         let [consumer, at, count] = decoded(bytes);
         Self { consumer: Owner(consumer), at, count }
@@ -309,7 +343,7 @@ impl Pending {
 
 /// A read-only view of a stream.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stream<'a>(TablesRef<'a>);
+pub(crate) struct Stream<'a>(pub(super) TablesRef<'a>);
 
 impl<'a> Stream<'a> {
     pub(crate) const fn of(value: TablesRef<'a>) -> Self {
@@ -421,6 +455,13 @@ impl<'a> Stream<'a> {
         rows.scan(from..upto.max(from), |row| Pending(Id::of(row), Delivery::decode(row.value)))
     }
 
+    /// The IDs in a group's time index that were last delivered before `time`, oldest first.
+    pub(crate) fn delivered_before(self, group: &Group, time: u64) -> impl Iterator<Item = Id> + use<'a> {
+        let rows = self.0.table(PENDING);
+        let [from, upto] = [0, time].map(|at| insertion_point(rows, &group.time_key(at, Id::MIN)));
+        rows.scan(from..upto, Id::of)
+    }
+
     /// The greatest pending ID of a group or consumer.
     pub(crate) fn last_pending(self, owner: Owner) -> Option<Id> {
         let rows = self.0.table(PENDING);
@@ -500,13 +541,31 @@ impl StreamMut<'_> {
         let mut metadata = self.view().metadata();
         let owner = Owner(metadata.number()? << Owner::GROUP_BITS);
         self.set_metadata(&metadata);
-        self.set_group(name, &Group { owner, last, read });
+        self.set_group(name, &Group { owner, last, read, has_time_index: false });
         Ok(())
     }
 
     pub(crate) fn set_group(&mut self, name: &[u8], group: &Group) {
         let [millis, number] = group.last.numbers();
-        self.0[GROUPS].set(&group_key(name), &encoded([group.owner.0, millis, number, or_zero(group.read)]));
+        let mut row = encoded([group.owner.0, millis, number, or_zero(group.read)]);
+        row.extend(group.has_time_index.then_some(1));
+        self.0[GROUPS].set(&group_key(name), &row);
+    }
+
+    pub(crate) fn build_time_index(&mut self, name: &[u8], group: &Group) {
+        let pending: Vec<_> = self.view().pending(group.owner, Id::MIN, Id::MAX).collect();
+        for Pending(id, delivery) in pending {
+            self.0[PENDING].set(&group.time_key(delivery.at, id), &[]);
+        }
+        self.set_group(name, &Group { has_time_index: true, ..*group });
+    }
+
+    pub(crate) fn remove_from_time_index(&mut self, group: &Group, id: Id) {
+        if group.has_time_index
+            && let Some(delivery) = self.view().delivery(group, id)
+        {
+            self.0[PENDING].unset(&group.time_key(delivery.at, id));
+        }
     }
 
     /// Removes a group with its consumers and pending entries.
@@ -537,6 +596,7 @@ impl StreamMut<'_> {
     pub(crate) fn remove_consumer(&mut self, group: &Group, name: &[u8], consumer: &Consumer) {
         let ids: Vec<Id> = self.view().pending(consumer.owner, Id::MIN, Id::MAX).map(Pending::id).collect();
         for id in ids {
+            self.remove_from_time_index(group, id);
             self.0[PENDING].unset(&group.owner.key(&id.key()));
         }
         let rows = consumer.owner.rows(self.0.view().table(PENDING));
@@ -547,12 +607,18 @@ impl StreamMut<'_> {
 
     /// Records a delivery, transferring the entry from its previous consumer if necessary.
     pub(crate) fn deliver(&mut self, group: &Group, id: Id, delivery: &Delivery) {
+        if group.has_time_index {
+            self.remove_from_time_index(group, id);
+            self.0[PENDING].set(&group.time_key(delivery.at, id), &[]);
+        }
         let before = self.view().delivery(group, id).map(|before| before.consumer);
         if before != Some(delivery.consumer) {
             if let Some(before) = before {
                 self.0[PENDING].unset(&before.key(&id.key()));
             }
-            self.0[PENDING].set(&delivery.consumer.key(&id.key()), &[]);
+            if !delivery.is_released() {
+                self.0[PENDING].set(&delivery.consumer.key(&id.key()), &[]);
+            }
         }
         let Delivery { consumer, at, count } = delivery;
         self.0[PENDING].set(&group.owner.key(&id.key()), &encoded([consumer.0, *at, *count]));
@@ -561,6 +627,7 @@ impl StreamMut<'_> {
     /// Removes an entry from the pending lists of its group and consumer.
     pub(crate) fn acknowledge(&mut self, group: &Group, id: Id) {
         if let Some(delivery) = self.view().delivery(group, id) {
+            self.remove_from_time_index(group, id);
             self.0[PENDING].unset(&delivery.consumer.key(&id.key()));
             self.0[PENDING].unset(&group.owner.key(&id.key()));
         }

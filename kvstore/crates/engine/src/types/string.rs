@@ -66,11 +66,25 @@ pub(crate) enum Bitwise {
     Or,
     Xor,
     Not,
+    /// The bits of the first string that no other one has.
+    Diff,
+    /// The bits of the other strings that the first one lacks.
+    Diff1,
+    /// The bits of the first string that another one has too.
+    AndOr,
+    /// The bits that exactly one string has.
+    One,
 }
 
 impl Bitwise {
+    /// Whether the first string is compared with the union of the others.
+    pub(crate) const fn singles_out_first(self) -> bool {
+        matches!(self, Self::Diff | Self::Diff1 | Self::AndOr)
+    }
+
     /// Combines strings, of which the shorter ones count as padded with zeros. `Not` takes one string.
     pub(crate) fn apply(self, mut sources: Vec<StringRef<'_>>) -> StringBuf {
+        let first = sources.first().copied().unwrap_or_default();
         // Each source is skipped once it ends, so combining many short strings with a long one stays cheap.
         sources.sort_unstable_by_key(|source| Reverse(source.len()));
         let mut result = StringBuf::default();
@@ -78,18 +92,45 @@ impl Bitwise {
         result.pad(longest.len());
         let shortest = others.last().unwrap_or(longest);
         let end = if self == Self::And { shortest.len() } else { longest.len() };
-        let mut bytes = Vec::new();
+        let (mut bytes, mut repeated) = (Vec::new(), Vec::new());
+        let counts_bits = self == Self::One || self.singles_out_first();
         for (offset, piece) in longest.pieces(0..end) {
             (*piece).clone_into(&mut bytes);
+            let range = offset..offset + piece.len();
+            repeated.clear();
+            repeated.resize(if counts_bits { piece.len() } else { 0 }, 0);
             for other in others.iter().take_while(|other| other.len() > offset) {
-                self.combine(&mut bytes, &other.read(offset..offset + piece.len()));
+                let other = other.read(range.clone());
+                repeated
+                    .iter_mut()
+                    .zip(&bytes)
+                    .zip(&*other)
+                    .for_each(|((repeated, byte), other)| *repeated |= byte & other);
+                self.combine(&mut bytes, &other);
             }
             if self == Self::Not {
                 bytes.iter_mut().for_each(|byte| *byte = !*byte);
+            } else if counts_bits {
+                let first = (first.len() > offset).then(|| first.read(range));
+                self.select(&mut bytes, &repeated, first.as_deref().unwrap_or_default());
             }
             result.write(offset, &bytes);
         }
         result
+    }
+
+    /// Reduces the union of all strings to the result, given the bits that several of them have.
+    fn select(self, union: &mut [u8], repeated: &[u8], first: &[u8]) {
+        for ((byte, repeated), first) in
+            union.iter_mut().zip(repeated).zip(first.iter().chain(std::iter::repeat(&0)))
+        {
+            *byte &= match self {
+                Self::Diff => first & !repeated,
+                Self::Diff1 => !first,
+                Self::AndOr => first & repeated,
+                _ => !repeated,
+            };
+        }
     }
 
     fn combine(self, bytes: &mut [u8], other: &[u8]) {
@@ -97,7 +138,9 @@ impl Bitwise {
         match self {
             Self::And => pairs.for_each(|(byte, other)| *byte &= other),
             _ if is_zero(other) => {}
-            Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
+            Self::Or | Self::Diff | Self::Diff1 | Self::AndOr | Self::One => {
+                pairs.for_each(|(byte, other)| *byte |= other);
+            }
             Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
         }
     }

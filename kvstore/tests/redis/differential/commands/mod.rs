@@ -74,3 +74,9 @@ pub(crate) fn of_redis_8(random: &mut Random) -> Command {
     let template = random.pick(redis_8::COMMANDS);
     random.command(template)
 }
+
+/// A command that only Valkey has. Its errors have other texts than those of Redis, so it is well-formed.
+pub(crate) fn of_valkey(random: &mut Random) -> Command {
+    let template = random.pick(redis_8::OF_VALKEY);
+    random.whole_command(template)
+}

@@ -1,8 +1,21 @@
-//! Commands and options that need Redis 8.4 as the reference.
+//! Commands and options that need Redis 8.8 or Valkey 9.1 as the reference.
 
 pub(super) const COMMANDS: &[&str] = &[
     "DELEX key [ IFEQ value | IFNE value | IFDEQ digest | IFDNE digest | NOPE value ]",
     "DIGEST key",
+    "BITOP DIFF key [ key ]+",
+    "BITOP DIFF1 key [ key ]+",
+    "BITOP ANDOR key [ key ]+",
+    "BITOP ONE key [ key ]+",
+    "INCREX key [ BYINT integer ] [ LBOUND integer ] [ UBOUND integer ] [ SATURATE ] [ EX seconds | PERSIST ]",
+    "INCREX key BYFLOAT score [ LBOUND score ] [ UBOUND score ] [ SATURATE ] [ PXAT moment-ms ] [ ENX ]",
+    "INCREX key [ BYINT small | UBOUND small | SATURATE | ENX | PERSIST | EXAT moment | PX millis ]*",
+    "ZUNION 2 key key [ WEIGHTS weight weight ] AGGREGATE COUNT WITHSCORES",
+    "ZINTERSTORE key 2 key key [ WEIGHTS weight weight ] AGGREGATE COUNT",
+    "XADD stream [ IDMP consumer group | IDMPAUTO consumer ]+ id short short",
+    "XCFGSET stream [ IDMP-DURATION small | IDMP-MAXSIZE integer ]*",
+    "XNACK stream group [ SILENT | FAIL | FATAL ] IDS 3 id id id [ RETRYCOUNT small | FORCE ]*",
+    "XREADGROUP GROUP group consumer CLAIM 0 [ NOACK ] STREAMS stream >",
     "MSETEX 2 key value key value [ NX | XX | KEEPTTL | EX seconds | PX millis | EXAT moment | GET ]*",
     "MSETEX small [ key value ]+",
     // Redis accepts `NX` and `XX` after a comparison, although they are documented as mutually exclusive.
@@ -26,4 +39,14 @@ pub(super) const COMMANDS: &[&str] = &[
     "XPENDING stream group - + 100",
     "XREADGROUP GROUP group consumer COUNT 2 STREAMS stream >",
     "XTRIM stream [ DELREF | ACKED ] [ MAXLEN 2 | MINID id | MAXLEN ~ 1 ] [ KEEPREF ]",
+];
+
+pub(super) const OF_VALKEY: &[&str] = &[
+    "DELIFEQ key value",
+    "GEOADD index [ longitude latitude town ]++",
+    // Valkey misses members in a polygon that spans more than 180 degrees.
+    "GEOSEARCH index BYPOLYGON 3 -30 latitude 1 latitude 60 latitude [ WITHDIST ]",
+    "GEOSEARCH index BYPOLYGON 4 0 0 1 latitude longitude 1 -1 -1 [ COUNT 3 ]",
+    "HSETEX key [ NX | XX ] [ FNX | FXX ] FIELDS 1 key value",
+    "ZSCAN index 0 COUNT 1000 NOSCORES",
 ];

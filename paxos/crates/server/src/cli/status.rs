@@ -80,7 +80,7 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
                 nodes.row(node_row(endpoint, report).into_iter().take(node_columns));
                 notes.extend(problems(report));
             }
-            Err(error) => nodes.row(["-", endpoint, error_state(error)]),
+            Err(error) => nodes.row([&member_at(answers, endpoint), endpoint, error_state(error)]),
         }
     }
     for (node, state) in witnesses::states(&reports(answers).collect::<Vec<_>>()) {
@@ -112,6 +112,15 @@ pub(super) fn tables(program: Program, answers: &[Answer], wide: bool) -> String
         (true, false) => format!("{nodes}\n{notes}"),
         (false, _) => format!("{nodes}\n{}{notes}", replicas(answers, wide)),
     }
+}
+
+/// The ID of the member that the other nodes know at `endpoint`, or `-`.
+fn member_at(answers: &[Answer], endpoint: &str) -> String {
+    let address = endpoint.trim_end_matches('/').rsplit(['/', '@']).next();
+    let mut members = reports(answers).flat_map(|report| &report.groups).flat_map(|group| &group.members);
+    members
+        .find(|member| member.resp.as_deref() == address)
+        .map_or("-".into(), |member| member.id.to_string())
 }
 
 fn node_row(endpoint: &str, report: &Report) -> [String; 9] {

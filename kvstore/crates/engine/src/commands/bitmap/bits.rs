@@ -10,7 +10,7 @@ operations! {
 
     /// Counts the set bits in a string, or in a range of it.
     BITCOUNT = reads(302, bitcount).named("bitcount", -2, Keys::ONE);
-    /// Stores the bitwise AND, OR, XOR or NOT of strings.
+    /// Stores a bitwise combination of strings.
     BITOP = writes(303, bitop).named("bitop", -4, Keys::between(2, -1, 1)).deny_oom()
         .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
     /// Returns the offset of the first set or clear bit.
@@ -129,7 +129,21 @@ fn bitpos(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -
 fn bitop(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let (name, destination) = (operands.required()?, operands.required()?);
     let known = [("AND", Bitwise::And), ("OR", Bitwise::Or), ("XOR", Bitwise::Xor), ("NOT", Bitwise::Not)];
-    let operation = keyword(name, known).ok_or(CommandError::Syntax)?;
+    let newer = [
+        ("DIFF", Bitwise::Diff),
+        ("DIFF1", Bitwise::Diff1),
+        ("ANDOR", Bitwise::AndOr),
+        ("ONE", Bitwise::One),
+    ];
+    let newer = keyword(name, newer).filter(|_| ctx.behavior().has_redis_8_options);
+    let operation = keyword(name, known).or(newer).ok_or(CommandError::Syntax)?;
+    if operation.singles_out_first() && operands.clone().count() < 2 {
+        let name = name.to_ascii_uppercase();
+        return Err(invalid(format!(
+            "BITOP {} must be called with at least two source keys.",
+            name.escape_ascii()
+        )));
+    }
     if operation == Bitwise::Not && operands.clone().count() > 1 {
         return Err(invalid("BITOP NOT must be called with a single source key."));
     }

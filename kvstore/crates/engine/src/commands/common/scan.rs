@@ -9,7 +9,10 @@ use super::{
 };
 use crate::exec::{Context, cost};
 use crate::spec::{CommandError, Operands, Outcome, glob, invalid};
-use crate::store::Choice;
+use crate::store::{
+    Choice,
+    cursor::{cursor_at, page_boundary, position_of},
+};
 
 /// The default `COUNT` of a scan.
 pub(crate) const DEFAULT_SCAN_COUNT: u64 = 10;
@@ -45,26 +48,34 @@ pub(crate) struct MemberScan<'a> {
     from: u64,
     pattern: Option<&'a [u8]>,
     count: u64,
-    /// `NOVALUES`
+    /// `NOVALUES` or `NOSCORES`
     pub(crate) without_values: bool,
 }
 
 impl<'a> MemberScan<'a> {
     /// Parses the cursor. As in Redis, the options are only parsed once the key is known to exist.
-    pub(crate) fn from(cursor: &[u8]) -> Outcome<Self> {
+    pub(crate) fn from(ctx: &Context<'_>, cursor: &[u8]) -> Outcome<Self> {
         let from = match cursor {
             b"" => Some(0),
             cursor => integer_in::<u64>(cursor),
         };
-        let from = from.ok_or(CommandError::InvalidCursor)?;
+        let from = position_of(from.ok_or(CommandError::InvalidCursor)?, ctx.version());
         Ok(Self { from, pattern: None, count: DEFAULT_SCAN_COUNT, without_values: false })
     }
 
-    pub(crate) fn with(mut self, mut options: Operands<'a>, has_values: bool) -> Outcome<Self> {
+    pub(crate) fn with(
+        mut self,
+        ctx: &Context<'_>,
+        mut options: Operands<'a>,
+        command: &str,
+    ) -> Outcome<Self> {
         while let Some(option) = options.next() {
-            if is(option, "NOVALUES") {
-                if !has_values {
-                    return Err(invalid("NOVALUES option can only be used in HSCAN"));
+            let mut known = [("NOVALUES", "HSCAN")]
+                .into_iter()
+                .chain(ctx.behavior().has_redis_8_options.then_some(("NOSCORES", "ZSCAN")));
+            if let Some((name, owner)) = known.find(|(name, _)| is(option, name)) {
+                if owner != command {
+                    return Err(invalid(format!("{name} option can only be used in {owner}")));
                 }
                 self.without_values = true;
                 continue;
@@ -105,11 +116,12 @@ pub(crate) struct MemberPage<'a> {
 impl MemberPage<'_> {
     /// Decides about the next member in scan order.
     pub(crate) fn choose(&mut self, position: u64, name: &[u8], value_bytes: usize) -> Choice<()> {
+        let position = page_boundary(position, self.ctx.behavior());
         // The cursor cannot distinguish members with the same position, so they share a page.
         if position > self.position {
             self.position = position;
             if self.seen >= self.scan.count || self.bytes >= MAX_PAGE_BYTES {
-                self.next = Ok(position);
+                self.next = Ok(cursor_at(position, self.ctx.version()));
                 return Choice::Stop;
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::commands::prelude::*;
 use crate::spec::HASH_SLOTS;
-use crate::store::{Cursor, POSITION_BITS, mix};
+use crate::store::{Cursor, POSITION_BITS, cursor::page_boundary, mix};
 
 operations! {
     group = "generic";
@@ -65,8 +65,9 @@ pub(crate) fn scan_page<'a>(
     'page: while next.slot < end && seen < options.count && bytes < MAX_PAGE_BYTES {
         for record in ctx.keyspace().walk(next.slot, next.position) {
             // Records with the same position must be on the same page.
-            if record.position() > next.position {
-                next.position = record.position();
+            let position = page_boundary(record.position(), ctx.behavior());
+            if position > next.position {
+                next.position = position;
                 if seen >= options.count || bytes >= MAX_PAGE_BYTES {
                     break 'page;
                 }
@@ -113,10 +114,10 @@ fn scan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
 fn scan_all(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let first = match operands.required()? {
         b"" => Cursor::at(0),
-        given => Cursor::parse(given).ok_or(CommandError::InvalidCursor)?,
+        given => Cursor::parse(given).ok_or(CommandError::InvalidCursor)?.expanded(ctx.version()),
     };
     let (next, found) = scan_page(ctx, first, HASH_SLOTS, &ScanOptions::parse(operands)?)?;
-    let next = if next == Cursor::at(HASH_SLOTS) { 0 } else { next.number() };
+    let next = if next == Cursor::at(HASH_SLOTS) { 0 } else { next.shortened(ctx.version()) };
     write::array(reply, 2);
     number::digits(next as i64, |digits| write::bulk(reply, digits));
     reply_keys(reply, &found)

@@ -1,8 +1,8 @@
-//! Commands that search a geo index by radius or bounding box.
+//! Commands that search a geo index by radius, box or polygon.
 
 use super::shared::{parse_point, parse_unit, write_distance, write_point};
 use crate::commands::prelude::*;
-use crate::types::{Area, Point, Shape, SortedSet, float};
+use crate::types::{Area, Point, Polygon, Shape, SortedSet, float};
 
 operations! {
     group = "geo";
@@ -18,9 +18,9 @@ operations! {
     GEORADIUSBYMEMBER_RO = reads(494, georadiusbymember_ro).named("georadiusbymember_ro", -5, Keys::ONE);
     /// Returns the members within a distance of a point.
     GEORADIUS_RO = reads(495, georadius_ro).named("georadius_ro", -6, Keys::ONE);
-    /// Returns the members within a circle or a box.
+    /// Returns the members within a circle, a box or a polygon.
     GEOSEARCH = reads(496, geosearch).named("geosearch", -7, Keys::ONE);
-    /// Stores the members within a circle or a box.
+    /// Stores the members within a circle, a box or a polygon.
     GEOSEARCHSTORE = writes(497, geosearchstore).named("geosearchstore", -8, Keys::TWO).deny_oom()
         .access_first_and_rest(key::OVERWRITE, key::READ).slow().amplifying();
 }
@@ -43,6 +43,8 @@ struct Search<'a> {
     /// `Some(true)` for `FROMMEMBER`, `Some(false)` for `FROMLONLAT`, and `None` if neither was given.
     is_around_member: Option<bool>,
     shape: Option<Shape>,
+    /// With `BYPOLYGON`, `shape` only encloses the area.
+    polygon: Option<Polygon>,
     /// The length of the client's unit in meters.
     unit: f64,
     /// The options among `WITHDIST`, `WITHHASH` and `WITHCOORD` that were given.
@@ -55,10 +57,17 @@ struct Search<'a> {
     stores_distances: bool,
 }
 
+/// Testing this many edges of a polygon takes as long as computing a distance.
+const EDGES_PER_CANDIDATE: usize = 16;
 const EXTRAS: [&str; 3] = ["WITHDIST", "WITHHASH", "WITHCOORD"];
 
 impl<'a> Search<'a> {
-    fn parse(zset: Option<SortedSet<'_>>, mut operands: Operands<'a>, form: Form) -> Outcome<Self> {
+    fn parse(
+        ctx: &Context<'_>,
+        zset: Option<SortedSet<'_>>,
+        mut operands: Operands<'a>,
+        form: Form,
+    ) -> Outcome<Self> {
         let mut found = Self { unit: 1.0, ..Self::default() };
         match form {
             Form::Point { .. } => {
@@ -74,13 +83,14 @@ impl<'a> Search<'a> {
             },
             Form::Options { .. } => {}
         }
-        found.read_options(zset, operands, form)?;
+        found.read_options(ctx, zset, operands, form)?;
         found.check(form)?;
         Ok(found)
     }
 
     fn read_options(
         &mut self,
+        ctx: &Context<'_>,
         zset: Option<SortedSet<'_>>,
         mut operands: Operands<'a>,
         form: Form,
@@ -92,7 +102,12 @@ impl<'a> Search<'a> {
                         self.stores_distances = stores;
                         stores
                     }
-                    Form::Options { .. } => self.read_area(option, &mut operands, zset)?,
+                    Form::Options { .. } if is(option, "BYPOLYGON") => {
+                        ctx.behavior().has_redis_8_options && self.read_polygon(&mut operands)?
+                    }
+                    Form::Options { .. } => {
+                        self.polygon.is_none() && self.read_area(option, &mut operands, zset)?
+                    }
                     Form::Point { may_store } | Form::Member { may_store } => {
                         may_store && self.read_destination(option, &mut operands)
                     }
@@ -158,6 +173,22 @@ impl<'a> Search<'a> {
         Ok(true)
     }
 
+    /// Returns false if there already is a center or a shape.
+    fn read_polygon(&mut self, operands: &mut Operands<'_>) -> Outcome<bool> {
+        if self.center.is_some() || self.shape.is_some() {
+            return Ok(false);
+        }
+        let count = integer_in::<i32>(operands.next().ok_or(CommandError::Syntax)?);
+        let count = count.ok_or_else(|| invalid("invalid number of vertices"))?;
+        if count < 3 || operands.clone().count() / 2 < count as usize {
+            return Err(invalid("GEOSEARCH BYPOLYGON must have at least 3 vertices"));
+        }
+        let polygon = Polygon((0..count).map(|_| parse_point(operands)).collect::<Outcome<_>>()?);
+        let center = polygon.center();
+        (self.center, self.shape, self.polygon) = (Some(center), Some(polygon.bounds(center)), Some(polygon));
+        Ok(true)
+    }
+
     fn read_radius(&mut self, operands: &mut Operands<'_>) -> Outcome {
         let radius = parse_length(operands.required()?, "radius")?;
         if radius < 0.0 {
@@ -214,9 +245,13 @@ impl<'a> Search<'a> {
         'area: for scores in area.scores() {
             let ranks = zset.below(scores.start, false)..zset.below(scores.end, false);
             let locate = |score| {
-                ctx.try_charge(cost::GEO_CANDIDATE, 1)?;
-                let point = Point::of(score);
-                Outcome::Ok(area.distance(point).map(|distance| (score, point, distance)))
+                let (point, polygon) = (Point::of(score), self.polygon.as_ref());
+                ctx.try_charge(
+                    cost::GEO_CANDIDATE,
+                    1 + polygon.map_or(0, |it| it.0.len() / EDGES_PER_CANDIDATE),
+                )?;
+                let distance = area.distance(point).filter(|_| polygon.is_none_or(|it| it.contains(point)));
+                Outcome::Ok(distance.map(|distance| (score, point, distance)))
             };
             for (member, found) in zset.select(ranks, |(_, score)| locate(score).transpose().into()) {
                 let (score, point, distance) = found?;
@@ -263,7 +298,7 @@ fn geo_index<'a>(ctx: &'a Context<'_>, key: &[u8]) -> Outcome<Option<SortedSet<'
 
 fn search(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut, form: Form) -> Outcome {
     let zset = geo_index(ctx, operands.required()?)?;
-    let search = Search::parse(zset, operands, form)?;
+    let search = Search::parse(ctx, zset, operands, form)?;
     let matches = search.matches(ctx, zset)?;
     write_matches(ctx, reply, &matches, &search.extras)
 }
@@ -302,7 +337,7 @@ fn search_and_store(
     form: Form,
 ) -> Outcome {
     let zset = geo_index(ctx, key)?;
-    let search = Search::parse(zset, operands, form)?;
+    let search = Search::parse(ctx, zset, operands, form)?;
     let matches = search.matches(ctx, zset)?;
     let Some(destination) = destination.or(search.destination) else {
         return write_matches(ctx, reply, &matches, &search.extras);

@@ -195,11 +195,11 @@ fn hvals(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
 
 fn hscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let scan = MemberScan::from(operands.required()?)?;
+    let scan = MemberScan::from(ctx, operands.required()?)?;
     let Some(record) = ctx.find(key, Kind::Hash)? else {
         return write_page(ctx, reply, 0, [].into_iter());
     };
-    let scan = scan.with(operands, true)?;
+    let scan = scan.with(ctx, operands, "HSCAN")?;
     let (fields, mut page) = (Hash::of(record.tables(ctx.pins()), ctx.clock()), scan.page(ctx));
     let found = fields.walk(scan.position(), |at, field| page.choose(at, field.name, field.value.len()));
     let (found, values) = (found.collect::<Vec<_>>(), !scan.without_values);

@@ -47,6 +47,8 @@ struct Request<'a> {
     ttl: Option<FieldTtl>,
     /// Whether all fields must exist (`FXX`) or none may (`FNX`).
     must_exist: Option<bool>,
+    /// Whether the key must exist (`XX`) or must not (`NX`).
+    key_must_exist: Option<bool>,
 }
 
 impl<'a> Request<'a> {
@@ -70,6 +72,13 @@ impl<'a> Request<'a> {
             } else if syntax.has_values && (is(option, "FXX") || is(option, "FNX")) {
                 if found.must_exist.replace(is(option, "FXX")).is_some() {
                     return Err(invalid("Only one of FXX or FNX arguments can be specified"));
+                }
+            } else if let Some(must_exist) = keyword(option, [("XX", true), ("NX", false)])
+                && syntax.has_values
+                && ctx.behavior().has_redis_8_options
+            {
+                if found.key_must_exist.replace(must_exist) == Some(!must_exist) {
+                    return Err(CommandError::Syntax);
                 }
             } else {
                 let option = String::from_utf8_lossy(option.get(..128).unwrap_or(option));
@@ -154,11 +163,13 @@ fn get_and_change(
 
 fn hsetex(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let Request { fields, ttl, must_exist } = Request::parse(ctx, &SET, operands)?;
+    let Request { fields, ttl, must_exist, key_must_exist } = Request::parse(ctx, &SET, operands)?;
     let (pairs, ttl) = (fields.as_chunks::<2>().0, ttl.unwrap_or(FieldTtl::Clear));
     let stored = ctx.hash(key)?;
     ctx.try_charge(cost::MEMBER_WRITE, pairs.len())?;
-    if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| stored.contains(name) != wanted)) {
+    if key_must_exist.is_some_and(|wanted| ctx.get(key).is_some() != wanted)
+        || must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| stored.contains(name) != wanted))
+    {
         return reply_integer(reply, 0);
     }
     ctx.update_hash(key, |hash| {

@@ -135,17 +135,20 @@ fn reply_rank(
 
 fn zscan(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
     let key = operands.required()?;
-    let scan = MemberScan::from(operands.required()?)?;
+    let scan = MemberScan::from(ctx, operands.required()?)?;
     let Some(record) = ctx.find(key, Kind::Zset)? else {
         return write_page(ctx, reply, 0, [].into_iter());
     };
-    let scan = scan.with(operands, false)?;
+    let scan = scan.with(ctx, operands, "ZSCAN")?;
     let (zset, mut page) = (SortedSet::of(record.tables(ctx.pins())), scan.page(ctx));
     let found = zset.walk(scan.position(), |at, member| page.choose(at, member, SCORE_BYTES));
     let convert = |(member, score)| (member, number::decimal(score));
     let found: Vec<_> = found.map(convert).collect();
     let next = page.finish()?;
-    write_page(ctx, reply, next, found.iter().flat_map(|(member, score)| [*member, score.as_bytes()]))
+    let width = if scan.without_values { 1 } else { 2 };
+    let strings =
+        found.iter().flat_map(|(member, score)| [*member, score.as_bytes()].into_iter().take(width));
+    write_page(ctx, reply, next, strings)
 }
 
 fn zrandmember(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {

@@ -94,13 +94,19 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the inputs that have the member.
+    Count,
 }
 
 impl Aggregate {
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        if matches!(self, Self::Count) { weight } else { score * weight }
+    }
+
     /// Combines two scores. The sum of opposite infinities is 0.
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            Self::Sum => number_or_zero(one + other),
+            Self::Sum | Self::Count => number_or_zero(one + other),
             Self::Min if other < one => other,
             Self::Max if other > one => other,
             Self::Min | Self::Max => one,
@@ -167,8 +173,10 @@ impl<'a> Request<'a> {
                 }
             } else if is(option, "AGGREGATE") && has_scores {
                 let known = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
-                found.aggregate =
-                    operands.next().and_then(|name| keyword(name, known)).ok_or(CommandError::Syntax)?;
+                let name = operands.next().ok_or(CommandError::Syntax)?;
+                let count =
+                    (is(name, "COUNT") && ctx.behavior().has_redis_8_options).then_some(Aggregate::Count);
+                found.aggregate = keyword(name, known).or(count).ok_or(CommandError::Syntax)?;
             } else if is(option, "LIMIT") && output == Output::Count {
                 let limit = operands.next().ok_or(CommandError::Syntax)?;
                 found.limit = or_unlimited(at_least(0, limit, "LIMIT can't be negative")?);
@@ -200,7 +208,7 @@ impl<'a> Request<'a> {
         let mut found = HashMap::new();
         for (source, weight) in &self.sources {
             for (member, score) in source.members() {
-                let score = number_or_zero(score * weight);
+                let score = number_or_zero(self.aggregate.weighted(score, *weight));
                 let sum = found.entry(member).and_modify(|sum| *sum = self.aggregate.of(*sum, score));
                 sum.or_insert(score);
             }
@@ -221,10 +229,12 @@ impl<'a> Request<'a> {
     /// it.
     fn score(&self, (member, score): Scored<'_>) -> Option<f64> {
         let ((_, weight), others) = self.sources.split_first()?;
-        let mut score = number_or_zero(score * weight);
+        let mut score = number_or_zero(self.aggregate.weighted(score, *weight));
         for (source, weight) in others {
             match (source.score(member), self.combination) {
-                (Some(other), Combination::Intersection) => score = self.aggregate.of(score, other * weight),
+                (Some(other), Combination::Intersection) => {
+                    score = self.aggregate.of(score, self.aggregate.weighted(other, *weight));
+                }
                 (None, Combination::Difference) => {}
                 _ => return None,
             }

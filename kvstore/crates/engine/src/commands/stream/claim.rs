@@ -1,10 +1,11 @@
-//! Commands that transfer pending entries to another consumer.
+//! Commands that transfer pending entries to another consumer, or release them.
 
 use super::shared::{
-    charge_entries, exact_id, find_group, find_or_create_consumer, first_id, write_entry, write_id,
+    charge_entries, exact_id, find_group, find_or_create_consumer, first_id, next_count, write_entry,
+    write_id,
 };
-use crate::commands::prelude::*;
 use crate::types::{Consumer, Delivery, Id, Pending};
+use crate::{commands::prelude::*, spec::Behavior};
 
 operations! {
     group = "stream";
@@ -14,6 +15,8 @@ operations! {
         .access(key::DELETE);
     /// Transfers the given pending entries to a consumer, if they are idle.
     XCLAIM = writes(512, xclaim).named("xclaim", -6, Keys::ONE).fast().timed().access(key::UPDATE);
+    /// Releases pending entries, so that any consumer can claim them at once.
+    XNACK = writes(723, xnack).named("xnack", -7, Keys::ONE).fast().access(key::UPDATE);
 }
 
 /// Parses `min-idle-time`.
@@ -71,14 +74,20 @@ impl Claim {
     }
 
     /// The new delivery state of an entry, or `None` if `consumer` may not claim it.
-    fn of(&self, before: Option<Delivery>, consumer: &Consumer, now: u64) -> Option<Delivery> {
+    fn of(
+        &self,
+        before: Option<Delivery>,
+        consumer: &Consumer,
+        now: u64,
+        behavior: &Behavior,
+    ) -> Option<Delivery> {
         let count = match before {
-            Some(before) if now.saturating_sub(before.at) < self.min_idle => return None,
+            Some(before) if !before.is_idle_for(self.min_idle, now) => return None,
             Some(before) => before.count,
             None if self.is_forced => 1,
             None => return None,
         };
-        let count = self.count.unwrap_or(count.wrapping_add(u64::from(!self.just_ids)));
+        let count = self.count.unwrap_or(if self.just_ids { count } else { next_count(count, behavior) });
         Some(Delivery { consumer: consumer.owner, at: self.at, count })
     }
 }
@@ -87,7 +96,7 @@ fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
     let (key, group_name, name) = (operands.required()?, operands.required()?, operands.required()?);
     let (stream, mut group) = find_group(ctx, key, group_name, "")?;
     let idle = min_idle(operands.required()?, "XCLAIM")?;
-    let now = ctx.time()?;
+    let (now, behavior) = (ctx.time()?, ctx.behavior());
     let ids: Vec<_> = operands.clone().map_while(|id| Id::parse(id, 0)).collect();
     let claim = Claim::parse(operands.skip(ids.len()), idle, now)?;
     ctx.try_charge(cost::STREAM_CLAIM, ids.len())?;
@@ -104,7 +113,7 @@ fn xclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMu
         let mut count = 0;
         for id in ids {
             let stream = writer.view();
-            let delivery = claim.of(stream.delivery(&group, id), &consumer, now);
+            let delivery = claim.of(stream.delivery(&group, id), &consumer, now, behavior);
             let written = stream.map_entry(id, |entry| match delivery {
                 None => {}
                 Some(_) if claim.just_ids => write_id(&mut entries, id),
@@ -154,7 +163,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         }
     }
     let (stream, group) = find_group(ctx, key, group_name, "")?;
-    let now = ctx.time()?;
+    let (now, behavior) = (ctx.time()?, ctx.behavior());
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
     let mut pending = stream.pending(group.owner, first, Id::MAX);
     let mut left = max.saturating_mul(ATTEMPTS_FACTOR);
@@ -167,7 +176,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         let (id, delivery) = (item.id(), item.delivery());
         match stream.entry_bytes(id) {
             None => deleted.push(id),
-            Some(bytes) if now.saturating_sub(delivery.at) >= min_idle => {
+            Some(bytes) if delivery.is_idle_for(min_idle, now) => {
                 claimed.push((id, delivery.count, bytes));
             }
             Some(_) => {}
@@ -194,7 +203,7 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         }
         writer.set_consumer(&group, name, &consumer);
         for (id, count, _) in claimed {
-            let count = count.wrapping_add(u64::from(!just_ids));
+            let count = if just_ids { count } else { next_count(count, behavior) };
             writer.deliver(&group, id, &Delivery { consumer: consumer.owner, at: now, count });
         }
         deleted.iter().for_each(|id| writer.acknowledge(&group, *id));
@@ -204,4 +213,62 @@ fn xautoclaim(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut Byt
         ctx.notify(Classes::STREAM, "xgroup-createconsumer", key);
     }
     Ok(())
+}
+
+/// What `XNACK` does to a delivery count.
+#[derive(Clone, Copy)]
+enum Recount {
+    Subtract(u64),
+    Set(u64),
+}
+
+fn xnack(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
+    let key = operands.required()?;
+    let (stream, group) = find_group(ctx, key, operands.required()?, "")?;
+    let modes = [
+        ("SILENT", Recount::Subtract(1)),
+        ("FAIL", Recount::Subtract(0)),
+        ("FATAL", Recount::Set(i64::MAX as u64)),
+    ];
+    let mut recount =
+        keyword(operands.required()?, modes).ok_or_else(|| invalid("mode must be SILENT, FAIL, or FATAL"))?;
+    let (mut ids, mut is_forced) = (Vec::new(), false);
+    while let Some(option) = operands.next() {
+        if is(option, "FORCE") {
+            is_forced = true;
+        } else if is(option, "IDS")
+            && let Some(count) = operands.next()
+        {
+            let count = at_least(1, count, "numids must be a positive integer")?;
+            ids = operands.by_ref().take(count).collect();
+            if ids.len() < count {
+                return Err(invalid("number of IDs doesn't match numids"));
+            }
+        } else if is(option, "RETRYCOUNT")
+            && let Some(count) = operands.next()
+        {
+            let count = integer(count)?.try_into();
+            recount = Recount::Set(count.map_err(|_| invalid("Invalid RETRYCOUNT value, must be >= 0"))?);
+        } else {
+            return Err(invalid(format!("Unrecognized XNACK option '{}'", String::from_utf8_lossy(option))));
+        }
+    }
+    if ids.is_empty() {
+        return Err(invalid("syntax error, expected IDS keyword"));
+    }
+    ctx.try_charge(cost::STREAM_CLAIM, ids.len())?;
+    let mut ids = ids.into_iter().map(|id| exact_id(id, 0)).collect::<Outcome<Vec<_>>>()?;
+    ids.retain(|id| stream.delivery(&group, *id).is_some() || is_forced && stream.contains(*id));
+    ctx.update_stream(key, |writer| {
+        for id in &ids {
+            let count = match recount {
+                Recount::Subtract(less) => {
+                    writer.view().delivery(&group, *id).map_or(0, |it| it.count.saturating_sub(less))
+                }
+                Recount::Set(count) => count,
+            };
+            writer.deliver(&group, *id, &Delivery::released(count));
+        }
+    })?;
+    reply_count(reply, ids.len() as u64)
 }

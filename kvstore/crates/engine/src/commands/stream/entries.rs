@@ -1,13 +1,20 @@
 //! Commands that add, remove and read entries.
 
-use super::shared::{
-    ReadRequest, References, charge_entries, exact_id, existing_ids, first_id, invalid_id, last_id,
-    write_entry, write_id,
+use super::{
+    idempotence::Idempotence,
+    shared::{
+        ReadRequest, References, charge_entries, exact_id, existing_ids, first_id, invalid_id, last_id,
+        write_entry, write_id,
+    },
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
 use crate::spec::changes::is_stream_name;
-use crate::types::{Id, Stream, StreamMut, changes, encode_fields, unsigned};
+use crate::types::{
+    Id, Stream, StreamMut, changes, encode_fields,
+    producers::{Producers, ProducersMut},
+    unsigned,
+};
 
 operations! {
     group = "stream";
@@ -94,18 +101,19 @@ const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES;
 
 /// The options of `XADD` and `XTRIM`.
 #[derive(Clone, Copy, Debug, Default)]
-struct Options {
+struct Options<'a> {
     threshold: Option<Threshold>,
     /// `~`
     is_approximate: bool,
     limit: Option<usize>,
     no_mkstream: bool,
     references: Option<References>,
+    idempotence: Option<Idempotence<'a>>,
 }
 
-impl Options {
+impl<'a> Options<'a> {
     /// Parses the options and, for `XADD`, the ID that follows them.
-    fn parse(ctx: &Context<'_>, operands: &mut Operands<'_>, adds: bool) -> Outcome<(Self, Option<NewId>)> {
+    fn parse(ctx: &Context<'_>, operands: &mut Operands<'a>, adds: bool) -> Outcome<(Self, Option<NewId>)> {
         let (mut found, mut id) = (Self::default(), None);
         while let Some(option) = operands.next() {
             let has_argument = operands.clone().next().is_some();
@@ -121,8 +129,18 @@ impl Options {
                 found.references = Some(references);
             } else if adds && is(option, "NOMKSTREAM") {
                 found.no_mkstream = true;
+            } else if adds && ctx.behavior().has_redis_8_options && Idempotence::begins(option, operands) {
+                if found.idempotence.is_some() {
+                    return Err(invalid("syntax error, IDMP/IDMPAUTO specified multiple times"));
+                }
+                found.idempotence = Some(Idempotence::parse(option, operands)?);
             } else if adds {
                 id = Some(NewId::parse(option)?);
+                if found.idempotence.is_some() && option != b"*" {
+                    return Err(invalid(
+                        "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                    ));
+                }
                 break;
             } else {
                 return Err(CommandError::Syntax);
@@ -240,6 +258,15 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     if stream.is_none() && options.no_mkstream {
         return reply_null(reply);
     }
+    let message = options.idempotence.map(|it| it.message(ctx, operands.clone())).transpose()?;
+    let now = ctx.now();
+    if let Some(message) = &message
+        && let Some(producers) = stream.map(Producers::of)
+        && let Some(original) = producers.entry_of(message).filter(|id| *id >= producers.horizon(now))
+    {
+        write_id(reply, original);
+        return ctx.update_stream(key, |writer| ProducersMut(writer).count_duplicate());
+    }
     let last = stream.unwrap_or_default().metadata().last;
     if last == Id::MAX {
         return Err(invalid("The stream has exhausted the last possible ID, unable to add more items"));
@@ -254,6 +281,9 @@ fn xadd(ctx: &mut Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
     let selected = options.select(ctx, stream.unwrap_or_default(), Some(id))?;
     let removed = ctx.update_stream(key, |writer| {
         writer.add_entry(id, &entry);
+        if let Some(message) = &message {
+            ProducersMut(writer).record(message, id, now);
+        }
         options.trim(writer, selected)
     })?;
     ctx.notify(Classes::STREAM, "xadd", key);

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::shared::{
     ReadRequest, any_id, charge_entries, check_length, exact_id, existing_ids, find_group,
-    find_or_create_consumer, first_id, last_id, no_group, write_entry, write_id,
+    find_or_create_consumer, first_id, last_id, next_count, no_group, write_claimed_entry, write_entry,
+    write_id,
 };
 use crate::commands::prelude::*;
 use crate::exec::Timeout;
@@ -183,7 +184,7 @@ fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         }
         ctx.try_charge(cost::STREAM_INFO_ITEM, 1)?;
         let delivery = stream.delivery(&group, item.id()).unwrap_or_default();
-        if now.saturating_sub(delivery.at) >= idle {
+        if delivery.is_idle_for(idle, now) {
             found.push((item.id(), delivery));
         }
     }
@@ -192,7 +193,10 @@ fn xpending(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut)
         write::array(reply, 4);
         write_id(reply, id);
         write::bulk(reply, stream.name(delivery.consumer));
-        write::count(reply, now.saturating_sub(delivery.at));
+        write::integer(
+            reply,
+            if delivery.is_released() { -1 } else { now.saturating_sub(delivery.at) as i64 },
+        );
         write::integer(reply, delivery.count as i64);
         check_length(ctx, reply)?;
     }
@@ -224,11 +228,52 @@ fn summarize(ctx: &Context<'_>, stream: Stream<'_>, group: &Group, reply: &mut B
     Ok(())
 }
 
-/// The number of entries that have not been delivered to a group.
-pub(crate) fn undelivered(ctx: &Context<'_>, key: &[u8], name: &[u8]) -> Outcome<usize> {
-    let (stream, group) = find_group(ctx, key, name, IN_XREADGROUP)?;
+/// The number of entries that have not been delivered to the group of `request`, plus one if it can claim any.
+pub(crate) fn deliverable(ctx: &Context<'_>, key: &[u8], request: &ReadRequest<'_>) -> Outcome<usize> {
+    let (stream, group) = find_group(ctx, key, request.group.unwrap_or_default().0, IN_XREADGROUP)?;
     check_continuity(ctx, key, stream, &group)?;
-    Ok(stream.entries().len() - stream.up_to(group.last))
+    let may_claim = request.min_idle.is_some()
+        && (!group.has_time_index || idle(stream, &group, request, ctx.now()).next().is_some());
+    Ok(stream.entries().len() - stream.up_to(group.last) + usize::from(may_claim))
+}
+
+/// The pending IDs that are idle enough for the `CLAIM` of `request`, oldest delivery first.
+fn idle<'a>(
+    stream: Stream<'a>,
+    group: &Group,
+    request: &ReadRequest<'_>,
+    now: u64,
+) -> impl Iterator<Item = Id> + use<'a> {
+    request
+        .min_idle
+        .map(|millis| stream.delivered_before(group, (now + 1).saturating_sub(millis)))
+        .into_iter()
+        .flatten()
+}
+
+/// Gives the group a time index, whose first [`idle`] IDs have entries. A deleted entry stays pending, as in Redis, but
+/// leaves the index, so that no later call has to skip it.
+fn prepare_claim(ctx: &mut Context<'_>, key: &[u8], request: &ReadRequest<'_>, now: u64) -> Outcome {
+    let name = request.group.unwrap_or_default().0;
+    let (stream, group) = find_group(ctx, key, name, IN_XREADGROUP)?;
+    if !group.has_time_index {
+        ctx.try_charge(cost::STREAM_WRITE, stream.pending_count(group.owner))?;
+        ctx.update_stream(key, |writer| writer.build_time_index(name, &group))?;
+    }
+    let (stream, group) = find_group(ctx, key, name, IN_XREADGROUP)?;
+    let (mut deleted, mut left) = (Vec::new(), request.max.min(ctx.limits().entries_delivered));
+    for id in idle(stream, &group, request, now) {
+        ctx.try_charge(cost::STREAM_WRITE, 1)?;
+        if stream.contains(id) {
+            left -= 1;
+        } else {
+            deleted.push(id);
+        }
+        if left == 0 {
+            break;
+        }
+    }
+    ctx.update_stream(key, |writer| deleted.iter().for_each(|id| writer.remove_from_time_index(&group, *id)))
 }
 
 /// Fails if `key` is the change stream and `group` has missed some of it.
@@ -256,6 +301,9 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
     let (mut reads, mut left) = (Vec::new(), max_delivered);
     let mut named = BTreeSet::new();
     for (key, id) in &request.streams {
+        if request.min_idle.is_some() && *id == b">" {
+            prepare_claim(ctx, key, &request, now)?;
+        }
         let (stream, found) = find_group(ctx, key, group, IN_XREADGROUP)?;
         check_continuity(ctx, key, stream, &found)?;
         ctx.try_charge(cost::MEMBER_BYTES, group.len() + consumer.len())?;
@@ -276,9 +324,13 @@ fn xreadgroup(ctx: &mut Context<'_>, operands: Operands<'_>, reply: &mut BytesMu
             charge_entries(ctx, pending.filter_map(|id| stream.entry_bytes(id)))?;
             left -= pending_after(stream, &consumer, after).take(max).count();
         } else {
-            let positions = stream.entries().positions(stream.up_to(found.last), max);
-            charge_entries(ctx, stream.entries().sizes(positions.clone()))?;
-            left -= positions.len();
+            let claimed: Vec<_> = idle(stream, &found, &request, now)
+                .filter_map(|id| stream.entry_bytes(id))
+                .take(max)
+                .collect();
+            let positions = stream.entries().positions(stream.up_to(found.last), max - claimed.len());
+            left -= claimed.len() + positions.len();
+            charge_entries(ctx, claimed.into_iter().chain(stream.entries().sizes(positions)))?;
         }
         reads.push(StreamRead { key, after, max });
     }
@@ -336,7 +388,7 @@ fn deliver_entries(
         write::array(lists, ids.len());
         for id in ids {
             if stream.map_entry(id, |entry| write_entry(lists, entry)).is_some() {
-                let count = stream.delivery(&group, id).unwrap_or_default().count.wrapping_add(1);
+                let count = next_count(stream.delivery(&group, id).unwrap_or_default().count, behavior);
                 deliveries.push((id, count));
             } else {
                 write::array(lists, 2);
@@ -346,26 +398,34 @@ fn deliver_entries(
         }
     } else {
         let first = stream.up_to(group.last);
-        let count = read.max.min(stream.entries().len() - first);
-        if count == 0 {
+        let claimed: Vec<_> =
+            idle(stream, &group, request, now).filter(|id| stream.contains(*id)).take(read.max).collect();
+        let count = (read.max - claimed.len()).min(stream.entries().len() - first);
+        if claimed.len() + count == 0 {
             writer.set_consumer(&group, name, &consumer);
             return Ok((is_new, false));
         }
         write::bulk(lists, read.key);
-        write::array(lists, count);
+        write::array(lists, claimed.len() + count);
+        for id in claimed {
+            let Delivery { at, count, .. } = stream.delivery(&group, id).unwrap_or_default();
+            stream.map_entry(id, |entry| write_claimed_entry(lists, entry, now.saturating_sub(at), count));
+            deliveries.push((id, next_count(count, behavior)));
+        }
         let progress = ReadProgress::of(stream, behavior);
         let written = stream.entries().scan(first..first + count, |entry| {
-            write_entry(lists, entry);
+            match request.min_idle {
+                Some(_) => write_claimed_entry(lists, entry, 0, 0),
+                None => write_entry(lists, entry),
+            }
             entry.id()
         });
         for id in written {
             progress.advance(&mut group, id);
-            deliveries.push((id, 1));
+            deliveries.extend((!request.no_ack).then_some((id, 1)));
         }
         writer.set_group(group_name, &group);
-        if request.no_ack {
-            deliveries.clear();
-        } else {
+        if !deliveries.is_empty() {
             consumer.active = Some(now);
         }
     }

@@ -1,8 +1,10 @@
 //! `XINFO`.
 
+use std::collections::BTreeSet;
+
 use super::shared::{charge_entries, check_length, no_group, write_entry, write_id};
 use crate::commands::prelude::*;
-use crate::types::{Consumer, Group, Id, ReadProgress, Stream, changes};
+use crate::types::{Consumer, Group, Id, ReadProgress, Stream, changes, producers::Producers};
 
 operations! {
     group = "stream";
@@ -122,7 +124,8 @@ fn describe_stream(
 ) -> Outcome {
     let (metadata, entries) = (stream.metadata(), stream.entries());
     let nodes = entries.len().div_ceil(NODE_ENTRIES) as u64;
-    write::map(reply, if max.is_some() { 9 } else { 10 });
+    let of_producers = producer_fields(ctx, Producers::of(stream))?;
+    write::map(reply, of_producers.len() + if max.is_some() { 9 } else { 10 });
     write_count(reply, "length", entries.len() as u64);
     write_count(reply, "radix-tree-keys", nodes);
     write_count(reply, "radix-tree-nodes", nodes + 1);
@@ -130,6 +133,7 @@ fn describe_stream(
     write_named_id(reply, "max-deleted-entry-id", metadata.deleted);
     write_count(reply, "entries-added", metadata.added);
     write_named_id(reply, "recorded-first-entry-id", stream.first_id());
+    of_producers.iter().for_each(|(name, count)| write_count(reply, name, *count));
     if let Some(max) = max {
         let shown = entries.positions(0, max);
         charge_entries(ctx, entries.sizes(shown.clone()))?;
@@ -155,6 +159,25 @@ fn describe_stream(
     Ok(())
 }
 
+/// Empty unless the stream has idempotent producers, because older clients reject fields that they do not know.
+fn producer_fields(ctx: &Context<'_>, producers: Producers<'_>) -> Outcome<Vec<(&'static str, u64)>> {
+    let Some(settings) = producers.settings() else { return Ok(Vec::new()) };
+    let (mut names, mut messages) = (BTreeSet::new(), 0);
+    for (message, _) in producers.since(producers.horizon(ctx.now())) {
+        ctx.try_charge(cost::STREAM_PENDING_READ, 1)?;
+        names.insert(message.producer);
+        messages += 1;
+    }
+    Ok(vec![
+        ("idmp-duration", settings.seconds),
+        ("idmp-maxsize", settings.messages),
+        ("pids-tracked", names.len() as u64),
+        ("iids-tracked", messages),
+        ("iids-added", settings.added),
+        ("iids-duplicates", settings.duplicates),
+    ])
+}
+
 fn describe_group(
     ctx: &Context<'_>,
     stream: Stream<'_>,
@@ -166,12 +189,17 @@ fn describe_group(
 ) -> Outcome {
     let pending = stream.pending_count(group.owner);
     ctx.try_charge(cost::STREAM_INFO_ITEM, pending.min(max))?;
-    write::map(reply, 7);
+    let owned: usize =
+        stream.consumers(group).map(|(_, consumer)| stream.pending_count(consumer.owner)).sum();
+    write::map(reply, 7 + usize::from(owned < pending));
     write_name(reply, name);
     write_named_id(reply, "last-delivered-id", group.last);
     write_count(reply, "entries-read", group.read);
     write_count(reply, "lag", lag);
     write_count(reply, "pel-count", pending as u64);
+    if owned < pending {
+        write_count(reply, "nacked-count", (pending - owned) as u64);
+    }
     write::bulk(reply, b"pending");
     write::array(reply, pending.min(max));
     for item in stream.pending(group.owner, Id::MIN, Id::MAX).take(max) {

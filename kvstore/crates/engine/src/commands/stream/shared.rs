@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::commands::prelude::*;
 use crate::types::{Consumer, Entry, Group, Id, Stream, StreamMut};
+use crate::{commands::prelude::*, spec::Behavior};
 
 /// Fails if the reply already exceeds the size limit.
 pub(super) fn check_length(ctx: &Context<'_>, reply: &BytesMut) -> Outcome {
@@ -62,6 +62,23 @@ pub(super) fn existing_ids(ids: Operands<'_>, exists: impl Fn(Id) -> bool) -> Ou
 /// Writes the ID of an entry, and its fields and values.
 pub(super) fn write_entry(reply: &mut BytesMut, entry: Entry<'_>) {
     write::array(reply, 2);
+    write_id_and_fields(reply, entry);
+}
+
+/// Like [`write_entry`], followed by the idle time and the number of earlier deliveries.
+pub(super) fn write_claimed_entry(reply: &mut BytesMut, entry: Entry<'_>, idle: u64, deliveries: u64) {
+    write::array(reply, 4);
+    write_id_and_fields(reply, entry);
+    write::count(reply, idle);
+    write::integer(reply, deliveries as i64);
+}
+
+/// The delivery count after one more delivery.
+pub(super) const fn next_count(count: u64, behavior: &Behavior) -> u64 {
+    if behavior.caps_delivery_counts && count == i64::MAX as u64 { count } else { count.wrapping_add(1) }
+}
+
+fn write_id_and_fields(reply: &mut BytesMut, entry: Entry<'_>) {
     write_id(reply, entry.id());
     let (count, fields) = entry.fields();
     write::array(reply, count);
@@ -117,9 +134,11 @@ pub(crate) struct ReadRequest<'a> {
     /// The maximum number of entries per stream.
     pub(super) max: usize,
     /// The names of the group and the consumer.
-    pub(crate) group: Option<(&'a [u8], &'a [u8])>,
+    pub(super) group: Option<(&'a [u8], &'a [u8])>,
     /// `NOACK`
     pub(super) no_ack: bool,
+    /// `CLAIM`: pending entries that have been idle for this many milliseconds precede the new ones.
+    pub(super) min_idle: Option<u64>,
     /// Each key with its unparsed ID.
     pub(super) streams: Vec<(&'a [u8], &'a [u8])>,
 }
@@ -131,6 +150,7 @@ impl<'a> ReadRequest<'a> {
         let mut found = Self { max: usize::MAX, ..Self::default() };
         while let Some(option) = operands.next() {
             let arguments = operands.clone().take(2).count();
+            let is_claim = is(option, "CLAIM") && arguments > 0 && ctx.behavior().has_redis_8_options;
             if is(option, "BLOCK") && arguments > 0 {
                 check_block(ctx, operands.required()?)?;
             } else if is(option, "COUNT") && arguments > 0 {
@@ -156,7 +176,12 @@ impl<'a> ReadRequest<'a> {
                 found.group = Some((operands.required()?, operands.required()?));
             } else if is(option, "NOACK") && in_group {
                 found.no_ack = true;
-            } else if is(option, "GROUP") && arguments > 1 || is(option, "NOACK") {
+            } else if is_claim && in_group {
+                let millis = number::integer(operands.required()?)
+                    .ok_or_else(|| invalid("min-idle-time is not an integer or out of range"))?;
+                found.min_idle =
+                    Some(millis.try_into().map_err(|_| invalid("min-idle-time must be a positive integer"))?);
+            } else if is(option, "GROUP") && arguments > 1 || is(option, "NOACK") || is_claim {
                 return Err(invalid(format!(
                     "The {} option is only supported by XREADGROUP. You called XREAD instead.",
                     option.to_ascii_uppercase().escape_ascii()

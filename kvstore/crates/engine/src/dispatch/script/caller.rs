@@ -135,8 +135,11 @@ impl<'a, 's> Caller<'a, 's> {
     }
 
     fn local(&self, name: &[u8]) -> Option<(Command, Local)> {
-        local::find(name)
-            .filter(|(_, handler)| !matches!(handler, Local::Select) || self.ctx.behavior().scripts_select)
+        local::find(name).filter(|(command, _)| match command.name {
+            "select" => self.ctx.behavior().scripts_select,
+            "info" => self.ctx.behavior().scripts_call_info,
+            _ => true,
+        })
     }
 
     fn is_forbidden(&self, name: &[u8]) -> bool {

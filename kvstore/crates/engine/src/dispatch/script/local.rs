@@ -12,8 +12,9 @@ pub(crate) enum Local {
 }
 
 /// The name, arity and handler of each command.
-const COMMANDS: [(&str, isize, Local); 4] = [
+const COMMANDS: [(&str, isize, Local); 5] = [
     ("echo", 2, Local::Reply(echo)),
+    ("info", -1, Local::Reply(info)),
     ("ping", -1, Local::Reply(ping)),
     ("select", 2, Local::Select),
     ("time", 1, Local::Reply(time)),
@@ -27,6 +28,16 @@ pub(crate) fn find(name: &[u8]) -> Option<(Command, Local)> {
 
 fn echo(_: &Context<'_>, operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {
     reply_optional(reply, operands.first().copied())
+}
+
+/// Only the version, because every replica must get the same reply.
+fn info(_: &Context<'_>, sections: &[&[u8]], reply: &mut BytesMut) -> Outcome {
+    if !sections.iter().all(|section| is(section, "server")) {
+        return Err(invalid(
+            "a script can only call INFO SERVER, because the other sections differ between nodes",
+        ));
+    }
+    reply_bulk(reply, b"# Server\r\nredis_version:7.4.0\r\n")
 }
 
 fn ping(_: &Context<'_>, operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {

@@ -15,7 +15,7 @@ use crate::{
     machine::snapshot,
     op, parts,
     store::Pins,
-    testing::{Replica, encoded, new_store, saved},
+    testing::{Replica, encoded, saved},
     types::{Stream, changes},
 };
 
@@ -46,7 +46,8 @@ fn recording(patterns: &str, max_memory: u64) -> Replica {
 
 /// Like [`recording`], with a clock that suits a [`Workload`].
 pub(super) fn recording_store(max_memory: u64) -> Store {
-    let mut store = new_store();
+    let mut store = Store::default();
+    store.upgrade(crate::ClusterVersion::V5, None);
     store.changes.settings_revision = 1;
     changes::configure(&mut store, settings("*", max_memory), NAME, 1);
     store

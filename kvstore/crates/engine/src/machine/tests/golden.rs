@@ -55,11 +55,7 @@ fn released_cluster_versions_behave_as_recorded() {
         fingerprint(4),
         [0xa80c_1bf2_593e_f17d, 0xa735_8448_2461_2605, 0x77ed_8e32_316e_43be, 0x0e42_1bc0_e7e8_2ab6]
     );
-}
 
-/// These values may be updated for a deliberate change until cluster version 5 is released.
-#[test]
-fn cluster_version_5_behaves_as_recorded() {
     assert_eq!(
         fingerprint(5),
         [0xccd1_71a0_030e_b5a8, 0xd811_4867_4e3d_3050, 0x0d29_7098_4e46_7a89, 0x81b6_44e5_4b92_1996]
@@ -67,5 +63,14 @@ fn cluster_version_5_behaves_as_recorded() {
     assert_eq!(
         fingerprint_of(recording_store(50_000), 5, 4_000, || {}),
         [0xf7f0_f0d6_3a19_6300, 0x2eef_133d_473f_95f8, 0x5e0f_a6cd_3591_fc63, 0xaaf7_cc18_bec0_e788]
+    );
+}
+
+/// These values may be updated for a deliberate change until cluster version 6 is released.
+#[test]
+fn cluster_version_6_behaves_as_recorded() {
+    assert_eq!(
+        fingerprint(6),
+        [0xc57e_a273_7506_3673, 0x0452_6022_f89a_e1fc, 0xffbd_9a09_6ddb_756b, 0x6291_2244_e9cb_af56]
     );
 }

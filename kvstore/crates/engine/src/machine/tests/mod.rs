@@ -13,6 +13,7 @@ mod log;
 mod long_commands;
 mod memory;
 mod peak_memory;
+mod redis_8;
 mod scans;
 mod scripts;
 mod strings;

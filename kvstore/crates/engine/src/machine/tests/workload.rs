@@ -73,6 +73,15 @@ const V4_TEMPLATES: &str = "
     FUNCTION LOAD [REPLACE] LIBRARY ; FUNCTION DUMP|FLUSH|LIST|STATS ; FCALL|FCALL_RO call 1 s INCR|GET s
 ";
 
+/// Commands that need cluster version 6.
+const V6_TEMPLATES: &str = "
+    INCREX s [BYINT|BYFLOAT,N] [LBOUND,N] [UBOUND,N] [SATURATE] [PX,T] [ENX] ; BITOP DIFF|DIFF1|ANDOR|ONE s s s [s]
+    XADD x IDMP G M * M V ; XADD x IDMPAUTO G * M V ; XCFGSET x IDMP-DURATION|IDMP-MAXSIZE N ; XIDMPRECORD x G M ID
+    XREADGROUP GROUP G G [COUNT,N] CLAIM N [NOACK] STREAMS x > ; XNACK x G SILENT|FAIL|FATAL IDS 2 ID ID [FORCE]
+    ZUNIONSTORE|ZINTERSTORE z 2 z z AGGREGATE COUNT ; ZSCAN z 0 NOSCORES ; HSETEX h NX|XX FIELDS 1 M V
+    GEOSEARCH z BYPOLYGON 3 N N N N N N WITHDIST
+";
+
 const LIBRARY: &str = "#!lua name=calls
     local calls = {count = 0}
     redis.register_function('call', function(keys, args)
@@ -234,6 +243,7 @@ impl Workload {
         let templates = match self.below(100) {
             0 => RARE_TEMPLATES,
             1..12 if self.version >= 4 => V4_TEMPLATES,
+            12..24 if self.version >= 6 => V6_TEMPLATES,
             _ => TEMPLATES,
         };
         let templates: Vec<_> = templates.trim().split([';', '\n']).collect();
