@@ -81,9 +81,7 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
     to.value(&[], output::errors().dropped());
 
     let replicas = cluster.replicas.local();
-    let leaderless =
-        replicas.iter().map(|replica| replica.metrics()).filter(|group| group.has_leader.get() == 0);
-    let parked = leaderless.map(|group| group.proposals_pending.get()).sum();
+    let parked = replicas.iter().map(|replica| replica.parked()).sum();
     let expiring = totals.iter().map(|(_, totals)| totals.expiring_keys).sum();
     for (name, help, value) in [
         ("kvstore_connected_clients", "Connected clients", clients.len() as u64),

@@ -1,7 +1,10 @@
 //! This node's replica of one group.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -37,6 +40,8 @@ pub(crate) struct Replica {
     writer: Writer,
     platform: Arc<dyn Platform>,
     request_timeout: Duration,
+    /// The writes that are in [`wait_for_leader`](Self::wait_for_leader).
+    parked: AtomicUsize,
     interleaved_reads: OnceLock<InterleavedReads>,
     /// Set if this node keeps values on disk.
     pub(super) value_cache: OnceLock<ValueCache>,
@@ -61,6 +66,7 @@ impl Replica {
             platform,
             group,
             request_timeout,
+            parked: AtomicUsize::default(),
             interleaved_reads: OnceLock::new(),
             value_cache: OnceLock::new(),
             last_totals: watch::Sender::new(None),
@@ -82,7 +88,15 @@ impl Replica {
     }
 
     /// Waits until there is a leader, or until requests fail for another reason than the lack of one.
-    pub(crate) async fn wait_for_leader(&self) {
+    pub(crate) async fn wait_for_leader(&self, writes: usize) {
+        struct Parked<'a>(&'a AtomicUsize, usize);
+        impl Drop for Parked<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_sub(self.1, Relaxed);
+            }
+        }
+        self.parked.fetch_add(writes, Relaxed);
+        let _parked = Parked(&self.parked, writes);
         // The read also wakes a quiesced group.
         let read = async {
             if !matches!(
@@ -102,6 +116,14 @@ impl Replica {
             _ = leader.wait_for(Option::is_some) => {}
             () = read => {}
         }
+    }
+
+    /// The writes that wait for a leader, proposed or not.
+    pub(crate) fn parked(&self) -> u64 {
+        if self.leader().is_some() {
+            return 0;
+        }
+        self.metrics().proposals_pending.get() + self.parked.load(Relaxed) as u64
     }
 
     pub(crate) fn identity(&self) -> Option<paxos::GroupIdentity> {

@@ -228,7 +228,8 @@ impl Batch {
         }
         let submitted = lanes.into_iter().zip(&replicas).map(|(lane, replica)| async move {
             if replica.leader().is_none() {
-                if let Err(failure) = coordinator.wait_for_leader(departure, replica).await {
+                if let Err(failure) = coordinator.wait_for_leader(departure, replica, lane.writes.len()).await
+                {
                     lane.fail_writes(&failure);
                     return false;
                 }

@@ -254,7 +254,7 @@ impl Coordinator {
         proposal: Proposal,
     ) -> Result<Bytes, Failure> {
         let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
-        self.wait_for_leader(departure, &replica).await?;
+        self.wait_for_leader(departure, &replica, 1).await?;
         self.update_limit(&replica).await;
         replica.write(proposal).await.map_err(Failure::Write)
     }
@@ -264,11 +264,13 @@ impl Coordinator {
         &self,
         departure: Departure<'_>,
         replica: &Replica,
+        writes: usize,
     ) -> Result<(), Failure> {
         if matches!(departure, Departure::Never) || replica.leader().is_some() {
             return Ok(());
         }
-        let mut elected = Box::pin(timeout(self.cluster.settings.request_timeout, replica.wait_for_leader()));
+        let mut elected =
+            Box::pin(timeout(self.cluster.settings.request_timeout, replica.wait_for_leader(writes)));
         let elected = departure.race(elected.as_mut()).await.ok_or(Failure::Departed)?;
         elected.map_err(|_| Failure::Write(WriteError::Proposal(ProposeError::Expired)))
     }

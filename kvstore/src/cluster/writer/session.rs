@@ -24,6 +24,8 @@ use super::{
 const SESSION_TTL: Duration = Duration::from_hours(1);
 /// While the group makes progress, a write waits this many further timeouts for an outcome that is unknown.
 const OVERTIME: u32 = 15;
+/// With more batches in flight, a pause or an election is more likely due to the load than to a lost majority.
+const BUSY_BATCHES: usize = 128;
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -97,20 +99,21 @@ impl<P: Progress> Drop for Sequences<'_, P> {
 
 /// Tells a group that is slow from one that has stopped.
 pub(crate) trait Progress: Proposer {
-    /// Returns once further waiting for a proposal is pointless, given the timeout of a request.
-    fn stalled(&self, timeout: Duration) -> impl Future<Output = ()> + Send;
+    /// Returns once the group has had no leader for `election`, or has applied nothing for `progress`.
+    fn stalled(&self, election: Duration, progress: Duration) -> impl Future<Output = ()> + Send;
 }
 
 impl Progress for Group {
-    async fn stalled(&self, timeout: Duration) {
-        let (mut leader, applied) = (self.leader(), &self.metrics().applied_index);
-        let mut last = (applied.get(), Instant::now());
-        while tokio::time::timeout(timeout / 4, leader.wait_for(Option::is_some)).await.is_ok() {
-            tokio::time::sleep(timeout / 4).await;
-            if applied.get() > last.0 {
-                last = (applied.get(), Instant::now());
-            } else if last.1.elapsed() >= 2 * timeout {
-                return;
+    async fn stalled(&self, election: Duration, progress: Duration) {
+        let (leader, applied) = (self.leader(), &self.metrics().applied_index);
+        let (mut led_at, mut applied_at, mut slot) = (Instant::now(), Instant::now(), applied.get());
+        while led_at.elapsed() < election && applied_at.elapsed() < progress {
+            tokio::time::sleep(MAX_BACKOFF).await;
+            if leader.borrow().is_some() {
+                led_at = Instant::now();
+            }
+            if std::mem::replace(&mut slot, applied.get()) < slot {
+                applied_at = Instant::now();
             }
         }
     }
@@ -271,7 +274,12 @@ impl<P: Progress> Writer<P> {
             let deadline = deadline + timeout * OVERTIME;
             let retried =
                 self.retry_until(deadline, &mut sequences, &mut commands, &mut attempts, &mut maybe_executed);
-            select(Box::pin(self.group.stalled(timeout)), Box::pin(retried)).await;
+            let stalled = if self.state().batches.len() > BUSY_BATCHES {
+                self.group.stalled(timeout * 5, timeout * 5)
+            } else {
+                self.group.stalled(timeout / 4, timeout * 2)
+            };
+            select(Box::pin(stalled), Box::pin(retried)).await;
         }
         let attempts = attempts.into_iter().zip(maybe_executed);
         attempts.map(|(attempt, maybe_executed)| attempt.into_result(maybe_executed)).collect()

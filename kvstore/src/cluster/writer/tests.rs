@@ -98,7 +98,7 @@ impl Proposer for FaultyGroup {
 }
 
 impl Progress for FaultyGroup {
-    async fn stalled(&self, _: Duration) {
+    async fn stalled(&self, _: Duration, _: Duration) {
         if self.0.lock().unwrap().makes_progress {
             std::future::pending::<()>().await;
         }
