@@ -51,9 +51,10 @@ pub(super) async fn serve(env: Env<'_>, budget: &Budget, stream: Box<dyn Duplex>
         pipeline: Pipeline::new(env.cluster.replicas.groups()),
         has_reported_backlog: false,
     };
-    let (client, peer) = (connection.session.id, endpoints.peer);
-    tracing::debug!(client, %peer, "connected");
-    match connection.run().await {
+    tracing::debug!(client = connection.session.id, peer = %connection.session.endpoints.peer, "connected");
+    let result = connection.run().await;
+    let (client, peer) = (connection.session.id, connection.session.endpoints.peer);
+    match result {
         Ok(()) => tracing::debug!(client, "disconnected"),
         Err(Failure::Io(error)) => tracing::debug!(client, %error, "connection lost"),
         Err(Failure::Dropped(Disconnect::Killed)) => {

@@ -185,7 +185,7 @@ pub(super) struct Local {
     pub(super) transaction: Transaction,
     pub(super) retry: RetryGuard,
     /// The groups that this connection has written to, for `WAIT`.
-    pub(super) written: GroupSet,
+    pub(super) written: Box<GroupSet>,
     pub(super) backup: Option<BackupStream>,
     /// The masters in the last topology that this connection was given.
     pub(super) masters: Option<std::collections::BTreeSet<paxos::NodeId>>,

@@ -516,7 +516,7 @@ impl Pipeline {
             self.started = Instant::now();
         }
         if spec.flags.has(Flags::WRITE) && spec.keys.is_none() {
-            self.local.written = (0..env.cluster.replicas.groups()).collect();
+            *self.local.written = (0..env.cluster.replicas.groups()).collect();
         }
         if spec.changes() && result.as_ref().err().is_none_or(RequestError::may_have_executed) {
             self.local.retry.record_write();

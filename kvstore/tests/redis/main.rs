@@ -4,14 +4,15 @@
 //! # Redis' own test suite
 //!
 //! The figure in the manual covers the tests in `tests/unit` that Redis itself passes as an external server, except
-//! 71 stress and fuzz tests. Each unit ran against the leader of a new cluster with `--election-timeout 3s`:
+//! stress and fuzz tests. Each unit ran against the leader of a new cluster with `--election-timeout 3s`:
 //!
 //! ```text
 //! tclsh tests/test_helper.tcl --host 127.0.0.1 --port PORT --single UNIT --durable --ignore-encoding \
 //!   --tags '-needs:debug -needs:repl -needs:pfdebug -needs:save -needs:local-process'
 //! ```
 //!
-//! One test of tracking in scripts was skipped and counts as failed, because its failure breaks the later ones.
+//! Two tests of tracking, with scripts and with eviction, were skipped and count as failed, because their failure breaks
+//! the later ones.
 //!
 //! | The failed tests expect | Behavior in `kvstore` |
 //! |---|---|
@@ -19,7 +20,7 @@
 //! | `-BUSY`, `SCRIPT KILL` and `FUNCTION KILL` | The limit on work ends a long script. |
 //! | Redis' internals: buffer sizes, lazy freeing, the dirty counter, the cached count of a HyperLogLog, Lua bytecode | They do not exist or are not reported. |
 //! | Settings such as `save`, `bind` and `min-replicas-to-write` | They are fixed or unknown. |
-//! | A blocked client or an eviction to be served before the next command | Each is a write of its own. |
+//! | A blocked client to be served before the next transaction, or an eviction before the next read | Each is a write of its own. |
 //! | The order of a small hash, the entries that `XTRIM ~` removes, `OBJECT IDLETIME` without eviction, no expiry during `CLIENT PAUSE` | See `paxos/book/redis/differences.md`. |
 //! | The calls of a script to count in `INFO`, and to decide which keys are tracked | Only the script itself counts, with its declared keys. |
 //! | `PUBLISH` in a script to count its receivers | It replies 1. |

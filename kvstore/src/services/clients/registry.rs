@@ -31,7 +31,8 @@ pub struct Clients {
     /// This process numbers its clients from `id_base + 1`.
     id_base: AtomicU64,
     total: AtomicU64,
-    sessions: Mutex<BTreeMap<u64, Session>>,
+    /// Boxed, because rising IDs leave the nodes of the tree half empty.
+    sessions: Mutex<BTreeMap<u64, Box<Session>>>,
     buffered_bytes: AtomicUsize,
     /// The capacity of all buffers, used or not.
     allocated_bytes: AtomicUsize,
@@ -83,7 +84,7 @@ impl Clients {
 
     /// Publishes a session's changes to other tasks.
     pub(crate) fn update(&self, session: &Session) {
-        self.lock().insert(session.id, session.clone());
+        self.lock().insert(session.id, Box::new(session.clone()));
     }
 
     /// Publishes a connection's usage, and adds its new traffic to the totals.
@@ -142,7 +143,7 @@ impl Clients {
 
     /// The buffers, queued commands and push messages of all clients.
     pub(crate) fn memory(&self) -> usize {
-        self.lock().values().map(Session::memory).sum()
+        self.lock().values().map(|it| it.memory()).sum()
     }
 
     #[cfg(test)]
@@ -189,7 +190,7 @@ impl Clients {
 
     /// `None` if the client is not connected.
     pub(crate) fn with<T>(&self, id: u64, use_session: impl FnOnce(&Session) -> T) -> Option<T> {
-        self.lock().get(&id).map(use_session)
+        self.lock().get(&id).map(Box::as_ref).map(use_session)
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
@@ -197,14 +198,14 @@ impl Clients {
     }
 
     pub(crate) fn for_each(&self, visit: impl FnMut(&Session)) {
-        self.lock().values().for_each(visit);
+        self.lock().values().map(Box::as_ref).for_each(visit);
     }
 
     pub(crate) fn collect<T>(&self, select: impl FnMut(&Session) -> Option<T>) -> Vec<T> {
-        self.lock().values().filter_map(select).collect()
+        self.lock().values().map(Box::as_ref).filter_map(select).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Session>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Box<Session>>> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
