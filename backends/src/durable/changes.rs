@@ -54,6 +54,11 @@ impl Changes {
             (*key, record)
         })
     }
+
+    /// The total length of the records.
+    pub(super) fn record_bytes(&self) -> usize {
+        self.keys.iter().filter_map(|(_, bytes)| *bytes).sum()
+    }
 }
 
 #[cfg(feature = "wal")]

@@ -321,7 +321,7 @@ impl Ledger {
         }
         if self.preserves_files() {
             // A commit takes at least a block.
-            let written = changes.keys().iter().filter_map(|(_, bytes)| *bytes).sum::<usize>().max(4_096);
+            let written = changes.record_bytes().max(4_096);
             self.preserving_bytes =
                 if self.is_damaged() { self.preserving_bytes.saturating_sub(written as u64) } else { 0 };
         }

@@ -56,6 +56,7 @@ impl<T> SlotMap<T> {
         None
     }
 
+    #[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "only the WAL removes single slots"))]
     pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
         match self.place(slot) {
             Some(place) if place < self.queue.len() => {
