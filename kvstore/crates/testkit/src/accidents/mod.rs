@@ -21,15 +21,20 @@ pub fn search(program: &Program, origin: Origin, backends: &[&str]) {
     let is_exhaustive = env::var("ACCIDENTS").is_ok_and(|it| it == "all");
     let seed = env::var("ACCIDENT_SEED").map_or(0, |seed| seed.parse().expect("a number")) + origin as u64;
     let mut random = fastrand::Rng::with_seed(seed);
-    let sampled = [backends[seed as usize % backends.len()]];
+    let sampled = [backends[(seed as usize + 1) % backends.len()]];
     for backend in if is_exhaustive { backends } else { &sampled } {
         let mut nodes = Nodes::new(program, origin, backend);
         let kinds = files::by_kind(&nodes.directory()).into_keys();
         let mut cases: Vec<_> = kinds.flat_map(|kind| Accident::ALL.map(|it| (kind.clone(), it))).collect();
         random.shuffle(&mut cases);
-        let outcomes =
-            cases.iter().filter_map(|(kind, accident)| survive(&mut nodes, kind, *accident, &mut random));
-        let outcomes: Vec<bool> = outcomes.take(if is_exhaustive { usize::MAX } else { SAMPLE }).collect();
+        let mut outcomes = Vec::new();
+        for (kind, accident) in cases {
+            // These are quick, and a node without peers is the most likely one to bootstrap again.
+            let is_required = is_exhaustive || (origin == Origin::Alone && accident == Accident::OnlyOneLeft);
+            if is_required || outcomes.len() < SAMPLE {
+                outcomes.extend(survive(&mut nodes, &kind, accident, &mut random));
+            }
+        }
         assert!(outcomes.len() >= SAMPLE);
         let served = outcomes.iter().filter(|has_served| **has_served).count();
         println!("{origin:?} on {backend}: {served} served, {} refused", outcomes.len() - served);

@@ -28,8 +28,9 @@ use crate::{
 };
 
 const WITNESS: &str = "witness";
-/// Files without data, which still show that a node has run.
-const TRACES: [&str; 6] = ["identity", "last-commit", "reserve", "headroom", "inodes", "maintenance.json"];
+/// Files without data, in the data directory or the log's, which still show that a node has run.
+const TRACES: [&str; 7] =
+    ["identity", "last-commit", "reserve", "headroom", "inodes", "leveldb/LOCK", "maintenance.json"];
 
 /// A data directory that belongs to this process.
 #[derive(Debug)]
@@ -133,9 +134,10 @@ pub(super) fn inspect(setup: &Setup, layout: &Layout) -> Result<bool> {
 
 fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
     let (program, node, root) = (setup.program, &setup.config, &setup.config.data_dir);
-    let traces = TRACES.iter().map(|name| root.join(name)).filter(|path| path.exists());
+    let log = log_path(layout, root, setup.is_witness);
+    let traces = TRACES.iter().flat_map(|name| [root.join(name), log.join(name)]).filter(|path| path.exists());
     let Some(found) = data(layout, root).into_iter().chain(traces).next() else { return Ok(false) };
-    let has_log = setup.prober.platform.has_log(&log_path(layout, root, setup.is_witness)) != Some(false);
+    let has_log = setup.prober.platform.has_log(&log) != Some(false);
     let advice = if layout.log.is_empty() {
         // Such a log is created before the manifest, and confirms the node and the cluster in a new one.
         if has_log && setup.source.is_none() && !node.automatic.discovers() {
@@ -146,7 +148,7 @@ fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
             return Ok(false);
         }
         format!("put that file back, or move {} and any other old files away", found.display())
-    } else if found != root.join(layout.log) {
+    } else if !found.starts_with(root.join(layout.log)) {
         format!("move {} away, and pass it to --import if it is the service's database", found.display())
     } else if setup.is_witness {
         "--witness needs a --data-dir without data".into()
