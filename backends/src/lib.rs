@@ -41,6 +41,7 @@ mod files;
 mod leveldb;
 #[cfg(feature = "memory")]
 mod memory;
+mod names;
 mod selection;
 #[cfg(feature = "sql")]
 pub mod sql;

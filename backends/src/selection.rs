@@ -14,7 +14,7 @@ use paxos::{
     storage::{Owner, Recovered, StorageError},
 };
 
-use crate::Backend;
+use crate::{Backend, names::wrong_backend};
 
 /// Opens the store of `owner` in `directory`, creating the directory if necessary. A backend that is not
 /// [durable](Backend::is_durable) ignores the directory.
@@ -56,16 +56,6 @@ fn refuse_other_plugin(name: &str, parent: &Path) -> Result<(), StorageError> {
         Ok(Some(found)) if found != name => Err(wrong_backend(parent, &found, name)),
         Ok(_) => Ok(()),
         Err(error) => Err(StorageError::io(format!("listing {}", parent.display()), error)),
-    }
-}
-
-pub(crate) fn wrong_backend(directory: &Path, found: &str, expected: &str) -> StorageError {
-    StorageError::WrongFormat {
-        directory: directory.display().to_string(),
-        found: format!("of backend {found}"),
-        expected: format!(
-            "that of backend {expected}; to change the backend, see paxos/book/operations/backends.md#change-the-backend"
-        ),
     }
 }
 

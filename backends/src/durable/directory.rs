@@ -26,7 +26,10 @@ use paxos::{
 };
 
 use super::space::{HEADROOM, INODES, RESERVE};
-use crate::{files::write_all_at, selection::wrong_backend};
+use crate::{
+    files::write_all_at,
+    names::{is_data, wrong_backend},
+};
 
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity";
@@ -166,11 +169,6 @@ fn refuse_orphans(path: &Path) -> Result<(), StorageError> {
         }
     }
     Ok(())
-}
-
-/// Whether a file or directory with this name belongs to a backend.
-fn is_data(name: &str) -> bool {
-    crate::Backend::ALL.iter().any(|backend| name.starts_with(backend.name()))
 }
 
 /// Restricts access to the current user; earlier versions left permissions to the umask. Unrelated files are

@@ -10,8 +10,8 @@ use std::{
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use super::{
-    clock::Clock, config::Config, error::NodeError, exchange::Exchange, halt::Halt, liveness::Liveness,
-    shared::Routes, storage, throttle::Throttle,
+    alarms::Alarms, clock::Clock, config::Config, error::NodeError, exchange::Exchange, halt::Halt,
+    liveness::Liveness, shared::Routes, storage, throttle::Throttle,
 };
 use crate::{
     address_book::AddressBook,
@@ -45,7 +45,7 @@ pub(super) struct Environment {
     pub(super) liveness: Arc<Liveness>,
     pub(super) routes: Arc<Routes>,
     pub(super) exchange: Exchange,
-    pub(super) alarms: super::scrub::Alarms,
+    pub(super) alarms: Alarms,
     pub(super) halt: Halt,
 }
 

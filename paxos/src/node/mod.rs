@@ -28,6 +28,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 mod admission;
+mod alarms;
 mod awaiting;
 mod builder;
 mod changing;

@@ -3,13 +3,10 @@
 
 use std::{
     boxed::Box,
-    collections::BTreeMap,
-    format,
     io::{self, Read as _},
-    string::{String, ToString},
-    sync::{Arc, Mutex, Weak},
+    string::ToString,
+    sync::{Arc, Weak},
     time::Duration,
-    vec::Vec,
 };
 
 use tokio::{
@@ -34,25 +31,6 @@ use crate::{
 
 /// The longest interval between checks of the log's files, and between attempts to replace a snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
-
-/// What the scrub has found, and has not repaired yet.
-#[derive(Default)]
-pub(super) struct Alarms {
-    log: Mutex<Option<String>>,
-    /// The slot of each group's snapshot that cannot be read, and the error.
-    snapshots: Mutex<BTreeMap<GroupId, (Slot, String)>>,
-}
-
-impl Alarms {
-    pub(super) fn describe(&self) -> Vec<String> {
-        let log = lock(&self.log).clone().map(|why| format!("its log is incomplete: {why}"));
-        let snapshots = lock(&self.snapshots);
-        let snapshots = snapshots
-            .iter()
-            .map(|(group, (_, why))| format!("group {group} has yet to replace a lost snapshot: {why}"));
-        log.into_iter().chain(snapshots).collect()
-    }
-}
 
 /// Reads all logs and snapshots once per [`scrub_interval`](super::Config::scrub_interval), until aborted. The first
 /// pass waits a full interval, since recovery has just verified everything.

@@ -23,6 +23,7 @@ use tokio::{
 
 use super::{
     admission::{Admission, Admissions, Weight},
+    alarms::Alarms,
     builder::NodeBuilder,
     changing::{Changing, UnfinishedGroups},
     clock::Clock,
@@ -209,7 +210,7 @@ impl Node {
             liveness,
             routes,
             exchange,
-            alarms: scrub::Alarms::default(),
+            alarms: Alarms::default(),
             halt,
         });
         let mut background = vec![

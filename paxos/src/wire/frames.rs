@@ -78,7 +78,7 @@ impl Frames {
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     all: &'a Bytes,
-    bytes: &'a [u8],
+    pub(super) bytes: &'a [u8],
 }
 
 impl<'a> Frame<'a> {
@@ -192,17 +192,6 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all()
     }
 
-    #[cfg(feature = "runtime")]
-    pub(crate) fn is_relayed(&self) -> bool {
-        self.bytes.get(PREFIX_BYTES) == Some(&super::relay::KIND)
-    }
-
-    /// Decodes a frame for which [`is_relayed`](Self::is_relayed) holds.
-    #[cfg(feature = "runtime")]
-    pub(crate) fn relayed(&self) -> Result<super::relay::Relayed, WireError> {
-        self.from(PREFIX_BYTES).take_all()
-    }
-
     fn beat_frame(&self) -> Result<BeatFrame, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }
@@ -217,7 +206,7 @@ impl<'a> Frame<'a> {
         self.bytes.is_empty()
     }
 
-    fn from(&self, start: usize) -> FrameReader<'a> {
+    pub(super) fn from(&self, start: usize) -> FrameReader<'a> {
         FrameReader::new(self.all, &self.bytes[start..])
     }
 }

@@ -11,14 +11,14 @@
 use bytes::Bytes;
 
 use super::{
-    Frames, Lane, Outgoing, PREFIX_BYTES, Prefix, WireError, beat,
+    Frame, Frames, Lane, Outgoing, PREFIX_BYTES, Prefix, WireError, beat,
     field::{Field, FrameReader},
     peer_message::{self, NO_GROUP},
     writer::FrameWriter,
 };
 use crate::types::{Identity, NodeId};
 
-pub(super) const KIND: u8 = 253;
+const KIND: u8 = 253;
 
 /// The kind of [`Message::Canvass`](crate::core::Message::Canvass).
 const CANVASS: u8 = 1;
@@ -28,6 +28,17 @@ fn is_relayable(bytes: &[u8]) -> bool {
     bytes.get(PREFIX_BYTES).is_some_and(|&kind| {
         !(matches!(kind, KIND | CANVASS) || beat::is_beat(kind) || peer_message::is_peer_message(kind))
     })
+}
+
+impl Frame<'_> {
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES) == Some(&KIND)
+    }
+
+    /// Decodes a frame for which [`is_relayed`](Self::is_relayed) holds.
+    pub(crate) fn relayed(&self) -> Result<Relayed, WireError> {
+        self.from(PREFIX_BYTES).take_all()
+    }
 }
 
 /// A node, and the address at which the frame's origin expects it.
@@ -73,7 +84,7 @@ impl Relayed {
         let is_relayable = is_relayable(&self.frame);
         let frames = Frames::verify(self.frame)?;
         let is_whole =
-            |frame: super::Frame<'_>| frame.len() == frames.len() && frame.prefix().from == self.origin.node;
+            |frame: Frame<'_>| frame.len() == frames.len() && frame.prefix().from == self.origin.node;
         if is_relayable && frames.iter().all(is_whole) {
             return Ok(frames);
         }

@@ -39,7 +39,7 @@
 //! | `archive` | the object store, its format, and the uploader |
 //! | `restore` | the phases of a restore, its sources, and the replay of an archive |
 //! | `state`, `draining` | the state of a node, from which its probes, its archiving and its admission follow |
-//! | `error`, `config`, `state_file`, `manifest` | why a node cannot start, its settings, and what its data directory records |
+//! | `error`, `config`, `state_file`, `manifest`, `introduction` | why a node cannot start, its settings, and what it records and advertises |
 //! | `backup` | backup formats, and the walk over the directories of stopped nodes |
 //! | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
 //! | `cluster` | bootstrap, join, discovery, automatic membership, and the promotions that complete a restore |
@@ -61,6 +61,7 @@ mod error;
 mod failure;
 mod http;
 mod http_error;
+mod introduction;
 mod manifest;
 pub mod net;
 pub mod node;

@@ -11,7 +11,10 @@ use paxos::{ClusterId, NodeId};
 use paxos_transports::tcp::Introduction;
 use tokio::time::{sleep, timeout};
 
-use crate::platform::{Answer, Prober};
+use crate::{
+    introduction,
+    platform::{Answer, Prober},
+};
 
 /// The timeout for name resolution, and for a node's handshake.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,7 +83,7 @@ impl NewAddress<'_> {
     /// Fails if a witness answers at the address.
     pub(super) async fn check_has_data(self) -> Result<(), AddressError> {
         let answer = self.prober.who_is_at(self.address, TIMEOUT).await.ok().filter(|it| self.is_node(it));
-        let is_witness = answer.is_some_and(|it| crate::cluster::is_witness(&it.introduction.text));
+        let is_witness = answer.is_some_and(|it| introduction::is_witness(&it.introduction.text));
         if is_witness { Err(AddressError::Witness(self.node)) } else { Ok(()) }
     }
 

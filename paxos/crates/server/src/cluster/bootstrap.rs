@@ -5,14 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use paxos::ClusterId;
 use tokio::time::Instant;
 
-use super::{
-    discovery,
-    discovery::{Introduction, RETRY_DELAY},
-    restore,
-    setup::Setup,
-};
+use super::{discovery, discovery::RETRY_DELAY, restore, setup::Setup};
 use crate::{
     error::{ConfigError, StartError},
+    introduction::Introduction,
     manifest::{FORMAT, Manifest},
     net::is_wildcard,
     program::Program,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use paxos::{ClusterId, storage::Owner};
 
-use super::discovery::{Candidate, Introduction};
+use crate::introduction::{Candidate, Introduction};
 
 /// What the nodes with this cluster's name have answered.
 #[derive(Debug, Default)]

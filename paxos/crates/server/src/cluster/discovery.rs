@@ -1,18 +1,14 @@
 //! Finds other nodes by asking peer addresses for their introduction.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::ErrorKind::TimedOut,
-    time::Duration,
-};
+use std::{collections::BTreeSet, io::ErrorKind::TimedOut, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use paxos::{ClusterId, NodeId, storage::Owner, transport::Peer};
-use serde::{Deserialize, Serialize};
 
 use super::setup::Setup;
 use crate::{
-    error::{ConfigError, GroupCountError, PeerError, SeedErrors},
+    error::{PeerError, SeedErrors},
+    introduction::Introduction,
     manifest::Manifest,
     platform::Prober,
     program::Program,
@@ -25,65 +21,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many resolved addresses are probed at once.
 const MAX_PROBES: usize = 64;
 
-/// What a node advertises on its peer port, in addition to its id and cluster id.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Introduction {
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) namespace: String,
-    pub(super) groups: u16,
-    /// The cluster's name, if it has one.
-    pub(super) name: Option<String>,
-    /// The node's endpoint for administrative requests. Empty on a witness.
-    pub(crate) clients: String,
-    /// The id of the backup that the cluster was restored from, if the node is an initial member.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) backup: Option<String>,
-    /// Whether the initial members restore that backup together.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_sharded: bool,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) zone: String,
-    /// Set while the node has no cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) waiting: Option<Candidate>,
-    /// The initial members, if they have found each other with `--discover` and the node is one of them.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) initial: BTreeMap<u64, Candidate>,
-}
-
-/// An empty node that may become an initial member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Candidate {
-    pub(super) address: String,
-    /// Random, and lost together with the disk.
-    pub(super) token: u64,
-}
-
 /// The result of probing one address.
 pub(super) type Finding = (String, Result<(Owner, Introduction), PeerError>);
-
-impl Introduction {
-    pub(super) fn encode(&self) -> String {
-        serde_json::to_string(self).expect("strings and integers always serialize")
-    }
-
-    fn decode(text: &str) -> Result<Self, PeerError> {
-        let introduction: Self = serde_json::from_str(text).map_err(|_| PeerError::Incompatible)?;
-        GroupCountError::check(introduction.groups)?;
-        Ok(introduction)
-    }
-
-    /// Fails if `--groups` is set and differs from the cluster's number of groups.
-    pub(super) fn check_groups(&self, configured: Option<u16>) -> Result<(), ConfigError> {
-        let Some(given) = configured.filter(|groups| *groups != self.groups) else { return Ok(()) };
-        Err(ConfigError::OtherGroups { given, actual: self.groups })
-    }
-}
-
-/// Whether an encoded introduction is that of a witness.
-pub(crate) fn is_witness(introduction: &str) -> bool {
-    Introduction::decode(introduction).is_ok_and(|it| it.clients.is_empty() && it.waiting.is_none())
-}
 
 /// The identity and the introduction of the node at `address`.
 pub(crate) async fn probe(setup: &Setup, address: &str) -> Result<(Owner, Introduction), PeerError> {
@@ -186,22 +125,4 @@ pub(crate) async fn find_peers(prober: &Prober, seeds: &[String], own: Owner) ->
         }
     }
     Vec::new()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::error::MAX_GROUPS;
-
-    #[test]
-    fn an_invalid_introduction_is_rejected() {
-        let decode = |groups: u16| {
-            Introduction::decode(&format!(r#"{{"groups":{groups},"name":null,"clients":"127.0.0.1:7001"}}"#))
-        };
-        assert_eq!(decode(3).unwrap().groups, 3);
-        for groups in [0, MAX_GROUPS + 1] {
-            assert!(matches!(decode(groups), Err(PeerError::Groups(_))), "{groups}");
-        }
-        assert!(matches!(Introduction::decode("hello"), Err(PeerError::Incompatible)));
-    }
 }

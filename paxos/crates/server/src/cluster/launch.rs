@@ -7,7 +7,7 @@ use paxos_transports::tcp::TcpConfig;
 
 use super::{
     bootstrap, directory,
-    discovery::{Candidate, Introduction, PEER_TIMEOUT, RETRY_DELAY},
+    discovery::{PEER_TIMEOUT, RETRY_DELAY},
     rebuild, rendezvous,
     requests::seed_endpoint,
     setup::Setup,
@@ -15,6 +15,7 @@ use super::{
 use crate::{
     admin::{Action, PlacementChange, PlacementReport, Protocol, from_json},
     error::{ConfigError, StartError},
+    introduction::{Candidate, Introduction},
     manifest::{Manifest, end_first_start},
     net::is_url,
     platform::Startup,

@@ -25,7 +25,7 @@ mod setup;
 
 pub(crate) use self::{
     directory::check_data_directory,
-    discovery::{find_peers, is_witness, probe},
+    discovery::{find_peers, probe},
     launch::Launch,
     membership::MembershipTask,
     rebuild::is_being_rebuilt,

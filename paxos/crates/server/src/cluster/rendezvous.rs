@@ -22,12 +22,12 @@ use super::{
     bootstrap,
     census::{Census, Decision},
     discovery,
-    discovery::{Candidate, Introduction},
     setup::Setup,
 };
 use crate::{
     config::MAX_INITIAL_MEMBERS,
     error::{PeerError, StartError},
+    introduction::{Candidate, Introduction},
     manifest::Manifest,
     platform::{Prober, Startup},
     program::Program,

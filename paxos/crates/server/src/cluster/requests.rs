@@ -5,12 +5,13 @@ use std::sync::Arc;
 use paxos::{ClusterId, NodeId};
 
 use super::{
-    discovery::{self, Introduction, PEER_TIMEOUT, RETRY_DELAY},
+    discovery::{self, PEER_TIMEOUT, RETRY_DELAY},
     setup::Setup,
 };
 use crate::{
     admin::{Action, CallFailure, Goal, Outcome, Protocol, Request, from_json},
     error::{PeerError, SeedErrors},
+    introduction::Introduction,
     manifest::Manifest,
     net::is_loopback,
     program::Program,

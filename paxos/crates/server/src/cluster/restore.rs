@@ -7,11 +7,12 @@
 use paxos::ClusterId;
 
 use super::{
-    discovery::{Introduction, RETRY_DELAY, member_of_other_cluster, probe},
+    discovery::{RETRY_DELAY, member_of_other_cluster, probe},
     setup::{BackupIdentity, Setup},
 };
 use crate::{
     error::{ConfigError, PeerError, StartError},
+    introduction::Introduction,
     manifest::Manifest,
     restore::{Location, Record},
 };

@@ -1,0 +1,26 @@
+//! What the scrub has found, and has not repaired yet.
+
+use std::{collections::BTreeMap, format, string::String, sync::Mutex, vec::Vec};
+
+use crate::{
+    host::unwind::lock,
+    types::{GroupId, Slot},
+};
+
+#[derive(Default)]
+pub(super) struct Alarms {
+    pub(super) log: Mutex<Option<String>>,
+    /// The slot of each group's snapshot that cannot be read, and the error.
+    pub(super) snapshots: Mutex<BTreeMap<GroupId, (Slot, String)>>,
+}
+
+impl Alarms {
+    pub(super) fn describe(&self) -> Vec<String> {
+        let log = lock(&self.log).clone().map(|why| format!("its log is incomplete: {why}"));
+        let snapshots = lock(&self.snapshots);
+        let snapshots = snapshots
+            .iter()
+            .map(|(group, (_, why))| format!("group {group} has yet to replace a lost snapshot: {why}"));
+        log.into_iter().chain(snapshots).collect()
+    }
+}
