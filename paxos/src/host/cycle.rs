@@ -17,9 +17,10 @@ use super::{
     audit::Audit,
     context::{Base, Budget, Context, End, GroupView, Settings},
     event::{Event, Loaded, Request},
+    evidence::EvidenceStore,
     foreign::Unconfirmed,
     io::{Answer, Io, Notice},
-    job::{ChunkRequest, Done, Job, JobKind},
+    job::{ChunkRequest, Done},
     machine::Machine,
     offload::Offload,
     poison::Guard,
@@ -54,6 +55,7 @@ pub(crate) struct Setup<'a> {
     /// Whether the snapshot store keeps checkpoints.
     pub(crate) has_checkpoints: bool,
     pub(crate) guard: Arc<Guard>,
+    pub(crate) evidence: EvidenceStore,
     pub(crate) metrics: Arc<GroupMetrics>,
 }
 
@@ -72,6 +74,7 @@ struct Parts {
     reads: Reads,
     snapshots: Snapshots,
     audit: Audit,
+    evidence: EvidenceStore,
     unconfirmed: Unconfirmed,
     /// `None` if the group records no storage ids, and therefore no identity.
     screen: Option<Screen>,
@@ -80,8 +83,17 @@ struct Parts {
 impl<C> Host<C> {
     /// Fails if the recovered state contradicts itself.
     pub(crate) fn new(now: Time, setup: Setup<'_>) -> Result<Self, String> {
-        let Setup { settings, mut start, tombstone, mut machine, opened, has_checkpoints, guard, metrics } =
-            setup;
+        let Setup {
+            settings,
+            mut start,
+            tombstone,
+            mut machine,
+            opened,
+            has_checkpoints,
+            guard,
+            mut evidence,
+            metrics,
+        } = setup;
         let (id, identity) = (start.group, start.identity);
         let chosen =
             start.snapshot.as_ref().map_or(Slot::ZERO, |header| header.upto).max(start.hard_state.chosen);
@@ -96,7 +108,7 @@ impl<C> Host<C> {
             .then(|| Screen::new(identity.node, settings.is_strict, config.election_timeout));
         let mut replica =
             caught("the recovered state contradicts itself", || Replica::new(config, start, now))?;
-        if let Some(evidence) = guard.take_restored_evidence() {
+        if let Some(evidence) = evidence.restored.take() {
             replica.restore_evidence(evidence);
         }
         replica.inherit(tombstone);
@@ -131,6 +143,7 @@ impl<C> Host<C> {
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
             audit: Audit::new(identity.node, now),
+            evidence,
             unconfirmed,
             screen,
         };
@@ -300,7 +313,7 @@ impl<C> Host<C> {
             cx.io.notify(Notice::Tombstone(tombstone));
         }
         // Before polling, which may end the group with a quarantine that the evidence explains.
-        save_evidence(cx);
+        parts.evidence.poll(cx);
         while let Some(output) = cx.replica.poll() {
             cx.io.polled(&output);
             parts.unconfirmed.check(cx, &output)?;
@@ -580,16 +593,6 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
             cx.pause_reason().map(Answer::Stopped).or_else(|| cx.group.has_left().then_some(Answer::Left))
         }
         _ => None,
-    }
-}
-
-fn save_evidence<I: Io>(cx: &mut Context<'_, I>) {
-    if cx.group.guard.has_store()
-        && let Some(evidence) = cx.replica.evidence_to_save()
-        && cx.group.guard.queue_evidence(evidence)
-    {
-        let guard = cx.group.guard.clone();
-        cx.io.spawn(Job::new(JobKind::SaveEvidence, move |_| guard.save_evidence()));
     }
 }
 

@@ -262,6 +262,7 @@ mod tests {
     use crate::{
         core::{ChosenCommand, Command, Token},
         host::{
+            metadata::GroupMetadata,
             poison::Guard,
             query::Query,
             run::{Applied, COMMAND_BYTES},
@@ -337,7 +338,8 @@ mod tests {
         let Some(Step::Apply(run)) = machine.next_step() else {
             panic!("expected a pending run");
         };
-        let guard = Arc::new(Guard::open(None, Default::default(), Slot::ZERO, Slot::ZERO, 0).unwrap());
+        let metadata = GroupMetadata::new(None, crate::GroupId(0));
+        let guard = Arc::new(Guard::open(metadata, crate::NodeId(0), Slot::ZERO, Slot::ZERO, 0).unwrap());
         let Applied { machine: back, run, .. } = run.apply(machine.lend().unwrap(), &guard, Time::default());
         machine.reclaim(back?, run.upto);
         let answers = run.tokens.iter().copied().zip(run.replies.iter().cloned()).collect();

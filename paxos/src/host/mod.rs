@@ -27,6 +27,7 @@
 //! | where queries run | [`reads`] |
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
 //! | the comparison of state digests | [`audit`] |
+//! | the stored evidence of rolled-back disks | [`evidence`] |
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
 //! | which senders belong to the group | [`Screen`](crate::identity::Screen) |
 //!
@@ -49,11 +50,13 @@ mod context;
 mod cycle;
 mod digest;
 mod event;
+mod evidence;
 mod foreign;
 mod freshness;
 mod io;
 mod job;
 mod machine;
+mod metadata;
 mod offload;
 pub(crate) mod poison;
 mod query;
@@ -74,8 +77,10 @@ pub(crate) use self::{
     context::{Budget, End, Settings},
     cycle::{Host, Setup},
     event::{Event, Loaded, Request},
+    evidence::EvidenceStore,
     io::{Answer, Caller, Io, Notice},
     job::{Done, Job, JobKind},
+    metadata::GroupMetadata,
     query::{Failure, Inspection, Query},
     run::Run,
     stateless::Stateless,

@@ -57,7 +57,7 @@ use crate::{
     core::Start,
     fence::Fence,
     host::{
-        AnyMachine, Host, Loaded, Settings, Setup,
+        AnyMachine, EvidenceStore, GroupMetadata, Host, Loaded, Settings, Setup,
         poison::Guard,
         unwind::{caught, lock},
     },
@@ -397,7 +397,8 @@ impl Node {
             self.log_damage(group, &damaged, &in_force);
         }
         let reached = if distrusted.is_some() { Slot::ZERO } else { machine.reaches() };
-        let guard = self.open_guard(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
+        let (guard, evidence) =
+            self.open_metadata(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
         let start = Start {
             group,
             identity: self.environment.identity,
@@ -429,6 +430,7 @@ impl Node {
                 .as_ref()
                 .is_some_and(|store| store.checkpoints().is_some()),
             guard: guard.clone(),
+            evidence,
             metrics: metrics.clone(),
         };
         let host = Host::new(self.environment.clock.now(), setup)
@@ -438,15 +440,25 @@ impl Node {
         Ok(self.begin(group, membership, host, Subscribers::new(found.newest.as_ref()), guard, metrics))
     }
 
-    async fn open_guard(&self, group: GroupId, reached: Slot, stored: Slot) -> Result<Guard, NodeError> {
+    async fn open_metadata(
+        &self,
+        group: GroupId,
+        reached: Slot,
+        stored: Slot,
+    ) -> Result<(Guard, EvidenceStore), NodeError> {
         let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
-        let open = move || Guard::open(store.as_ref(), (group, node), reached, stored, boot_id());
-        let guard = self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??;
+        let open = move || {
+            let metadata = GroupMetadata::new(store.as_ref(), group);
+            let guard = Guard::open(metadata.clone(), node, reached, stored, boot_id());
+            guard.map(|guard| (guard, EvidenceStore::open(metadata)))
+        };
+        let (guard, evidence) =
+            self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??;
         if lock(&self.removals).get(&group).is_some_and(|removals| removals.had_decisions) {
             guard.expect_decisions();
         }
-        Ok(guard)
+        Ok((guard, evidence))
     }
 
     fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {

@@ -19,7 +19,7 @@ use std::{
     format,
     string::{String, ToString},
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -33,11 +33,10 @@ use super::{
     report::{Poison, PoisonState},
 };
 use crate::{
-    core::Evidence,
-    host::{store, unwind::lock},
+    host::{metadata::GroupMetadata, store, unwind::lock},
     planted,
     poison::{self, Attempt, Cause, Progress, Skip, Skips, scope},
-    snapshot::{Metadata, SnapshotError, SnapshotStore},
+    snapshot::{Metadata, SnapshotError},
     state_machine::{ApplyCommand, MachineError},
     types::{GroupId, Incarnation, NodeId, ProposalId, Slot},
     wire::skip::{Request, Vote},
@@ -67,14 +66,11 @@ pub(crate) struct Guard {
     pub(crate) gate: Gate,
     group: GroupId,
     node: NodeId,
-    /// Weak, because a group's handles may outlive the node, and the store locks its directory.
-    store: Option<Weak<dyn SnapshotStore>>,
+    metadata: Arc<GroupMetadata>,
     boot: u32,
     recorded_upto: Slot,
     /// Never locked during I/O.
     state: Mutex<State>,
-    /// Orders the writes to the store. False once the guard is closed.
-    is_open: Mutex<bool>,
     /// The slot, node, incarnation and sequence number of the executing command. Slot 0 means none.
     executing: [AtomicU64; 4],
     /// Whether the current run records each command.
@@ -82,9 +78,6 @@ pub(crate) struct Guard {
     /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
     is_stored_exact: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
-    /// The evidence that an earlier incarnation saved, until the replica takes it.
-    restored_evidence: Mutex<Option<Evidence>>,
-    unsaved_evidence: Mutex<Option<Evidence>>,
 }
 
 struct State {
@@ -119,15 +112,16 @@ impl Guard {
     /// Reads the group's records, which may block. `reached` is the machine's slot, and `stored` the last slot
     /// in the log. `boot` changes when the operating system restarts.
     pub(crate) fn open(
-        store: Option<&Arc<dyn SnapshotStore>>,
-        (group, node): (GroupId, NodeId),
+        metadata: Arc<GroupMetadata>,
+        node: NodeId,
         reached: Slot,
         stored: Slot,
         boot: u32,
     ) -> Result<Self, SnapshotError> {
-        let store = store.filter(|store| store.metadata().is_some());
+        let group = metadata.group;
+        let store = metadata.lock().store();
         let (mut progress, skips) =
-            store.map(|store| poison::load(&**store, group)).transpose()?.unwrap_or_default();
+            store.as_deref().map(|store| poison::load(store, group)).transpose()?.unwrap_or_default();
         let stored_applied = progress.applied;
         if let Some(attempt) = progress.count_failure() {
             let (cause, failures) = (attempt.cause, progress.failures);
@@ -140,16 +134,11 @@ impl Guard {
         if is_restart && !is_exact && !planted::is("lagging_progress_is_trusted") {
             progress.unrecorded = Slot::MAX;
         }
-        let metadata = store.and_then(|store| store.metadata());
-        // Evidence is never synced, and a replica can do without it.
-        let evidence = metadata.and_then(|store| store.read_metadata(group, Metadata::Evidence).ok()?);
         Ok(Self {
             gate: Gate::new(!skips.decided.is_empty()),
-            restored_evidence: Mutex::new(evidence.and_then(|bytes| poison::decode(&bytes))),
-            unsaved_evidence: Mutex::default(),
             group,
             node,
-            store: store.map(Arc::downgrade),
+            metadata,
             boot,
             is_stored_exact: AtomicBool::new(is_exact),
             recorded_upto: if is_restart {
@@ -166,7 +155,6 @@ impl Guard {
                 pause_at,
                 is_witness: false,
             }),
-            is_open: Mutex::new(true),
             executing: Default::default(),
             records_commands: AtomicBool::new(false),
             poison: watch::Sender::new(None),
@@ -381,10 +369,10 @@ impl Guard {
 
     /// Answers a request to skip a command. Blocks while it stores a promise.
     pub(super) fn vote(&self, Request { skip, is_binding, is_forced }: Request) -> Vote {
-        if self.store.is_none() {
+        if !self.metadata.has_store() {
             return Vote::Unable("it has no snapshot store that keeps metadata".into());
         }
-        let is_open = lock(&self.is_open);
+        let metadata = self.metadata.lock();
         let mut state = lock(&self.state);
         if state.is_witness {
             return Vote::Confirmed;
@@ -408,14 +396,15 @@ impl Guard {
         state.skips.promise(skip);
         let skips = state.skips.encode();
         drop(state);
-        self.write(*is_open, Metadata::Skips, &skips)
+        metadata
+            .write(Metadata::Skips, &skips)
             .map_or_else(|why| Vote::Unable(why.to_string()), |()| Vote::Confirmed)
     }
 
     /// Stores the decisions that this replica lacks. Blocks. Fails with the first decision that it cannot
     /// follow, and the reason.
     pub(super) fn learn(&self, decided: &BTreeSet<Skip>) -> Result<(), (Skip, Vote)> {
-        let is_open = lock(&self.is_open);
+        let metadata = self.metadata.lock();
         let mut state = lock(&self.state);
         let new: Vec<Skip> = decided.difference(&state.skips.decided).copied().collect();
         let Some(first) = new.first().copied() else { return Ok(()) };
@@ -427,7 +416,7 @@ impl Guard {
         let mut skips = state.skips.clone();
         drop(state);
         new.iter().for_each(|skip| skips.decide(*skip));
-        let stored = self.write(*is_open, Metadata::Skips, &skips.encode());
+        let stored = metadata.write(Metadata::Skips, &skips.encode());
         stored.map_err(|why| (first, Vote::Unable(why.to_string())))?;
         let mut state = lock(&self.state);
         for skip @ Skip { slot, command } in &new {
@@ -436,7 +425,7 @@ impl Guard {
             state.progress.forgive(skip.slot);
             state.pause_at.take_if(|place| place.first == skip.slot);
         }
-        drop((state, is_open));
+        drop((state, metadata));
         self.save_progress();
         Ok(())
     }
@@ -447,21 +436,21 @@ impl Guard {
 
     /// Writes the skips again if the stored ones are lost or damaged. Blocks.
     pub(crate) fn scrub(&self) -> Result<(), SnapshotError> {
-        let is_open = lock(&self.is_open);
-        let Some(store) = self.store.as_ref().filter(|_| *is_open).and_then(Weak::upgrade) else {
+        let metadata = self.metadata.lock();
+        let Some(store) = metadata.store() else {
             return Ok(());
         };
         let skips = lock(&self.state).skips.clone();
         if store::call(|| poison::load(&*store, self.group)).is_ok_and(|(_, stored)| stored == skips) {
             return Ok(());
         }
-        self.write(*is_open, Metadata::Skips, &poison::encode(&skips))
+        metadata.write(Metadata::Skips, &poison::encode(&skips))
     }
 
     /// Whether the machine has advanced since the progress was stored.
     pub(crate) fn is_progress_outdated(&self) -> bool {
         let state = lock(&self.state);
-        self.store.is_some() && state.stored_applied != state.progress.applied
+        self.metadata.has_store() && state.stored_applied != state.progress.applied
     }
 
     /// Blocks. Without this record the node only fails to notice a crash, so an error is not fatal.
@@ -472,7 +461,7 @@ impl Guard {
 
     /// The record is exact if it names the current attempt, or if the machine is idle and `records_next_run`.
     fn write_progress(&self, records_next_run: impl FnOnce(Slot) -> bool) {
-        let is_open = lock(&self.is_open);
+        let metadata = self.metadata.lock();
         let mut state = lock(&self.state);
         let is_exact =
             state.progress.attempt.is_some() || (state.running.is_none() && records_next_run(state.reached));
@@ -481,7 +470,7 @@ impl Guard {
         state.stored_applied = state.progress.applied;
         let progress = state.progress.encode();
         drop(state);
-        match self.write(*is_open, Metadata::Progress, &progress) {
+        match metadata.write(Metadata::Progress, &progress) {
             Ok(()) => self.is_stored_exact.store(is_exact, Relaxed),
             Err(error) => {
                 tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the progress");
@@ -489,42 +478,10 @@ impl Guard {
         }
     }
 
-    pub(crate) const fn has_store(&self) -> bool {
-        self.store.is_some()
-    }
-
-    pub(crate) fn take_restored_evidence(&self) -> Option<Evidence> {
-        lock(&self.restored_evidence).take()
-    }
-
-    /// Replaces the evidence that waits to be saved. If none did, returns `true`, and the caller must arrange a call
-    /// of [`save_evidence`](Self::save_evidence).
-    pub(crate) fn queue_evidence(&self, evidence: Evidence) -> bool {
-        lock(&self.unsaved_evidence).replace(evidence).is_none()
-    }
-
-    /// Blocks. Without this record a rollback is less likely to be detected, so an error is not fatal.
-    pub(crate) fn save_evidence(&self) {
-        let is_open = lock(&self.is_open);
-        let Some(evidence) = lock(&self.unsaved_evidence).take() else { return };
-        if let Err(error) = self.write(*is_open, Metadata::Evidence, &poison::encode(&evidence)) {
-            tracing::debug!(group = %self.group, node = %self.node, %error, "cannot store the evidence");
-        }
-    }
-
-    /// Stores the progress, and prevents all further writes. Blocks.
+    /// Stores the progress, and prevents all further writes of the group's metadata. Blocks.
     pub(crate) fn close(&self) {
         self.write_progress(|_| true);
-        *lock(&self.is_open) = false;
-    }
-
-    fn write(&self, is_open: bool, kind: Metadata, bytes: &[u8]) -> Result<(), SnapshotError> {
-        // Without a store, a replica can still follow decisions: its peers repeat them after a restart.
-        let Some(store) = &self.store else { return Ok(()) };
-        let store = is_open.then(|| store.upgrade()).flatten();
-        let metadata = store.as_deref().and_then(SnapshotStore::metadata);
-        let metadata = metadata.ok_or_else(|| SnapshotError::Stopped("its store is closed".into()))?;
-        store::call(|| metadata.write_metadata(self.group, kind, bytes))
+        self.metadata.close();
     }
 }
 

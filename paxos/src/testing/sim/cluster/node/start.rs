@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     core::Start,
-    host::{Host, Settings, Setup, Stateless, poison::Guard},
+    host::{EvidenceStore, GroupMetadata, Host, Settings, Setup, Stateless, poison::Guard},
     recovery::{self, LogState, Opened},
     snapshot::SnapshotStore,
     testing::sim::{
@@ -55,7 +55,8 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
     if !cx.hardware.is_witness() {
         cx.group.results.reopened(&cx.group.history, reached);
     }
-    let guard = Guard::open(store.as_ref(), (group, id), reached, stored, 0);
+    let metadata = GroupMetadata::new(store.as_ref(), group);
+    let guard = Guard::open(metadata.clone(), id, reached, stored, 0);
     let guard =
         Arc::new(guard.map_err(|error| Violation::new("host", format!("{id} cannot start: {error}")))?);
     let (machine, probe) = Probed::new(cx.world, id, machine, cx.hardware.defects[cx.group.index].clone());
@@ -75,6 +76,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         opened: &opened,
         has_checkpoints: store.is_some(),
         guard: guard.clone(),
+        evidence: EvidenceStore::open(metadata),
         metrics: Arc::default(),
     };
     let host = Host::new(now, setup).map_err(|why| Violation::new("panic", why))?;
