@@ -8,6 +8,8 @@ mod announcements;
 mod bounded_reads;
 mod broadcasts;
 mod cluster;
+#[cfg(feature = "testing")]
+mod defective_storage;
 mod digests;
 mod discovery;
 mod disk_full;

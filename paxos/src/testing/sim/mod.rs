@@ -68,7 +68,7 @@
 //! [`close`](crate::Storage::close), and is reopened. It must recover all synced writes and a prefix of the
 //! others. Reads are checked too. Killed processes, power failures and corruption are covered by the
 //! [conformance suite](crate::testing::storage) instead. The run has its own tokio runtime, so do not call
-//! [`run`] from inside another one. See the example `custom_storage`.
+//! [`run`] from inside another one.
 //!
 //! # Failures
 //!

@@ -1,13 +1,4 @@
-//! How to implement `Storage` and test the implementation.
-//!
-//! The example storage keeps everything in one file and rewrites it for every batch: slow, but simple and
-//! correct. `cargo run -p paxos --features testing --example custom_storage` tests it in three ways:
-//!
-//! - It kills a process that is writing, and simulates power failures.
-//! - It runs the conformance suite.
-//! - It runs simulated clusters, whose nodes crash and must recover everything that they acknowledged.
-//!
-//! The tests plant defects in the storage, such as a missing sync, and check that each one is detected.
+//! Plants defects in a small storage, such as a missing sync, and checks that the test kit detects each one.
 
 use std::{
     collections::BTreeMap,
@@ -50,7 +41,6 @@ struct Group {
 
 /// A deliberate defect that the test suites must detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(dead_code, reason = "planted by the tests")]
 enum Defect {
     #[default]
     None,
@@ -353,32 +343,12 @@ impl Place for OwnDirectory {
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // These must run first, because they re-execute this program as the writer process.
-    let open = |directory: &Path, owner| OneFile::open(&directory.join("store"), owner, Defect::None);
-    kills_lose_nothing(&[], open)?;
-    println!("killing the process lost no acknowledged write");
-    match power_failures_lose_nothing(&[], open)? {
-        Verdict::Holds => println!("power failures lost no acknowledged write"),
-        Verdict::Skipped(why) => println!("power failures skipped: {why}"),
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let report = runtime.block_on(run_all(|| OwnDirectory::new(Defect::None)));
-    println!("{report}");
-    if let Some(failure) = simulate(Defect::None, 5) {
-        return Err(failure.to_string().into());
-    }
-    println!("5 simulated clusters lost nothing");
-    if report.failed.is_empty() { Ok(()) } else { Err("the storage does not conform".into()) }
-}
-
 /// Runs simulated clusters on the storage. Nodes crash, reopen it, and must find everything that was durable.
 fn simulate(defect: Defect, seeds: u64) -> Option<Failure> {
     let options = Options { nodes: Some(3), storms: Some(1), ..Options::default() };
     (1..=seeds).find_map(|seed| run(seed, &options, &OnStorage(|| OwnDirectory::new(defect))).failure)
 }
 
-#[cfg(test)]
 mod tests {
     use paxos::testing::storage::Check;
 
@@ -405,7 +375,10 @@ mod tests {
 
     #[test]
     fn a_storage_that_never_syncs_is_caught() {
-        let found = after_power_failures(Defect::NeverSyncs, "tests::a_storage_that_never_syncs_is_caught");
+        let found = after_power_failures(
+            Defect::NeverSyncs,
+            "defective_storage::tests::a_storage_that_never_syncs_is_caught",
+        );
         if let Some(found) = found {
             assert!(found.contains("not synced then: the contents of store"), "{found}");
         }
@@ -413,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_storage_that_does_not_sync_its_directory_is_caught() {
-        let test = "tests::a_storage_that_does_not_sync_its_directory_is_caught";
+        let test = "defective_storage::tests::a_storage_that_does_not_sync_its_directory_is_caught";
         if let Some(found) = after_power_failures(Defect::SyncsTheFileOnly, test) {
             assert!(found.contains("not synced then: the names in the store's directory"), "{found}");
         }
