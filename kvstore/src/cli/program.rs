@@ -39,7 +39,11 @@ const TLS_CLIENTS: &str = "  redis-cli --tls --cacert DIR/ca.crt -h HOST -p PORT
   kvstore get KEY --endpoints rediss://HOST:PORT --tls-ca DIR/ca.crt
 With --tls-client-auth, clients also need client.crt and client.key.";
 
-/// The order of the subcommands in the help.
+/// Follows the standard examples in the help.
+const EXAMPLES: &str = "  kvstore put greeting hello    # write a key to the demo
+  redis-cli -p 7002 get greeting";
+
+/// The order of the subcommands within each group of the help.
 const SUBCOMMANDS: &str = "serve demo get put del incr cas bootstrap status member snapshot skip leader placement archive backup export \
     import values bench config certs completions man version";
 
@@ -103,7 +107,9 @@ impl CommandLine for KvStore {
     }
 
     fn finish(&self, command: Command) -> Command {
+        let examples = command.get_after_help().cloned().unwrap_or_default();
         let command = Action::augment_subcommands(command)
+            .after_help(format!("{}\n{EXAMPLES}", examples.ansi()))
             .about("A replicated key-value store that ordinary Redis clients use unchanged")
             .long_about(None)
             .mut_args(|flag| flag.hide_short_help(true))

@@ -17,7 +17,7 @@ use super::{
     config_file,
     credentials::{CertificateOptions, certificates},
     demo::{self, DemoOptions},
-    parsing,
+    help, parsing,
     placement::PlacementCommand,
     serve,
     subcommands::{AboutCommand, AdminCommand},
@@ -89,7 +89,8 @@ pub fn command(own: &impl CommandLine) -> Command {
                 .mut_subcommand("verify", |verify| add_own(verify, VerifyOptions::augment_args))
                 .mut_subcommand("log", |log| add_own(log, LogOptions::augment_args))
         });
-    parsing::adapt(own.finish(command), program, &|flag| own.adjust(flag))
+    let command = help::list_subcommands(own.finish(help::lay_out(command)));
+    parsing::adapt(command, program, &|flag| own.adjust(flag))
 }
 
 /// Runs a program with these arguments, of which the first is ignored. It starts its own tokio runtime, and logs to

@@ -17,6 +17,7 @@ mod config_file;
 mod credentials;
 mod demo;
 mod embedded;
+mod help;
 mod leader;
 mod main;
 mod member;

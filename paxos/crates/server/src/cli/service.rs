@@ -299,6 +299,15 @@ mod tests {
     }
 
     #[test]
+    fn the_help_has_a_group_for_every_standard_subcommand() {
+        let help = command(&standard()).render_help().to_string();
+        for text in ["Start a cluster:\n  serve ", "Operate a cluster:\n", "Examples:\n  test demo "] {
+            assert!(help.contains(text), "{help}");
+        }
+        assert!(!help.contains("Work with the data") && !help.contains("placement"), "{help}");
+    }
+
+    #[test]
     fn a_file_reads_the_same_however_it_was_saved() {
         let text =
             "id = 3\r\ncluster = \"1=a:1,2=b:2\"\r\njoin = ['c:3', 'd:4'] # more\r\nlease_reads = true\r\n";
