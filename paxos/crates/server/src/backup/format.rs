@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use paxos::{ApplyCommand, GroupId, StateMachine, node::Poison};
 
 use super::salvage::Directory;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 
 /// Opens an empty state machine for a group, with all the wrappers that it has in a node.
 pub type OpenMachine = Box<dyn FnMut(GroupId) -> io::Result<Box<dyn StateMachine>>>;
@@ -48,6 +48,35 @@ pub trait BackupFormat: Debug + Send + Sync {
     /// uses this for entries whose uploader has restarted since they were chosen. It must not block.
     fn time_of(&self, _command: &ApplyCommand) -> Option<u64> {
         None
+    }
+}
+
+/// The format of an application that defines none.
+#[derive(Debug)]
+pub(crate) struct NoBackups;
+
+const NO_BACKUPS: &str = "this program does not support backups";
+
+#[async_trait(?Send)]
+impl BackupFormat for NoBackups {
+    fn describe(&self, _: &mut dyn Read) -> Result<Summary> {
+        Err(Failure::usage(NO_BACKUPS))
+    }
+
+    fn verify(&self, _: &mut dyn Read) -> Result<Summary> {
+        Err(Failure::usage(NO_BACKUPS))
+    }
+
+    async fn download(&self, _: &[String], _: Duration, _: Box<dyn Write + Send>) -> Result<Summary> {
+        Err(Failure::usage(NO_BACKUPS))
+    }
+
+    async fn salvage(&self, _: &[Directory], _: &Path, _: Box<dyn Write + Send>) -> Result<Summary> {
+        Err(Failure::usage(NO_BACKUPS))
+    }
+
+    fn machines(&self, _: &Path) -> io::Result<OpenMachine> {
+        Err(io::Error::other(NO_BACKUPS))
     }
 }
 

@@ -8,6 +8,7 @@ mod format;
 mod salvage;
 pub(crate) mod stream;
 
+pub(crate) use self::format::NoBackups;
 pub use self::{
     format::{BackupFormat, OpenMachine, Summary, poison_caveat},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},

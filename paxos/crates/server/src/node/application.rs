@@ -10,13 +10,19 @@ use super::{
     running::Running,
     stages::{Opening, Starting},
 };
-use crate::{admin::Protocol, backup::BackupFormat, failure::Result};
+use crate::{
+    admin::Protocol,
+    backup::{BackupFormat, NoBackups},
+    failure::Result,
+};
 
 /// The state machines of one node, before they run. A node calls the methods in the order in which they are listed.
 ///
 /// The server does everything else: it finds the cluster, opens the log and the snapshots, restores, archives, places
 /// shards, changes members, answers probes, and shuts down in order. For a witness, it calls nothing after
 /// [`check`](Self::check).
+///
+/// `examples/application.rs` is a complete program.
 #[async_trait]
 pub trait Application: Send + 'static {
     /// What routes, tasks, listeners and the embedding program receive.
@@ -25,8 +31,10 @@ pub trait Application: Send + 'static {
     /// The groups and the files.
     fn layout(&self) -> Layout;
 
-    /// The format of backups.
-    fn backups(&self) -> Arc<dyn BackupFormat>;
+    /// The format of backups. By default there is none, so `backup` and `archive verify` fail.
+    fn backups(&self) -> Arc<dyn BackupFormat> {
+        Arc::new(NoBackups)
+    }
 
     /// The protocol over which the cluster is administered. The default is HTTP, with the
     /// [`password`](crate::Config::password).

@@ -25,6 +25,8 @@ pub struct Layout {
     pub state: Vec<String>,
     /// The limit on incoming peer connections: two per node, plus those that are closing.
     pub peer_connections: usize,
+    /// Whether the peer port accepts handles in other processes; see [`Starting::offer`](super::Starting::offer).
+    pub accepts_handles: bool,
     pub(crate) kind: Kind,
 }
 
@@ -45,6 +47,7 @@ impl Default for Layout {
             log: "log",
             state: Vec::new(),
             peer_connections: 64,
+            accepts_handles: false,
             kind: Kind::Application,
         }
     }

@@ -5,8 +5,9 @@ use std::{fmt, net::SocketAddr, path::Path, sync::Arc};
 use paxos::{
     Member, Node, NodeId, SnapshotStore,
     placement::{self, Home, Placement},
-    service::Origin,
+    service::{Origin, Replica},
     storage::Owner,
+    typed::Service,
 };
 use paxos_transports::{client, tcp::Security};
 
@@ -15,11 +16,13 @@ use crate::{
     admin::LocalNode,
     cluster::Setup,
     config::Config,
+    draining::Draining,
     error::StartError,
     failure::Result,
     manifest::Manifest,
     platform::Startup,
     restore::{Location, Phase, Source, Unread},
+    state::{NodeState, Stage},
 };
 
 /// A node whose data directory is locked, and whose stores are open.
@@ -93,11 +96,14 @@ pub struct Starting {
     pub http: Option<SocketAddr>,
     /// That of the peer port.
     pub security: Security,
+    /// Serves handles in other processes. Use it for shards and untyped machines, and otherwise [`offer`](Self::offer).
+    ///
+    /// It needs [`Layout::accepts_handles`](super::Layout::accepts_handles), the built-in transport, and
+    /// `--tls-peer-name` if the peers require TLS.
+    pub clients: Option<client::Server>,
     pub(crate) config: Config,
     pub(crate) setup: Setup,
     pub(crate) manifest: Manifest,
-    /// Accepts handles in other processes.
-    pub(crate) clients: Option<client::Server>,
 }
 
 impl Starting {
@@ -108,6 +114,28 @@ impl Starting {
             Phase::Loading => Origin::Import { address: self.peer.clone() },
             _ => self.manifest.initial_membership().map_or(Origin::Join, Origin::Members),
         }
+    }
+
+    /// Offers `replica` to the [`clients`](Self::clients), if there are any, once the node is
+    /// [prepared](super::Running::prepare) and any restore is complete. A shutdown ends its watches and feeds.
+    pub fn offer<S: Service>(&self, replica: &Replica<S>) {
+        let replica = replica.clone();
+        let clients = self.clients.clone();
+        let mut state = self.local.0.state.watch();
+        tokio::spawn(async move {
+            let serves = |it: &NodeState| {
+                it.admits_clients() && matches!(it.stage, Stage::Joining { .. } | Stage::Serving)
+            };
+            if state
+                .wait_for(|it| serves(it) || it.stage == Stage::Stopping)
+                .await
+                .is_ok_and(|it| serves(&it))
+            {
+                clients.inspect(|clients| clients.serve_replica(&replica));
+            }
+            Draining(state).wait().await;
+            replica.end_watches();
+        });
     }
 
     /// Lets the cluster be sharded, with the placement map inside the state machine of the first group.

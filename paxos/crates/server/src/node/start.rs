@@ -154,7 +154,7 @@ impl Start<'_> {
         mounted.or_else(|| url(self.http, advertised, peer)).unwrap_or_default()
     }
 
-    /// Only a service on TCP also accepts handles in other processes.
+    /// Only the built-in TCP can accept handles in other processes.
     fn bind_peers(
         &self,
         launch: &Launch,
@@ -164,7 +164,7 @@ impl Start<'_> {
         let (mut config, security) = (launch.tcp_config(endpoint), setup.prober.security.clone());
         config.max_inbound_connections = self.layout.peer_connections;
         let is_tcp = setup.program.transport().is_none() && self.config.platform.is_none();
-        if self.layout.kind == Kind::Application || setup.is_witness || !is_tcp {
+        if !self.layout.accepts_handles || setup.is_witness || !is_tcp {
             let transport = setup.prober.platform.bind_peers(manifest.owner(), config, security);
             return Ok((transport.map_err(StartError::Transport)?, None));
         }

@@ -51,6 +51,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             groups: Some(shards + 1),
             is_sharded: shards > 0,
             state: entries.map(|name| name.to_string_lossy().into()).collect(),
+            accepts_handles: true,
             kind: if shards > 0 { Kind::ShardedService } else { Kind::Service },
             ..Layout::default()
         }

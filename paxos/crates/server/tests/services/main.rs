@@ -1,6 +1,7 @@
 //! Services that run in a `Replica`, as their authors would test them.
 
 mod accidents;
+mod application;
 mod automatic;
 mod command_line;
 mod coordination;
