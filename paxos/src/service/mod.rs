@@ -105,10 +105,11 @@ mod watchers;
 #[doc(hidden)]
 pub use self::{
     endpoint::Cursor,
-    envelope::{payload, raise, stamp, time_of},
+    envelope::{raise, stamp, time_of},
 };
 pub use self::{
     endpoint::Endpoint,
+    envelope::payload,
     error::Error,
     feed::{Change, Feed, FeedError},
     handle::Handle,

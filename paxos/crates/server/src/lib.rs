@@ -76,6 +76,7 @@ pub mod sql;
 mod state;
 mod state_file;
 mod tasks;
+#[doc(hidden)]
 pub mod terminal;
 #[cfg(feature = "testing")]
 pub mod testing;

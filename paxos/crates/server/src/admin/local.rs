@@ -130,6 +130,7 @@ impl Shared {
 
 impl LocalNode {
     /// For a program that has assembled its node from the library's parts, without a [`Server`](crate::Server).
+    #[doc(hidden)]
     pub fn standalone(
         program: Program,
         owner: Owner,
@@ -229,6 +230,7 @@ impl LocalNode {
 
     /// Logs each warning about the identity of a node when it appears, as a [`Server`](crate::Server) does by itself.
     /// Never returns.
+    #[doc(hidden)]
     pub async fn log_warnings(&self, view: &dyn View) {
         let mut logged = Vec::new();
         loop {

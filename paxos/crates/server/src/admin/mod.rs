@@ -38,8 +38,6 @@ pub(crate) use self::{
 };
 pub use self::{
     context::View,
-    failover::{CONNECT_TIMEOUT, Effect, with_failover},
-    health::{Health, Verdict},
     local::{LocalNode, Stop},
     membership::Goal,
     outcome::{Outcome, Reason},
@@ -52,5 +50,10 @@ pub use self::{
         Second,
     },
     request::{Action, PlacementChange, Request, RequestError},
+};
+#[doc(hidden)]
+pub use self::{
+    failover::{CONNECT_TIMEOUT, Effect, with_failover},
+    health::{Health, Verdict},
 };
 pub use crate::backup::file::BackupHeader;

@@ -9,8 +9,10 @@ mod salvage;
 pub(crate) mod stream;
 
 pub(crate) use self::format::NoBackups;
+#[doc(hidden)]
+pub use self::format::poison_caveat;
 pub use self::{
-    format::{BackupFormat, OpenMachine, Summary, poison_caveat},
+    format::{BackupFormat, OpenMachine, Summary},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},
 };
 pub use crate::restore::{Archive, Source};

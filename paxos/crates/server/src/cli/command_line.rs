@@ -36,11 +36,13 @@ pub trait CommandLine: Sized {
     fn adjust(&self, flag: Arg) -> Arg;
 
     /// A better error for a configuration file that is not TOML.
+    #[doc(hidden)]
     fn recognize(&self, _file: &Path, _contents: &[u8]) -> Option<String> {
         None
     }
 
     /// Why the variable `PROGRAM_DEFAULT_<NAME>` must be ignored, given the other settings.
+    #[doc(hidden)]
     fn veto_default(&self, _name: &str, _settings: &Settings) -> Option<&'static str> {
         None
     }
@@ -51,6 +53,7 @@ pub trait CommandLine: Sized {
     }
 
     /// The switches that `config init` turns on.
+    #[doc(hidden)]
     fn recommended(&self) -> &[&str] {
         &[]
     }

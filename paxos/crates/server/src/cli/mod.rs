@@ -38,9 +38,13 @@ pub use self::{
     command_line::CommandLine,
     demo::{Demo, DemoOptions},
     main::{command, main},
+    settings::Settings,
+};
+#[doc(hidden)]
+pub use self::{
     node_options::listener,
     options::{ClientOptions, OutputFormat},
     parsing::show_only,
-    settings::Settings,
 };
+#[doc(hidden)]
 pub use crate::duration::duration;

@@ -48,6 +48,7 @@ pub struct Config {
     /// A name that only the certificates of nodes are valid for.
     pub tls_peer_name: Option<String>,
     /// Replaces the operating system, in a simulation. Handles in other processes then cannot connect.
+    #[doc(hidden)]
     pub platform: Option<Arc<dyn Platform>>,
 }
 

@@ -1,4 +1,4 @@
-//! Addresses, listeners, certificates and passwords, for a program that speaks its own protocol.
+//! Listeners, certificates and passwords, for a program that speaks its own protocol.
 
 mod address;
 #[cfg_attr(not(feature = "tls"), path = "no_certificates.rs")]
@@ -10,12 +10,18 @@ mod socket;
 mod tls;
 
 pub(crate) use self::{address::is_url, tls::CERTIFICATE_METRICS};
+#[doc(hidden)]
 pub use self::{
     address::{check_advertised, check_listener, host, is_address, is_loopback, is_wildcard, reachable},
-    certificates::{CertificateError, Certificates},
-    listener::{Acceptor, Incoming, Listeners},
+    listener::{Incoming, Listeners},
     login::basic_login,
-    secret::{Secret, SecretError, decode_text},
-    socket::{Accepted, Duplex, Listener, ListenerKind, ListenerSet},
+    secret::decode_text,
+    socket::Listener,
+};
+pub use self::{
+    certificates::{CertificateError, Certificates},
+    listener::Acceptor,
+    secret::{Secret, SecretError},
+    socket::{Accepted, Duplex, ListenerKind, ListenerSet},
     tls::PeerTls,
 };

@@ -97,6 +97,7 @@ pub struct ListenerSet(Vec<Box<dyn Listener>>);
 
 impl ListenerSet {
     /// A set with one listener.
+    #[doc(hidden)]
     pub fn of(listener: impl Listener + 'static) -> Self {
         Self(vec![Box::new(listener)])
     }

@@ -43,6 +43,7 @@ pub(crate) const CERTIFICATE_METRICS: [&str; 3] = [
 impl Certificates {
     /// Reloads the files when they change, and immediately on `SIGHUP`, and logs when they are about to expire. Runs
     /// until it is dropped. A node does this for its [`certificates`](crate::Config::certificates).
+    #[doc(hidden)]
     pub async fn keep_current(&self) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         let mut logged = Vec::new();
@@ -64,6 +65,7 @@ impl Certificates {
     }
 
     /// Problems that need an operator's attention.
+    #[doc(hidden)]
     pub fn alarms(&self) -> Vec<String> {
         let reload_error = self.last_error().clone();
         let reload_error =
@@ -73,6 +75,7 @@ impl Certificates {
 
     /// Appends three gauges with these names: when the certificate expires, when the CA does, and whether the last
     /// reload has failed.
+    #[doc(hidden)]
     pub fn expose(
         certificates: Option<&Self>,
         to: &mut Exposition,

@@ -48,15 +48,15 @@ mod witness;
 
 pub use self::{
     application::Application,
-    consensus::fit_to_disk,
     layout::Layout,
     lifecycle::Node,
     ports::{Clients, Port, Ports},
-    routes::serve_operators,
     running::Running,
     sharding::ShardHost,
     stages::{Opening, Starting},
 };
+#[doc(hidden)]
+pub use self::{consensus::fit_to_disk, routes::serve_operators};
 pub(crate) use self::{
     definition::{Definition, Extras},
     directory::clear,
@@ -65,4 +65,5 @@ pub(crate) use self::{
     routes::administration,
     witness::Witness,
 };
+#[doc(hidden)]
 pub use crate::http::{MAX_CONNECTIONS as MAX_HTTP_CONNECTIONS, PoolEvent};

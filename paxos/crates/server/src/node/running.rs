@@ -63,14 +63,17 @@ pub trait Running: View + 'static {
     }
 
     /// Observes the connections of that port.
+    #[doc(hidden)]
     fn on_http(&self, _event: PoolEvent) {}
 
     /// JavaScript for the web page. It defines `usageCards(usage, placement)` and `charts(history, reports)`.
+    #[doc(hidden)]
     fn script(&self) -> &'static str {
         include_str!("../http/page.js")
     }
 
     /// The `usage` and the `history` for that script, given this node's report.
+    #[doc(hidden)]
     async fn page_data(&self, own: &Report) -> (Value, Value) {
         let applied: u64 = own.groups.iter().map(|group| group.applied).sum();
         (json!({"version": own.level, "applied": applied}), Value::Null)
