@@ -1,5 +1,19 @@
 //! Storage backends for the `paxos` crate, each behind a cargo feature.
 //!
+//! With `paxos-server` or `kvstore`, enable the backend's feature on that crate, and pass `--storage NAME`. Any other
+//! program calls [`open`]:
+//!
+//! ```
+//! use paxos::{ClusterId, NodeId, storage::Owner};
+//! use paxos_backends::Backend;
+//!
+//! let owner = Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) };
+//! let backend: Backend = "memory".parse()?;
+//! let storage = paxos_backends::open(backend, "data".as_ref(), owner)?;
+//! # drop(storage);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! | backend | feature | survives | for |
 //! |---|---|---|---|
 //! | [`Memory`] | `memory` (default) | nothing | tests, and services that can afford to lose all data |
@@ -19,17 +33,6 @@
 //! ([`NoRoom`](paxos::StorageError::NoRoom)), reads continue, and the store can still be opened. The
 //! exception is that `sqlite` and `leveldb` fail if another program uses up the space after they have checked
 //! for it and before they write.
-//!
-//! ```
-//! use paxos::{ClusterId, NodeId, storage::Owner};
-//! use paxos_backends::Backend;
-//!
-//! let owner = Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) };
-//! let backend: Backend = "memory".parse()?;
-//! let storage = paxos_backends::open(backend, "data".as_ref(), owner)?;
-//! # drop(storage);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
 
 mod backend;
 mod built_in;

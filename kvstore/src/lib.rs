@@ -1,9 +1,28 @@
 //! A replicated key-value store that ordinary Redis clients use unchanged.
 //!
 //! Most users run the `kvstore` program, and need only the manual, which is in `paxos/book/` in the
-//! repository. To embed a node in another program, start with [`node::Node`], and reach it with
-//! any Redis client. To build `kvstore` with your own
-//! backend or transport, call [`cli::main_with`].
+//! repository. To embed a node in another program, start a [`node::Node`], and reach it with any Redis client:
+//!
+//! ```no_run
+//! use kvstore::node::{Config, Error, Node};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Error> {
+//!     let mut config = Config::new(1, "kvstore-data");
+//!     config.cluster = Some([(1, "127.0.0.1:7101".to_owned())].into());
+//!     let node = Node::start(config).await?;
+//!     println!("Redis clients connect to {}", node.addresses().resp);
+//!
+//!     let outcome = tokio::select! {
+//!         outcome = node.stop_requested() => outcome,
+//!         _ = tokio::signal::ctrl_c() => Ok(()),
+//!     };
+//!     node.shutdown().await;
+//!     outcome
+//! }
+//! ```
+//!
+//! To build `kvstore` with your own backend or transport, call [`cli::main_with`].
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -1,20 +1,61 @@
 //! Strongly consistent, highly available replicated services, built on Multi-Paxos.
 //!
-//! Write a service as a deterministic [`StateMachine`] that turns commands into replies. This crate runs a
-//! replica of it on each of several nodes, agrees on the order of the commands, and makes each command
-//! durable on a majority before replying. The service stays available while a minority of the nodes is down.
+//! Write a service as a deterministic state machine, and run it with the crate `paxos-server`, which adds the
+//! storage, snapshots, TLS, backups and a command line. This is a complete server, with `serde` as its only other
+//! dependency:
+//!
+//! ```ignore
+//! use paxos::{service::Handle, typed::TypedStateMachine};
+//! use paxos_server::axum::{Json, Router, extract::State, routing::post};
+//! use paxos_server::{HttpError, Server};
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(i64);
+//!
+//! impl TypedStateMachine for Counter {
+//!     type Command = i64;
+//!     type Reply = i64;
+//!     type Query = ();
+//!     type Answer = i64;
+//!
+//!     fn apply(&mut self, add: i64) -> i64 {
+//!         self.0 = self.0.saturating_add(add); // a panic would halt every replica
+//!         self.0
+//!     }
+//!
+//!     fn query(&self, (): ()) -> i64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! async fn next(counter: State<Handle<Counter>>) -> Result<Json<i64>, HttpError> {
+//!     Ok(Json(counter.call(&1).await?)) // exactly once, through failovers
+//! }
+//!
+//! fn main() -> std::process::ExitCode {
+//!     Server::in_memory("counter", Counter::default()) // durable through the log
+//!         .routes(|replica| Router::new().route("/next", post(next)).with_state(replica.handle()))
+//!         .main()
+//! }
+//! ```
+//!
+//! `cargo run -- demo` starts three nodes, and `curl -X POST 127.0.0.1:7001/next` calls the first.
+//!
+//! This crate runs a replica on each node, agrees on the order of the commands, and makes each command durable on
+//! a majority before replying. The service stays available while a minority of the nodes is down.
 //!
 //! Storage and networking are pluggable through the [`Storage`] and [`Transport`] traits. `paxos-backends`
 //! provides in-memory, write-ahead log, LevelDB and SQLite storage, and `paxos-transports` provides
-//! in-process and TCP transports. The conformance suites in [`testing`] check your own implementations.
+//! in-process and TCP transports. Check your own with the conformance suites in [`testing`], and register them
+//! as [`plugins`].
 //!
 //! The manual is in `paxos/book/` in the repository, beginning with `paxos/book/library/service.md`. The crate named
 //! `paxos` on crates.io is another project, so depend on this one by path or by git URL.
 //!
 //! # For authors of services
 //!
-//! Start with [`service`], which has an example. Send commands and queries through a [`service::Handle`]: the other
-//! handles and clients are the parts that it is built from.
+//! Send commands and queries through a [`service::Handle`]: the other handles and clients are the parts that it is
+//! built from.
 //!
 //! | module | contents |
 //! |---|---|
@@ -31,6 +72,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`storage`], [`transport`] | the traits and their contracts |
+//! | [`plugins`] | registration, after which `paxos-server`, `kvstore` and the benchmarks can use an implementation |
 //! | [`record`], [`wire`] | ready-made formats for log records and network frames |
 //! | [`testing`] | conformance suites for the traits, and a seeded cluster simulator (feature `testing`) |
 //!

@@ -1,5 +1,23 @@
 //! Transports for the `paxos` crate, each behind a cargo feature.
 //!
+//! `paxos-server` connects its nodes by itself. A process outside the cluster calls `client::connect` (feature `tcp`),
+//! which returns the same `paxos::service::Handle` that a node has:
+//!
+//! ```
+//! # #[cfg(feature = "tcp")] mod example {
+//! use paxos::{ClusterId, GroupId, typed::Service};
+//! use paxos_transports::client::{self, ClientConfig};
+//!
+//! /// `S` is the state machine of the program `counter`.
+//! async fn call<S: Service>(command: &S::Command) -> Result<S::Reply, Box<dyn std::error::Error>> {
+//!     let peers = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
+//!     let config = ClientConfig::new(ClusterId::from_name("counter"), GroupId(1), peers);
+//!     let counter = client::connect::<S>(config).await?; // keep it for further calls
+//!     Ok(counter.call(command).await?)
+//! }
+//! # }
+//! ```
+//!
 //! | feature | type | for |
 //! |---|---|---|
 //! | `in-process` (default) | [`in_process::Network`] | tests and embedding: all nodes in one process, with partitions, loss and delay on request |
@@ -7,7 +25,6 @@
 //! | `tcp` | [`client::Client`] | processes outside the cluster |
 //! | `tls` | [`tcp::Security`] | TCP with mutual TLS |
 //!
-//! Outside the cluster, call `client::connect`, which returns the same `paxos::service::Handle` that a node has.
 //! `Client` and `TypedClient` are for state machines that are not services.
 //!
 //! Both transports pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.

@@ -1,22 +1,6 @@
 //! One node of a cluster: what `kvstore serve` runs, for embedding in another program.
 //!
-//! ```no_run
-//! use kvstore::node::{Config, Node};
-//!
-//! # async fn run() -> Result<(), kvstore::node::Error> {
-//! let mut config = Config::new(1, "kvstore-data");
-//! config.cluster = Some([(1, "127.0.0.1:7101".to_owned())].into());
-//! let node = Node::start(config).await?;
-//! println!("Redis clients connect to {}", node.addresses().resp);
-//!
-//! let outcome = tokio::select! {
-//!     outcome = node.stop_requested() => outcome,
-//!     _ = tokio::signal::ctrl_c() => Ok(()),
-//! };
-//! node.shutdown().await;
-//! outcome
-//! # }
-//! ```
+//! [The crate's first page](crate) has an example.
 //!
 //! A node runs on the caller's Tokio runtime and logs through `tracing`. It affects the process in two ways:
 //! it raises the soft limit of open files to make room for clients, and it reloads certificates on `SIGHUP`

@@ -9,6 +9,9 @@
 //! | [`Machine`] | The service's state, ready to be replicated. |
 //! | [`Replica`] | Runs a `Machine` on one [`Node`](crate::Node). |
 //!
+//! Run a service with `paxos-server`, as on [the first page](crate). This example assembles a node by hand instead.
+//! Without a snapshot store, such a node would never trim its log.
+//!
 //! ```
 //! use paxos::service::{self, Machine, Origin, Replica};
 //! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId, storage::Owner};
@@ -38,7 +41,7 @@
 //! # let storage = paxos_backends::Memory::volatile(Owner { cluster: ClusterId::from_name("example"), node: id });
 //! # let transport = paxos_transports::Network::new().transport(id);
 //! # let members = Membership::new([Member::voter(id, "in this process")]);
-//! let node = Node::builder(storage, transport).spawn().await?;
+//! let node = Node::builder(storage, transport).snapshots(paxos::MemorySnapshots::new()).spawn().await?;
 //! let machine = Machine::new(Journal::default());
 //! let journal = Replica::start(&node, GroupId(1), Origin::Members(members), machine).await?.handle();
 //! journal.call(&"first".into()).await?;

@@ -1,17 +1,5 @@
 //! A deterministic Lua 5.1 interpreter, independent of the store.
 //!
-//! Every replica executes the scripts in the log, so a script must have the same effects everywhere, and must
-//! not be able to hang a node, crash it or exhaust its memory. Both properties hold by construction:
-//!
-//! - Nothing depends on randomness, time or memory addresses. Tables iterate in insertion order, the caller
-//!   seeds `math.random`, and `^` and `math.exp` use a single portable implementation.
-//! - Every step and every byte is metered: in the compiler, in pattern matching, in `cjson`, and wherever
-//!   else a script controls the amount of work. Exceeding the [`Limits`] aborts the run, and `pcall` cannot
-//!   catch that.
-//! - Scripts cannot observe garbage collection, and its schedule depends only on the script and its inputs.
-//! - Recursion that a script controls either uses the heap or is limited to a depth that fits the native
-//!   stack.
-//!
 //! A [`Script`] is compiled once. An [`Interpreter`] runs it against a [`Host`], which executes its commands:
 //!
 //! ```
@@ -33,6 +21,18 @@
 //! Interpreter::new().run(&script, &invocation, &mut Echo, &mut reply).unwrap();
 //! assert_eq!(reply, "$5\r\nGETk!\r\n");
 //! ```
+//!
+//! Every replica executes the scripts in the log, so a script must have the same effects everywhere, and must
+//! not be able to hang a node, crash it or exhaust its memory. Both properties hold by construction:
+//!
+//! - Nothing depends on randomness, time or memory addresses. Tables iterate in insertion order, the caller
+//!   seeds `math.random`, and `^` and `math.exp` use a single portable implementation.
+//! - Every step and every byte is metered: in the compiler, in pattern matching, in `cjson`, and wherever
+//!   else a script controls the amount of work. Exceeding the [`Limits`] aborts the run, and `pcall` cannot
+//!   catch that.
+//! - Scripts cannot observe garbage collection, and its schedule depends only on the script and its inputs.
+//! - Recursion that a script controls either uses the heap or is limited to a depth that fits the native
+//!   stack.
 //!
 //! | Module | Responsibility |
 //! |---|---|

@@ -1,5 +1,15 @@
 //! A streaming reader for the RDB files of Redis (6 and later) and Valkey.
 //!
+//! ```no_run
+//! use std::{fs::File, io::BufReader};
+//!
+//! let mut snapshot = kvstore_rdb::Snapshot::open(BufReader::new(File::open("dump.rdb")?))?;
+//! while let Some(key) = snapshot.key()? {
+//!     println!("{}: {:?}", key.name.escape_ascii(), key.value);
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! An RDB file starts with a magic string and a version. Keys and their values follow, interleaved with
 //! opcodes that apply to the keys after them, such as the database number or an expiry time. The file ends
 //! with a checksum of everything before it.

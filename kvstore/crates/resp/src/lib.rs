@@ -1,5 +1,18 @@
 //! The Redis serialization protocol: RESP2 and RESP3.
 //!
+//! ```
+//! use kvstore_resp::{Parser, write};
+//!
+//! let mut request = b"*2\r\n$4\r\nECHO\r\n$5\r\nhello\r\n".to_vec();
+//! let mut parser = Parser::default();
+//! parser.parse(&mut request)?;
+//!
+//! let mut reply = bytes::BytesMut::new();
+//! write::bulk(&mut reply, parser.command(0, &request).get(1));
+//! assert_eq!(reply, "$5\r\nhello\r\n");
+//! # Ok::<(), kvstore_resp::ProtocolError>(())
+//! ```
+//!
 //! [`parse`] parses client requests. [`mod@write`] encodes replies, always as RESP3, and translates them for
 //! RESP2 connections. [`value`] parses replies for the `kvstore` client.
 

@@ -2,23 +2,49 @@
 //! changes, backups, metrics and a web page.
 //!
 //! ```no_run
-//! # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-//! # struct Counter(i64);
-//! # impl paxos::typed::TypedStateMachine for Counter {
-//! #     type Command = i64; type Reply = i64; type Query = (); type Answer = i64;
-//! #     fn apply(&mut self, add: i64) -> i64 { self.0 = self.0.saturating_add(add); self.0 }
-//! #     fn query(&self, (): ()) -> i64 { self.0 }
-//! # }
+//! use paxos::{service::Handle, typed::TypedStateMachine};
+//! use paxos_server::axum::{Json, Router, extract::State, routing::post};
+//! use paxos_server::{HttpError, Server};
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(i64);
+//!
+//! impl TypedStateMachine for Counter {
+//!     type Command = i64;
+//!     type Reply = i64;
+//!     type Query = ();
+//!     type Answer = i64;
+//!
+//!     fn apply(&mut self, add: i64) -> i64 {
+//!         self.0 = self.0.saturating_add(add); // a panic would halt every replica
+//!         self.0
+//!     }
+//!
+//!     fn query(&self, (): ()) -> i64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! async fn next(counter: State<Handle<Counter>>) -> Result<Json<i64>, HttpError> {
+//!     Ok(Json(counter.call(&1).await?)) // exactly once, through failovers
+//! }
+//!
 //! fn main() -> std::process::ExitCode {
-//!     paxos_server::Server::in_memory("counter", Counter::default()).main()
+//!     Server::in_memory("counter", Counter::default()) // durable through the log
+//!         .routes(|replica| Router::new().route("/next", post(next)).with_state(replica.handle()))
+//!         .main()
 //! }
 //! ```
+//!
+//! `cargo run -- demo` starts three nodes, and `curl -X POST 127.0.0.1:7001/next` calls the first.
 //!
 //! | start with | to |
 //! |---|---|
 //! | [`Server`] | define the program: its state, routes, tasks, flags and subcommands |
+//! | `Server::sqlite` (feature `sql`) | keep the state in a SQLite database |
 //! | [`Server::embed`] | run a [`Node`] inside a program that has its own `main` |
 //! | [`Server::sharded`] | hold more data than fits on one machine |
+//! | [`Server::plugins`] | use your own storage backend or transport |
 //! | [`node`] | serve another protocol than HTTP, or run your own state machines |
 //! | [`Admin`] | administer a cluster from Rust |
 //! | `testing::Cluster` (feature `testing`) | test a service on three nodes in one process |
@@ -27,25 +53,25 @@
 //!
 //! The manual describes the program in `paxos/book/library/server.md`, and its operation in
 //! `paxos/book/operations/`.
-//!
-//! # Source layout
-//!
-//! Each module of `paxos-server` imports only those listed before it.
-//!
-//! | module | job |
-//! |---|---|
-//! | `duration`, `failure`, `program`, `tasks`, `terminal` | durations in flags, exit codes, the program's name, tasks that drain, and output |
-//! | `net`, `platform` | listeners and TLS; the clock, threads, sockets and stores, which a simulation replaces |
-//! | `archive` | the object store, its format, and the uploader |
-//! | `restore` | the phases of a restore, its sources, and the replay of an archive |
-//! | `state`, `draining` | the state of a node, from which its probes, its archiving and its admission follow |
-//! | `error`, `config`, `state_file`, `manifest`, `introduction` | why a node cannot start, its settings, and what it records and advertises |
-//! | `backup` | backup formats, and the walk over the directories of stopped nodes |
-//! | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
-//! | `cluster` | bootstrap, join, discovery, automatic membership, and the promotions that complete a restore |
-//! | `node` | startup and shutdown, around an `Application`; the witness |
-//! | `service` | the application of a typed service |
-//! | `server`, `cli` | the builder, and the command line |
+
+// Items with `#[doc(hidden)]` exist for `kvstore`. They are released, and must keep working.
+//
+// Each module of `paxos-server` imports only those listed before it.
+//
+// | module | job |
+// |---|---|
+// | `duration`, `failure`, `program`, `tasks`, `terminal` | durations in flags, exit codes, the program's name, tasks that drain, and output |
+// | `net`, `platform` | listeners and TLS; the clock, threads, sockets and stores, which a simulation replaces |
+// | `archive` | the object store, its format, and the uploader |
+// | `restore` | the phases of a restore, its sources, and the replay of an archive |
+// | `state`, `draining` | the state of a node, from which its probes, its archiving and its admission follow |
+// | `error`, `config`, `state_file`, `manifest`, `introduction` | why a node cannot start, its settings, and what it records and advertises |
+// | `backup` | backup formats, and the walk over the directories of stopped nodes |
+// | `admin`, `http` | the status and administrative requests, on both sides; the operators' port and the web page |
+// | `cluster` | bootstrap, join, discovery, automatic membership, and the promotions that complete a restore |
+// | `node` | startup and shutdown, around an `Application`; the witness |
+// | `service` | the application of a typed service |
+// | `server`, `cli` | the builder, and the command line |
 
 #![forbid(unsafe_code)]
 

@@ -10,6 +10,7 @@ mod coordinator;
 mod embedding;
 mod failures;
 mod feeds;
+mod front_pages;
 mod leader_tasks;
 mod manual;
 mod operations;
