@@ -11,7 +11,9 @@ pub(crate) const KVSTORE: Program = with_plugins(Plugins::new(&[]));
 
 pub(crate) const fn with_plugins(plugins: Plugins) -> Program {
     let mut program = Program::new("kvstore");
-    (program.version, program.admin_flag, program.feature_prefix) = (env!("CARGO_PKG_VERSION"), "resp", "");
+    program.version = env!("CARGO_PKG_VERSION");
+    program.admin_flag = "resp";
+    program.feature_prefix = "";
     // The ids of existing clusters depend on it.
     program.namespace = "";
     program.plugins = plugins;

@@ -220,7 +220,8 @@ impl Engine for LevelDbEngine {
         });
         let recovered = Head::open(&self.files, counters, logs)?.finish()?;
         tables.extend(recovered.tables);
-        (loading.counters, loading.deleted) = (recovered.counters, self.tables.load(tables, visit)?);
+        loading.deleted = self.tables.load(tables, visit)?;
+        loading.counters = recovered.counters;
         Ok(Vec::new())
     }
 

@@ -91,7 +91,8 @@ impl Tables {
                     let newest = entry.into_mut();
                     newest.last_table = newest.last_table.max(table);
                     if version.sequence > newest.version.sequence {
-                        (newest.version, newest.table) = (version, table);
+                        newest.version = version;
+                        newest.table = table;
                     }
                 }
             })?;

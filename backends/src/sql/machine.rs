@@ -187,7 +187,8 @@ impl<S: SqlService> SqlMachine<S> {
         if applied != upto {
             return Err(io::Error::other(format!("the snapshot holds slot {applied}, not {upto}")).into());
         }
-        (self.scrub, self.fingerprint) = (None, None);
+        self.scrub = None;
+        self.fingerprint = None;
         let _no_vacuum = readers.lock_for_writing()?;
         readers.exclusively(|| {
             self.writer.take().map(Writer::close).transpose()?;
@@ -296,7 +297,8 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
 
 impl<S> Drop for SqlMachine<S> {
     fn drop(&mut self) {
-        (self.scrub, self.fingerprint) = (None, None);
+        self.scrub = None;
+        self.fingerprint = None;
         *lock(&self.readers.is_open) = false;
         // The last connection to close moves the WAL into the database. If that fails, the next start
         // recovers it.

@@ -85,7 +85,8 @@ impl Transaction {
     pub(super) async fn leave<R>(&mut self) -> sqlx::Result<Option<Error<R>>> {
         {
             let mut hooks = self.connection.hooks();
-            (hooks.caller, hooks.now_ms) = (Caller::Adapter, None);
+            hooks.caller = Caller::Adapter;
+            hooks.now_ms = None;
         }
         match mem::replace(&mut self.status, Status::Idle) {
             Status::Idle if self.connection.has_deferred_violations()? => Ok(Some(Error::foreign_key())),

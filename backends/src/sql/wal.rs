@@ -74,7 +74,8 @@ impl Wal {
         let bytes = connection.hooks().wal_pages * self.page_bytes;
         if bytes < self.blocked_at_bytes.max(self.started_at_bytes) {
             // SQLite has reset the WAL.
-            (self.blocked_at_bytes, self.started_at_bytes) = (0, 0);
+            self.blocked_at_bytes = 0;
+            self.started_at_bytes = 0;
         }
         let mut limit = readers.options.max_wal_bytes;
         let is_copying = readers.copies.load(Ordering::Relaxed) > 0;

@@ -36,18 +36,22 @@ pub(crate) fn is_stopping(cluster: &Cluster, services: &Services) -> bool {
 pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKind, status: &mut FullReport) {
     let (report, settings, usage) = (&mut status.report, &cluster.settings, &services.quota.usage);
     if cluster.node.get().is_none() {
-        (report.cluster_id, report.storage) = (settings.cluster.clone(), settings.storage.clone());
+        report.cluster_id.clone_from(&settings.cluster);
+        report.storage.clone_from(&settings.storage);
         report.uptime_seconds = services.started.elapsed().as_secs();
         report.alarms.extend(cluster.directory.tls().alarms());
         report.stopping = is_stopping(cluster, services);
         report.ready &= !report.stopping;
     }
     report.alarms.extend(cluster.clock.alarm().into_iter().chain(services.auth.warning()));
-    (report.level, report.level_obstacle) = (cluster.version.active().0, cluster.version.blocker());
-    (report.resp, report.http) =
-        (cluster.directory.own_addresses(listener).resp, settings.addresses.http.clone());
-    (report.clients, report.disk) = (services.clients.len(), (usage.disk_free.get(), usage.disk_used.get()));
-    (report.traffic, report.leader_changes) = (services.traffic.recent(), cluster.view.leader_changes());
+    report.level = cluster.version.active().0;
+    report.level_obstacle = cluster.version.blocker();
+    report.resp = cluster.directory.own_addresses(listener).resp;
+    report.http.clone_from(&settings.addresses.http);
+    report.clients = services.clients.len();
+    report.disk = (usage.disk_free.get(), usage.disk_used.get());
+    report.traffic = services.traffic.recent();
+    report.leader_changes = cluster.view.leader_changes();
     status.extra.extend(cluster.value_store().map(|store| ("value_cache".into(), json!(store.report()))));
 }
 

@@ -159,7 +159,8 @@ impl Batch {
 
     /// Ends the batch, once all results are consumed.
     pub(crate) fn finish(&mut self) {
-        (self.mixed, self.has_heavy_writes) = (None, false);
+        self.mixed = None;
+        self.has_heavy_writes = false;
     }
 
     /// Frees the memory of a batch that has finished.

@@ -54,7 +54,9 @@ impl Application for Store {
 
     fn layout(&self) -> Layout {
         let mut layout = Layout::default();
-        (layout.groups, layout.is_sharded, layout.log) = (self.config.groups, self.config.sharded, "");
+        layout.groups = self.config.groups;
+        layout.is_sharded = self.config.sharded;
+        layout.log = "";
         layout.state = ValueDirectory::built_in_stores().collect();
         layout.peer_connections = open_files::peer_connections(&self.config);
         layout

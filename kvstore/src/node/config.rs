@@ -217,10 +217,13 @@ impl Config {
     /// The settings for [`paxos_server::Server`].
     pub(crate) fn for_server(&self) -> paxos_server::Config {
         let mut config = paxos_server::Config::new(self.id, &self.data_dir);
-        (config.node, config.http, config.tls_http) = (self.node(), self.http.clone(), self.tls.http.clone());
-        (config.advertise_http, config.certificates) =
-            (self.advertise_http.clone(), net::certificates().cloned());
-        (config.tls_peers, config.tls_peer_name) = (Some(self.tls.peers), self.tls.peer_name.clone());
+        config.node = self.node();
+        config.http.clone_from(&self.http);
+        config.tls_http.clone_from(&self.tls.http);
+        config.advertise_http.clone_from(&self.advertise_http);
+        config.certificates = net::certificates().cloned();
+        config.tls_peers = Some(self.tls.peers);
+        config.tls_peer_name.clone_from(&self.tls.peer_name);
         config.platform = Some(self.platform.clone());
         config
     }

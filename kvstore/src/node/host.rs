@@ -88,9 +88,17 @@ impl ShardHost for ReplicaHost {
 
     fn load(&self, group: GroupId, source: Source) -> Result<Self::Restored, Failure> {
         let mut machine = self.open_machine(group).map_err(Failure::error)?;
-        let (target, limit) =
-            ((group.0 as usize, &mut machine), (self.quota.memory.policy(), self.free_memory()));
-        restore::load_group(&self.config, source, self.cluster.shards, target, limit)?;
+        let policy = self.quota.memory.policy();
+        let free = self.free_memory();
+        restore::load_group(
+            &self.config,
+            source,
+            self.cluster.shards,
+            group.0 as usize,
+            &mut machine,
+            policy,
+            free,
+        )?;
         Ok(machine)
     }
 

@@ -47,8 +47,10 @@ pub(super) fn load_group(
     config: &Config,
     source: Source,
     shards: Shards,
-    (group, machine): (usize, &mut Sessions<Machine>),
-    (policy, free_bytes): (EvictionPolicy, u64),
+    group: usize,
+    machine: &mut Sessions<Machine>,
+    policy: EvictionPolicy,
+    free_bytes: u64,
 ) -> Result<()> {
     with_states(config, source, shards, Some(group), &Startup::default(), |mut states| {
         backup::begin_history(&mut states, config.platform.unix_time());

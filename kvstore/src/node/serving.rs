@@ -75,7 +75,8 @@ impl Serving {
             services.quota.memory.derive_limit();
         }
         let mut tls = NodeTls::new(starting.security.clone(), config.resp.is_none());
-        (tls.clients, tls.client_auth) = (addresses.tls_resp.clone(), config.tls.client_auth);
+        tls.clients.clone_from(&addresses.tls_resp);
+        tls.client_auth = config.tls.client_auth;
         cluster.directory.set_tls(tls);
         cluster.directory.set_zone(&config.automatic.zone);
         if let Some(address) = &addresses.sentinel {

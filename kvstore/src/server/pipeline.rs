@@ -417,7 +417,8 @@ impl Pipeline {
     async fn start_batch(&mut self, is_write: bool, read_keys: usize, io: &mut Io<'_>) -> bool {
         let is_flushed = self.flush(io).await;
         if is_flushed {
-            (self.is_write_batch, self.read_keys) = (is_write, read_keys);
+            self.is_write_batch = is_write;
+            self.read_keys = read_keys;
         }
         is_flushed
     }
@@ -560,7 +561,9 @@ impl Pipeline {
         }
         self.pending.clear();
         self.batch.finish();
-        (self.answered, self.read_keys, self.only_group) = (0, 0, None);
+        self.answered = 0;
+        self.read_keys = 0;
+        self.only_group = None;
         !io.session.is_closed()
     }
 

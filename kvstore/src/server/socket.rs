@@ -94,7 +94,8 @@ impl Socket {
 
     /// Moves the input to a buffer of its own size.
     pub(super) fn shrink_input(&mut self) {
-        (self.input, self.allocated) = (BytesMut::from(&self.input[..]), self.input.len());
+        self.allocated = self.input.len();
+        self.input = BytesMut::from(&self.input[..]);
     }
 
     /// Frees the unused parts of both buffers.

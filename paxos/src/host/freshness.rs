@@ -67,7 +67,8 @@ impl Freshness {
             return Some(Input::Cancel { token });
         }
         let token = next_token();
-        (self.requested_at, self.refresh) = (Some(now), Refresh::Requested(token));
+        self.requested_at = Some(now);
+        self.refresh = Refresh::Requested(token);
         Some(Input::Read { token })
     }
 
@@ -91,7 +92,8 @@ impl Freshness {
         if let Refresh::Applying(index) = self.refresh
             && (index <= applied || planted::is("fresh_before_applied"))
         {
-            (self.as_of, self.refresh) = (self.requested_at, Refresh::Done);
+            self.as_of = self.requested_at;
+            self.refresh = Refresh::Done;
         }
     }
 }

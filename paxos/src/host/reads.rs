@@ -174,7 +174,8 @@ impl Reads {
                 let result = query.run(machine, &mut answers);
                 let now = complete(cx, token, result.map(|()| &mut answers));
                 self.offload.note(now.since(budget.clock), now);
-                (budget.clock, self.direct_until) = (now, now.plus(MAX_READ_TIME));
+                budget.clock = now;
+                self.direct_until = now.plus(MAX_READ_TIME);
             } else {
                 cx.waiting.dequeue_read(token);
                 self.serial.insert(token);

@@ -151,7 +151,8 @@ impl<C> Waiting<C> {
     /// Queues the read to run once `slot` is applied. `lease` is the ballot of the lease that it relies on.
     pub(super) fn note_read_slot(&mut self, token: Token, slot: Slot, lease: Option<Ballot>) {
         if let Some(Waiter { read: Some(read), .. }) = self.waiters.get_mut(&token) {
-            (read.slot, read.lease) = (Some(slot), lease);
+            read.slot = Some(slot);
+            read.lease = lease;
             self.reads.insert((slot, token));
         }
     }

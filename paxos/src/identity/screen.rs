@@ -216,8 +216,10 @@ impl Screen {
 /// Whether a replica may obey a peer that has `claimed` an identity, or none. A replica without an identity relies
 /// on [`Contacts`](super::Contacts), like a new one.
 pub(crate) fn belongs_to_group(
-    (membership, identity): (&Membership, Option<GroupIdentity>),
-    (node, storage): (NodeId, StorageId),
+    membership: &Membership,
+    identity: Option<GroupIdentity>,
+    node: NodeId,
+    storage: StorageId,
     claimed: Option<GroupIdentity>,
 ) -> bool {
     identity.is_none() || claimed.map_or_else(|| membership.lists(node, storage), |it| Some(it) == identity)

@@ -155,7 +155,8 @@ impl HistogramSnapshot {
                 let inside = (wanted - below as f64) / (upto - below).max(1) as f64;
                 return if upper.is_finite() { lower + (upper - lower) * inside } else { lower };
             }
-            (lower, below) = (upper, upto);
+            lower = upper;
+            below = upto;
         }
         0.0
     }

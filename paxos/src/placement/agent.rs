@@ -167,7 +167,7 @@ impl Agent {
             Some(None) => ReplicaState::Running,
             Some(Some(_)) => ReplicaState::Halted,
         };
-        let step = steps::for_replica(entry, (own.node, own.storage), state);
+        let step = steps::for_replica(entry, own.node, own.storage, state);
         // A quarantined replica may have the only copy of some writes.
         let step = step.filter(|step| *step != ReplicaStep::Release || !self.node.is_quarantined(group));
         // A node that has left the cluster keeps what it has.

@@ -48,11 +48,13 @@ impl History {
                 self.downtime += now - self.since;
             }
             self.outages = self.outages.saturating_add((state == State::Down).into());
-            (self.state, self.since) = (state, now);
+            self.state = state;
+            self.since = now;
         }
         let (elapsed, probation) = (now - self.since, replace_after.max(SETTLING_TIME));
         if state == State::Current && elapsed >= probation {
-            (self.outages, self.downtime) = (0, Duration::ZERO);
+            self.outages = 0;
+            self.downtime = Duration::ZERO;
         }
         let settling = SETTLING_TIME.saturating_mul(2_u32.saturating_pow(self.outages.saturating_sub(1)));
         match state {
@@ -90,7 +92,8 @@ impl Observer {
     ) -> BTreeMap<NodeId, Health> {
         let (now, maintenance, mut healths) = (Instant::now(), node.maintenance(), BTreeMap::new());
         if now - self.next.1 >= ALLOWED_LAG {
-            (self.expected, self.next) = (self.next.0, (status.chosen, now));
+            self.expected = self.next.0;
+            self.next = (status.chosen, now);
         }
         self.members.retain(|member, _| status.membership.member(*member).is_some());
         for member in &status.membership.members {
@@ -105,7 +108,8 @@ impl Observer {
             let history = self.members.entry(member.node).or_insert_with(|| History::new(now));
             let mut health = history.observe(state, now, replace_after);
             if maintenance.contains_key(&member.node) {
-                (history.outages, history.downtime) = (0, Duration::ZERO);
+                history.outages = 0;
+                history.downtime = Duration::ZERO;
                 health = Health::Maintenance { is_down: state == State::Down };
             }
             healths.insert(member.node, health);

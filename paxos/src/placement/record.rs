@@ -238,7 +238,8 @@ impl Map {
             let (voters, version, fence) = (nodes.clone(), entry.version, entry.fence);
             *entry = GroupEntry { voters, version, fence, is_unconfirmed: true, ..GroupEntry::default() };
         }
-        (self.policy, self.is_disabled) = (policy, false);
+        self.policy = policy;
+        self.is_disabled = false;
         Ok(())
     }
 
@@ -258,7 +259,9 @@ impl Map {
                 self.policy.voters
             ));
         }
-        (self.nodes, self.waiting, self.is_disabled) = (BTreeMap::new(), None, true);
+        self.nodes = BTreeMap::new();
+        self.waiting = None;
+        self.is_disabled = true;
         Ok(())
     }
 
@@ -344,7 +347,10 @@ impl GroupEntry {
         self.unreleased.retain(|node| !voters.contains(node));
         self.original.retain(|node| voters.contains(node) || planted::is("placement_bootstraps_again"));
         self.preferred_leader.take_if(|node| !voters.contains(node));
-        (self.voters, self.version, self.fence, self.moving) = (voters, version, Some(fence), None);
+        self.voters = voters;
+        self.version = version;
+        self.fence = Some(fence);
+        self.moving = None;
         self.is_unconfirmed = false;
         Ok(())
     }

@@ -57,7 +57,8 @@ pub(super) enum LeaderStep {
 
 pub(super) fn for_replica(
     entry: &GroupEntry,
-    (node, storage): (NodeId, StorageId),
+    node: NodeId,
+    storage: StorageId,
     state: ReplicaState,
 ) -> Option<ReplicaStep> {
     let opening = || {

@@ -291,8 +291,8 @@ mod tests {
             // The first node is the leader.
             for state in (0..1_usize << (3 * members.len())).step_by(8) {
                 for (at, member) in members.iter_mut().enumerate() {
-                    (member.is_voter, member.health) =
-                        (state >> (3 * at) & 4 == 0, HEALTHS[state >> (3 * at) & 3]);
+                    member.is_voter = state >> (3 * at) & 4 == 0;
+                    member.health = HEALTHS[state >> (3 * at) & 3];
                 }
                 [1, 3, 5].into_iter().for_each(|voters| drop(converge(voters, members.clone())));
             }

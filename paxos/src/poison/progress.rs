@@ -99,7 +99,8 @@ impl Progress {
         if earlier.is_some_and(|earlier| earlier.cause == Cause::Stall) {
             attempt.cause = Cause::Stall;
         }
-        (self.suspect, self.has_paused) = (Some(attempt), false);
+        self.suspect = Some(attempt);
+        self.has_paused = false;
         Some(attempt)
     }
 

@@ -137,7 +137,8 @@ impl History {
         while self.bytes > capacity
             && let Some(oldest) = self.records.pop_front()
         {
-            (self.start, self.bytes) = (oldest.position, self.bytes - oldest.bytes());
+            self.start = oldest.position;
+            self.bytes -= oldest.bytes();
         }
     }
 

@@ -314,7 +314,7 @@ impl Service {
                     let responses = responses.clone();
                     let respond = move |response, slot| drop(responses.send((vec![response], slot)));
                     watches
-                        .start((id, query.into_vec().into(), after), respond)
+                        .start(id, query.into_vec().into(), after, respond)
                         .ok_or(io::ErrorKind::InvalidData)?;
                     continue;
                 }

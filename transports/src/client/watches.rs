@@ -99,7 +99,9 @@ impl Served {
     /// `None` if the client has broken the protocol.
     pub(super) fn start(
         &mut self,
-        (id, query, after): (u64, Bytes, Option<Cursor>),
+        id: u64,
+        query: Bytes,
+        after: Option<Cursor>,
         respond: impl FnOnce(Response, OwnedSemaphorePermit) + Send + 'static,
     ) -> Option<()> {
         while let Some(ended) = self.tasks.try_join_next() {

@@ -33,7 +33,8 @@ impl Strings {
 
     /// Adds all strings to the baseline.
     pub(super) const fn keep_all(&mut self) {
-        (self.kept, self.pinned) = (self.bytes.len(), self.bytes.len());
+        self.kept = self.bytes.len();
+        self.pinned = self.bytes.len();
     }
 
     /// Treats all current strings as live until the run ends, which saves the collector from tracking them.

@@ -29,15 +29,18 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
     for part in parts {
         match part {
             Part::Elements(elements) => {
-                (kind, count) = (1, count + elements.len());
+                kind = 1;
+                count += elements.len();
                 elements.iter().for_each(|element| string(&mut out, element));
             }
             Part::Members(members) => {
-                (kind, count) = (2, count + members.len());
+                kind = 2;
+                count += members.len();
                 members.iter().for_each(|member| string(&mut out, member));
             }
             Part::Scores(scores) => {
-                (kind, count) = (5, count + scores.len());
+                kind = 5;
+                count += scores.len();
                 for (member, score) in scores {
                     string(&mut out, &member);
                     out.put_f64_le(score);
@@ -48,7 +51,8 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
                 fields.extend(more);
             }
             part => {
-                (kind, version) = (19, STREAMS_WITH_COUNTS);
+                kind = 19;
+                version = STREAMS_WITH_COUNTS;
                 stream.add(part);
             }
         }
@@ -57,7 +61,8 @@ pub fn value(parts: Vec<Part>, dialect: Dialect) -> (Vec<u8>, u16) {
         count = fields.len();
         let earliest = fields.iter().filter_map(|field| field.deadline).min();
         if earliest.is_some() {
-            (kind, version) = (24, FIELDS_WITH_TTLS);
+            kind = 24;
+            version = FIELDS_WITH_TTLS;
         }
         write_fields(&mut out, &fields, earliest);
     }
@@ -141,7 +146,9 @@ impl Stream {
         match part {
             Part::Entry(id, fields) => self.entries.push((id, fields)),
             Part::Stream { last, added, deleted } => {
-                (self.last, self.added, self.deleted) = (last, added, deleted);
+                self.last = last;
+                self.added = added;
+                self.deleted = deleted;
             }
             Part::Group { name, last, read } => {
                 self.groups.push(Group { name, last, read, ..Group::default() });

@@ -50,8 +50,8 @@ impl BackupFormat for Backups {
             table.row(cells.iter().map(u64::to_string));
         }
         let mut summary = summary(header);
-        (summary.details, summary.json) =
-            (format!("{}\n{table}", lines.join("\n")).trim_end().into(), json.to_string());
+        summary.details = format!("{}\n{table}", lines.join("\n")).trim_end().into();
+        summary.json = json.to_string();
         Ok(summary)
     }
 
@@ -101,7 +101,8 @@ impl BackupFormat for Backups {
 
 fn summary(header: &Header) -> Summary {
     let mut summary = Summary::default();
-    (summary.id, summary.caveats) = (header.id.clone(), header.caveats.clone());
+    summary.id.clone_from(&header.id);
+    summary.caveats.clone_from(&header.caveats);
     summary.groups = header.groups.len().clamp(1, Shards::MAX_GROUPS.into()) as u16;
     summary.line =
         format!("{}, {} bytes, saved at {}", keys(header.keys()), header.bytes(), utc(header.taken_at));

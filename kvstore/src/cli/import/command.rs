@@ -135,7 +135,8 @@ async fn import(input: Input, client: &ClientOptions, mut staging: Option<Stagin
         }
     }
     let (mut report, outcome) = reader.await.map_err(Failure::error)?;
-    (report.imported, report.kept) = (report.imported.saturating_sub(target.kept), target.kept);
+    report.imported = report.imported.saturating_sub(target.kept);
+    report.kept = target.kept;
     if report.imported > 0
         && let Ok(Some(info)) = target.try_info().await
         && info.memory().is_some_and(|memory| memory.policy.evicts() && memory.excess(0) > 0)

@@ -130,7 +130,8 @@ pub(super) fn reopen_timed_out(attempts: &mut [Attempt], maybe_executed: &[bool]
         | Attempt::Rejected(_)
         | Attempt::Final(Err(WriteError::Proposal(ProposeError::Expired))) = attempt
         {
-            (*attempt, is_any) = (Attempt::Unknown, true);
+            *attempt = Attempt::Unknown;
+            is_any = true;
         }
     }
     is_any

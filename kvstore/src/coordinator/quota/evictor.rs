@@ -146,7 +146,8 @@ impl Evictor {
         let (mut candidates, mut revisions) = (Vec::new(), vec![0; samples.len()]);
         for (group, sample) in samples.into_iter().enumerate() {
             let Ok((sample, sweep, revision)) = sample else { continue };
-            (self.sweeps[replicas[group].index], revisions[group]) = (sweep, revision);
+            self.sweeps[replicas[group].index] = sweep;
+            revisions[group] = revision;
             candidates.extend(sample.into_iter().map(|candidate| (group, candidate)));
         }
 

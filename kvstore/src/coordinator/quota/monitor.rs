@@ -106,7 +106,8 @@ impl DataSize {
             && totals.iter().all(Option::is_some)
         {
             let sum = |field: fn(&Totals) -> u64| totals.iter().flatten().map(field).sum();
-            (self.totals.keys, self.totals.bytes) = (sum(|it| it.keys), sum(|it| it.bytes));
+            self.totals.keys = sum(|it| it.keys);
+            self.totals.bytes = sum(|it| it.bytes);
             self.measured = Some((Instant::now(), applied));
         }
     }

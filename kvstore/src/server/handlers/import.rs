@@ -297,7 +297,8 @@ fn partition(env: Env<'_>, args: Args<'_>) -> Result<(Vec<Vec<Bytes>>, bool), Re
             Some(group) => parts[group].extend(operands),
             None => parts.iter_mut().for_each(|part| part.extend(operands.clone())),
         }
-        (sequence, rest) = (sequence + 1, rest.skip(count));
+        sequence += 1;
+        rest = rest.skip(count);
     }
     Ok((parts, adds_data))
 }

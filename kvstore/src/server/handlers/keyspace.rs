@@ -64,7 +64,8 @@ fn check_masters(cx: &mut Context<'_>) -> HandlerResult {
     if !is_outdated {
         return Ok(());
     }
-    (cx.local.masters, cx.local.warned_at) = (None, Some(now));
+    cx.local.masters = None;
+    cx.local.warned_at = Some(now);
     Err(RequestError::ClusterDown("there is a new master: read the topology, and start again".into()))
 }
 
@@ -240,7 +241,8 @@ async fn keys(cx: &mut Context<'_>) -> HandlerResult {
         let pages = cursors.iter().map(|(group, cursor)| page(cx, *group, *cursor, options.clone()));
         let pages = try_join_all(pages).await?;
         for ((_, cursor), page) in cursors.iter_mut().zip(pages) {
-            (*cursor, count) = (page.next, count + page.keys.len());
+            *cursor = page.next;
+            count += page.keys.len();
             page.keys.iter().for_each(|key| write::bulk(&mut found, key));
         }
         if found.len() > MAX_REPLY_BYTES {

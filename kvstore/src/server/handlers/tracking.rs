@@ -29,7 +29,8 @@ pub(super) async fn tracking(cx: &mut Context<'_>) -> HandlerResult {
             b"REDIRECT" => {
                 let target = number::integer(rest.next().ok_or(Syntax)?).ok_or(NotAnInteger)?;
                 let target = u64::try_from(target).unwrap_or_default();
-                (options.redirect, target_node) = (Some(target), find_target(cx.env, target).await?);
+                target_node = find_target(cx.env, target).await?;
+                options.redirect = Some(target);
             }
             b"PREFIX" => prefixes.push(rest.next().ok_or(Syntax)?),
             b"BCAST" => broadcast = true,

@@ -57,7 +57,9 @@ impl Log {
         };
         if let Some(entry) = entries.newest_first.iter_mut().find(is_repeat) {
             entry.count += 1;
-            (entry.last_seen, entry.updated, entry.client) = (last_seen, updated, client);
+            entry.last_seen = last_seen;
+            entry.updated = updated;
+            entry.client = client;
             return;
         }
         let id = entries.next_id;

@@ -86,7 +86,9 @@ impl CommandSpec {
     pub(crate) fn listed(&self) -> (String, Command) {
         let mut command = self.command;
         if !self.subcommands.is_empty() && !self.takes(1) {
-            (command.flags, command.keys, command.group) = (Flags::NONE, Keys::NONE, "");
+            command.flags = Flags::NONE;
+            command.keys = Keys::NONE;
+            command.group = "";
         }
         (self.name.to_owned(), command)
     }

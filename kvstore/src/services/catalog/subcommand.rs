@@ -47,7 +47,8 @@ impl Subcommand {
 
     /// Declares the argument after its name as a key.
     pub(crate) const fn of_key(mut self, flags: Flags) -> Self {
-        (self.flags, self.keys) = (flags, Keys::between(2, 2, 1));
+        self.flags = flags;
+        self.keys = Keys::between(2, 2, 1);
         self
     }
 

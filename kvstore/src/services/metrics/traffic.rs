@@ -106,7 +106,8 @@ impl Meter {
             second.writes += if flags.has(Flags::WRITE) { rate } else { 0.0 };
             if recent.count > most_calls {
                 most_calls = recent.count;
-                (second.p50_ms, second.p99_ms) = (recent.quantile(0.5) * 1e3, recent.quantile(0.99) * 1e3);
+                second.p50_ms = recent.quantile(0.5) * 1e3;
+                second.p99_ms = recent.quantile(0.99) * 1e3;
             }
         }
         second

@@ -90,7 +90,8 @@ impl Relay {
         if !is_due {
             return self.for_each_link(&mut state, |_, _| 0);
         }
-        (state.checkpoints_due, state.checkpoint_at) = (state.checkpoints_due.saturating_sub(1), Some(now));
+        state.checkpoints_due = state.checkpoints_due.saturating_sub(1);
+        state.checkpoint_at = Some(now);
         let (incarnation, published) = (node.incarnation(), state.published);
         self.for_each_link(&mut state, |peer, link| {
             let since_drop = link.dropped_at.map(|at| now.saturating_duration_since(at));

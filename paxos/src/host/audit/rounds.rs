@@ -107,18 +107,23 @@ impl Rounds {
     /// has no digest.
     pub(super) fn skip(&mut self, now: Time) {
         self.affordable_at = self.affordable_at.max(now.plus(INTERVAL));
-        (self.request_at, self.requested_for) = (None, None);
-        (self.has_advanced, self.is_urgent) = (false, false);
+        self.request_at = None;
+        self.requested_for = None;
+        self.has_advanced = false;
+        self.is_urgent = false;
         self.differing.clear();
     }
 
     /// The state was replaced, so it must be verified again.
     pub(super) const fn reverify(&mut self, now: Time) {
-        (self.request_at, self.backoff) = (Some(now.plus(MIN_PAUSE)), MIN_PAUSE);
+        self.request_at = Some(now.plus(MIN_PAUSE));
+        self.backoff = MIN_PAUSE;
     }
 
     pub(super) const fn request_urgently(&mut self, now: Time) {
-        (self.request_at, self.backoff, self.is_urgent) = (Some(now), MIN_PAUSE, true);
+        self.request_at = Some(now);
+        self.backoff = MIN_PAUSE;
+        self.is_urgent = true;
     }
 
     /// If a request for a round is due, returns the leader to send it to and whether it is urgent.
@@ -144,7 +149,8 @@ impl Rounds {
     /// Records the start of a round. Returns whether the digest is needed now, because the round's slot
     /// equals `queued`, the last slot given to the machine.
     pub(super) fn on_start(&mut self, now: Time, round: Round, queued: Slot) -> bool {
-        (self.requested_for, self.has_advanced) = (None, false);
+        self.requested_for = None;
+        self.has_advanced = false;
         self.earliest = now.plus(MIN_PAUSE);
         self.affordable_at = self.affordable_at.max(now.plus(INTERVAL));
         if round.slot > queued {

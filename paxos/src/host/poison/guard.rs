@@ -282,7 +282,8 @@ impl Guard {
         if cause == Cause::Error && error.is_outdated() {
             // No command is at fault, so the next start must not count this attempt as a failure.
             let mut state = lock(&self.state);
-            (state.running, state.progress.attempt) = (None, None);
+            state.running = None;
+            state.progress.attempt = None;
             drop(state);
             self.save_progress();
             return error;
@@ -291,7 +292,8 @@ impl Guard {
         let has_stalled = lock(&self.state).running.is_some_and(|(_, took)| took >= STALL);
         let Some(place) = self.record(if has_stalled { Cause::Stall } else { cause }) else { return error };
         let mut state = lock(&self.state);
-        (state.running, state.reached) = (None, state.reached.max(place.first.previous()));
+        state.running = None;
+        state.reached = state.reached.max(place.first.previous());
         let error = MachineError(format!("{} (while applying {place})", error.0));
         let suspects = commands.iter().filter(|it| place.covers(it.slot, it.id)).cloned().collect();
         let (slot, description) = (place.first, error.to_string());

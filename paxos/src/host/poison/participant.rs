@@ -41,7 +41,7 @@ impl Participant {
         claimed: Option<GroupIdentity>,
         message: SkipMessage,
     ) -> Reaction {
-        let is_trusted = belongs_to_group((&self.membership, self.identity), (from, storage), claimed);
+        let is_trusted = belongs_to_group(&self.membership, self.identity, from, storage, claimed);
         let mut reaction = Reaction::default();
         match message {
             SkipMessage::Request(request) if is_trusted => {

@@ -48,7 +48,9 @@ impl Completions {
     }
 
     fn add(&mut self, count: usize, took: Duration, now: Time) {
-        (self.count, self.fastest, self.last) = (self.count + count, self.fastest.min(took), now);
+        self.count += count;
+        self.fastest = self.fastest.min(took);
+        self.last = now;
     }
 
     /// Updates the limiter. Returns the new limit, if it has set one.
@@ -57,7 +59,8 @@ impl Completions {
             return None;
         }
         let limit = self.limiter.completed(admission, self.last, self.count, self.fastest);
-        (self.count, self.fastest) = (0, Duration::MAX);
+        self.count = 0;
+        self.fastest = Duration::MAX;
         limit
     }
 }

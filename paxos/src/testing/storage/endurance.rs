@@ -82,7 +82,8 @@ impl Endurance {
                 ops.sort_by_key(crate::WriteOp::group);
                 opened.write(core::mem::take(&mut ops)).await?;
                 let peak = &mut peaks[usize::from(number >= entries / 2)];
-                (*peak, batched) = (consumed().max(*peak), 0);
+                *peak = consumed().max(*peak);
+                batched = 0;
                 self.holds(&mut opened, group, *trimmed + 1).await?;
             }
         }

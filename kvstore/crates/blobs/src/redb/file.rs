@@ -139,7 +139,8 @@ impl Unwritten {
 
     /// `len` is a multiple of the page size.
     fn set_len(&mut self, len: u64) {
-        (self.len, self.disk_len) = (len, self.disk_len.min(len));
+        self.len = len;
+        self.disk_len = self.disk_len.min(len);
         self.pages.retain(|page, _| *page < len);
     }
 }

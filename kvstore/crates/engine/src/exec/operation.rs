@@ -250,18 +250,22 @@ impl Operation {
 
     /// Exposes the operation to clients as a command. See [`Command`] for the parameters.
     pub(crate) const fn named(mut self, name: &'static str, arity: isize, keys: Keys) -> Self {
-        (self.command.name, self.command.arity, self.command.keys) = (name, arity, keys);
+        self.command.name = name;
+        self.command.arity = arity;
+        self.command.keys = keys;
         self
     }
 
     /// The same operation under another name.
     pub(crate) const fn alias(mut self, name: &'static str) -> Self {
-        (self.command.name, self.is_alias) = (name, true);
+        self.command.name = name;
+        self.is_alias = true;
         self
     }
 
     pub(crate) const fn documented(mut self, group: &'static str, summary: &'static str) -> Self {
-        (self.command.group, self.command.summary) = (group, summary);
+        self.command.group = group;
+        self.command.summary = summary;
         self
     }
 

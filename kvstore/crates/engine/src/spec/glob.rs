@@ -34,7 +34,8 @@ pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut u64) -> Option<bo
         match &mut retry {
             Some((after_star, from)) if *from < text.len() => {
                 *from += 1;
-                (at_pattern, at_text) = (*after_star, *from);
+                at_pattern = *after_star;
+                at_text = *from;
             }
             _ => return Some(false),
         }

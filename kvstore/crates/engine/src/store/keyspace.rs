@@ -227,7 +227,8 @@ impl Keyspace {
 
     /// Copies the clock and the revision from another database.
     pub(crate) fn copy_clock_from(&mut self, other: &Self) {
-        (self.clock, self.revision) = (other.clock, other.revision);
+        self.clock = other.clock;
+        self.revision = other.revision;
     }
 
     /// An empty keyspace with the same clock, revision, string layout and disk.

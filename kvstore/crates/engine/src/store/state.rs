@@ -275,7 +275,8 @@ impl Store {
     }
 
     pub(crate) fn set_clock_and_revision(&mut self, clock: u64, revision: u64) {
-        (self.space.clock, self.space.revision) = (clock, revision);
+        self.space.clock = clock;
+        self.space.revision = revision;
         self.others.values_mut().for_each(|other| other.copy_clock_from(&self.space));
     }
 

@@ -197,7 +197,9 @@ fn raise_sparse(mut runs: Vec<u8>, index: usize, value: u8) -> Option<Vec<u8>> {
         if index < first + run.registers {
             break (run, bytes);
         }
-        (before, at, first) = (at, at + bytes, first + run.registers);
+        before = at;
+        at += bytes;
+        first += run.registers;
     };
     let mut parts = Vec::new();
     Run { registers: index - first, ..run }.write_to(&mut parts);

@@ -25,7 +25,8 @@ impl Subsequence {
                 let above = *length;
                 *length = if byte == other_byte { before + 1 } else { above.max(left) };
                 drop_first[at / 64] |= u64::from(above > left) << (at % 64);
-                (before, left) = (above, *length);
+                before = above;
+                left = *length;
                 at += 1;
             }
         }
@@ -39,7 +40,8 @@ impl Subsequence {
         while row > 0 && column > 0 {
             let (last_row, last_column) = (row, column);
             while row > 0 && column > 0 && one[row - 1] == other[column - 1] {
-                (row, column) = (row - 1, column - 1);
+                row -= 1;
+                column -= 1;
             }
             if row < last_row {
                 matches.push((row..last_row, column..last_column));
@@ -82,7 +84,8 @@ mod tests {
             let (mut row, mut column, mut length) = (one.len(), other.len(), 0);
             for (in_one, in_other) in matches {
                 prop_assert!(in_one.end <= row && in_other.end <= column);
-                (row, column) = (in_one.start, in_other.start);
+                row = in_one.start;
+                column = in_other.start;
                 length += in_one.len() as u64;
                 prop_assert_eq!(&one[in_one], &other[in_other]);
             }

@@ -389,7 +389,8 @@ mod tests {
                     next = Some(cursor);
                     return Choice::Stop;
                 }
-                (last, count) = (cursor, count + 1);
+                last = cursor;
+                count += 1;
                 Choice::Take(())
             });
             found.extend(page.map(|(member, score)| (member.to_vec(), score)));

@@ -174,7 +174,7 @@ pub(super) fn format(m: &mut Machine<'_>, arguments: Arguments) -> Result<usize,
             return Err(wrong_argument(m, place, "no value"));
         }
         let written = out.len();
-        write(m, &mut out, &form, conversion, (arguments, place))?;
+        write(m, &mut out, &form, conversion, arguments, place)?;
         m.heap.budget.bytes(literal + out.len() - written)?;
         m.heap.budget.steps(10)?;
     }
@@ -188,7 +188,8 @@ fn write(
     out: &mut Vec<u8>,
     form: &Form,
     conversion: u8,
-    (arguments, place): (Arguments, usize),
+    arguments: Arguments,
+    place: usize,
 ) -> Result<(), Fault> {
     match conversion {
         b'd' | b'i' | b'u' | b'x' | b'X' | b'o' => {

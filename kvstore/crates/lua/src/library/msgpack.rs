@@ -37,7 +37,7 @@ fn write(m: &mut Machine<'_>, out: &mut Vec<u8>, value: Value, depth: usize) -> 
         Value::Boolean(yes) => out.push(if yes { 0xc3 } else { 0xc2 }),
         Value::Number(number) => write_number(out, number),
         Value::String(text) => {
-            write_length(out, text.len(), (0xa0, 31), [Some(0xd9), Some(0xda), Some(0xdb)]);
+            write_length(out, text.len(), 0xa0, 31, [Some(0xd9), Some(0xda), Some(0xdb)]);
             m.heap.budget.bytes(text.len())?;
             out.extend_from_slice(m.heap.strings.get(text));
             return Ok(());
@@ -58,9 +58,9 @@ fn write_table(m: &mut Machine<'_>, out: &mut Vec<u8>, table: TableId, depth: us
     let length = m.heap.table(table).iter().count();
     let is_array = m.heap.table(table).is_array_of(length);
     if is_array {
-        write_length(out, length, (0x90, 15), [None, Some(0xdc), Some(0xdd)]);
+        write_length(out, length, 0x90, 15, [None, Some(0xdc), Some(0xdd)]);
     } else {
-        write_length(out, length, (0x80, 15), [None, Some(0xde), Some(0xdf)]);
+        write_length(out, length, 0x80, 15, [None, Some(0xde), Some(0xdf)]);
     }
     let mut place = 0;
     while let Some((key, value, next)) = m.heap.table(table).item_from(place) {
@@ -76,7 +76,7 @@ fn write_table(m: &mut Machine<'_>, out: &mut Vec<u8>, table: TableId, depth: us
 
 /// Writes a length in the shortest encoding: in the low bits of the marker byte `first` if `length <= most`,
 /// and otherwise as an 8-, 16- or 32-bit integer after the matching marker from `others`.
-fn write_length(out: &mut Vec<u8>, length: usize, (first, most): (u8, usize), others: [Option<u8>; 3]) {
+fn write_length(out: &mut Vec<u8>, length: usize, first: u8, most: usize, others: [Option<u8>; 3]) {
     match others {
         _ if length <= most => out.push(first | length as u8),
         [Some(other), ..] if length <= 0xff => out.extend([other, length as u8]),

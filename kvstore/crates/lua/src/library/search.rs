@@ -162,7 +162,8 @@ pub(super) fn substitute(m: &mut Machine<'_>, arguments: Arguments) -> Result<us
         } else {
             let value = m.buffering(out.len(), |m| look_up(m, text, &found, replacement))?;
             // The callback may have moved the strings.
-            (text, pattern) = (check::text(m, arguments, 0)?, check::text(m, arguments, 1)?);
+            text = check::text(m, arguments, 0)?;
+            pattern = check::text(m, arguments, 1)?;
             append_value(m, &mut out, value, text.slice(found.from, found.to))?;
         }
         copied = found.to;

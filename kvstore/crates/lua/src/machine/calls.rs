@@ -48,7 +48,8 @@ pub(crate) fn call_back(m: &mut Machine<'_>, arguments: usize) -> Result<usize, 
         (m.dispatch)(m)?;
     }
     m.nested -= 1;
-    (m.next, m.running) = (next, running);
+    m.next = next;
+    m.running = running;
     Ok(m.thread.open)
 }
 
@@ -67,7 +68,9 @@ pub(crate) fn protect(
     };
     m.thread.frames.truncate(frames);
     m.thread.stack.truncate(stack);
-    (m.next, m.running, m.nested) = (next, running, nested);
+    m.next = next;
+    m.running = running;
+    m.nested = nested;
     Ok(Err(error))
 }
 

@@ -30,7 +30,10 @@ pub(crate) fn resume(
     let (next, running, nested, coroutine) = (m.next, m.running, m.nested, m.coroutine);
     m.coroutine = Some(Coroutine { thread: id, nested: nested + 1 });
     let outcome = resume_with(m, status, arguments);
-    (m.next, m.running, m.nested, m.coroutine) = (next, running, nested, coroutine);
+    m.next = next;
+    m.running = running;
+    m.nested = nested;
+    m.coroutine = coroutine;
     std::mem::swap(&mut m.thread, m.heap.thread_mut(id));
     let resumed = m.heap.thread_mut(id);
     let result = match outcome {

@@ -75,7 +75,9 @@ impl Progress {
     /// Records the ID of the stream that a shard's link carries, or `None` if the link is down.
     pub(super) fn set_link(&mut self, shard: usize, replication_id: Option<String>) {
         let shard = &mut self.shards[shard];
-        (shard.replication_id, shard.latest, shard.quiet_since) = (replication_id, None, None);
+        shard.replication_id = replication_id;
+        shard.latest = None;
+        shard.quiet_since = None;
     }
 
     pub(super) fn record_applied(&mut self, shard: usize, applied: Applied) {
@@ -93,7 +95,8 @@ impl Progress {
         let shard = &mut self.shards[shard];
         // The offsets of another stream, such as that of a restarted source, are not comparable.
         if shard.replication_id.as_ref() != Some(&sample.replication_id) {
-            (shard.latest, shard.quiet_since) = (None, None);
+            shard.latest = None;
+            shard.quiet_since = None;
             return;
         }
         if Some(sample.offset) > shard.backlog.back().map(|(_, offset)| *offset).or(shard.applied) {

@@ -332,7 +332,8 @@ mod tests {
         let mut changed = all;
         changed[1].alarms.push("full".into());
         check(&changed, Health::Warning, "3 of 3 voters are up, 1 failure is tolerated; but node 2: full");
-        (changed[2].groups[0].in_sync, changed[2].groups[0].out_of_sync) = (false, Some("slow".into()));
+        changed[2].groups[0].in_sync = false;
+        changed[2].groups[0].out_of_sync = Some("slow".into());
         check(
             &changed,
             Health::Warning,

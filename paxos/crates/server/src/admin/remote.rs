@@ -228,7 +228,8 @@ impl Admin {
         let (mut whole, mut to) = self.download_shard(GROUP, to).await?;
         for group in 2..=count {
             let (part, rest) = self.download_shard(GroupId(group.into()), to).await?;
-            (whole, to) = (whole.merge(part), rest);
+            whole = whole.merge(part);
+            to = rest;
         }
         Ok(whole)
     }

@@ -95,7 +95,8 @@ impl Catalog {
         let mut range = Range { first: base.last, last: base.last, from: base.time, to: base.time };
         for segment in self.segments_after(base.last.previous()) {
             if segment.first <= range.last.next() {
-                (range.last, range.to) = (segment.last, range.to.max(segment.time));
+                range.last = segment.last;
+                range.to = range.to.max(segment.time);
             }
         }
         let reached = self.bases.iter().filter(|other| (range.first..=range.last).contains(&other.last));

@@ -104,7 +104,8 @@ impl Iterator for Entries {
                 Some(Ok(entry))
             }
             Ok(entry) => {
-                (self.last, self.excluded) = (self.done, Some(entry));
+                self.last = self.done;
+                self.excluded = Some(entry);
                 None
             }
             Err(error) => {

@@ -217,7 +217,8 @@ impl History {
                 header => header?.chosen.remove(&catalog.group),
             };
             if chosen == Some(range.last) {
-                (until, low) = (segment.time, middle + 1);
+                until = segment.time;
+                low = middle + 1;
             } else {
                 high = middle;
             }

@@ -52,7 +52,8 @@ pub struct BackupHeader {
 impl BackupHeader {
     pub(crate) fn new(
         program: Program,
-        (cluster, node): (String, NodeId),
+        cluster: String,
+        node: NodeId,
         groups: u16,
         group: GroupId,
         slot: Slot,
@@ -180,7 +181,8 @@ impl<R: Read> Reader<R> {
         if extend(self.checksum, &block) != checksum {
             return Err(damaged());
         }
-        (self.checksum, self.offset) = (checksum, offset + 8 + u64::from(length));
+        self.checksum = checksum;
+        self.offset = offset + 8 + u64::from(length);
         Ok(block)
     }
 }
@@ -264,7 +266,8 @@ fn read_parts(
         let failed =
             |error: io::Error| io::Error::new(error.kind(), format!("the part for group {group}: {error}"));
         let (part, next) = read(&mut from, group, Some(&whole)).map_err(failed)?;
-        (whole, flow) = (whole.merge(part), next);
+        whole = whole.merge(part);
+        flow = next;
     }
     if flow.is_continue() && from.read(&mut [0])? > 0 {
         return Err(invalid("it has unexpected data after its end"));

@@ -112,7 +112,8 @@ fn params(name: &str, hosts: &[&str], days: u32) -> Result<CertificateParams, rc
     params.distinguished_name.push(DnType::CommonName, name);
     let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     // Backdated, to tolerate clock skew.
-    (params.not_before, params.not_after) = ((now - day).into(), (now + day * days).into());
+    params.not_before = (now - day).into();
+    params.not_after = (now + day * days).into();
     Ok(params)
 }
 

@@ -81,7 +81,8 @@ fn subcommand_path(mut command: &Command, arguments: &[OsString]) -> String {
     let mut path = command.get_name().to_owned();
     for argument in arguments.iter().skip(1) {
         if let Some(subcommand) = command.find_subcommand(argument) {
-            (path, command) = (format!("{path} {}", subcommand.get_name()), subcommand);
+            path = format!("{path} {}", subcommand.get_name());
+            command = subcommand;
         }
     }
     path

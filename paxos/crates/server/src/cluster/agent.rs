@@ -50,7 +50,7 @@ pub(super) async fn run(setup: &Setup, LocalNode(local): &LocalNode, groups: &[G
         agent.healths = healths;
         let zones = join_all(status.membership.members.iter().map(|member| agent.zone_of(member))).await;
         agent.zones = zones.into_iter().flatten().collect();
-        agent.act(policy, (first, &status.membership), others, line).await;
+        agent.act(policy, first, &status.membership, others, line).await;
     }
 }
 
@@ -89,7 +89,7 @@ impl Agent<'_> {
     }
 
     /// Completes the previous step in the `others`, or else takes the next one in the first group.
-    async fn act(&self, policy: Policy, (first, now): (&Group, &Membership), others: &[Group], line: &Line) {
+    async fn act(&self, policy: Policy, first: &Group, now: &Membership, others: &[Group], line: &Line) {
         let members: Vec<_> = now.members.iter().filter_map(|member| self.describe(member)).collect();
         let is_stable = |node| members.iter().any(|it| it.id == node && it.health == Health::Stable);
         let following =

@@ -226,7 +226,9 @@ async fn overview(State(node): Node, headers: HeaderMap) -> Json<Value> {
     let (usage, history) = running.page_data(&own.report).await;
     let fetch = |other, timeout| running.report_of(local, other, &headers, timeout);
     let mut overview = http::overview(local.0.program, own.report, fetch).await;
-    (overview["usage"], overview["history"], overview["placement"]) = (usage, history, json!(own.placement));
+    overview["usage"] = usage;
+    overview["history"] = history;
+    overview["placement"] = json!(own.placement);
     Json(overview)
 }
 

@@ -159,7 +159,8 @@ impl Starting {
 
     fn placement_config(&self) -> placement::Config {
         let mut config = placement::Config::default();
-        (config.home, config.zone) = (crate::shards::HOME, self.setup.config.automatic.zone.clone());
+        config.home = crate::shards::HOME;
+        config.zone.clone_from(&self.setup.config.automatic.zone);
         config
     }
 }

@@ -193,7 +193,7 @@ impl Start<'_> {
         // The directory stays locked while this runs, even if the start is cancelled.
         let (claim, layout, startup) = (Arc::clone(claim), self.layout.clone(), self.startup.clone());
         let open = move || {
-            let opened = open_directory(&setup, &manifest, (&claim, &layout), &startup, &mut *application);
+            let opened = open_directory(&setup, &manifest, &claim, &layout, &startup, &mut *application);
             // No other node has seen the new cluster id, so the next attempt may use another file.
             if opened.is_err() && is_new && is_loading && claim.discard_unfinished_restore(&layout).is_ok() {
                 let _ = fs::remove_file(Manifest::path(setup.program, &claim.root));
@@ -273,7 +273,7 @@ impl Start<'_> {
         let backups = Arc::clone(&setup.backups);
         let time_of = Box::new(move |command: &ApplyCommand| backups.time_of(command));
         let archiver =
-            Archiver::new((store, &setup.config.archive), described, node, platform, is_provisional, time_of);
+            Archiver::new(store, &setup.config.archive, described, node, platform, is_provisional, time_of);
         let _ = local.0.archiver.set(archiver);
         Ok(())
     }
@@ -293,7 +293,8 @@ pub(super) fn url(
 fn open_directory<R: Clone + Send + Sync + 'static>(
     setup: &Setup,
     manifest: &Manifest,
-    (claim, layout): (&Claim, &Layout),
+    claim: &Claim,
+    layout: &Layout,
     startup: &Startup,
     application: &mut dyn Application<Replica = R>,
 ) -> Result<(Stores, bool)> {

@@ -72,9 +72,11 @@ impl<R: Clone + Send + Sync + 'static> Application for Witness<R> {
 
     fn tune(&self, config: &mut paxos::node::Config) {
         let share = (QUEUE_BYTES / usize::from(self.groups)).max(2 << 20);
-        (config.max_inbox_bytes, config.max_write_bytes) = (share, QUEUE_BYTES / 2);
+        config.max_inbox_bytes = share;
+        config.max_write_bytes = QUEUE_BYTES / 2;
         let replica = &mut config.replica;
-        (replica.max_window_bytes, replica.max_peer_inflight_bytes) = (2 * share, share);
+        replica.max_window_bytes = 2 * share;
+        replica.max_peer_inflight_bytes = share;
         replica.max_cache_bytes = 0;
     }
 

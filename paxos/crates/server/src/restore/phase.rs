@@ -69,7 +69,10 @@ impl Record {
     pub(crate) const fn finish(&mut self, phase: Phase) {
         match phase {
             Phase::Loading => self.done = true,
-            Phase::AwaitingMajority => (self.done, self.is_only_copy) = (true, false),
+            Phase::AwaitingMajority => {
+                self.done = true;
+                self.is_only_copy = false;
+            }
             Phase::Copying => self.is_copied = true,
             Phase::CatchingUp | Phase::Complete => {}
         }

@@ -164,7 +164,8 @@ impl<M: Machines> Replay<M> {
         if !skipped.is_empty() {
             self.apply(Vec::new())?;
         }
-        (self.reached.slot, self.reached.time) = (slot, time);
+        self.reached.slot = slot;
+        self.reached.time = time;
         self.reached.commands += commands.len() as u64;
         self.run_bytes += commands.iter().map(|command| command.payload.len()).sum::<usize>();
         self.run.extend(commands);

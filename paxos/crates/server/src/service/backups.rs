@@ -64,13 +64,8 @@ impl Backups {
             };
             let found = salvage.most_recent(group, open, |machine| machine).await?;
             let Directory { cluster, owner, .. } = &directories[found.index];
-            let mut header = BackupHeader::new(
-                program,
-                (cluster.clone(), owner.node),
-                groups,
-                group,
-                found.state.applied(),
-            );
+            let mut header =
+                BackupHeader::new(program, cluster.clone(), owner.node, groups, group, found.state.applied());
             header.caveats = found.caveats;
             header.caveats.extend(headers.is_empty().then(|| salvage.caveat()));
             file::write(&mut to, &header, found.state.snapshot()?)?;

@@ -233,8 +233,9 @@ async fn save_backup(
         }
         None => replica.freeze().await?,
     };
-    let (origin, group) = ((node.cluster.clone(), node.owner.node), replica.group().id());
-    let mut header = BackupHeader::new(node.program, origin, service.groups, group, slot);
+    let group = replica.group().id();
+    let mut header =
+        BackupHeader::new(node.program, node.cluster.clone(), node.owner.node, service.groups, group, slot);
     header.caveats.extend(poison.map(|poison| poison_caveat(group, &poison)));
     Ok(stream::send(header, state, permit))
 }

@@ -298,7 +298,8 @@ async fn released<T, E: fmt::Display>(open: impl Fn() -> Result<T, E>, is_busy: 
 
 fn config() -> Config {
     let mut config = Config::default();
-    (config.replica.snapshot_entries, config.replica.keep_entries) = (16, 4);
+    config.replica.snapshot_entries = 16;
+    config.replica.keep_entries = 4;
     config.replica.max_laggard_entries = 0;
     // Otherwise thousands of concurrent commands would fill only a few entries.
     config.replica.max_batch_commands = 4;

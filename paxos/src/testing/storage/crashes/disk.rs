@@ -164,7 +164,7 @@ impl Disk {
     pub(super) fn apply(&mut self, event: &Event) {
         match event {
             Event::Open { handle, path, truncate, append, sync } => {
-                self.open(*handle, path, *truncate, (*append, *sync));
+                self.open(*handle, path, *truncate, *append, *sync);
             }
             Event::Duplicate { handle, copy } => {
                 if let Some(opened) = self.handles.get(handle).copied() {
@@ -215,7 +215,7 @@ impl Disk {
         self.handles.get(&handle).and_then(|opened| self.opened.get_mut(*opened))
     }
 
-    fn open(&mut self, handle: Handle, path: &Path, truncate: bool, (append, sync): (bool, bool)) {
+    fn open(&mut self, handle: Handle, path: &Path, truncate: bool, append: bool, sync: bool) {
         let entry = *self.names.entry(path.to_path_buf()).or_insert_with(|| {
             self.files.push(File::default());
             Entry::File(self.files.len() - 1)

@@ -78,7 +78,8 @@ pub(crate) fn check_reply_lengths(ctx: &Context<'_>, lengths: impl Iterator<Item
 fn check_limit(ctx: &Context<'_>, lengths: impl Iterator<Item = usize>) -> Outcome<usize> {
     let (mut count, mut bytes) = (0, 0);
     for len in lengths {
-        (count, bytes) = (count + 1, bytes + len + FRAME_BYTES);
+        count += 1;
+        bytes += len + FRAME_BYTES;
     }
     check_reply_bytes(ctx, bytes, |max| {
         format!("the result would have {bytes} bytes, it may have {max}; ask for less at once")

@@ -185,7 +185,9 @@ impl<'a> Search<'a> {
         }
         let polygon = Polygon((0..count).map(|_| parse_point(operands)).collect::<Outcome<_>>()?);
         let center = polygon.center();
-        (self.center, self.shape, self.polygon) = (Some(center), Some(polygon.bounds(center)), Some(polygon));
+        self.center = Some(center);
+        self.shape = Some(polygon.bounds(center));
+        self.polygon = Some(polygon);
         Ok(true)
     }
 

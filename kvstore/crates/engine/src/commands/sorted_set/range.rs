@@ -148,7 +148,8 @@ impl<'a> Query<'a> {
                 with_scores = true;
             } else if is(option, "LIMIT") && operands.clone().nth(1).is_some() {
                 let mut number = || integer(operands.required()?);
-                (offset, limit) = (number()?, number()?);
+                offset = number()?;
+                limit = number()?;
             } else if is(option, "REV") && is_reversed.is_none() {
                 is_reversed = Some(true);
             } else if is(option, "BYLEX") && by.is_none() {

@@ -89,7 +89,8 @@ fn write_id_and_fields(reply: &mut BytesMut, entry: Entry<'_>) {
 pub(super) fn charge_entries(ctx: &Context<'_>, sizes: impl Iterator<Item = usize>) -> Outcome {
     let (mut count, mut bytes) = (0, 0);
     for size in sizes {
-        (count, bytes) = (count + 1, bytes + size);
+        count += 1;
+        bytes += size;
         check_reply_bytes(ctx, bytes, |max| {
             format!("the entries have more than {max} bytes, the most of one reply; ask for fewer with COUNT")
         })?;

@@ -138,7 +138,8 @@ impl Child {
             _ => false,
         };
         if is_merged {
-            (self.summary, self.is_sealed) = (self.summary.then(next.summary), false);
+            self.summary = self.summary.then(next.summary);
+            self.is_sealed = false;
         }
         is_merged
     }
@@ -378,7 +379,10 @@ pub(super) fn search<'a>(run: &'a [u8], key: &[u8]) -> (usize, usize, Option<Row
     let (mut rows, mut at, mut from) = (Run(run), 0, 0);
     while let Some(row) = rows.next() {
         match compare(row.key, key) {
-            Ordering::Less => (at, from) = (at + 1, run.len() - rows.0.len()),
+            Ordering::Less => {
+                at += 1;
+                from = run.len() - rows.0.len();
+            }
             Ordering::Equal => return (at, from, Some(row)),
             Ordering::Greater => break,
         }

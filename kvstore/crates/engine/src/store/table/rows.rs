@@ -105,7 +105,8 @@ impl<'a> Rows<'a> {
         while let Storage::Branch(children, pins) = rows.storage {
             let mut index = 0;
             while at >= children[index].summary.rows {
-                (at, index) = (at - children[index].summary.rows, index + 1);
+                at -= children[index].summary.rows;
+                index += 1;
             }
             pass(children, index, pins);
             rows = Self::of_child(&children[index], pins);

@@ -50,7 +50,8 @@ impl<'a> Cursor<'a> {
     fn visit<T>(&mut self, visit: impl FnOnce(Row<'_>, &Lease<'a>) -> T) -> Option<T> {
         self.left = self.left.checked_sub(1)?;
         if self.offset == self.leaf.len() {
-            (self.leaf, self.offset) = (self.path.step(Iterator::next)?.lease(), 0);
+            self.leaf = self.path.step(Iterator::next)?.lease();
+            self.offset = 0;
         }
         let bytes = &*self.leaf;
         let mut run = Run(&bytes[self.offset..]);

@@ -89,7 +89,8 @@ impl Index {
                 Some(damage) => io::Error::new(from.failure.unwrap_or(io::ErrorKind::InvalidData), damage),
                 None => io::Error::new(io::ErrorKind::Unsupported, error),
             })?;
-            (checkpoint, bytes) = (Some((header, content)), from.bytes);
+            checkpoint = Some((header, content));
+            bytes = from.bytes;
             saved = Saved { epoch: FIRST_EPOCH, segments, superseded: vec![root] };
         }
         let unused = stubs.numbers.iter().zip(&stubs.blobs).filter(|(_, blob)| blob.is_none());

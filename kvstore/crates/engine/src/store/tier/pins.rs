@@ -91,7 +91,8 @@ impl Pins {
     fn link(&self, span: Span) -> &Link {
         let (mut link, mut path) = (&self.root, span.path());
         while let Some(pin) = link.get().filter(|pin| pin.span != span) {
-            (link, path) = (&pin.children[path as usize & 1], path >> 1);
+            link = &pin.children[path as usize & 1];
+            path >>= 1;
         }
         link
     }

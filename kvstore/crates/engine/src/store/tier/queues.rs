@@ -313,7 +313,8 @@ impl Queues {
     fn discard(&mut self, index: u32) {
         self.unlink(index);
         let entry = &mut self.entries[index as usize];
-        (entry.bytes, entry.siblings) = (None, None);
+        entry.bytes = None;
+        entry.siblings = None;
         self.free.push(index);
     }
 
@@ -322,7 +323,9 @@ impl Queues {
         let last = std::mem::replace(&mut self.entries[queue as usize].previous, index);
         self.entries[last as usize].next = index;
         let entry = &mut self.entries[index as usize];
-        (entry.previous, entry.next, entry.queue) = (last, queue as u32, queue);
+        entry.previous = last;
+        entry.next = queue as u32;
+        entry.queue = queue;
         self.bytes[queue as usize] += entry.bytes.as_ref().map_or(0, size);
     }
 

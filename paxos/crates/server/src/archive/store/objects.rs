@@ -100,7 +100,8 @@ impl Store {
                 page.iter().filter_map(|it| parse(Listed { name: it.location.filename()?, bytes: it.size })),
             );
             let Some(last) = page.get(PAGE - 1) else { return Ok(all) };
-            (after, listing) = (last.location.clone(), Some(rest));
+            after = last.location.clone();
+            listing = Some(rest);
         }
     }
 

@@ -56,7 +56,8 @@ pub(crate) struct Archiver {
 impl Archiver {
     /// Archives those of the manifest's groups that `node` leads.
     pub(crate) fn new(
-        (store, config): (Store, &ArchiveConfig),
+        store: Store,
+        config: &ArchiveConfig,
         manifest: Manifest,
         node: &Arc<Node>,
         platform: Arc<dyn Platform>,

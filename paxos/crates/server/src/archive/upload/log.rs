@@ -262,7 +262,8 @@ impl Cursor {
         {
             header.digests.insert(slot, digest);
         }
-        (header.chosen, header.chosen_at) = (shared.chosen().await, shared.clock.now());
+        header.chosen = shared.chosen().await;
+        header.chosen_at = shared.clock.now();
         header.interval = shared.config.interval.as_millis() as u64;
         header.skips = Skips(source.group.skipped());
         header.position = self.subscription.position();

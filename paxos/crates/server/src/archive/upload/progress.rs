@@ -40,18 +40,21 @@ impl Progress {
     }
 
     pub(super) const fn continue_after(&mut self, point: Point) {
-        (self.uploaded, self.complete_after) = (Some(point), point.slot);
+        self.uploaded = Some(point);
+        self.complete_after = point.slot;
     }
 
     pub(super) fn add_segment(&mut self, end: Point, bytes: u64) {
-        (self.uploaded, self.log_error) = (Some(end), None);
+        self.uploaded = Some(end);
+        self.log_error = None;
         self.log_bytes += bytes;
         self.extend();
     }
 
     /// Records the result of a listing, which began when the log had been uploaded up to `expected`.
     pub(super) fn confirm(&mut self, restorable: Option<Point>, expected: Slot) {
-        (self.restorable, self.complete_after) = (restorable, self.complete_after.max(expected));
+        self.restorable = restorable;
+        self.complete_after = self.complete_after.max(expected);
         self.extend();
     }
 

@@ -95,7 +95,8 @@ impl Timeline {
 
     /// The slots after `slot` are late, until the node has [caught up](Self::caught_up) again.
     pub(super) const fn fell_behind(&mut self, slot: Slot) {
-        (self.is_prompt, self.prompt_upto) = (false, slot);
+        self.is_prompt = false;
+        self.prompt_upto = slot;
     }
 
     /// `None` if `slot` has not been noted yet.
