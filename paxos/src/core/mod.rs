@@ -169,6 +169,8 @@ pub use self::{
     report::{DurableState, HeartbeatState, IncarnationState, LogHash, Reported},
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
 };
+#[cfg(feature = "testing")]
+pub(crate) use self::{extension::Extension, requests::Endorsement};
 #[cfg(feature = "runtime")]
 pub(crate) use self::{tail::Tail, tombstone::Tombstone};
 use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};

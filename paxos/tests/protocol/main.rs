@@ -8,3 +8,4 @@ mod record;
 mod scenarios;
 mod sessions;
 mod simulation;
+mod spec;

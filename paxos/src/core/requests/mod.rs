@@ -13,13 +13,14 @@ mod transfers;
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
+pub(crate) use self::endorsement::Endorsement;
+pub(super) use self::read_rounds::ReadRounds;
 use self::{
     changes::{Asked, Draining},
     proposals::Proposals,
     reads::Reads,
     transfers::TransferRequest,
 };
-pub(super) use self::{endorsement::Endorsement, read_rounds::ReadRounds};
 use super::{Base, io::Token};
 use crate::types::{ChangeRejection, Incarnation, Membership, NodeId, Time};
 

@@ -57,6 +57,7 @@ Runs simulated clusters under faults and checks the protocol's invariants.
     --first          stop at the first failure
     --coverage       count rare events; exit with 1 if a protocol event occurred fewer than 10 times
     --paths          count the kinds of input, output, message and job; exit with 1 if one never occurred
+    --actions        count the steps of the specification; exit with 1 if an action never occurred
     --help           this text
 
 The last line is `N passed, M failed`; the exit code is 1 if a seed failed.";
@@ -109,6 +110,7 @@ struct Arguments {
     first: bool,
     coverage: bool,
     paths: bool,
+    actions: bool,
     shrink: bool,
     mode: Mode,
     sweep: Option<Vec<Case>>,
@@ -125,6 +127,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
         first: false,
         coverage: false,
         paths: false,
+        actions: false,
         shrink: false,
         mode: Mode::Tolerable,
         sweep: None,
@@ -157,6 +160,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--first" => args.first = true,
             "--coverage" => args.coverage = true,
             "--paths" => args.paths = true,
+            "--actions" => args.actions = true,
             _ => return Err(format!("unknown argument {word}")),
         }
     }
@@ -331,6 +335,12 @@ fn summary(args: &Arguments, mut totals: Totals, begin: Instant, is_on_disk: boo
             let is_missing = count == 0 && is_required(&path, is_on_disk);
             good &= !is_missing;
             println!("{count:>12}  {path}{}", if is_missing { ": never reached" } else { "" });
+        }
+    }
+    if args.actions {
+        for (action, count) in totals.coverage.steps.by_name() {
+            good &= count > 0;
+            println!("{count:>12}  {action}{}", if count == 0 { ": never reached" } else { "" });
         }
     }
     totals.failed.sort_by_key(|failure| failure.seed);

@@ -3,7 +3,7 @@
 use core::fmt::Write;
 use std::{string::String, vec::Vec};
 
-use super::paths::Paths;
+use super::{conformance::StepCounts, paths::Paths};
 
 macro_rules! events {
     ($(#[$attribute:meta])* $enum:ident: $($name:ident = $text:literal,)*) => {
@@ -191,11 +191,16 @@ pub struct Coverage {
     /// Indexed by `Event`, followed by `MachineEvent`.
     counts: Vec<u64>,
     pub(super) paths: Paths,
+    pub(super) steps: StepCounts,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: std::vec![0; Event::ALL.len() + MachineEvent::ALL.len()], paths: Paths::default() }
+        Self {
+            counts: std::vec![0; Event::ALL.len() + MachineEvent::ALL.len()],
+            paths: Paths::default(),
+            steps: StepCounts::default(),
+        }
     }
 }
 
@@ -230,6 +235,7 @@ impl Coverage {
             *count += more;
         }
         self.paths.add(&other.paths);
+        self.steps.add(&other.steps);
     }
 
     /// The protocol events that occurred fewer than `limit` times.

@@ -130,11 +130,6 @@ impl Contents {
         self.0.get(&group).unwrap_or(&NOTHING)
     }
 
-    pub(super) fn hard_states(&self) -> BTreeMap<GroupId, HardState> {
-        let states = self.0.iter();
-        states.map(|(group, state)| (*group, state.hard)).collect()
-    }
-
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.0.keys().copied()
     }

@@ -82,18 +82,17 @@
 //!
 //! | name | invariant |
 //! |---|---|
-//! | I1 | At most one value is ever chosen per slot. |
-//! | I2 | At most one value is proposed per slot and ballot. |
+//! | specification | Every durable write, promise, acknowledgment, commit index, read and lease is a step that `paxos/spec/protocol.spec` allows. A failure names the action and its condition. |
+//! | I1 | At most one value is ever chosen per slot, also where a run exceeds the specification's assumptions. |
 //! | I3 | A chosen value is a client's proposal, a membership or a no-op. |
-//! | I4 | A replica applies, or marks as chosen, only what is durably chosen. Slots are applied in order. |
-//! | I5 | Everything that a node has acknowledged is on its disk, also after a restart. |
-//! | I6 | Promises never decrease. A ballot belongs to one incarnation, and leads only with a quorum of promises. |
+//! | I4 | A replica applies, or sends as chosen, only the chosen entries. Slots are applied in order. |
+//! | I5 | A storage under test returns everything that it has synced, also after a restart. |
+//! | I6 | Promises never decrease. A ballot belongs to one incarnation. |
 //! | I7 | Trimmed <= durable snapshot <= applied <= chosen, and none of them decreases. |
 //! | I8 | States and replies are equal at equal slots, also after a restore or a restart. |
 //! | I9 | Each command of a session has one effect and one answer (workload [`Retrying`]). |
 //! | I10 | Reads and writes are linearizable, judged by log position. |
-//! | I11 | A vote counts only in the membership in force at its slot, and only from the admitted disk. |
-//! | I12 | While a node holds a lease, no other holds one or commits a slot, given bounded clock drift. |
+//! | I12 | A lease still holds when the query that relies on it has run. |
 //! | I13 | Queues respect their limits. |
 //! | I14 | Log hashes are equal at equal slots. |
 //! | exactly once | A proposal completes exactly once, and takes effect at most once and never after a rejection. |
@@ -117,9 +116,10 @@
 //!
 //! # Coverage of the project's own runs
 //!
-//! Passing seeds mean little if they reach nothing, so two flags also fail a search. `--coverage` requires each of
+//! Passing seeds mean little if they reach nothing, so three flags also fail a search. `--coverage` requires each of
 //! about 120 rare situations ten times. `--paths` requires every variant of the replica's and the host's inputs,
-//! outputs, messages and jobs; a new variant does not compile until it is counted.
+//! outputs, messages and jobs; a new variant does not compile until it is counted. `--actions` requires every action
+//! of the specification.
 //!
 //! Many runs also check liveness: a majority stays healthy and must serve, while the other nodes stay crashed,
 //! paused or cut off, or their disks hang. Random runs leave out these situations, many of which
@@ -138,6 +138,7 @@
 mod clients;
 mod cluster;
 mod command_line;
+mod conformance;
 mod coverage;
 mod disk;
 mod erased;
@@ -158,6 +159,7 @@ mod rig;
 mod sessions;
 mod shrink;
 mod simulation;
+mod spec;
 mod store;
 mod sweep;
 mod timers;

@@ -12,10 +12,8 @@ use std::{
     vec::Vec,
 };
 
-use super::disk::DiskState;
-use crate::types::{
-    Ballot, Entry, HardState, Incarnation, Member, Membership, NodeId, Slot, StorageId, WriteOp,
-};
+use super::{conformance::Conformance, disk::DiskState};
+use crate::types::{Ballot, Entry, Incarnation, Member, Membership, NodeId, Slot, StorageId, WriteOp};
 
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,15 +39,20 @@ impl Violation {
 
 pub(super) type Check = Result<(), Violation>;
 
+/// Whether `.ci/planted` has silenced the other oracles, to see whether the specification alone rejects a bug.
+pub(super) fn is_silenced() -> bool {
+    cfg!(paxos_planted) && std::env::var_os("PAXOS_SPECIFICATION_ONLY").is_some()
+}
+
 /// Returns a violation of `$oracle` unless the condition holds.
 macro_rules! ensure {
     ($condition:expr, $oracle:literal, $($detail:tt)+) => {
-        if !$condition {
+        if !$condition && !$crate::testing::sim::oracle::is_silenced() {
             return Err($crate::testing::sim::Violation::new($oracle, std::format!($($detail)+)));
         }
     };
 }
-pub(super) use self::replica::{alarm, within_bounds};
+pub(super) use self::replica::within_bounds;
 pub(super) use ensure;
 
 /// The durable votes for one slot and ballot.
@@ -76,32 +79,26 @@ struct InForce {
 #[derive(Debug, Default)]
 struct BallotInfo {
     incarnation: Option<Incarnation>,
-    start: Option<Slot>,
+
     promised_by: BTreeSet<Acceptor>,
-    /// The slot of the last membership proposed at this ballot.
-    membership: Slot,
 }
 
-/// Everything that an acceptor has claimed in its messages and its status.
+/// What an acceptor has claimed about its snapshots.
 #[derive(Debug, Default)]
 struct Claims {
-    promised: Ballot,
-    accepted: BTreeMap<Slot, Ballot>,
-    /// For each promise, the slots that it must report, each with its ballot, or `None` if the record is
-    /// damaged.
-    held: BTreeMap<Ballot, BTreeMap<Slot, Option<Ballot>>>,
     /// The newest snapshot that it has reported.
     snapshot: Slot,
     /// The acceptor lost its newest snapshots, and has not yet reported one that covers its trimmed log.
     lost_snapshots: bool,
 }
 
-/// Checks I1 to I6 on every durable write, every message and every restart.
+/// Checks every durable write, every message and every restart.
 #[derive(Debug)]
 pub struct Oracle {
+    pub(super) conformance: Conformance,
     memberships: Vec<InForce>,
     votes: BTreeMap<Slot, Vec<Votes>>,
-    values: BTreeMap<(Slot, Ballot), Entry>,
+
     decided: Vec<Entry>,
     ballots: BTreeMap<Ballot, BallotInfo>,
     claims: BTreeMap<Acceptor, Claims>,
@@ -114,9 +111,10 @@ impl Oracle {
     pub fn new(membership: Membership) -> Self {
         let first = InForce { at: Slot::ZERO, floor: Ballot::ZERO, membership };
         Self {
+            conformance: Conformance::new(first.membership.clone()),
             memberships: vec![first],
             votes: BTreeMap::new(),
-            values: BTreeMap::new(),
+
             decided: Vec::new(),
             ballots: BTreeMap::new(),
             claims: BTreeMap::new(),
@@ -156,93 +154,73 @@ impl Oracle {
         (votes.len(), values.len())
     }
 
-    /// Checks a write as a replica submits it. `view` is the disk before the write.
-    pub(super) fn submitted(&mut self, acceptor: Acceptor, view: &DiskState, op: &WriteOp) -> Check {
-        let node = acceptor.0;
-        match op {
-            WriteOp::HardState { state, .. } => {
-                ensure!(
-                    state.promised >= view.hard.promised,
-                    "I6",
-                    "{node} lowers its promise from {} to {}",
-                    view.hard.promised,
-                    state.promised
-                );
-                ensure!(
-                    state.chosen >= view.hard.chosen,
-                    "I4",
-                    "{node} lowers its commit index from {} to {}",
-                    view.hard.chosen,
-                    state.chosen
-                );
-                if state.promised > view.hard.promised {
-                    let held = view.entries.range(view.hard.chosen.next()..);
-                    let held = held.map(|(slot, accepted)| (*slot, Some(accepted.ballot)));
-                    let damaged = view.damaged.range(view.hard.chosen.next()..);
-                    let held = held.chain(damaged.map(|slot| (*slot, None))).collect();
-                    self.claims.entry(acceptor).or_default().held.insert(state.promised, held);
-                }
-            }
-            WriteOp::Accept { slot, ballot, entry, .. } => {
-                self.one_value(*slot, *ballot, entry)?;
-                ensure!(
-                    *ballot >= view.hard.promised || self.decided(*slot) == Some(entry),
-                    "promise",
-                    "{node} accepts slot {slot} at {ballot}, but has promised {}",
-                    view.hard.promised
-                );
-                ensure!(*slot > view.trimmed, "I7", "{node} writes slot {slot}, which it has trimmed");
-                ensure!(
-                    *slot > view.hard.chosen || self.decided(*slot) == Some(entry),
-                    "I1",
-                    "{node} overwrites slot {slot}, which it holds as chosen, with another value"
-                );
-            }
-            WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. } => {}
-        }
-        Ok(())
-    }
-
-    /// Checks a write that has become durable. `disk` includes it.
-    pub(super) fn durable(
+    /// Checks a write as a replica submits it. `view` is the disk before the write, and `covered` the last slot whose
+    /// state the node can recover without its log.
+    pub(super) fn submitted(
         &mut self,
-        acceptor: Acceptor,
-        op: &WriteOp,
-        disk: &DiskState,
-        before: HardState,
+        node: NodeId,
+        view: &DiskState,
+        covered: Slot,
+        ops: &[WriteOp],
     ) -> Check {
-        let node = acceptor.0;
-        match op {
-            WriteOp::Accept { slot, ballot, entry, .. } => self.vote(acceptor, *slot, *ballot, entry),
-            WriteOp::HardState { state, .. } => {
-                ensure!(
-                    state.promised >= before.promised,
-                    "I6",
-                    "the promise of {node} went back from {} to {}",
-                    before.promised,
-                    state.promised
-                );
-                self.ballots.entry(state.promised).or_default().promised_by.insert(acceptor);
-                self.holds_chosen(node, disk, before.chosen, state.chosen)
+        self.conformance.submitted(node, ops, covered)?;
+        let mut hard = view.hard;
+        for op in ops {
+            match op {
+                WriteOp::HardState { state, .. } => {
+                    ensure!(
+                        state.promised >= hard.promised && state.chosen >= hard.chosen,
+                        "I6",
+                        "{node} goes back from {hard:?} to {state:?}"
+                    );
+                    hard = *state;
+                }
+                WriteOp::Accept { slot, .. } => {
+                    ensure!(*slot > view.trimmed, "I7", "{node} writes slot {slot}, which it has trimmed");
+                }
+                WriteOp::Trim { upto, .. } => {
+                    ensure!(
+                        *upto <= covered && *upto <= hard.chosen,
+                        "I7",
+                        "{node} trims up to {upto}; its newest snapshot is of {covered}, its commit index {}",
+                        hard.chosen
+                    );
+                }
+                WriteOp::RemoveGroup { .. } => {}
             }
-            WriteOp::Trim { .. } | WriteOp::RemoveGroup { .. } => Ok(()),
         }
+        Ok(())
     }
 
-    /// I2: at most one value per slot and ballot, on any disk and in any message.
-    fn one_value(&mut self, slot: Slot, ballot: Ballot, entry: &Entry) -> Check {
-        let known = self.values.entry((slot, ballot)).or_insert_with(|| entry.clone());
-        ensure!(known == entry, "I2", "two values for slot {slot} at ballot {ballot}");
-        Ok(())
+    /// Checks one atomic write that has become durable.
+    pub(super) fn durable(&mut self, acceptor: Acceptor, ops: &[&WriteOp]) -> Check {
+        let mut verdict = self.conformance.durable(acceptor.0, ops);
+        for op in ops {
+            match op {
+                WriteOp::Accept { slot, ballot, entry, .. } => {
+                    verdict = verdict.and(self.vote(acceptor, *slot, *ballot, entry))
+                }
+                WriteOp::HardState { state, .. } => {
+                    self.ballots.entry(state.promised).or_default().promised_by.insert(acceptor);
+                }
+                WriteOp::RemoveGroup { .. } => {
+                    self.claims.remove(&acceptor);
+                }
+                WriteOp::Trim { .. } => {}
+            }
+        }
+        verdict
     }
 
     fn vote(&mut self, acceptor: Acceptor, slot: Slot, ballot: Ballot, entry: &Entry) -> Check {
-        self.one_value(slot, ballot, entry)?;
         let votes = self.votes.entry(slot).or_default();
-        let place = votes.iter().position(|votes| votes.ballot == ballot).unwrap_or_else(|| {
-            votes.push(Votes { ballot, entry: entry.clone(), acceptors: BTreeSet::new() });
-            votes.len() - 1
-        });
+        let place = votes
+            .iter()
+            .position(|votes| votes.ballot == ballot && votes.entry == *entry)
+            .unwrap_or_else(|| {
+                votes.push(Votes { ballot, entry: entry.clone(), acceptors: BTreeSet::new() });
+                votes.len() - 1
+            });
         votes[place].acceptors.insert(acceptor);
         if slot <= self.chosen() {
             self.still_one(slot)?;
@@ -284,14 +262,14 @@ impl Oracle {
     /// The proposed memberships that may still become the next one.
     pub(super) fn proposed_memberships(&self) -> impl Iterator<Item = Membership> {
         let next = self.membership().version + 1;
-        let open = self.values.range((self.chosen().next(), Ballot::ZERO)..);
+        let open = self.conformance.proposals().range((self.chosen().next(), Ballot::ZERO)..);
         let proposed = open.filter_map(|(_, entry)| Membership::from_entry(entry));
         proposed.filter(move |membership| membership.version == next)
     }
 
     /// Whether an earlier leader has proposed this entry for this slot.
     pub(super) fn proposed_before(&self, slot: Slot, ballot: Ballot, entry: &Entry) -> bool {
-        let mut earlier = self.values.range((slot, Ballot::ZERO)..(slot, ballot));
+        let mut earlier = self.conformance.proposals().range((slot, Ballot::ZERO)..(slot, ballot));
         earlier.any(|(_, proposed)| proposed == entry)
     }
 
@@ -300,7 +278,7 @@ impl Oracle {
         self.memberships.iter().map(|in_force| (in_force.at, &in_force.membership))
     }
 
-    /// I11: only the voters of the slot's membership count, and only with the disks that they were admitted
+    /// Only the voters of the slot's membership count, and only with the disks that they were admitted
     /// with.
     fn is_quorum(&self, slot: Slot, acceptors: &BTreeSet<Acceptor>) -> bool {
         let membership = &self.in_force(slot).membership;
@@ -335,34 +313,6 @@ impl Oracle {
                 votes.ballot
             );
         }
-        Ok(())
-    }
-
-    /// I4: up to its commit index, a disk holds exactly the chosen values.
-    fn holds_chosen(&self, node: NodeId, disk: &DiskState, from: Slot, upto: Slot) -> Check {
-        for slot in (from.0 + 1..=upto.0).map(Slot) {
-            ensure!(
-                slot <= self.chosen(),
-                "I4",
-                "{node} marks slot {slot} as chosen, but no quorum has accepted it"
-            );
-            let held = disk.entries.get(&slot).map(|accepted| &accepted.entry);
-            ensure!(
-                slot <= disk.trimmed || disk.damaged.contains(&slot) || held == self.decided(slot),
-                "I4",
-                "{node} marks slot {slot} as chosen, but holds a different value"
-            );
-        }
-        Ok(())
-    }
-
-    fn learned(&self, node: NodeId, chosen: Slot) -> Check {
-        ensure!(
-            chosen <= self.chosen(),
-            "I4",
-            "{node} reports slot {chosen} as chosen, but the last chosen slot is {}",
-            self.chosen()
-        );
         Ok(())
     }
 }

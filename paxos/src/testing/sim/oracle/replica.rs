@@ -1,17 +1,21 @@
 //! The oracle's checks of a replica's status, and of its disk after a restart.
 
-use std::format;
-
-use super::{super::disk::DiskState, Acceptor, Check, Oracle, Violation, ensure};
+use super::{super::disk::DiskState, Acceptor, Check, Oracle, ensure};
 use crate::{
-    core::{Alarm, Config, LogHash, Phase, Status},
+    core::{Config, LogHash, Phase, Status},
     types::{NodeId, Slot},
 };
 
 impl Oracle {
-    /// Checks a restarted node. I5: its disk holds everything that it has claimed. I7: its newest snapshot
-    /// covers the trimmed log, and is at least as new as any that it has reported.
-    pub(in super::super) fn restarted(&self, acceptor: Acceptor, disk: &DiskState, snapshot: Slot) -> Check {
+    /// Checks a restarted node. I7: its newest snapshot covers the trimmed log, and is at least as new as any that
+    /// it has reported.
+    pub(in super::super) fn restarted(
+        &mut self,
+        acceptor: Acceptor,
+        disk: &DiskState,
+        snapshot: Slot,
+    ) -> Check {
+        self.conformance.started(acceptor, disk)?;
         let node = acceptor.0;
         let claims = self.claims.get(&acceptor);
         ensure!(
@@ -30,24 +34,6 @@ impl Oracle {
             "{node} restarted with a snapshot of {snapshot}, it had one of {}",
             claims.snapshot
         );
-        ensure!(
-            disk.hard.promised >= claims.promised,
-            "I5",
-            "{node} restarted with promise {}, it had promised {}",
-            disk.hard.promised,
-            claims.promised
-        );
-        for (slot, ballot) in &claims.accepted {
-            let held = disk.entries.get(slot);
-            let kept = held.is_some_and(|accepted| {
-                accepted.ballot >= *ballot || self.decided(*slot) == Some(&accepted.entry)
-            });
-            ensure!(
-                kept || *slot <= disk.trimmed || disk.damaged.contains(slot),
-                "I5",
-                "{node} restarted without slot {slot}, which it had accepted at {ballot}"
-            );
-        }
         Ok(())
     }
 
@@ -64,11 +50,6 @@ impl Oracle {
         Ok(())
     }
 
-    /// The acceptor has removed its replica, and is no longer bound by its claims.
-    pub(in super::super) fn forget(&mut self, acceptor: Acceptor) {
-        self.claims.remove(&acceptor);
-    }
-
     /// Records that a stopped node lost its snapshots above `newest`.
     pub(in super::super) fn lost_snapshots(&mut self, acceptor: Acceptor, newest: Slot) {
         let claims = self.claims.entry(acceptor).or_default();
@@ -78,7 +59,6 @@ impl Oracle {
 
     /// Checks a replica's status, and that nothing has moved backwards since `before`.
     pub(in super::super) fn status(&self, node: NodeId, now: &Status, before: Option<&Status>) -> Check {
-        self.learned(node, now.chosen)?;
         let in_force = &self.in_force(now.chosen.next()).membership;
         ensure!(
             now.membership == *in_force || now.membership.version == 0,
@@ -144,8 +124,4 @@ pub(in super::super) fn within_bounds(node: NodeId, now: &Status, before: &Statu
         now.window_entries
     );
     Ok(())
-}
-
-pub(in super::super) fn alarm(node: NodeId, alarm: &Alarm) -> Violation {
-    Violation::new("alarm", format!("{node} raises {alarm:?}"))
 }

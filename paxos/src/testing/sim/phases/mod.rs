@@ -196,7 +196,10 @@ fn explained(sim: &Simulation<'_>, mut violation: Violation) -> Violation {
 }
 
 fn report(Simulation { cluster, .. }: Simulation<'_>, seed: u64, violation: Option<Violation>) -> Report {
-    let world = cluster.world;
+    let mut world = cluster.world;
+    for group in &cluster.groups {
+        world.coverage.steps.add(group.oracle.conformance.steps());
+    }
     Report {
         hash: world.fingerprint(),
         failure: violation.map(|violation| Failure { seed, violation, at: Some(world.now) }),

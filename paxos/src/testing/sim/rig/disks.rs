@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     core::{Evidence, Input, Replica, Tombstone},
-    types::{Slot, WriteOp},
+    types::{NodeId, Slot, WriteOp},
 };
 
 /// A saved copy of a node's disk.
@@ -112,6 +112,8 @@ impl Rig {
     /// Removes the group from a stopped node, which will restart as a joining node. The node then counts as
     /// [altered](Self::alter).
     pub fn remove_group(&mut self, node: u64) {
+        let check = self.oracle.durable(self.acceptor(node), &[&WriteOp::RemoveGroup { group: GROUP }]);
+        self.require(check);
         let host = self.host(node);
         assert!(host.replica.is_none(), "the node must be stopped first");
         host.altered = true;
@@ -134,6 +136,8 @@ impl Rig {
     pub fn recover(&mut self, node: u64, slot: u64, from: &DiskCopy) {
         self.trace(&format!("the disk of n{node} gives slot {slot} back"));
         self.host(node).disk.recover(GROUP, Slot(slot), &from.contents);
+        let check = self.oracle.conformance.reread(NodeId(node), self.hosts[&node].durable());
+        self.require(check);
     }
 
     /// Prevents the node's writes from becoming durable until [`Self::release_disk`].
@@ -167,15 +171,10 @@ impl Rig {
         if self.host(node).disk_held || !self.host(node).disk.begin_sync() {
             return;
         }
-        let mut before = self.host(node).durable().hard;
         let writes = self.host(node).disk.finish_sync();
-        let disk = self.host(node).durable().clone();
-        for op in writes.iter().flat_map(|write| &write.ops) {
-            let check = self.oracle.durable(self.acceptor(node), op, &disk, before);
+        for write in &writes {
+            let check = self.oracle.durable(self.acceptor(node), &write.ops.iter().collect::<Vec<_>>());
             self.require_unless_altered(node, check);
-            if let WriteOp::HardState { state, .. } = op {
-                before = *state;
-            }
         }
         if let Some(last) = writes.last() {
             self.step(node, Input::Persisted(last.ids[0].1));

@@ -11,7 +11,7 @@ mod tests;
 
 use core::{fmt::Write, time::Duration};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     format,
     string::String,
     vec::Vec,
@@ -35,7 +35,7 @@ use crate::{
         TransferRejection,
     },
     types::{
-        Change, ChangeRejection, ClusterId, Identity, Incarnation, Member, Membership, NodeId, Slot,
+        Ballot, Change, ChangeRejection, ClusterId, Identity, Incarnation, Member, Membership, NodeId, Slot,
         StorageId, Time,
     },
 };
@@ -73,7 +73,7 @@ pub enum Ending {
 
 /// Replicas 1 to n under manual control. The network delivers only on request, disks sync immediately unless
 /// held, and the clock advances only on request. The safety oracles check every write and message, and panic
-/// on a violation.
+/// on a violation. The specification is checked only until a message is delivered that no replica has sent.
 #[derive(Debug)]
 pub struct Rig {
     config: Config,
@@ -89,9 +89,15 @@ pub struct Rig {
     tokens: u64,
     undecidable: Option<Slot>,
     oracle: Oracle,
+    sent: HashSet<(NodeId, Message)>,
+    has_forged: bool,
     /// The alarms raised since a disk was altered, each with its node.
     alarms: Vec<(u64, Alarm)>,
     transcript: String,
+}
+
+const fn nanos(time: Time) -> u64 {
+    time.since_origin().as_nanos() as u64
 }
 
 impl Rig {
@@ -127,6 +133,8 @@ impl Rig {
         let mut rig = Self {
             config,
             oracle: Oracle::new(membership.clone()),
+            sent: HashSet::new(),
+            has_forged: false,
             membership,
             now: Time::default(),
             hosts: (1..=nodes).map(|id| (id, Host::default())).collect(),
@@ -156,7 +164,9 @@ impl Rig {
     }
 
     fn require(&self, check: Result<(), Violation>) {
-        if let Err(Violation { oracle, detail }) = check {
+        if let Err(Violation { oracle, detail }) = check
+            && !(self.has_forged && oracle == "specification")
+        {
             panic!("{oracle}: {detail}\n{}", self.transcript);
         }
     }
@@ -272,6 +282,7 @@ impl Rig {
     /// Kills a node. Its unsynced writes are lost; the messages that it sent remain in flight.
     pub fn crash(&mut self, node: u64) {
         self.trace(&format!("n{node} crashes"));
+        self.oracle.conformance.stopped(NodeId(node));
         let host = self.host(node);
         host.replica = None;
         host.disk.crash(0);
@@ -291,6 +302,11 @@ impl Rig {
     pub fn step(&mut self, node: u64, input: Input) {
         let now = self.now;
         let line = trace::input(&input);
+        if let Input::Message { from, message, .. } = &input {
+            self.has_forged |= !self.sent.contains(&(*from, message.clone()));
+        }
+        self.oracle.conformance.advance(nanos(now));
+        self.oracle.conformance.input(NodeId(node), &input);
         let Some(replica) = &mut self.host(node).replica else {
             return;
         };
@@ -317,6 +333,9 @@ impl Rig {
 
     fn check_status(&mut self, node: u64) {
         let status = self.status(node);
+        let lease = self.lease(node).map(|(ballot, until)| (ballot, nanos(until)));
+        let check = self.oracle.conformance.observed(NodeId(node), status.chosen, lease);
+        self.require_unless_altered(node, check);
         let check = self.oracle.status(NodeId(node), &status, None);
         self.require_unless_altered(node, check);
         let newest = self.host(node).snapshots.files.newest();
@@ -336,23 +355,27 @@ impl Rig {
     }
 
     fn execute(&mut self, node: u64, output: Output) {
-        let acceptor = self.acceptor(node);
+        let check = self.oracle.conformance.output(NodeId(node), &output);
+        self.require_unless_altered(node, check);
         match output {
             Output::Send { to, message } => {
                 let incarnation = Incarnation(self.host(node).disk.incarnation);
-                let disk = self.host(node).durable().clone();
-                let check = self.oracle.sent(acceptor, incarnation, &message, &disk);
+                self.sent.insert((NodeId(node), message.clone()));
+                let check = self.oracle.sent(NodeId(node), incarnation, &message);
                 self.require_unless_altered(node, check);
                 for to in to.iter() {
                     self.post(node, to.0, message.clone());
                 }
             }
             Output::Persist { id, ops, sync } => {
-                for op in &ops {
-                    let view = self.host(node).disk.view.group(GROUP).clone();
-                    let check = self.oracle.submitted(acceptor, &view, op);
-                    self.require_unless_altered(node, check);
-                }
+                let Host { disk, snapshots, .. } = &self.hosts[&node];
+                let check = self.oracle.submitted(
+                    NodeId(node),
+                    disk.view.group(GROUP),
+                    snapshots.files.newest(),
+                    &ops,
+                );
+                self.require_unless_altered(node, check);
                 let host = self.host(node);
                 host.writes += 1;
                 host.disk.submit(GROUP, id, ops, sync, host.writes);
@@ -466,9 +489,11 @@ impl Rig {
 
     /// Whether the node is running and currently holds a lease.
     pub fn holds_lease(&self, node: u64) -> bool {
-        let replica = self.hosts.get(&node).and_then(|host| host.replica.as_ref());
-        let lease = replica.and_then(Replica::lease);
-        lease.is_some_and(|(_, until)| self.now < until)
+        self.lease(node).is_some()
+    }
+
+    fn lease(&self, node: u64) -> Option<(Ballot, Time)> {
+        self.hosts.get(&node)?.replica.as_ref()?.lease().filter(|(_, until)| self.now < *until)
     }
 
     /// Requests a leadership transfer at this node, to `to`, or to any other node if that is `None`.

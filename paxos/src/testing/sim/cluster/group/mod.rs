@@ -1,6 +1,5 @@
 //! The simulator's global view of one group: the oracles to which all of its replicas report.
 
-mod leases;
 pub(super) mod observer;
 mod promotions;
 mod results;
@@ -8,19 +7,19 @@ mod results;
 use std::{collections::BTreeMap, format, vec::Vec};
 
 pub(super) use self::results::Subject;
-use self::{leases::Leases, observer::Observer, promotions::Promotions, results::Results};
+use self::{observer::Observer, promotions::Promotions, results::Results};
 use super::world::{Notice, World};
 use crate::{
     core::{Rejection, Token},
     host::Run,
     testing::sim::{
         coverage::Event,
-        disk::DiskState,
+        disk::{DiskState, Write},
         erased::AnyWorkload,
         history::History,
         oracle::{Acceptor, Check, Oracle, ensure},
     },
-    types::{EntryKind, GroupId, HardState, Membership, NodeId, Slot, WriteOp},
+    types::{EntryKind, GroupId, Membership, NodeId, Slot, WriteOp},
 };
 
 /// Groups are numbered from 0, and their ids from 1.
@@ -40,7 +39,7 @@ pub(crate) struct Group {
     pub(super) stored: Slot,
     /// The slot of the latest membership that each node has ever stored as chosen.
     pub(crate) stored_memberships: BTreeMap<NodeId, Slot>,
-    pub(super) leases: Leases,
+
     pub(super) observer: Observer,
     /// Digests may differ, now and in reports that are still around.
     pub(crate) has_had_altered_replica: bool,
@@ -59,7 +58,7 @@ impl Group {
             promotions: Promotions::default(),
             stored: Slot::ZERO,
             stored_memberships: BTreeMap::new(),
-            leases: Leases::default(),
+
             observer: Observer::default(),
             has_had_altered_replica: false,
             changes_seen: 0,
@@ -73,7 +72,7 @@ impl Group {
     /// The node's replica has stopped, so the outcome of its pending requests is unknown.
     pub(super) fn stopped(&mut self, node: NodeId) {
         self.history.crashed(node);
-        self.leases.forget(node);
+        self.oracle.conformance.stopped(node);
     }
 
     /// Checks a write as a replica submits it. `view` is the disk before the write, and `covered` the last
@@ -81,18 +80,12 @@ impl Group {
     pub(super) fn submitted(
         &mut self,
         world: &mut World<'_>,
-        acceptor: Acceptor,
+        node: NodeId,
         (view, covered): (&DiskState, Slot),
         ops: &[WriteOp],
     ) -> Check {
-        let (node, mut after) = (acceptor.0, view.hard);
         for op in ops {
-            world.require_unless_altered(node, self.oracle.submitted(acceptor, view, op))?;
             match op {
-                WriteOp::HardState { state, .. } => {
-                    ensure!(state.promised >= after.promised, "I6", "{node} lowers its promise in one write");
-                    after = *state;
-                }
                 WriteOp::Accept { slot, entry, .. } => {
                     let overwrites = view.entries.get(slot).is_some_and(|held| held.entry != *entry);
                     world.coverage.record_if(overwrites, Event::AcceptedOverwritten);
@@ -100,48 +93,38 @@ impl Group {
                 WriteOp::Trim { upto, .. } => {
                     let repairs = view.damaged.first().is_some_and(|first| first <= upto);
                     world.coverage.record_if(repairs, Event::RepairedBySnapshot);
-                    ensure!(
-                        *upto <= covered && *upto <= after.chosen,
-                        "I7",
-                        "{node} trims up to {upto}; its newest snapshot is of {covered}, its commit index {}",
-                        after.chosen
-                    );
                 }
-                WriteOp::RemoveGroup { .. } => {}
+                WriteOp::HardState { .. } | WriteOp::RemoveGroup { .. } => {}
             }
         }
-        Ok(())
+        world.require_unless_altered(node, self.oracle.submitted(node, view, covered, ops))
     }
 
-    /// Checks writes that have become durable. `disk` includes them, and `hard` precedes them.
-    pub(super) fn durable<'a>(
+    /// Checks writes that have become durable. `disk` includes them.
+    pub(super) fn durable(
         &mut self,
         world: &mut World<'_>,
         acceptor: Acceptor,
-        (disk, mut hard): (&DiskState, HardState),
-        ops: impl Iterator<Item = &'a WriteOp> + Clone,
+        disk: &DiskState,
+        writes: &[Write],
     ) -> Check {
         if !acceptor.1.is_witness() {
             self.stored = self.stored.max(disk.hard.chosen);
         }
         let stored = self.stored_memberships.entry(acceptor.0).or_default();
         *stored = disk.hard.membership.max(*stored);
-        let removes = ops.clone().any(|op| matches!(op, WriteOp::RemoveGroup { .. }));
-        // `disk` no longer shows what a hard state before a removal referred to.
-        for op in ops.filter(|op| !removes || !matches!(op, WriteOp::HardState { .. })) {
-            world.coverage.paths.record(op);
-            world.require_unless_altered(acceptor.0, self.oracle.durable(acceptor, op, disk, hard))?;
-            if let WriteOp::HardState { state, .. } = op {
-                hard = *state;
+        self.oracle.conformance.advance(world.now);
+        for write in writes {
+            let ops: Vec<_> = write.ops.iter().filter(|op| op.group() == self.id()).collect();
+            world.require_unless_altered(acceptor.0, self.oracle.durable(acceptor, &ops))?;
+            for op in ops {
+                world.coverage.paths.record(op);
+                if let WriteOp::Accept { slot, .. } = op {
+                    let (ballots, values) = self.oracle.contention(*slot);
+                    world.coverage.record_if(ballots > 1, Event::TwoBallots);
+                    world.coverage.record_if(values > 1, Event::TwoValues);
+                }
             }
-            if let WriteOp::Accept { slot, .. } = op {
-                let (ballots, values) = self.oracle.contention(*slot);
-                world.coverage.record_if(ballots > 1, Event::TwoBallots);
-                world.coverage.record_if(values > 1, Event::TwoValues);
-            }
-        }
-        if removes {
-            self.oracle.forget(acceptor);
         }
         self.follow_log(world)?;
         self.follow_memberships(world)
@@ -186,7 +169,7 @@ impl Group {
         let (node, upto) = (subject.node, run.upto);
         let expected = (before.0 + 1..=upto.0).flat_map(|slot| self.history.to_apply(Slot(slot)));
         ensure!(
-            before < upto && expected.eq(run.commands.iter().cloned()),
+            expected.eq(run.commands.iter().cloned()) && before < upto,
             "I4",
             "the machine of {node} is at slot {before}, and is not given exactly the commands up to slot {upto}"
         );

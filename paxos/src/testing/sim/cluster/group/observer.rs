@@ -17,6 +17,8 @@ pub(crate) struct Observer {
     reported: (Ballot, BTreeMap<Slot, Ballot>),
     /// The forwarded commands, by node, incarnation and sequence number.
     forwarded: BTreeSet<(NodeId, Incarnation, u64)>,
+    /// The node last seen holding a lease, and when.
+    lease: Option<(NodeId, u64)>,
 }
 
 impl Observer {
@@ -33,6 +35,13 @@ impl Observer {
             Input::Damaged { .. } => coverage.record(Event::DamageAtRead),
             _ => {}
         }
+    }
+
+    pub(crate) fn lease_held(&mut self, coverage: &mut Coverage, config: &Config, node: NodeId, now: u64) {
+        let duration = config.lease.map_or(0, |lease| lease.duration.as_micros() as u64);
+        let is_soon =
+            self.lease.replace((node, now)).is_some_and(|(last, at)| last != node && now < at + duration);
+        coverage.record_if(is_soon, Event::LeaseSucceeded);
     }
 
     fn received(&mut self, coverage: &mut Coverage, status: &Status, message: &Message) {

@@ -258,13 +258,9 @@ impl Hardware {
         groups: &mut [Group],
         flush: impl FnOnce(&mut Disk) -> Vec<Write>,
     ) -> Result<Vec<Write>, Violation> {
-        let before = self.disk.durable.hard_states();
         let writes = flush(&mut self.disk);
         for group in groups {
-            let id = group.id();
-            let disk = (self.disk.durable.group(id), before.get(&id).copied().unwrap_or_default());
-            let ops = writes.iter().flat_map(|write| &write.ops).filter(|op| op.group() == id);
-            group.durable(world, self.acceptor(), disk, ops)?;
+            group.durable(world, self.acceptor(), self.disk.durable.group(group.id()), &writes)?;
         }
         Ok(writes)
     }

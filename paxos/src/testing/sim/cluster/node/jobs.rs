@@ -59,7 +59,7 @@ impl Jobs {
                 duration = duration.max(50 * MS);
             }
             JobKind::SerialReads | JobKind::ParallelReads
-                if cx.group.leases.is_held_by(cx.hardware.id) && world.goes_wrong(50) =>
+                if cx.group.oracle.conformance.has_lease(cx.hardware.id) && world.goes_wrong(50) =>
             {
                 duration = 2 * world.plan.election();
                 world.expose(Exposure::LeaseRead { node });

@@ -14,7 +14,7 @@ use crate::{
             world::{Exposure, Notice, index_of},
         },
         coverage::{Event, MachineEvent},
-        oracle::{Check, alarm, ensure, within_bounds},
+        oracle::{Check, ensure, within_bounds},
         trace,
     },
     types::{Ballot, Incarnation, NodeId, Slot, WriteOp},
@@ -106,6 +106,7 @@ impl Monitor {
         cx.world.coverage.paths.record(input);
         cx.group.observer.input(&mut cx.world.coverage, &self.status, input);
         cx.trace(|| trace::input(input));
+        cx.group.oracle.conformance.input(cx.hardware.id, input);
         self.waker = observer::waker(input);
         match input {
             Input::Connected(peer) => {
@@ -133,6 +134,10 @@ impl Monitor {
 
     pub(super) fn output(&mut self, cx: &mut Context<'_, '_>, output: &Output) -> Check {
         cx.trace(|| format!("  {}", trace::output(output)));
+        cx.world.require_unless_altered(
+            cx.hardware.id,
+            cx.group.oracle.conformance.output(cx.hardware.id, output),
+        )?;
         let (id, coverage, emitted) = (cx.hardware.id, &mut cx.world.coverage, self.emitted);
         coverage.paths.record(output);
         match output {
@@ -193,9 +198,8 @@ impl Monitor {
             Output::Alarm(what) => {
                 // An altered node may raise any alarm. Other nodes may only report that they have detected it.
                 let detects = matches!(what, Alarm::HashesDiffer { .. } | Alarm::RolledBack { .. });
-                if !detects || cx.world.altered.is_empty() {
-                    return cx.world.require_unless_altered(id, Err(alarm(id, what)));
-                }
+                let is_expected = cx.world.is_altered(id) || (detects && !cx.world.altered.is_empty());
+                ensure!(is_expected, "alarm", "{id} raises {what:?}");
             }
             _ => {}
         }
@@ -204,14 +208,15 @@ impl Monitor {
 
     /// Checks a message as it leaves the node.
     pub(super) fn sent(&mut self, cx: &mut Context<'_, '_>, to: &[NodeId], message: &Message) -> Check {
-        let (id, disk) = (cx.hardware.id, cx.hardware.disk.durable.group(cx.group.id()));
+        let id = cx.hardware.id;
         ensure!(
             !to.is_empty() && !to.contains(&id),
             "contract",
             "{id} sends {} to nobody or to itself",
             message.name()
         );
-        let sent = cx.group.oracle.sent(cx.hardware.acceptor(), self.incarnation, message, disk);
+        cx.group.oracle.conformance.advance(cx.world.now);
+        let sent = cx.group.oracle.sent(id, self.incarnation, message);
         cx.world.require_unless_altered(id, sent)?;
         cx.world.coverage.paths.record(message);
         cx.group.observer.sent(&mut cx.world.coverage, &cx.group.oracle, (id, &self.status), message);
@@ -230,7 +235,7 @@ impl Monitor {
             }
         }
         let covered = cx.hardware.files[cx.group.index].covered();
-        cx.group.submitted(cx.world, cx.hardware.acceptor(), (view, covered), ops)
+        cx.group.submitted(cx.world, cx.hardware.id, (view, covered), ops)
     }
 
     /// The outcome of a proposal is unknown, although the group keeps running.
@@ -305,6 +310,10 @@ impl Monitor {
         }
         let before = core::mem::replace(&mut self.status, replica.status(cx.now()));
         let status = &self.status;
+        let lease = replica.lease().map(|(ballot, until)| (ballot, cx.hardware.clock.when(until)));
+        let lease = lease.filter(|(_, until)| cx.world.now < *until);
+        cx.world
+            .require_unless_altered(id, cx.group.oracle.conformance.observed(id, status.chosen, lease))?;
         if cx.world.is_altered(id) {
             cx.group.has_had_altered_replica = true;
         } else {
@@ -341,7 +350,9 @@ impl Monitor {
             cx.world.notify(Notice::Inherited { node: index_of(id), group });
         }
         cx.world.note(status.chosen.0 << 32 ^ status.promised.round << 8 ^ status.phase as u64);
-        let lease = replica.lease().map(|(ballot, until)| (ballot, cx.hardware.clock.when(until)));
-        cx.group.leases.check(cx.world, id, lease, (&before, status))
+        if lease.is_some() {
+            cx.group.observer.lease_held(&mut cx.world.coverage, &cx.world.plan.config, id, cx.world.now);
+        }
+        Ok(())
     }
 }

@@ -142,6 +142,7 @@ impl Process {
     pub(super) fn fence_group(&mut self, outside: &mut Outside<'_, '_>, group: usize, fence: Fence) {
         let id = group_id(group);
         outside.hardware.disk.submit(id, PersistId(0), fence.writes(id), true, NEVER);
+        outside.groups[group].oracle.conformance.expect_fence(outside.hardware.id, fence.slot);
         outside.groups[group].oracle.lost_snapshots(outside.hardware.acceptor(), Slot::ZERO);
         self.sync(outside);
     }

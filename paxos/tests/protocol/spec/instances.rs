@@ -1,0 +1,128 @@
+//! The instances that are checked exhaustively. Nodes are numbered from 0.
+
+use super::{explore::Instance, language::PROTOCOL};
+
+const THREE: &[(u64, u64)] = &[(0, 0), (1, 0), (2, 0)];
+const REPLACED: &[(u64, u64)] = &[(0, 0), (1, 0), (3, 0)];
+const READMITTED: &[(u64, u64)] = &[(0, 0), (1, 0), (2, 1)];
+
+/// Each ballot proposes its own command, or adopts a vote.
+fn writes(action: &str, arguments: &[u64]) -> bool {
+    match (action, arguments) {
+        ("propose", &[ballot, _, entry, _, adopted]) => adopted > 0 || entry == ballot,
+        _ => ["promise", "vote", "choose"].contains(&action),
+    }
+}
+
+/// Each ballot may also propose the second membership, in slot 1.
+fn changes(action: &str, arguments: &[u64]) -> bool {
+    match (action, arguments) {
+        ("propose", &[ballot, slot, entry, _, adopted]) => {
+            adopted > 0 || entry == ballot + 1 || [slot, entry] == [1, 1]
+        }
+        _ => writes(action, arguments),
+    }
+}
+
+const WRITES: Instance = Instance {
+    memberships: &[THREE],
+    ballots: 2,
+    slots: 1,
+    includes: writes,
+    goal: "exists s b c: b < c and chosen(s, b) and chosen(s, c)",
+};
+
+const REMOVAL: Instance = Instance {
+    includes: |action, arguments| {
+        writes(action, arguments) || ["remove", "fence", "commit"].contains(&action) && arguments[0] == 0
+    },
+    goal: "exists n: 0 < tombstone(n) and 0 < trimmed(n)",
+    ..WRITES
+};
+
+/// Node 0 leads at ballot 1, replaces node 2 by node 3, and takes a lease. It never hears of ballot 2.
+const LEASE_AFTER_REPLACEMENT: Instance = Instance {
+    memberships: &[THREE, REPLACED],
+    ballots: 2,
+    slots: 2,
+    includes: |action, arguments| match (action, arguments) {
+        ("promise", [0, 2]) | ("vote" | "grant", [2, ..]) => false,
+        ("propose", [1, slot, entry, ..]) => [*slot, *entry] == [1, 1],
+        ("grant" | "expire", [_, 1]) | ("hold_lease", [1, 2]) | ("end_lease", [1]) => true,
+        _ => changes(action, arguments),
+    },
+    goal: "exists b: lease(b) != 0 and epoch(top) != 0",
+};
+
+#[test]
+fn damage_and_trimming_lose_no_chosen_entry() {
+    let includes = |action: &str, arguments: &[u64]| {
+        let is_local = ["damage", "commit", "save_snapshot", "trim"].contains(&action);
+        writes(action, arguments) || is_local && arguments[..2] == [0, 1]
+    };
+    Instance { includes, goal: "exists n s: damaged(n, s) and s <= trimmed(n)", ..WRITES }.check();
+}
+
+#[test]
+fn a_removed_replica_forks_nothing() {
+    REMOVAL.check();
+}
+
+#[test]
+fn without_a_tombstone_the_log_forks_as_in_0_2_3() {
+    let protocol = PROTOCOL.replace("votes\": last(n) <= t\n", "votes\": true\n");
+    let run = REMOVAL.counterexample(&protocol, "agreement");
+    assert!(run.iter().any(|step| step.starts_with("remove")), "{run:?}");
+}
+
+#[test]
+fn if_following_a_rival_ends_a_grant_a_lease_read_is_stale_as_in_0_2_3() {
+    let protocol =
+        PROTOCOL.replace("binds the node\":", "binds the node\": (exists s: voted(n, disk(n), s, b)) or");
+    let run = LEASE_AFTER_REPLACEMENT.counterexample(&protocol, "leases_are_current");
+    assert!(run.contains(&"vote[3, 1, 2]".into()), "{run:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn three_ballots_agree() {
+    Instance { ballots: 3, ..WRITES }.check();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_fourth_node_replaces_a_voter() {
+    let goal = "exists s b c: chosen(s, c) and basis(s, c) != 0 and b < c and chosen(previous(s), b)";
+    let includes = |action: &str, arguments: &[u64]| {
+        // Node 3 has no vote in slot 1.
+        changes(action, arguments) && !(action == "vote" && arguments[..2] == [3, 1])
+    };
+    Instance { memberships: &[THREE, REPLACED], ballots: 2, slots: 2, includes, goal }.check();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_new_disk_is_readmitted() {
+    let goal = "exists s b: chosen(s, b) and not quorum n of log(0): voted(n, 0, s, b)";
+    let includes = |action: &str, arguments: &[u64]| {
+        changes(action, arguments) || action == "replace_disk" && arguments[0] == 2
+    };
+    Instance { memberships: &[THREE, READMITTED], ballots: 2, slots: 2, includes, goal }.check();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_read_index_is_current() {
+    let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
+        ("propose", [_, 2, ..]) | ("confirm", [_, 0]) | ("answer_read", [0, ..]) => false,
+        _ => writes(action, arguments) || ["begin_read", "confirm", "answer_read"].contains(&action),
+    };
+    let goal = "exists r s: answered(r, s) and 0 < previous(s) and was_chosen_before(previous(s), r)";
+    Instance { slots: 2, includes, goal, ..WRITES }.check();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lease_outlasts_a_replacement() {
+    LEASE_AFTER_REPLACEMENT.check();
+}

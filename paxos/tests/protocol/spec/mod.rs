@@ -1,0 +1,13 @@
+//! Proves and model-checks `paxos/spec/protocol.spec`. `.ci/full specification` also runs the ignored tests.
+
+mod explore;
+mod instances;
+#[path = "../../../src/testing/sim/spec/mod.rs"]
+mod language;
+mod proof;
+mod smt;
+
+/// A version of the protocol, with the invariant.
+fn specification(protocol: &str) -> language::syntax::Specification {
+    language::parse::parse([protocol, include_str!("../../../spec/invariant.spec")].concat().leak())
+}
