@@ -102,7 +102,8 @@ impl Base {
                         self.stop_applying(Alarm::LifeReused { slot });
                         return false;
                     }
-                    (chosen.ballot, chosen.commands) = (ballot, Vec::with_capacity(runs.commands));
+                    chosen.ballot = ballot;
+                    chosen.commands = Vec::with_capacity(runs.commands);
                     runs.for_each(|run| self.apply_run(run, &mut chosen.commands));
                 }
                 Err(error) => self.alarm(Alarm::Malformed { slot, detail: error.to_string() }),

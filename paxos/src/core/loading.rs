@@ -129,7 +129,8 @@ impl Base {
     }
 
     fn load(&mut self, from: Slot, upto: Slot, max_bytes: usize, purpose: Purpose) {
-        (self.loading.open, self.loading.opened_at) = (Some((from, purpose)), self.now);
+        self.loading.open = Some((from, purpose));
+        self.loading.opened_at = self.now;
         // Stop before the first damaged slot.
         let damaged = self.log.damage.first_from(from);
         let upto = damaged.map_or(upto, |damaged| upto.min(damaged.previous()));

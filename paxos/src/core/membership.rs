@@ -176,7 +176,8 @@ impl Base {
         self.log.note_commit_index(from, at);
         let standing = standing_in(membership, self.own());
         if matches!(standing, Standing::NotAdmitted | Standing::Removed) {
-            (self.hints.barred, self.hints.barred_since) = (Some((at, standing)), self.now);
+            self.hints.barred = Some((at, standing));
+            self.hints.barred_since = self.now;
         }
         standing == Standing::Voter
     }

@@ -231,7 +231,8 @@ impl Base {
 
     pub(super) fn on_header_save_failed(&mut self, upto: Slot) {
         if let Some(witness) = self.witness.as_deref_mut().filter(|it| it.saving == Some(upto)) {
-            (witness.saving, witness.skip) = (None, None);
+            witness.saving = None;
+            witness.skip = None;
             witness.retry_at = self.now.plus(self.config.election_timeout * 4);
         }
     }

@@ -110,7 +110,8 @@ impl Fetching {
     }
 
     fn forget_measurements(&mut self) {
-        (self.waits_since, self.timeout) = (None, Timeout::default());
+        self.waits_since = None;
+        self.timeout = Timeout::default();
     }
 }
 

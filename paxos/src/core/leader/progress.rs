@@ -281,7 +281,8 @@ impl Progress {
             .is_some_and(|before| before != pulse.life.incarnation)
         {
             // Only together do these two say which slots are votes.
-            (self.matched, self.known_chosen) = (Slot::ZERO, Slot::ZERO);
+            self.matched = Slot::ZERO;
+            self.known_chosen = Slot::ZERO;
         }
     }
 
@@ -295,7 +296,8 @@ impl Progress {
 
     /// Handles a cumulative acknowledgement. Slots up to `upto` or `chosen` no longer need to be sent.
     pub(super) fn acknowledged(&mut self, upto: Slot, chosen: Slot, now: Time) {
-        (self.contact.at, self.contact.is_heard) = (now, true);
+        self.contact.at = now;
+        self.contact.is_heard = true;
         self.matched = self.matched.max(upto);
         self.known_chosen = self.known_chosen.max(chosen);
         let (sending, arrived) = (&mut self.sending, upto.max(chosen));

@@ -108,7 +108,8 @@ impl Leader {
             // The first command always fits.
             let fits = count == 0 || (count < max_commands && bytes <= remaining);
             if fits {
-                (count, remaining) = (count + 1, remaining.saturating_sub(bytes));
+                count += 1;
+                remaining = remaining.saturating_sub(bytes);
             }
             fits
         };

@@ -39,9 +39,11 @@ impl Pace {
         let Some((_, due)) = self.open.take() else { return };
         self.last = now.since(due);
         if self.samples == 0 {
-            (self.average, self.best) = (self.last, self.last);
+            self.average = self.last;
+            self.best = self.last;
         }
-        (self.average, self.best) = (smooth(self.average, self.last), self.best.min(self.last));
+        self.average = smooth(self.average, self.last);
+        self.best = self.best.min(self.last);
         self.samples = self.samples.saturating_add(1);
     }
 

@@ -121,7 +121,8 @@ impl Rival {
     /// bad link at the leader delays reports too.
     pub(super) fn expire(&mut self, now: Time, config: &Config) {
         if self.is_mute(now, config) {
-            (self.reaches, self.keeps_up) = (Streak(-STREAK), Streak(-STREAK));
+            self.reaches = Streak(-STREAK);
+            self.keeps_up = Streak(-STREAK);
         }
         let limit = config.election_timeout * ADVANTAGE_TIMEOUTS;
         if self.unanswered_since.is_some_and(|since| now.since(since) >= limit) {

@@ -35,7 +35,8 @@ impl Base {
         let Some(sent) = self.serving.promise.as_mut().filter(covers) else { return false };
         sent.asked_at = self.now;
         if first > sent.first {
-            (sent.first, sent.progress_at) = (first, self.now);
+            sent.first = first;
+            sent.progress_at = self.now;
         }
         let is_in_flight = self.now.since(sent.progress_at) < sent.timeout;
         if is_in_flight {
@@ -55,7 +56,10 @@ impl Base {
             if count > 0 && total + bytes > max_bytes {
                 break;
             }
-            (count, total, largest, last) = (count + 1, total + bytes, largest.max(bytes), chunk.last);
+            count += 1;
+            total += bytes;
+            largest = largest.max(bytes);
+            last = chunk.last;
         }
         let is_large = total > limits.initial_window() || count < chunks.len();
         self.serving.promise = chunks.first().filter(|_| is_large).map(|chunk| {

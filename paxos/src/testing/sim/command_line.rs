@@ -154,7 +154,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Option<Arguments>, S
             "--safety-only" => args.mode = Mode::SafetyOnly,
             "--sweep" => args.sweep = Some(Case::select(&value()?)?),
             "--sample" => args.sample = within(&word, &value()?, 1_000_000)? as u64,
-            "--schedule" => (args.schedule, args.seeds) = (Some(value()?.parse()?), 1),
+            "--schedule" => {
+                args.schedule = Some(value()?.parse()?);
+                args.seeds = 1;
+            }
             "--faults" => args.options.faults = fault_set(&value()?)?,
             "--trace" => args.options.trace = Some(|line| println!("{line}")),
             "--first" => args.first = true,

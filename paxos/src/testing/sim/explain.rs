@@ -151,7 +151,8 @@ impl Search<'_> {
                 match self.difference(&fewer).filter(same) {
                     Some(still) => {
                         fewer.truncate(still.replies.len());
-                        (log, found) = (fewer, still);
+                        log = fewer;
+                        found = still;
                     }
                     None => start += size,
                 }

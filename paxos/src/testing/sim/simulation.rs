@@ -138,7 +138,7 @@ impl<'w> Simulation<'w> {
                 operator.transfers.ended(cluster, (node, group), token, result)?;
             }
             Notice::ChangeEnded { node, group, result } => {
-                changes::ended(cluster, (node, group), result)?;
+                changes::ended(cluster, node, group, result)?;
             }
             Notice::MembershipChosen { group, before, after } => {
                 operator.membership_chosen(cluster, group, &before, &after);

@@ -93,7 +93,8 @@ impl Store {
     pub(super) fn read(
         &mut self,
         group: GroupId,
-        (from, upto): (Slot, Slot),
+        from: Slot,
+        upto: Slot,
         max_bytes: usize,
         expected: &[(Slot, Accepted)],
     ) -> Result<(), Violation> {
@@ -176,7 +177,7 @@ impl Store {
                 difference(&found, &expected)
             );
             let entries = contents.group(group).read(Slot(1), Slot::MAX, usize::MAX);
-            self.read(group, (Slot(1), Slot::MAX), usize::MAX, &entries)?;
+            self.read(group, Slot(1), Slot::MAX, usize::MAX, &entries)?;
         }
         Ok(())
     }

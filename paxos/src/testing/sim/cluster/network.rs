@@ -129,7 +129,8 @@ impl Network {
     /// Limits the bandwidth of a link. Frames queue for it.
     pub(crate) fn limit(&mut self, from: usize, to: usize, bytes_per_second: u64, until: u64) {
         let link = self.link(from, to);
-        (link.bytes_per_second, link.limited_until) = (bytes_per_second, until);
+        link.bytes_per_second = bytes_per_second;
+        link.limited_until = until;
     }
 
     /// Delays all frames that a node sends.

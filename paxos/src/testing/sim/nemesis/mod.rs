@@ -108,7 +108,9 @@ impl Nemesis {
         cluster.network.heal_all();
         for node in 0..cluster.nodes.len() {
             let hardware = &mut cluster.nodes[node].hardware;
-            (hardware.is_disk_slow, hardware.is_disk_full, hardware.disk_hangs_until) = (false, false, 0);
+            hardware.is_disk_slow = false;
+            hardware.is_disk_full = false;
+            hardware.disk_hangs_until = 0;
             if cluster.nodes[node].needs_restart() {
                 cluster.crash(node)?;
             }

@@ -29,7 +29,7 @@ pub(super) fn request_at(cluster: &mut Cluster<'_>, node: usize, group: usize) {
     let is_tolerable = !cluster.has_damage(group) && cluster.world.plan.witnesses == 0;
     let force = force && (is_tolerable || cluster.world.exceeds_tolerance());
     let expected = present.version + u64::from(cluster.world.random.chance(50));
-    request(cluster, (node, group), expected, changes, force);
+    request(cluster, node, group, expected, changes, force);
 }
 
 /// Asks the leader, without force, to promote the learner or to replace itself with it.
@@ -41,12 +41,13 @@ pub(super) fn promote(cluster: &mut Cluster<'_>, group: usize, learner: NodeId) 
         Change::Replace { node: cluster.nodes[leader].id(), by: learner, address: String::new() }
     };
     let version = cluster.membership(group).version;
-    request(cluster, (leader, group), version, vec![change], false);
+    request(cluster, leader, group, version, vec![change], false);
 }
 
 pub(crate) fn request(
     cluster: &mut Cluster<'_>,
-    (node, group): (usize, usize),
+    node: usize,
+    group: usize,
     expected: u64,
     changes: Vec<Change>,
     force: bool,
@@ -64,7 +65,8 @@ pub(crate) fn request(
 /// Checks the result of a change, which is `None` if its outcome is unknown.
 pub(crate) fn ended(
     cluster: &mut Cluster<'_>,
-    (node, group): (usize, usize),
+    node: usize,
+    group: usize,
     result: Option<Result<Membership, ChangeRejection>>,
 ) -> Check {
     let id = cluster.nodes[node].id();

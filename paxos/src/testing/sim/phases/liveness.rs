@@ -72,7 +72,7 @@ pub(super) fn during_change(sim: &mut Simulation<'_>) -> Check {
         (Role::Voter, None) => Change::Demote { node },
     };
     fail(cluster, leader, Fault::SlowDisk)?;
-    changes::request(cluster, (leader, group), version, vec![change], false);
+    changes::request(cluster, leader, group, version, vec![change], false);
     let healthy: Vec<usize> = (0..cluster.nodes.len()).filter(|node| *node != leader).collect();
     sim.run_for_elections(1)?;
     serves_if_majority(sim, group, &healthy).map(drop)

@@ -180,7 +180,8 @@ fn overloaded_leaders(sim: &mut Simulation<'_>, node: usize) -> Check {
         if let Some((next, _)) = leader(cluster).filter(|(next, _)| *next != last) {
             cluster.network.delay(last, Lag::default());
             cluster.network.delay(next, lag);
-            (last, changes) = (next, changes + 1);
+            last = next;
+            changes += 1;
         }
         changes > 1
     })?;

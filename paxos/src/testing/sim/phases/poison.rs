@@ -60,11 +60,11 @@ pub(super) fn poison(sim: &mut Simulation<'_>, group: usize) -> Check {
     ensure!(paused, "poison", "no replica of group {} pauses before a command that always fails", group + 1);
     let has_applied =
         |cluster: &Cluster<'_>| immune.filter(|node| cluster.nodes[*node].applied(group) >= Some(slot));
-    if agree(sim, (leader, group), skip, false)? {
+    if agree(sim, leader, group, skip, false)? {
         ensure!(has_applied(&sim.cluster).is_none(), "poison", "{skip:?} was applied, but needs no force");
         sim.cluster.world.coverage.record_machine(MachineEvent::SkippedWithoutForce);
     } else {
-        ensure!(agree(sim, (leader, group), skip, true)?, "poison", "{skip:?} is refused even with force");
+        ensure!(agree(sim, leader, group, skip, true)?, "poison", "{skip:?} is refused even with force");
     }
     let (immune, cluster) = (has_applied(&sim.cluster), &mut sim.cluster);
     cluster.groups[group].history.skip(skip);
@@ -111,7 +111,7 @@ pub(super) fn fail_on_replay(sim: &mut Simulation<'_>) -> Check {
     restart_all(cluster, group, slot)?;
     restart_until_paused(sim, group, slot)?;
     ensure!(
-        !agree(sim, (leader, group), skip, false)?,
+        !agree(sim, leader, group, skip, false)?,
         "poison",
         "{skip:?} was acknowledged, but needs no force"
     );
@@ -167,7 +167,8 @@ pub(crate) fn restart_until_paused(
 /// Runs the agreement at `node`, as `Group::skip` does. Returns whether the command may be skipped.
 fn agree(
     sim: &mut Simulation<'_>,
-    (node, group): (usize, usize),
+    node: usize,
+    group: usize,
     skip: Skip,
     is_forced: bool,
 ) -> Result<bool, Violation> {

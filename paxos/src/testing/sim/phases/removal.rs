@@ -102,7 +102,7 @@ fn change_without_minority(
     let others = membership.voters().map(index_of).filter(|voter| ![victim, leader].contains(voter));
     let stale: Vec<usize> = others.take(spare).collect();
     stale.iter().for_each(|voter| cluster.network.isolate(*voter));
-    changes::request(cluster, (leader, group), version, vec![change], true);
+    changes::request(cluster, leader, group, version, vec![change], true);
     sim.run_for_elections(4).map(|()| stale)
 }
 
@@ -127,7 +127,7 @@ fn change(sim: &mut Simulation<'_>, group: usize, change: Change) -> Check {
     sim.run_until(|cluster| cluster.leader(group).is_some())?;
     if let Some(leader) = sim.cluster.leader(group) {
         let version = sim.cluster.membership(group).version;
-        changes::request(&mut sim.cluster, (leader, group), version, vec![change], false);
+        changes::request(&mut sim.cluster, leader, group, version, vec![change], false);
     }
     sim.run_for_elections(4)?;
     align(sim)

@@ -120,7 +120,8 @@ pub(super) fn start_majority_empty(sim: &mut Simulation<'_>) -> Check {
         cluster.crash(node)?;
         let hardware = &mut cluster.nodes[node].hardware;
         hardware.disk.roll_back(&contents);
-        (hardware.storage, hardware.files) = (storage, files);
+        hardware.storage = storage;
+        hardware.files = files;
         cluster.world.altered.remove(&hardware.id);
         cluster.start(node)?;
     }

@@ -80,9 +80,12 @@ fn check_retention(sim: &Simulation<'_>, witness: usize, absent: usize) -> Check
     for entry in
         (status.snapshot.0 + 1..=status.applied.0).filter_map(|slot| oracle.decided(crate::Slot(slot)))
     {
-        (entries, bytes) = (entries + 1, bytes + entry.size() as u64);
+        entries += 1;
+        bytes = bytes + entry.size() as u64;
         if entries == config.snapshot_entries || (1..=bytes).contains(&config.snapshot_bytes) {
-            (intervals, entries, bytes) = (intervals + 1, 0, 0);
+            intervals += 1;
+            entries = 0;
+            bytes = 0;
         }
     }
     ensure!(intervals <= RETAINED, "witness", "{} retains {intervals} snapshot intervals", witness + 1);

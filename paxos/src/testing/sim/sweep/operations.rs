@@ -31,7 +31,8 @@ type Begun = Result<Option<Skipping>, Violation>;
 
 const fn operation(
     name: &'static str,
-    (voters, spares): (usize, usize),
+    voters: usize,
+    spares: usize,
     begin: fn(&mut Simulation<'_>) -> Begun,
 ) -> Operation {
     Operation { name, voters, spares, begin }
@@ -43,44 +44,44 @@ const N3: usize = 2;
 const N4: usize = 3;
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    operation("write", (3, 0), |sim| {
+    operation("write", 3, 0, |sim| {
         sim.cluster.propose(N2, 0);
         Ok(None)
     }),
-    operation("failover", (3, 0), |sim| failover(sim, N2, N3)),
-    operation("transfer", (3, 0), |sim| {
+    operation("failover", 3, 0, |sim| failover(sim, N2, N3)),
+    operation("transfer", 3, 0, |sim| {
         sim.cluster.administer(N1, 0, Request::Transfer { to: Some(id(N2)) });
         Ok(None)
     }),
-    operation("priority", (3, 0), |sim| {
+    operation("priority", 3, 0, |sim| {
         change(sim, &[], vec![Change::SetPriority { node: id(N2), priority: 1 }])
     }),
-    operation("add", (3, 0), |sim| change(sim, &[remove(N3)], vec![add(N3)])),
-    operation("promote", (3, 0), |sim| change(sim, &[demote(N3)], vec![promote(N3)])),
-    operation("grow", (1, 2), |sim| change(sim, &[add(N2), add(N3)], vec![promote(N2), promote(N3)])),
-    operation("shrink", (3, 0), |sim| change(sim, &[], vec![remove(N1), remove(N3)])),
-    operation("demote", (3, 0), |sim| change(sim, &[], vec![demote(N2)])),
-    operation("demote-leader", (3, 0), |sim| change(sim, &[], vec![demote(N1)])),
-    operation("remove", (3, 0), |sim| change(sim, &[], vec![remove(N2)])),
-    operation("remove-leader", (3, 0), |sim| change(sim, &[], vec![remove(N1)])),
-    operation("replace", (3, 1), |sim| change(sim, &[add(N4)], vec![replace(N3, N4)])),
-    operation("replace-leader", (3, 1), |sim| change(sim, &[add(N4)], vec![replace(N1, N4)])),
-    operation("force-disjoint", (2, 1), |sim| {
+    operation("add", 3, 0, |sim| change(sim, &[remove(N3)], vec![add(N3)])),
+    operation("promote", 3, 0, |sim| change(sim, &[demote(N3)], vec![promote(N3)])),
+    operation("grow", 1, 2, |sim| change(sim, &[add(N2), add(N3)], vec![promote(N2), promote(N3)])),
+    operation("shrink", 3, 0, |sim| change(sim, &[], vec![remove(N1), remove(N3)])),
+    operation("demote", 3, 0, |sim| change(sim, &[], vec![demote(N2)])),
+    operation("demote-leader", 3, 0, |sim| change(sim, &[], vec![demote(N1)])),
+    operation("remove", 3, 0, |sim| change(sim, &[], vec![remove(N2)])),
+    operation("remove-leader", 3, 0, |sim| change(sim, &[], vec![remove(N1)])),
+    operation("replace", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N3, N4)])),
+    operation("replace-leader", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N1, N4)])),
+    operation("force-disjoint", 2, 1, |sim| {
         request(&mut sim.cluster, vec![add(N3), promote(N3), remove(N1), remove(N2)], true);
         Ok(None)
     }),
-    operation("move", (3, 0), |sim| change(sim, &[], vec![relocate(N2)])),
-    operation("move-leader", (3, 0), |sim| change(sim, &[], vec![relocate(N1)])),
-    operation("move-of-two", (2, 0), |sim| change(sim, &[], vec![relocate(N1)])),
-    operation("readmit", (3, 0), readmit),
-    operation("repair-chosen", (3, 0), |sim| repair(sim, |chosen, _| chosen)),
-    operation("repair-vote", (3, 0), |sim| repair(sim, |_, last| last)),
-    operation("snapshot", (3, 0), snapshot),
-    operation("return", (3, 0), |sim| return_beside_stale_voter(sim, false)),
-    operation("return-at-fence", (3, 0), |sim| return_beside_stale_voter(sim, true)),
-    operation("return-of-voter", (3, 0), return_of_voter),
-    operation("return-of-sole-voter", (1, 1), return_of_sole_voter),
-    operation("skip", (3, 0), skip),
+    operation("move", 3, 0, |sim| change(sim, &[], vec![relocate(N2)])),
+    operation("move-leader", 3, 0, |sim| change(sim, &[], vec![relocate(N1)])),
+    operation("move-of-two", 2, 0, |sim| change(sim, &[], vec![relocate(N1)])),
+    operation("readmit", 3, 0, readmit),
+    operation("repair-chosen", 3, 0, |sim| repair(sim, |chosen, _| chosen)),
+    operation("repair-vote", 3, 0, |sim| repair(sim, |_, last| last)),
+    operation("snapshot", 3, 0, snapshot),
+    operation("return", 3, 0, |sim| return_beside_stale_voter(sim, false)),
+    operation("return-at-fence", 3, 0, |sim| return_beside_stale_voter(sim, true)),
+    operation("return-of-voter", 3, 0, return_of_voter),
+    operation("return-of-sole-voter", 1, 1, return_of_sole_voter),
+    operation("skip", 3, 0, skip),
 ];
 
 /// Starts the nodes, and waits until node 1 leads and all voters know each other's disks.
@@ -141,7 +142,7 @@ fn relocate(node: usize) -> Change {
 
 fn request(cluster: &mut Cluster<'_>, changes: Vec<Change>, force: bool) -> u64 {
     let (leader, version) = (cluster.leader(0).unwrap_or(N1), cluster.membership(0).version);
-    changes::request(cluster, (leader, 0), version, changes, force);
+    changes::request(cluster, leader, 0, version, changes, force);
     version
 }
 

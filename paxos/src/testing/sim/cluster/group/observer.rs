@@ -75,7 +75,8 @@ impl Observer {
         &mut self,
         coverage: &mut Coverage,
         oracle: &Oracle,
-        (node, status): (NodeId, &Status),
+        node: NodeId,
+        status: &Status,
         message: &Message,
     ) {
         match message {

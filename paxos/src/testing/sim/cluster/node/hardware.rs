@@ -187,7 +187,7 @@ impl Hardware {
     ) -> Result<Loaded, Violation> {
         if let Some(store) = &mut self.store {
             let expected = self.disk.durable.group(group).read(from, upto, max_bytes);
-            store.read(group, (from, upto), max_bytes, &expected)?;
+            store.read(group, from, upto, max_bytes, &expected)?;
         }
         let view = self.disk.view.group(group);
         Ok(Loaded {

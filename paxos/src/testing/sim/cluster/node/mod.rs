@@ -160,7 +160,8 @@ impl Node {
     ) {
         if let Some((database, empty)) = self.hardware.databases.get_mut(group).zip(world.workload.database())
         {
-            (database.current, database.backup) = (empty, None);
+            database.current = empty;
+            database.backup = None;
         }
         if let Some(process) = &mut self.process {
             process.fence_group(&mut Outside { world, groups, hardware: &mut self.hardware }, group, fence);

@@ -186,7 +186,8 @@ impl Monitor {
                 let has_moved = self.source.take().is_some_and(|source| source.leader != self.status.leader);
                 coverage.record_if(has_moved, Event::InstalledAcrossElection);
                 coverage.record_if(self.installed.0 > self.machine.applied, Event::InstallOvertaken);
-                (self.emitted, self.installed) = (*upto, (*upto, cx.world.events));
+                self.emitted = *upto;
+                self.installed = (*upto, cx.world.events);
             }
             Output::Load { .. } => coverage.record(Event::Loaded),
             Output::ReadReady { slot, .. } => {
@@ -219,7 +220,7 @@ impl Monitor {
         let sent = cx.group.oracle.sent(id, self.incarnation, message);
         cx.world.require_unless_altered(id, sent)?;
         cx.world.coverage.paths.record(message);
-        cx.group.observer.sent(&mut cx.world.coverage, &cx.group.oracle, (id, &self.status), message);
+        cx.group.observer.sent(&mut cx.world.coverage, &cx.group.oracle, id, &self.status, message);
         self.is_drained |= matches!(message, Message::Drained { .. });
         Ok(())
     }
