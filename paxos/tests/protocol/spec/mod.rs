@@ -3,6 +3,7 @@
 mod explore;
 mod instances;
 #[path = "../../../src/testing/sim/spec/mod.rs"]
+#[allow(dead_code, reason = "the simulator uses the rest")]
 mod language;
 mod proof;
 mod smt;

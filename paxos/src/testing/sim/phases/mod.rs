@@ -26,7 +26,7 @@ use super::{
     explain::explain,
     faults::{Fault, SECOND},
     machine::Workload,
-    oracle::{Check, Violation},
+    oracle::{Check, Violation, is_silenced},
     plan::{Mode, Options},
     report::{Failure, Report},
     simulation::Simulation,
@@ -196,6 +196,7 @@ fn explained(sim: &Simulation<'_>, mut violation: Violation) -> Violation {
 }
 
 fn report(Simulation { cluster, .. }: Simulation<'_>, seed: u64, violation: Option<Violation>) -> Report {
+    let violation = violation.filter(|it| it.oracle == "specification" || !is_silenced());
     let mut world = cluster.world;
     for group in &cluster.groups {
         world.coverage.steps.add(group.oracle.conformance.steps());

@@ -303,7 +303,9 @@ impl Rig {
         let now = self.now;
         let line = trace::input(&input);
         if let Input::Message { from, message, .. } = &input {
-            self.has_forged |= !self.sent.contains(&(*from, message.clone()));
+            // Any node may start an election, unless that releases a lease.
+            let is_harmless = matches!(message, Message::TakeOver { .. }) && self.config.lease.is_none();
+            self.has_forged |= !is_harmless && !self.sent.contains(&(*from, message.clone()));
         }
         self.oracle.conformance.advance(nanos(now));
         self.oracle.conformance.input(NodeId(node), &input);

@@ -81,7 +81,8 @@ impl Group {
         &mut self,
         world: &mut World<'_>,
         node: NodeId,
-        (view, covered): (&DiskState, Slot),
+        view: &DiskState,
+        covered: Slot,
         ops: &[WriteOp],
     ) -> Check {
         for op in ops {

@@ -236,7 +236,7 @@ impl Monitor {
             }
         }
         let covered = cx.hardware.files[cx.group.index].covered();
-        cx.group.submitted(cx.world, cx.hardware.id, (view, covered), ops)
+        cx.group.submitted(cx.world, cx.hardware.id, view, covered, ops)
     }
 
     /// The outcome of a proposal is unknown, although the group keeps running.
