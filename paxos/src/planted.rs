@@ -23,6 +23,7 @@ mod switch {
         "read_before_inherited",
         "read_before_new_promises",
         "read_below_membership",
+        "leader_skips_learned_slot",
         "reply_ends_later_reads",
         "endorsement_always_suffices",
         "quorum_too_small",

@@ -346,6 +346,12 @@ impl Leader {
             // A leader with a higher ballot exists and may be far ahead.
             return Transition::Follow(None);
         }
+        if newly.last().is_some_and(|newly| newly.slot >= self.next)
+            && !planted::is("leader_skips_learned_slot")
+        {
+            // Replication would send the entry at this ballot, without the promises that a proposal needs.
+            return Transition::Follow(None);
+        }
         for newly in newly {
             self.on_chosen(base, *newly);
         }

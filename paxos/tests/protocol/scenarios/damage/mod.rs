@@ -133,6 +133,29 @@ fn a_damaged_vote_in_the_choosing_quorum_does_not_free_its_slot() {
 }
 
 #[test]
+fn a_leader_does_not_propose_an_entry_that_it_has_only_learned() {
+    let mut rig = after_commands(2, Config::default());
+    rig.propose(1, b"chosen");
+    rig.settle_where(|packet| matches!(packet.message, Message::Accept { .. } | Message::Accepted { .. }));
+    rig.isolate(1);
+    rig.take(|_| true);
+    let slot = rig.chosen();
+    restart_damaged(&mut rig, 2, &[slot.0]);
+    rig.pass_for_where(&[3], 3_000, |packet| {
+        packet.from != 2 || !matches!(packet.message, Message::Canvass { .. })
+    });
+    assert_eq!(rig.status(3).undecided, Some(slot));
+    rig.heal();
+    rig.cut(1, 2);
+    rig.pass_for_where(&[3], 1_000, |packet| {
+        packet.from != 1 || !matches!(packet.message, Message::Promise { .. })
+    });
+    rig.heal();
+    rig.pass(3_000);
+    assert!((1..=3).all(|node| rig.applied(node)[2] == "chosen"));
+}
+
+#[test]
 fn a_late_promise_from_a_voter_that_knows_the_slot_is_chosen_does_not_free_the_slot() {
     let mut rig = after_commands(2, Config::default());
     rig.isolate(3);
