@@ -104,8 +104,11 @@ fn a_fourth_node_replaces_a_voter() {
 #[ignore = "slow"]
 fn a_new_disk_is_readmitted() {
     let goal = "exists s b: chosen(s, b) and not quorum n of log(0): voted(n, 0, s, b)";
-    let includes = |action: &str, arguments: &[u64]| {
-        changes(action, arguments) || action == "replace_disk" && arguments[0] == 2
+    let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
+        // Node 0 never hears of ballot 2, so every quorum of that ballot includes node 2.
+        ("promise", [0, 2]) => false,
+        ("replace_disk", [2, _]) => true,
+        _ => changes(action, arguments),
     };
     Instance { memberships: &[THREE, READMITTED], ballots: 2, slots: 2, includes, goal }.check();
 }
