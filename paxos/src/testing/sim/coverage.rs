@@ -3,7 +3,7 @@
 use core::fmt::Write;
 use std::{string::String, vec::Vec};
 
-use super::{conformance::StepCounts, paths::Paths};
+use super::{oracle::StepCounts, paths::Paths};
 
 macro_rules! events {
     ($(#[$attribute:meta])* $enum:ident: $($name:ident = $text:literal,)*) => {

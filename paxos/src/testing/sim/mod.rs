@@ -138,7 +138,6 @@
 mod clients;
 mod cluster;
 mod command_line;
-mod conformance;
 mod coverage;
 mod disk;
 mod erased;

@@ -1,6 +1,7 @@
 //! The safety oracle. It sees every disk and every message, so it knows what is chosen before any replica
 //! does.
 
+mod conformance;
 mod messages;
 mod replica;
 
@@ -12,7 +13,8 @@ use std::{
     vec::Vec,
 };
 
-use super::{conformance::Conformance, disk::DiskState};
+use self::conformance::Conformance;
+use super::disk::DiskState;
 use crate::types::{Ballot, Entry, Incarnation, Member, Membership, NodeId, Slot, StorageId, WriteOp};
 
 /// A broken invariant.
@@ -52,7 +54,7 @@ macro_rules! ensure {
         }
     };
 }
-pub(super) use self::replica::within_bounds;
+pub(super) use self::{conformance::StepCounts, replica::within_bounds};
 pub(super) use ensure;
 
 /// The durable votes for one slot and ballot.

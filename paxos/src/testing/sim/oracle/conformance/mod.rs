@@ -13,13 +13,13 @@ mod reads;
 
 use std::collections::BTreeMap;
 
-pub(super) use self::behavior::StepCounts;
+pub(crate) use self::behavior::StepCounts;
 use self::{
     behavior::{Action, Behavior, Table, number},
     leaders::Leaders,
     reads::Reads,
 };
-use super::oracle::{Acceptor, Check};
+use super::{Acceptor, Check};
 use crate::{
     core::{Endorsement, Extension, Input, Message, Output},
     testing::sim::disk::DiskState,
