@@ -11,7 +11,7 @@ use bytes::Bytes;
 use paxos::{GroupId, Slot, Storage, storage::Finding};
 use tempfile::TempDir;
 
-use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, open, recover, skip, write};
+use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, open, recover, write};
 
 /// Issues the `FS_IOC_SHUTDOWN` ioctl, which stops all further writes to the filesystem.
 const CUT_OFF: &str = "import fcntl, os, struct, sys
@@ -39,7 +39,9 @@ impl Disk {
         if is_made && disk.mount() {
             return Some(disk);
         }
-        skip("cannot mount a filesystem image: needs root, a loop device and mkfs.ext4 (package e2fsprogs)");
+        kvstore_testkit::skip(
+            "cannot mount a filesystem image: needs root, a loop device and mkfs.ext4 (package e2fsprogs)",
+        );
         None
     }
 

@@ -11,8 +11,6 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::skip;
-
 /// A small tmpfs, unmounted when dropped.
 pub(crate) struct SmallDisk(TempDir);
 
@@ -27,7 +25,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self(directory));
         }
-        skip("cannot mount a tmpfs");
+        kvstore_testkit::skip("cannot mount a tmpfs: needs root");
         None
     }
 

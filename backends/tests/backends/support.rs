@@ -2,7 +2,7 @@
 
 #![allow(dead_code, reason = "each test uses only some of the helpers")]
 
-use std::{future::Future, io::Write, path::Path};
+use std::{future::Future, path::Path};
 
 use bytes::Bytes;
 use paxos::{
@@ -69,14 +69,5 @@ pub(crate) fn hard_state(group: u32, round: u64, chosen: u64) -> WriteOp {
 
 /// Reports that the current test is skipped for lack of a tool. With `CI=true` it fails instead.
 pub(crate) fn missing(tool: &str) {
-    let reason = format!("{tool} is missing or unusable: install the Debian package {tool}");
-    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{reason}");
-    skip(reason);
-}
-
-/// Reports that the current test cannot run on this machine.
-pub(crate) fn skip(reason: impl std::fmt::Display) {
-    let line = format!("\nSKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("test"));
-    // Not `eprintln!`: the harness captures that and discards it when the test passes.
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+    kvstore_testkit::missing(tool, format_args!("install the Debian package {tool}"));
 }

@@ -186,10 +186,7 @@ fn others(nodes: &Nodes, one: usize) -> impl Iterator<Item = usize> + use<> {
 pub(crate) fn ensure_none_exited(nodes: &mut Nodes) -> Result<(), String> {
     for node in nodes.ids() {
         if nodes.has_exited(node) {
-            let log = std::fs::read_to_string(nodes.log(node)).unwrap_or_default();
-            let tail: Vec<&str> = log.lines().rev().take(10).collect();
-            let tail: Vec<&str> = tail.into_iter().rev().collect();
-            return Err(format!("node {node} exited unexpectedly:\n{}", tail.join("\n")));
+            return Err(format!("node {node} exited unexpectedly:\n{}", nodes.log_tail(node)));
         }
     }
     Ok(())

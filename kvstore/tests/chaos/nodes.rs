@@ -1,15 +1,14 @@
 //! The node processes, each with its own data directory and network links.
 
 use std::{
-    fs::File,
     path::{Path, PathBuf},
-    process::{Child, Stdio},
+    process::Stdio,
     sync::Once,
     time::{Duration, Instant},
 };
 
 use kvstore::{admin::Report, net::Client};
-use kvstore_testkit::{HOST, free_ports, kvstore, missing, signal};
+use kvstore_testkit::{HOST, Processes, free_ports, kvstore, missing, signal};
 
 use crate::links::Links;
 
@@ -30,7 +29,7 @@ pub(crate) struct Nodes {
     peers: Vec<String>,
     resp: Vec<String>,
     http: Vec<String>,
-    running: Vec<Option<Child>>,
+    running: Processes,
     paused: Vec<bool>,
     /// The current cluster members.
     members: Vec<usize>,
@@ -59,7 +58,7 @@ impl Nodes {
             peers,
             resp,
             http,
-            running: (0..size).map(|_| None).collect(),
+            running: Processes::new(directory),
             paused: vec![false; size],
             members: (1..=initial_members).collect(),
             has_spares: spares > 0,
@@ -106,8 +105,8 @@ impl Nodes {
         data_dir(&self.directory, node)
     }
 
-    pub(crate) fn log(&self, node: usize) -> PathBuf {
-        self.directory.join(format!("node-{node}.log"))
+    pub(crate) fn log_tail(&self, node: usize) -> String {
+        self.running.log_tail(node)
     }
 
     pub(crate) fn start_node(&mut self, node: usize) {
@@ -127,7 +126,6 @@ impl Nodes {
 
     fn spawn(&mut self, node: usize, flags: &[&str]) {
         let (id, data_dir) = (node.to_string(), self.data_dir(node).display().to_string());
-        let log = File::options().create(true).append(true).open(self.log(node));
         let mut command = kvstore(&["serve", "--id", &id]);
         command
             .args(flags)
@@ -136,8 +134,7 @@ impl Nodes {
             .args(["--resp", &self.resp[node - 1], "--http", &self.http[node - 1]])
             .args(["--data-dir", &data_dir, "--exit-with-stdin"])
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(log.expect("a log file"));
+            .stdout(Stdio::null());
         let clock = self.clock(node);
         if !clock.exists() {
             std::fs::write(&clock, "+0s\n").expect("a file for the clock");
@@ -154,7 +151,7 @@ impl Nodes {
                 missing("faketime, which makes clocks jump,", "install the Debian package faketime");
             });
         }
-        self.running[node - 1] = Some(command.spawn().expect("the node starts"));
+        self.running.start(node, &mut command);
     }
 
     /// Offsets the wall clock of `node` by `seconds` and resets all others, so that a majority of the clocks
@@ -171,34 +168,28 @@ impl Nodes {
     }
 
     pub(crate) fn is_running(&self, node: usize) -> bool {
-        self.running[node - 1].is_some()
+        self.running.contains(node)
     }
 
     /// Whether the node has exited on its own. If so, marks it as not running.
     pub(crate) fn has_exited(&mut self, node: usize) -> bool {
-        let Some(child) = &mut self.running[node - 1] else {
-            return false;
-        };
-        let exited = child.try_wait().expect("the node's state is known").is_some();
+        let exited = self.running.has_exited(node);
         if exited {
-            self.running[node - 1] = None;
+            self.running.wait(node);
         }
         exited
     }
 
     /// `kill -9`.
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.running[node - 1].take() {
-            child.kill().expect("the node is killed");
-            child.wait().expect("the node has exited");
-        }
+        self.running.kill(node);
         self.paused[node - 1] = false;
     }
 
     /// `SIGSTOP`.
     pub(crate) fn pause(&mut self, node: usize) {
-        if let Some(child) = &self.running[node - 1] {
-            signal(child.id(), "-STOP");
+        if self.is_running(node) {
+            signal(self.running.pid(node), "-STOP");
             self.paused[node - 1] = true;
         }
     }
@@ -207,10 +198,8 @@ impl Nodes {
     pub(crate) fn heal(&mut self) {
         self.links.heal();
         for node in self.members() {
-            if std::mem::take(&mut self.paused[node - 1])
-                && let Some(child) = &self.running[node - 1]
-            {
-                signal(child.id(), "-CONT");
+            if std::mem::take(&mut self.paused[node - 1]) && self.is_running(node) {
+                signal(self.running.pid(node), "-CONT");
             }
             if !self.is_running(node) {
                 self.start_node(node);
@@ -255,14 +244,6 @@ impl Nodes {
                 None if Instant::now() > deadline => return Err("there is no leader".to_owned()),
                 None => tokio::time::sleep(Duration::from_millis(50)).await,
             }
-        }
-    }
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for node in self.ids() {
-            self.kill(node);
         }
     }
 }

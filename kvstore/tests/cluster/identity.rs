@@ -5,7 +5,7 @@ use std::{
     process::{Child, Stdio},
 };
 
-use kvstore_testkit::{Cluster, HOST, eventually, free_ports, kvstore, run, signal, wait_for_end};
+use kvstore_testkit::{Cluster, HOST, Processes, eventually, free_ports, kvstore, run, signal, wait_for_end};
 
 /// Runs a CLI subcommand against `node`. Returns the exit code and the combined stdout and stderr.
 fn run_cli(cluster: &Cluster, node: usize, words: &[&str]) -> (i32, String) {
@@ -367,18 +367,6 @@ fn publish(port: u16, to: u16) {
     });
 }
 
-/// Child processes that are killed on drop.
-struct KillOnDrop(Vec<Child>);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
 #[test]
 fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
     let ports = free_ports(12);
@@ -388,7 +376,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
     }
     let directory = tempfile::tempdir().unwrap();
     let members: Vec<String> = (0..3).map(|node| format!("{}={HOST}:{}", node + 1, outside[node])).collect();
-    let mut nodes = KillOnDrop(Vec::new());
+    let mut nodes = Processes::new(directory.path());
     for node in 0..3 {
         let data = directory.path().join(node.to_string());
         let flags = [
@@ -402,7 +390,7 @@ fn nodes_behind_published_ports_connect_and_advertise_those_ports() {
         ];
         let mut command = kvstore(&["serve", "--route", "redirect"]);
         command.args(flags.iter().flat_map(|(flag, value)| [*flag, value]));
-        nodes.0.push(command.stderr(Stdio::null()).spawn().unwrap());
+        nodes.start(node + 1, &mut command);
     }
     let client = |port: u16| redis::Client::open(format!("redis://{HOST}:{port}/"))?.get_connection();
     // Nodes give clients the advertised addresses, never the listen addresses.

@@ -4,13 +4,12 @@
 //! `older_release` in their path need releases before the last one, and `.ci/run` leaves them to `.ci/full`.
 
 use std::{
-    fs::File,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::Duration,
 };
 
-use kvstore_testkit::{HOST, eventually, free_ports, http, missing, program};
+use kvstore_testkit::{HOST, Processes, eventually, free_ports, http, missing, program};
 use redis::{Cmd, Connection, ErrorKind, RedisResult, ServerErrorKind, cmd};
 use serde_json::Value;
 
@@ -43,11 +42,11 @@ fn released(release: &str) -> Option<PathBuf> {
 
 /// Three nodes and a spare. Each can be restarted with a different binary.
 struct Mixed {
+    nodes: Processes,
     directory: tempfile::TempDir,
     storage: String,
     /// The peer ports, then the client ports, then the HTTP ports: four of each.
     ports: Vec<u16>,
-    nodes: Vec<Option<Child>>,
 }
 
 impl Mixed {
@@ -56,11 +55,12 @@ impl Mixed {
     }
 
     fn start_with(program: &Path, storage: &str, flags: &[&str]) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self {
-            directory: tempfile::tempdir().expect("a temporary directory"),
+            nodes: Processes::new(directory.path()),
+            directory,
             storage: storage.to_owned(),
             ports: free_ports(12),
-            nodes: (0..4).map(|_| None).collect(),
         };
         for node in 1..=3 {
             cluster.run(node, program, flags);
@@ -75,8 +75,6 @@ impl Mixed {
 
     /// Starts `node` with `program`. Node 4 joins the existing cluster.
     fn run(&mut self, node: usize, program: &Path, flags: &[&str]) {
-        let log = self.log_path(node);
-        let log = File::options().create(true).append(true).open(log).expect("a log file");
         let initial_members: Vec<String> =
             (1..=3).map(|node| format!("{node}={}", self.address(0, node))).collect();
         let data_dir = self.directory.path().join(format!("node-{node}"));
@@ -96,23 +94,17 @@ impl Mixed {
                 command.env_remove(name);
             }
         }
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-        self.nodes[node - 1] = Some(child.expect("the node starts"));
+        self.nodes.start(node, command.stdin(Stdio::null()).stdout(Stdio::null()));
     }
 
     /// Shuts a node down gracefully.
     fn stop(&mut self, node: usize) {
-        let mut child = self.nodes[node - 1].take().expect("the node is running");
-        kvstore_testkit::signal(child.id(), "-TERM");
-        assert!(kvstore_testkit::wait_for_end(&mut child).success(), "{}", self.log(node));
+        assert!(self.nodes.terminate(node).success());
     }
 
     /// Kills a node, if it is running.
     fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes[node - 1].take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.nodes.kill(node);
     }
 
     /// Restarts a node on the same data with a different binary.
@@ -122,12 +114,8 @@ impl Mixed {
         self.all_are_ready();
     }
 
-    fn log_path(&self, node: usize) -> PathBuf {
-        self.directory.path().join(format!("node-{node}.log"))
-    }
-
     fn log(&self, node: usize) -> String {
-        std::fs::read_to_string(self.log_path(node)).unwrap_or_default()
+        self.nodes.log(node)
     }
 
     fn client(&self, node: usize) -> RedisResult<Connection> {
@@ -197,12 +185,6 @@ impl Mixed {
         let metrics = http::metrics(self.ports[4 * 2 + node - 1]).expect("the node serves HTTP");
         let dropped = metrics.lines().filter(|line| line.contains("malformed"));
         dropped.filter(|line| !line.starts_with('#') && !line.ends_with(" 0")).collect()
-    }
-}
-
-impl Drop for Mixed {
-    fn drop(&mut self) {
-        (1..=self.nodes.len()).for_each(|node| self.kill(node));
     }
 }
 

@@ -175,18 +175,18 @@ fn a_node_is_rebuilt_from_the_intact_peer_and_the_replicas_can_be_compared() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     assert_eq!(orders(&["order", &cluster.address_list(), "nails", "2"]).as_deref(), Ok("3"));
     cluster.wait_for_equal_digests();
-    let console = |cluster: &mut Cluster, id, line| cluster.processes.get_mut(&id).unwrap().console(line);
-    cluster.processes.remove(&2);
+    let console = |cluster: &mut Cluster, id, line| cluster.console(id, line);
+    cluster.processes.kill(2);
     zero_page(&cluster.path(2).join("orders.db"), "orders");
     cluster.start("serve", 2);
     cluster.wait_for_equal_digests();
 
     // Node 2 is the only peer that node 3 can reach at first.
-    cluster.processes.remove(&3);
+    cluster.processes.kill(3);
     for file in ["orders.db", "orders.db-wal"] {
         fs::remove_file(cluster.path(3).join(file)).unwrap();
     }
-    cluster.processes.remove(&1);
+    cluster.processes.kill(1);
     cluster.start("serve", 3);
     eventually(|| {
         cluster.log(2).contains("the SQLite file is damaged").then_some(()).ok_or("no alarm".into())
@@ -197,7 +197,7 @@ fn a_node_is_rebuilt_from_the_intact_peer_and_the_replicas_can_be_compared() {
     assert_eq!(console(&mut cluster, 3, "verify"), "ok");
     assert!(console(&mut cluster, 2, "verify").contains("damaged"));
 
-    cluster.processes.remove(&2);
+    cluster.processes.kill(2);
     fs::remove_dir_all(cluster.path(2)).unwrap();
     cluster.start("serve", 2);
     cluster.wait_for_equal_digests();

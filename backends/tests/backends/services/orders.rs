@@ -16,6 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use kvstore_testkit::signal;
 use paxos::{
     ClusterId, FileSnapshots, GroupId, Node, NodeId, ProposeError, Read,
     service::Machine,
@@ -75,10 +76,10 @@ async fn propose_migration(nodes: &str, script: &str) -> Result<Bytes, SessionEr
 #[test]
 fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
-    let (second, first) = (cluster.ports[&1].address.clone(), cluster.ports[&2].address.clone());
+    let (second, first) = (cluster.addresses[&1].clone(), cluster.addresses[&2].clone());
     assert_eq!(orders(&["order", &first, "nails", "2"]).as_deref(), Ok("3"));
     cluster.wait_for_equal_digests();
-    cluster.processes.clear();
+    cluster.processes.kill_all();
     fs::remove_dir_all(cluster.path(1)).unwrap();
     fs::create_dir(cluster.path(1)).unwrap();
     existing_file(cluster.path(1).join("orders.db"));
@@ -88,7 +89,7 @@ fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
     }
     for id in [2, 3] {
         cluster.start("serve", id);
-        cluster.operate(&format!("add {id} {}", cluster.ports[&id].address), "is already a member");
+        cluster.operate(&format!("add {id} {}", cluster.addresses[&id]), "is already a member");
     }
     for id in 1..=3 {
         let log = || cluster.log(id);
@@ -107,7 +108,7 @@ fn an_existing_file_is_replicated_backed_up_and_restored() {
     let refused = propose_migration(&nodes, "DROP TABLE stock");
     assert!(matches!(refused, Err(SessionError::NotExecuted(ProposeError::Invalid(_)))), "{refused:?}");
     cluster.wait_for_equal_digests();
-    cluster.processes.remove(&1);
+    cluster.processes.kill(1);
     assert_eq!(orders(&["stock", &nodes, "nails"]).as_deref(), Ok("3"));
 
     let backup = cluster.directory.path().join("backup.db");
@@ -116,13 +117,13 @@ fn an_existing_file_is_replicated_backed_up_and_restored() {
     assert_eq!(orders(&["restock", &nodes, "nails", "10"]).as_deref(), Ok("13"));
 
     // Bootstrapping again, or replacing a node's database with a backup, would fork the service's history.
-    let (directory, address) = (cluster.path(1), cluster.ports[&1].address.clone());
+    let (directory, address) = (cluster.path(1), cluster.addresses[&1].clone());
     let start = |mode| orders(&[mode, "1", &address, directory.to_str().unwrap()]).unwrap_err();
     assert!(start("bootstrap").contains("already"));
     fs::copy(&backup, directory.join("orders.db")).unwrap();
     assert!(start("serve").contains("bootstrap"));
 
-    cluster.processes.clear();
+    cluster.processes.kill_all();
     let mut restored = Cluster::new(program);
     restored.start_with("bootstrap", 1, &[backup.to_str().unwrap()]);
     (2..=3).for_each(|id| restored.add(id));
@@ -227,32 +228,32 @@ const FAULTS: [Fault; 7] = [
 ];
 
 impl Cluster {
-    fn inject(&mut self, fault: Fault, victim: u64) {
+    fn inject(&mut self, fault: Fault, victim: usize) {
         match fault {
             Fault::Pause => {
-                self.processes[&victim].signal("-STOP");
+                signal(self.processes.pid(victim), "-STOP");
                 // Longer than an election takes.
                 thread::sleep(Duration::from_millis(1_500));
-                self.processes[&victim].signal("-CONT");
+                signal(self.processes.pid(victim), "-CONT");
             }
             Fault::Kill(lost) => {
-                self.processes.get_mut(&victim).unwrap().console("checkpoint");
+                self.console(victim, "checkpoint");
                 thread::sleep(Duration::from_millis(50));
-                self.processes.remove(&victim);
+                self.processes.kill(victim);
                 for path in lost.iter().map(|name| self.path(victim).join(name)) {
                     fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path)).unwrap();
                 }
                 self.start("serve", victim);
             }
             Fault::KillAll => {
-                let ids: Vec<_> = self.processes.keys().copied().collect();
-                self.processes.clear();
+                let ids: Vec<_> = self.processes.ids().collect();
+                self.processes.kill_all();
                 ids.into_iter().for_each(|id| self.start("serve", id));
             }
             Fault::Replace => {
-                self.processes.remove(&victim);
+                self.processes.kill(victim);
                 self.operate(&format!("remove {victim}"), "is not a member");
-                self.add(self.ports.keys().last().unwrap() + 1);
+                self.add(self.addresses.keys().last().unwrap() + 1);
             }
         }
     }
@@ -345,7 +346,7 @@ fn the_service_survives_kills_pauses_wiped_disks_and_member_replacement() {
     };
     for fault in faults {
         progress();
-        let victim = *random.choice(cluster.processes.keys()).unwrap();
+        let victim = random.choice(cluster.processes.ids()).unwrap();
         println!("seed {seed}, {:.1?}: {fault:?} at node {victim}", load.began.elapsed());
         cluster.inject(fault, victim);
         cluster.wait_for_voters();
@@ -366,6 +367,6 @@ fn the_service_survives_kills_pauses_wiped_disks_and_member_replacement() {
     let rows =
         "SELECT item || count FROM stock; SELECT id || item || count FROM orders; PRAGMA integrity_check";
     let dumps: Vec<_> =
-        cluster.processes.keys().map(|id| sqlite(&cluster.path(*id).join("orders.db"), rows)).collect();
+        cluster.processes.ids().map(|id| sqlite(&cluster.path(id).join("orders.db"), rows)).collect();
     assert!(dumps.iter().all(|dump| *dump == dumps[0] && dump.ends_with(" ok")));
 }

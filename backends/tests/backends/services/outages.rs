@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use kvstore_testkit::TIMEOUT;
 use paxos::{Change, ClusterId, FileSnapshots, Group, GroupId, Node, NodeId, storage::Owner};
 use paxos_backends::{
     Wal,
@@ -20,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     faults::{AWKWARD_DATA, CHILD_FIRST, TOUCH_ROOT, TREE},
-    processes::{Cluster, TIMEOUT, eventually},
+    processes::{Cluster, eventually},
     sql::{ENDLESS, Shell, Step, TABLE, run, sqlite},
 };
 use crate::support::{amount, block_on};
@@ -148,9 +149,10 @@ fn three_replicas_continue_after_a_negative_count_of_deferred_violations() {
 }
 
 fn terminate_all(cluster: &mut Cluster) {
-    cluster.processes.values().for_each(|process| process.signal("-TERM"));
-    for (id, mut process) in std::mem::take(&mut cluster.processes) {
-        let status = eventually(|| process.child.try_wait().unwrap().ok_or(format!("node {id} is running")));
+    let ids: Vec<_> = cluster.processes.ids().collect();
+    ids.iter().for_each(|id| kvstore_testkit::signal(cluster.processes.pid(*id), "-TERM"));
+    for id in ids {
+        let status = cluster.processes.wait(id);
         assert!(status.success(), "node {id}: {status}");
     }
 }
@@ -179,7 +181,7 @@ fn three_replicas_in_an_endless_command_obey_sigterm_halt_at_their_timeout_and_s
     (1..=3).for_each(|id| cluster.start("serve", id));
     for id in 1..=3 {
         eventually(|| {
-            let why = cluster.processes.get_mut(&id).unwrap().console("halted");
+            let why = cluster.console(id, "halted");
             if why.contains("did not end within 1s") { Ok(()) } else { Err(why) }
         });
         assert!(cluster.log(id).contains("command_timeout"));
@@ -188,9 +190,9 @@ fn three_replicas_in_an_endless_command_obey_sigterm_halt_at_their_timeout_and_s
     terminate_all(&mut cluster);
 
     (1..=3).for_each(|id| cluster.start("serve", id));
-    for process in cluster.processes.values_mut() {
+    for id in cluster.processes.ids() {
         eventually(|| {
-            let why = process.console("paused");
+            let why = cluster.console(id, "paused");
             if why.starts_with("paused before command") { Ok(()) } else { Err(why) }
         });
     }

@@ -5,66 +5,44 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{ChildStdin, Command, Stdio},
     sync::mpsc,
     thread,
-    time::{Duration, Instant},
 };
 
+use kvstore_testkit::{HOST, Processes, TIMEOUT, free_ports};
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
-
-pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Repeats `attempt` until it succeeds.
-pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(why) => assert!(Instant::now() < deadline, "timed out: {why}"),
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
+#[track_caller]
+pub(super) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
+    kvstore_testkit::eventually("timed out", attempt)
 }
 
-pub(super) struct Process {
-    pub(super) child: Child,
+struct Console {
+    input: ChildStdin,
     lines: mpsc::Receiver<String>,
-}
-
-impl Process {
-    pub(super) fn console(&mut self, line: &str) -> String {
-        writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
-        self.lines.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("no answer to `{line}`: {error}"))
-    }
-
-    pub(super) fn signal(&self, signal: &str) {
-        assert!(
-            Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success()
-        );
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 pub(super) struct Cluster {
     /// Builds a node's command from its arguments.
     pub(super) program: fn(&[&str]) -> Command,
-    pub(super) processes: BTreeMap<u64, Process>,
-    pub(super) ports: BTreeMap<u64, Port>,
+    pub(super) processes: Processes,
+    consoles: BTreeMap<usize, Console>,
+    pub(super) addresses: BTreeMap<usize, String>,
     pub(super) directory: TempDir,
 }
 
 impl Cluster {
     pub(super) fn new(program: fn(&[&str]) -> Command) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        Self { program, processes: BTreeMap::new(), ports: BTreeMap::new(), directory }
+        Self {
+            program,
+            processes: Processes::new(directory.path()),
+            consoles: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            directory,
+        }
     }
 
     /// Bootstraps a three-node cluster from the database file that `create` writes.
@@ -78,56 +56,60 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn path(&self, id: u64) -> PathBuf {
+    pub(super) fn path(&self, id: usize) -> PathBuf {
         self.directory.path().join(id.to_string())
     }
 
-    pub(super) fn log(&self, id: u64) -> String {
-        fs::read_to_string(self.path(id).with_extension("log")).unwrap_or_default()
+    pub(super) fn log(&self, id: usize) -> String {
+        self.processes.log(id)
     }
 
     pub(super) fn address_list(&self) -> String {
-        self.ports.values().map(|port| &*port.address).collect::<Vec<_>>().join(",")
+        self.addresses.values().map(String::as_str).collect::<Vec<_>>().join(",")
     }
 
-    pub(super) fn start(&mut self, mode: &str, id: u64) {
+    pub(super) fn start(&mut self, mode: &str, id: usize) {
         self.start_with(mode, id, &[]);
     }
 
-    pub(super) fn start_with(&mut self, mode: &str, id: u64, more: &[&str]) {
+    pub(super) fn start_with(&mut self, mode: &str, id: usize, more: &[&str]) {
         let path = self.path(id);
-        let log = fs::File::options().create(true).append(true).open(path.with_extension("log")).unwrap();
-        let address = &self.ports.entry(id).or_insert_with(Port::reserve).address;
+        let address = self.addresses.entry(id).or_insert_with(|| format!("{HOST}:{}", free_ports(1)[0]));
         let mut command =
             (self.program)(&[&[mode, &id.to_string(), address, path.to_str().unwrap()], more].concat());
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.stderr(log).spawn().unwrap();
+        let child = self.processes.start(id, command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
         // A node that runs inside the test binary starts with the test harness's banner.
         let is_answer = |line: &String| !["", "running 1 test"].contains(&line.as_str());
         let mut answers = output.lines().map_while(Result::ok).filter(is_answer);
         thread::spawn(move || answers.try_for_each(|line| sender.send(line)));
-        self.processes.insert(id, Process { child, lines });
+        self.consoles.insert(id, Console { input: child.stdin.take().unwrap(), lines });
+    }
+
+    pub(super) fn console(&self, id: usize, line: &str) -> String {
+        let console = &self.consoles[&id];
+        writeln!(&console.input, "{line}").unwrap();
+        console.lines.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("no answer to `{line}`: {error}"))
     }
 
     /// Sends `line` to the oldest node's console until the answer is `ok` or contains `done`, which means
     /// that an earlier attempt took effect.
     pub(super) fn operate(&mut self, line: &str, done: &str) {
-        let process = self.processes.values_mut().next().unwrap();
-        eventually(|| match process.console(line) {
+        let oldest = self.processes.ids().next().unwrap();
+        eventually(|| match self.console(oldest, line) {
             answer if answer == "ok" || answer.contains(done) => Ok(()),
             answer => Err(format!("{line}: {answer}")),
         });
     }
 
-    pub(super) fn add(&mut self, id: u64) {
+    pub(super) fn add(&mut self, id: usize) {
         self.start("serve", id);
-        self.operate(&format!("add {id} {}", self.ports[&id].address), "is already a member");
+        self.operate(&format!("add {id} {}", self.addresses[&id]), "is already a member");
         self.operate(&format!("promote {id}"), "is already a voter");
     }
 
     fn statuses(&mut self) -> Vec<String> {
-        self.processes.values_mut().map(|process| process.console("status")).collect()
+        self.processes.ids().map(|id| self.console(id, "status")).collect()
     }
 
     pub(super) fn wait_for_voters(&mut self) {
@@ -152,33 +134,5 @@ impl Cluster {
                 Err(statuses.join(", "))
             }
         });
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for id in self.ports.keys().filter(|_| thread::panicking()) {
-            let log = self.log(*id);
-            let lines: Vec<_> = log.lines().collect();
-            println!("node {id}:\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
-        }
-    }
-}
-
-/// A free port, chosen by the kernel.
-pub(super) struct Port {
-    pub(super) address: String,
-    /// A socket that is bound but not listening. Linux still lets the node bind the port, but does not assign
-    /// it to any other socket while the node is down.
-    _reservation: Option<TcpSocket>,
-}
-
-impl Port {
-    fn reserve() -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let address = socket.local_addr().unwrap().to_string();
-        Self { address, _reservation: cfg!(target_os = "linux").then_some(socket) }
     }
 }

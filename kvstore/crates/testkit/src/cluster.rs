@@ -1,16 +1,16 @@
 //! Clusters of real processes.
 
 use std::{
-    fs::File,
     path::PathBuf,
-    process::{Child, Stdio},
+    process::Stdio,
     time::{Duration, Instant},
 };
 
-use crate::{HOST, TIMEOUT, eventually, free_ports, process::wrapped, signal, wait_for_end};
+use crate::{HOST, Processes, TIMEOUT, eventually, free_ports, process::wrapped};
 
 /// The nodes of a cluster, one process each. Dropping it kills them.
 pub struct Cluster {
+    nodes: Processes,
     pub directory: tempfile::TempDir,
     pub flags: Vec<String>,
     /// A program and its arguments, through which nodes are started from now on.
@@ -22,7 +22,6 @@ pub struct Cluster {
     pub http: Vec<u16>,
     /// The nodes that bootstrapped the cluster, with their addresses at that time. Other nodes joined later.
     initial_members: Vec<String>,
-    nodes: Vec<Option<Child>>,
 }
 
 impl Cluster {
@@ -47,8 +46,10 @@ impl Cluster {
         let mut ports = free_ports(size * 3);
         let http = ports.split_off(size * 2);
         let resp = ports.split_off(size);
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self {
-            directory: tempfile::tempdir().expect("a temporary directory"),
+            nodes: Processes::new(directory.path()),
+            directory,
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             wrapper: Vec::new(),
             witnesses: Vec::new(),
@@ -56,7 +57,6 @@ impl Cluster {
             resp,
             http,
             initial_members: Vec::new(),
-            nodes: (0..size).map(|_| None).collect(),
         };
         let member = |node| format!("{node}={}", cluster.peer(node));
         cluster.initial_members = (1..=size).map(member).collect();
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     pub fn size(&self) -> usize {
-        self.nodes.len()
+        self.peers.len()
     }
 
     pub fn members(&self) -> String {
@@ -76,7 +76,7 @@ impl Cluster {
     }
 
     pub fn log(&self, node: usize) -> String {
-        std::fs::read_to_string(self.directory.path().join(format!("node-{node}.log"))).unwrap_or_default()
+        self.nodes.log(node)
     }
 
     /// The command-line arguments for starting `node`.
@@ -109,7 +109,6 @@ impl Cluster {
         self.peers.push(ports[0]);
         self.resp.push(ports[1]);
         self.http.push(ports[2]);
-        self.nodes.push(None);
         let node = self.size();
         self.start_node(node);
         node
@@ -122,26 +121,19 @@ impl Cluster {
 
     /// The running nodes with data.
     fn running(&self) -> impl Iterator<Item = usize> + '_ {
-        (1..=self.size()).filter(|node| self.nodes[node - 1].is_some() && !self.witnesses.contains(node))
+        self.nodes.ids().filter(|node| !self.witnesses.contains(node))
     }
 
     pub fn start_node(&mut self, node: usize) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.directory.path().join(format!("node-{node}.log")))
-            .expect("a log file");
         let args = self.arguments(node);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let mut command = wrapped(&self.wrapper, &args);
-        self.nodes[node - 1] =
-            Some(command.stdout(Stdio::null()).stderr(log).spawn().expect("the node starts"));
+        self.nodes.start(node, wrapped(&self.wrapper, &args).stdout(Stdio::null()));
     }
 
     /// Starts the nodes whose process has ended by itself, as a supervisor would.
     pub fn restart_exited(&mut self) {
         for node in 1..=self.size() {
-            if self.nodes[node - 1].as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(Some(_)))) {
+            if self.nodes.has_exited(node) {
                 self.start_node(node);
             }
         }
@@ -156,28 +148,22 @@ impl Cluster {
     }
 
     pub fn pid(&self, node: usize) -> u32 {
-        self.nodes[node - 1].as_ref().expect("the node is running").id()
+        self.nodes.pid(node)
     }
 
     /// Sends `SIGKILL` and waits for the process to exit.
     pub fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes[node - 1].take() {
-            child.kill().expect("the node is killed");
-            child.wait().expect("the node has ended");
-        }
+        self.nodes.kill(node);
     }
 
     /// Sends `SIGTERM` and waits for the process to exit.
     pub fn terminate(&mut self, node: usize) -> std::process::ExitStatus {
-        let mut child = self.nodes[node - 1].take().expect("the node is running");
-        signal(child.id(), "-TERM");
-        wait_for_end(&mut child)
+        self.nodes.terminate(node)
     }
 
     /// Waits until a node that was asked to stop has exited; returns whether it shut down gracefully.
     pub fn ends_well(&mut self, node: usize) -> bool {
-        let mut child = self.nodes[node - 1].take().expect("the node is running");
-        wait_for_end(&mut child).success()
+        self.nodes.wait(node).success()
     }
 
     pub fn client(&self, node: usize) -> redis::RedisResult<redis::Connection> {
@@ -237,13 +223,5 @@ impl Cluster {
             });
             leaders.next().ok_or("nobody leads")
         })
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 1..=self.size() {
-            self.kill(node);
-        }
     }
 }

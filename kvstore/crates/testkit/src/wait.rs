@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 pub const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Retries `attempt` until it succeeds, for at most [`TIMEOUT`].
+#[track_caller]
 pub fn eventually<T, E: std::fmt::Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -4,16 +4,15 @@
 //! connection.
 
 use std::{
-    fs::File,
     io::{Read as _, Write as _},
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio, exit},
+    process::{Command, Stdio, exit},
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use kvstore_testkit::{HOST, free_ports};
+use kvstore_testkit::{HOST, Processes, free_ports};
 use paxos::{
     ClusterId, FileSnapshots, Group, Member, Membership, Node, NodeId, Read,
     sessions::{self, Sessions},
@@ -89,9 +88,9 @@ async fn answer(group: &Group, request: &str) -> String {
 
 struct Cluster {
     test: &'static str,
+    nodes: Processes,
     directory: tempfile::TempDir,
     addresses: Vec<String>,
-    nodes: Vec<Child>,
 }
 
 impl Cluster {
@@ -101,9 +100,9 @@ impl Cluster {
             node(&settings);
         }
         let addresses = free_ports(3).iter().map(|port| format!("{HOST}:{port}")).collect();
-        let mut cluster =
-            Self { test, directory: tempfile::tempdir().unwrap(), addresses, nodes: Vec::new() };
-        cluster.nodes = (1..=3).map(|id| cluster.spawn(id)).collect();
+        let directory = tempfile::tempdir().unwrap();
+        let mut cluster = Self { test, nodes: Processes::new(directory.path()), directory, addresses };
+        (1..=3).for_each(|id| cluster.spawn(id));
         cluster.all_answer("words", r#"Ok("")"#);
         cluster.ask(1, "first").unwrap();
         cluster.all_answer("words", r#"Ok("first")"#);
@@ -114,8 +113,7 @@ impl Cluster {
         self.directory.path().join(name)
     }
 
-    fn spawn(&self, id: usize) -> Child {
-        let log = File::options().create(true).append(true).open(self.path(format!("{id}.log"))).unwrap();
+    fn spawn(&mut self, id: usize) {
         let settings =
             format!("{id}\n{}\n{}", self.path(id.to_string()).display(), self.addresses.join("\n"));
         let mut command = Command::new(std::env::current_exe().unwrap());
@@ -123,11 +121,7 @@ impl Cluster {
             .args(["--exact", "--nocapture", &format!("poison::processes::{}", self.test)])
             .env(NODE, settings);
         // An abort may leave a core file in the working directory.
-        command.current_dir(self.directory.path()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
-    }
-
-    fn log(&self, id: usize) -> String {
-        std::fs::read_to_string(self.path(format!("{id}.log"))).unwrap()
+        self.nodes.start(id, command.current_dir(self.directory.path()).stdout(Stdio::null()));
     }
 
     fn ask(&self, id: usize, request: &str) -> std::io::Result<String> {
@@ -148,13 +142,13 @@ impl Cluster {
             if answers.iter().all(|answer| answer.starts_with(expected)) {
                 return;
             }
-            assert!(Instant::now() < deadline, "{answers:?}\n{}", self.log(1));
+            assert!(Instant::now() < deadline, "{answers:?}");
             for (id, answer) in (1..).zip(answers) {
                 if answer.starts_with("Some((Stalled") {
                     self.ask(id, "stop").unwrap();
                 }
-                if self.nodes[id - 1].try_wait().unwrap().is_some() {
-                    self.nodes[id - 1] = self.spawn(id);
+                if !self.nodes.contains(id) || self.nodes.has_exited(id) {
+                    self.spawn(id);
                 }
             }
             sleep(Duration::from_millis(50));
@@ -173,18 +167,9 @@ impl Cluster {
         }
         assert_eq!(outcome, "Ok(())");
         self.all_answer("words", r#"Ok("first a b")"#);
-        self.nodes.iter_mut().for_each(|node| node.kill().unwrap());
+        self.nodes.kill_all();
         self.all_answer("words", r#"Ok("first a b")"#);
-        self.log(1)
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in &mut self.nodes {
-            let _ = node.kill();
-            let _ = node.wait();
-        }
+        self.nodes.log(1)
     }
 }
 

@@ -1,17 +1,14 @@
 //! Runs either program as a cluster of processes that count requests.
 
 use std::{
-    collections::BTreeMap,
     error::Error,
-    fs,
     io::{self, Read as _, Write as _},
     net::TcpStream,
     path::PathBuf,
-    process::{Child, Command, Stdio},
-    thread,
+    process::{Command, Stdio},
 };
 
-use kvstore_testkit::{HOST, TIMEOUT, eventually, free_ports, http, wait_for_end};
+use kvstore_testkit::{HOST, Processes, TIMEOUT, eventually, free_ports, http, wait_for_end};
 use tempfile::TempDir;
 
 const NODES: usize = 4;
@@ -25,7 +22,7 @@ pub(crate) enum Program {
 pub(crate) struct Cluster {
     program: Program,
     ports: Vec<u16>,
-    nodes: BTreeMap<usize, Child>,
+    nodes: Processes,
     directory: TempDir,
     /// The number of acknowledged requests.
     count: u64,
@@ -34,7 +31,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(program: Program) -> Self {
         let (ports, directory) = (free_ports(3 * NODES), TempDir::new().unwrap());
-        Self { program, ports, nodes: BTreeMap::new(), directory, count: 0 }
+        Self { program, ports, nodes: Processes::new(directory.path()), directory, count: 0 }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -79,11 +76,11 @@ impl Cluster {
 
     /// Runs a command on the running nodes.
     pub(crate) fn admin(&self, line: &str) -> Result<String, String> {
-        let endpoint = |node: &usize| match self.program {
-            Program::Kvstore => self.clients(*node),
-            Program::Service => format!("{HOST}:{}", self.http_port(*node)),
+        let endpoint = |node| match self.program {
+            Program::Kvstore => self.clients(node),
+            Program::Service => format!("{HOST}:{}", self.http_port(node)),
         };
-        let endpoints: Vec<_> = self.nodes.keys().map(endpoint).collect();
+        let endpoints: Vec<_> = self.nodes.ids().map(endpoint).collect();
         self.run(&format!("{line} --timeout 30s --endpoints {}", endpoints.join(",")))
     }
 
@@ -102,10 +99,8 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, node: usize, flags: &str) {
-        let log =
-            fs::File::options().create(true).append(true).open(self.path(&format!("{node}.log"))).unwrap();
-        let child = self.command(&self.serve(node, flags)).stdin(Stdio::piped()).stderr(log).spawn().unwrap();
-        assert!(self.nodes.insert(node, child).is_none());
+        assert!(!self.nodes.contains(node));
+        self.nodes.start(node, self.command(&self.serve(node, flags)).stdin(Stdio::piped()));
     }
 
     /// Starts a node that must refuse to, and returns its error.
@@ -123,8 +118,8 @@ impl Cluster {
 
     /// Waits until another node may be stopped.
     pub(crate) fn wait_until_ready(&self) {
-        for node in self.nodes.keys() {
-            eventually("the node is ready", || match http::get(self.http_port(*node), "/readyz") {
+        for node in self.nodes.ids() {
+            eventually("the node is ready", || match http::get(self.http_port(node), "/readyz") {
                 Ok(response) if response.status == 200 => Ok(()),
                 other => Err(other),
             });
@@ -132,15 +127,12 @@ impl Cluster {
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes.remove(&node) {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.nodes.kill(node);
     }
 
     /// Closes the node's standard input, which shuts it down gracefully.
     pub(crate) fn stop(&mut self, node: usize) {
-        assert!(self.nodes.remove(&node).unwrap().wait().unwrap().success());
+        assert!(self.nodes.wait(node).success());
     }
 
     /// Sends twenty requests to `node`, and checks that no earlier one is lost. One that fails may have counted.
@@ -181,18 +173,5 @@ impl Cluster {
         stream.write_all(b"POST /next HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut response)?;
         response.rsplit("\r\n").next().and_then(|body| body.parse().ok()).ok_or_else(|| response.into())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 1..=NODES {
-            self.kill(node);
-            if thread::panicking()
-                && let Ok(log) = fs::read_to_string(self.path(&format!("{node}.log")))
-            {
-                println!("node {node}:\n{log}");
-            }
-        }
     }
 }

@@ -5,14 +5,14 @@ use std::{
     fs,
     ops::RangeInclusive,
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
 use tempfile::TempDir;
 
-use crate::{HOST, TIMEOUT, eventually, free_ports, http};
+use crate::{HOST, Processes, TIMEOUT, eventually, free_ports, http};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -52,7 +52,7 @@ pub(super) struct Nodes<'a> {
     ports: Vec<u16>,
     /// The flags of each node's first start, which it keeps.
     flags: BTreeMap<usize, String>,
-    running: BTreeMap<usize, Child>,
+    running: Processes,
     /// The possible values of each counter.
     counters: Vec<RangeInclusive<u64>>,
     root: TempDir,
@@ -61,6 +61,7 @@ pub(super) struct Nodes<'a> {
 impl<'a> Nodes<'a> {
     /// Returns with the node stopped, and its data partly in snapshots and partly in its log.
     pub(super) fn new(program: &'a Program, origin: Origin, backend: &'a str) -> Self {
+        let root = tempfile::tempdir().expect("a temporary directory");
         let mut nodes = Self {
             program,
             origin,
@@ -68,9 +69,9 @@ impl<'a> Nodes<'a> {
             victim: if matches!(origin, Origin::Joined | Origin::Witness) { 3 } else { 1 },
             ports: free_ports(9),
             flags: BTreeMap::new(),
-            running: BTreeMap::new(),
+            running: Processes::new(root.path()),
             counters: vec![0..=0; program.counters],
-            root: tempfile::tempdir().expect("a temporary directory"),
+            root,
         };
         nodes.form_cluster();
         (0..5).for_each(|_| nodes.verify());
@@ -146,9 +147,8 @@ impl<'a> Nodes<'a> {
             self.address(node, 2),
             self.backend
         );
-        let log = fs::File::create(self.root.path().join(format!("{node}.log"))).expect("a new file");
-        let child = self.command(&line).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn();
-        self.running.insert(node, child.expect("the program"));
+        let _ = fs::remove_file(self.running.log_path(node));
+        self.running.start(node, self.command(&line).stdin(Stdio::piped()).stdout(Stdio::null()));
         self.flags.insert(node, flags);
     }
 
@@ -161,11 +161,11 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn stop(&mut self, is_graceful: bool) {
-        let mut child = self.running.remove(&self.victim).expect("the node was started");
-        if !is_graceful {
-            let _ = child.kill();
+        if is_graceful {
+            self.running.wait(self.victim);
+        } else {
+            self.running.kill(self.victim);
         }
-        child.wait().expect("a child");
     }
 
     pub(super) fn directory(&self) -> PathBuf {
@@ -174,11 +174,11 @@ impl<'a> Nodes<'a> {
 
     /// Since the last start.
     pub(super) fn log(&self) -> String {
-        fs::read_to_string(self.directory().with_extension("log")).unwrap_or_default()
+        self.running.log(self.victim)
     }
 
     pub(super) fn has_exited(&mut self) -> bool {
-        self.running.get_mut(&self.victim).is_none_or(|child| child.try_wait().expect("a child").is_some())
+        !self.running.contains(self.victim) || self.running.has_exited(self.victim)
     }
 
     fn passes_probe(&self, node: usize) -> bool {
@@ -218,7 +218,7 @@ impl<'a> Nodes<'a> {
     pub(super) fn verify(&mut self) {
         self.wait_until_ready(self.victim);
         for node in [self.victim, 2] {
-            if self.running.contains_key(&node) && !self.is_witness(node) {
+            if self.running.contains(node) && !self.is_witness(node) {
                 self.increment(node);
             }
         }
@@ -243,10 +243,6 @@ impl<'a> Nodes<'a> {
 
 impl Drop for Nodes<'_> {
     fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
         if thread::panicking() {
             println!("{:?} on {}:\n{}", self.origin, self.backend, self.log());
         }

@@ -135,7 +135,8 @@ pub(super) fn inspect(setup: &Setup, layout: &Layout) -> Result<bool> {
 fn inspect_without_manifest(setup: &Setup, layout: &Layout) -> Result<bool> {
     let (program, node, root) = (setup.program, &setup.config, &setup.config.data_dir);
     let log = log_path(layout, root, setup.is_witness);
-    let traces = TRACES.iter().flat_map(|name| [root.join(name), log.join(name)]).filter(|path| path.exists());
+    let traces =
+        TRACES.iter().flat_map(|name| [root.join(name), log.join(name)]).filter(|path| path.exists());
     let Some(found) = data(layout, root).into_iter().chain(traces).next() else { return Ok(false) };
     let has_log = setup.prober.platform.has_log(&log) != Some(false);
     let advice = if layout.log.is_empty() {

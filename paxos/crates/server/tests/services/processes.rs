@@ -1,15 +1,12 @@
 //! Runs an example program as a cluster of processes in a temporary directory.
 
 use std::{
-    collections::BTreeMap,
     fs,
     path::PathBuf,
-    process::{Child, Command, Stdio},
-    thread,
-    time::{Duration, Instant},
+    process::{Command, Stdio},
 };
 
-use kvstore_testkit::{HOST, free_ports};
+use kvstore_testkit::{HOST, Processes, free_ports};
 use tempfile::TempDir;
 
 const NODES: usize = 6;
@@ -17,15 +14,10 @@ const NODES: usize = 6;
 /// Repeats `attempt` until its text contains `expected`.
 #[track_caller]
 pub(crate) fn eventually(expected: &str, mut attempt: impl FnMut() -> String) -> String {
-    let deadline = Instant::now() + Duration::from_mins(1);
-    loop {
+    kvstore_testkit::eventually(&format!("expected {expected:?} in"), || {
         let text = attempt();
-        if text.contains(expected) {
-            return text;
-        }
-        assert!(Instant::now() < deadline, "expected {expected:?} in: {text}");
-        thread::sleep(Duration::from_millis(100));
-    }
+        if text.contains(expected) { Ok(text) } else { Err(text) }
+    })
 }
 
 pub(crate) struct Cluster {
@@ -33,7 +25,7 @@ pub(crate) struct Cluster {
     pub(crate) release: &'static str,
     is_secure: bool,
     ports: Vec<u16>,
-    nodes: BTreeMap<usize, Child>,
+    nodes: Processes,
     directory: TempDir,
 }
 
@@ -42,13 +34,14 @@ impl Cluster {
         let program =
             std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples").join(name);
         assert!(program.exists(), "run `cargo build -p paxos-server --examples` first");
+        let directory = TempDir::new().unwrap();
         Self {
             program,
             release: "1",
             is_secure: false,
             ports: free_ports(3 * (NODES + 1)),
-            nodes: BTreeMap::new(),
-            directory: TempDir::new().unwrap(),
+            nodes: Processes::new(directory.path()),
+            directory,
         }
     }
 
@@ -110,7 +103,7 @@ impl Cluster {
 
     /// `line` with the credentials and the endpoints of the running nodes.
     pub(crate) fn remote(&self, line: &str) -> String {
-        let endpoints: Vec<_> = self.nodes.keys().map(|node| self.http(*node)).collect();
+        let endpoints: Vec<_> = self.nodes.ids().map(|node| self.http(node)).collect();
         format!("{line} --timeout 30s --endpoints {} {}", endpoints.join(","), self.credentials("client"))
     }
 
@@ -141,14 +134,8 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, node: usize, flags: &str) {
-        self.kill(node);
-        let log =
-            fs::File::options().create(true).append(true).open(self.path(&format!("{node}.log"))).unwrap();
         let mut command = self.command(&self.serve(node, flags));
-        self.nodes.insert(
-            node,
-            command.arg("--exit-with-stdin").stdin(Stdio::piped()).stderr(log).spawn().unwrap(),
-        );
+        self.nodes.start(node, command.arg("--exit-with-stdin").stdin(Stdio::piped()));
     }
 
     /// Starts nodes 1 to 3 on empty directories, after killing all nodes.
@@ -166,14 +153,11 @@ impl Cluster {
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes.remove(&node) {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.nodes.kill(node);
     }
 
     pub(crate) fn pid(&self, node: usize) -> u32 {
-        self.nodes[&node].id()
+        self.nodes.pid(node)
     }
 
     pub(crate) fn destroy(&mut self, node: usize) {
@@ -183,7 +167,7 @@ impl Cluster {
 
     /// Closes the node's standard input, which shuts it down gracefully.
     pub(crate) fn stop(&mut self, node: usize) {
-        assert!(self.nodes.remove(&node).unwrap().wait().unwrap().success());
+        assert!(self.nodes.wait(node).success());
     }
 
     /// The body of the response, followed by its status.
@@ -197,19 +181,5 @@ impl Cluster {
 
     pub(crate) fn get(&self, node: usize, path: &str) -> String {
         self.curl(&self.listen(node), path, &[])
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 1..=NODES {
-            self.kill(node);
-            if thread::panicking()
-                && let Ok(log) = fs::read_to_string(self.path(&format!("{node}.log")))
-            {
-                let lines: Vec<_> = log.lines().collect();
-                println!("node {node}:\n{}", lines[lines.len().saturating_sub(12)..].join("\n"));
-            }
-        }
     }
 }
