@@ -13,21 +13,26 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::{core::Input, types::Time};
+use crate::{
+    core::{HandoverReason, Input},
+    types::Time,
+};
 
 pub(super) struct Applying {
     offload: Offload,
     /// When a paused machine tries a command again that has failed repeatedly.
     retry_at: Option<Time>,
+    /// When a paused leader tries again to hand over.
+    retire_at: Option<Time>,
 }
 
 impl Applying {
     pub(super) const fn new(offload: Offload) -> Self {
-        Self { offload, retry_at: None }
+        Self { offload, retry_at: None, retire_at: None }
     }
 
-    pub(super) const fn deadline(&self) -> Option<Time> {
-        self.retry_at
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.retry_at.into_iter().chain(self.retire_at).min()
     }
 
     /// Whether a run that starts `now` is applied in a job.
@@ -130,16 +135,25 @@ impl Applying {
         cx.group.metrics.halted.set(1);
         let why = cx.pause_reason().unwrap_or_default();
         log!(error, cx, "alarm: the state machine is {why}");
-        Self::retire_if_paused(cx);
+        self.retire_if_paused(cx);
         let guard = cx.group.guard.clone();
         cx.io.spawn(Job::new(JobKind::SaveProgress, move |_| guard.save_progress()));
     }
 
-    /// Ends a pause whose time is up.
+    /// Ends a pause whose time is up, and repeats a handover that has failed.
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         if self.retry_at.is_some_and(|at| at <= cx.now) {
             cx.group.guard.end_pause();
             self.resume(cx);
+        }
+        if self.retire_at.take_if(|at| *at <= cx.now).is_some() {
+            // Paused replicas must not pass the leadership back and forth.
+            let is_successor = cx.replica.last_handover().is_some_and(|handover| {
+                handover.reason == HandoverReason::Retired && Some(handover.to) == cx.group.leader
+            });
+            if !is_successor {
+                self.retire_if_paused(cx);
+            }
         }
     }
 
@@ -151,10 +165,12 @@ impl Applying {
     }
 
     /// A paused leader still replicates, but its service cannot perform a leader's duties.
-    pub(super) fn retire_if_paused<I: Io>(cx: &mut Context<'_, I>) {
+    pub(super) fn retire_if_paused<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         if cx.machine.steps.is_paused && cx.group.leads() {
             let token = cx.waiting.next_token();
             cx.step(Input::TransferLeadership { token, to: None });
+            // A new leader has no successor until its peers have answered a heartbeat.
+            self.retire_at = Some(cx.now.plus(cx.group.settings.replica.election_timeout));
         }
     }
 }

@@ -525,7 +525,7 @@ impl Parts {
         if let Some(ballot) = leader {
             cx.group.metrics.leader_changes.increment();
             log!(info, cx, leader = %ballot.node, %ballot, "leader changed");
-            Applying::retire_if_paused(cx);
+            self.applying.retire_if_paused(cx);
         } else {
             log!(info, cx, "no leader");
         }

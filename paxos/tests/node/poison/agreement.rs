@@ -137,6 +137,29 @@ async fn a_paused_node_names_the_command_and_rejects_requests_that_would_wait() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_paused_node_that_becomes_the_leader_hands_over() {
+    let (mut cluster, _) = Cluster::poisoned().await;
+    for node in [2, 3] {
+        cluster.restart(node, words(true)).await;
+        assert_eq!(cluster.words(node).await, "first a panic b");
+    }
+    sleep(Duration::from_secs(3)).await;
+    cluster.group(2).transfer_leadership(NodeId(1)).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.poison(1).unwrap().state, PoisonState::Paused);
+    assert!(cluster.group(2).is_leader() || cluster.group(3).is_leader());
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_nodes_do_not_keep_handing_over() {
+    let (cluster, _) = Cluster::poisoned().await;
+    sleep(Duration::from_secs(5)).await;
+    let leader = cluster.group(1).leader().borrow().unwrap();
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(*cluster.group(1).leader().borrow(), Some(leader));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_skip_keeps_the_rest_of_the_entry_and_outlasts_a_fix_of_the_bug() {
     let (mut cluster, command) = Cluster::poisoned().await;
     cluster.group(2).skip(&command, false).await.unwrap();

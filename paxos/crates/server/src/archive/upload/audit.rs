@@ -30,7 +30,9 @@ pub(super) async fn run(source: &Source, history: &History) -> Infallible {
             Ok(_) => {
                 delay = MAX_RETRY_DELAY.min(delay + RETRY_DELAY);
                 let url = history.store.url("");
-                anyhow!("slot {next} has not arrived in {url}; check that its leader has the same --archive")
+                anyhow!(
+                    "slot {next} has not arrived in {url}; check that its leader has the same --archive and is not paused"
+                )
             }
             Err(error) => {
                 delay = RETRY_DELAY;
