@@ -128,7 +128,14 @@ fn a_stopping_node_reports_it_and_answers_the_commands_it_has_read() {
     // Without a leader the command waits, which delays the shutdown.
     let mut client = TcpStream::connect((HOST.ip(), cluster.resp[0])).expect("a connection");
     client.write_all(b"SET key value\r\n").expect("a command");
-    until("/metrics", "\nkvstore_parked_requests 1\n");
+    eventually("the command is parked", || {
+        let page = http::metrics(cluster.http[0]).unwrap();
+        let gauge =
+            |name| page.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok()).unwrap();
+        // The node's own proposals count too, if it lost its majority before they were chosen.
+        let own = gauge("paxos_proposals_pending{group=\"0\"} ");
+        if gauge("kvstore_parked_requests ") == own + 1 { Ok(()) } else { Err(page) }
+    });
     // The connection may close without a reply.
     let _ = redis::cmd("SHUTDOWN").exec(&mut cluster.connect(1));
     assert_eq!(until("/readyz?verbose", "shutting down"), 503);
