@@ -148,7 +148,7 @@ impl Nodes {
         } else {
             static REPORT: Once = Once::new();
             REPORT.call_once(|| {
-                missing("faketime, which makes clocks jump,", "install the Debian package faketime");
+                missing("faketime", "install the Debian package faketime; chaos ran without clock jumps");
             });
         }
         self.running.start(node, &mut command);

@@ -1,8 +1,8 @@
 //! Runs the commands of the deployment guide, verbatim, from an empty directory to a secured cluster.
 
-use std::{env, fmt::Write as _, fs, path::Path, process::Command};
+use std::{env, fmt::Write as _, fs, net::Ipv4Addr, path::Path, process::Command};
 
-use kvstore_testkit::has_tool;
+use kvstore_testkit::{HOST, has_tool, skip};
 
 const PAGE: &str = include_str!("../../../paxos/book/kvstore/deploying.md");
 
@@ -28,6 +28,9 @@ fn commands() -> String {
 
 #[test]
 fn the_deployment_guide_works_as_written() {
+    if HOST.ip() == Ipv4Addr::LOCALHOST {
+        return skip("this system has only one loopback address");
+    }
     if !["redis-cli", "curl"].into_iter().all(has_tool) {
         return;
     }
