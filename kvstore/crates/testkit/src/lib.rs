@@ -26,4 +26,4 @@ pub use process::{is_alive, kvstore, program, run, signal, wait_for_end, with_ti
 pub use processes::Processes;
 pub use redis_server::RedisServer;
 pub use tools::{has_tool, missing, skip};
-pub use wait::{TIMEOUT, eventually};
+pub use wait::{TIMEOUT, eventually, throughout};

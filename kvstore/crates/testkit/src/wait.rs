@@ -17,3 +17,12 @@ pub fn eventually<T, E: std::fmt::Debug>(what: &str, mut attempt: impl FnMut() -
         }
     }
 }
+
+/// Repeats `check` until `period` has passed, to show that a shorter timeout of the program has no effect.
+pub fn throughout(period: Duration, mut check: impl FnMut()) {
+    let end = Instant::now() + period;
+    while Instant::now() < end {
+        std::thread::sleep(period / 10);
+        check();
+    }
+}

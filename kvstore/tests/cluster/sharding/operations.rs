@@ -2,7 +2,7 @@
 
 use kvstore::engine::Shards;
 use kvstore_testkit::{
-    Cluster, eventually, http,
+    Cluster, eventually, http, throughout,
     wire::{Client, command},
 };
 use paxos::GroupId;
@@ -103,9 +103,10 @@ fn a_node_in_maintenance_leads_nothing_and_is_replaced_only_afterwards() {
     cluster.start_node(2);
     expect(&cluster, 2, "status", "node 2 is in maintenance for 3");
     assert!(cluster.terminate(2).success());
-    std::thread::sleep(std::time::Duration::from_secs(8));
+    throughout(std::time::Duration::from_secs(8), || {
+        assert_eq!(eventually("the voters", || voters(&cluster, 1)), before);
+    });
     expect(&cluster, 1, "placement show", "node 2 is in maintenance");
-    assert_eq!(voters(&cluster, 1).unwrap(), before);
 
     operate(&cluster, 1, "member maintenance 2 --cancel").unwrap();
     settle(&cluster, &[1, 3, 4, 5]);

@@ -54,10 +54,10 @@ fn an_idle_leader_notices_that_the_store_was_emptied() {
     write(&cluster, 1, 0..5);
     archived(&cluster, 1);
     fs::remove_dir_all(directory.path().join("archive")).unwrap();
-    // Most of the interval between two checks.
-    sleep(Duration::from_secs(25));
+    eventually("the next check", || {
+        cluster.log(1).contains("objects that a restore needs are gone").then_some(()).ok_or(())
+    });
     eventually("a new base", || kvstore(&["archive", "verify", &url]));
-    assert!(cluster.log(1).contains("objects that a restore needs are gone"));
 }
 
 #[test]

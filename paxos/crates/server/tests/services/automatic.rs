@@ -133,9 +133,8 @@ fn dead_spares_are_removed_and_a_voter_in_maintenance_is_not_replaced() {
     eventually("(0, ", || format!("{:?}", cluster.run(&cluster.remote("leader transfer 3"))));
     assert!(cluster.admin("member maintenance 3 --for 1h").starts_with("Node 3 leads no group"));
     cluster.kill(3);
-    std::thread::sleep(std::time::Duration::from_secs(8));
+    kvstore_testkit::throughout(std::time::Duration::from_secs(8), || await_members(&cluster, "1 2 3 (6)"));
     eventually("waiting, because node 3 is in maintenance", || cluster.run(&cluster.remote("status")).1);
-    await_members(&cluster, "1 2 3 (6)");
     cluster.admin("member maintenance 3 --cancel");
     await_members(&cluster, "1 2 6");
 }
