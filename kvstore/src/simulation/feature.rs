@@ -27,7 +27,7 @@ pub(super) enum Feature {
     Upgrade,
 }
 
-const ALL: [Feature; 11] = [
+pub(super) const ALL: [Feature; 11] = [
     Service,
     Sharding,
     Witness,

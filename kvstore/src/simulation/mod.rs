@@ -34,8 +34,8 @@
 //! ```
 //!
 //! Without these variables, the tests run a few seeds that together reach every kind of incident and use every
-//! supported pair of features. They also compare the traces of two runs of one seed, and search for the bugs in
-//! `planted`, which exist only in unit tests.
+//! feature; `.ci/full repetitions` uses every supported pair. They also compare the traces of two runs of one seed, and
+//! search for the bugs in `planted`, which exist only in unit tests.
 //!
 //! Code that a node runs must follow these rules, or seeds stop being reproducible:
 //!

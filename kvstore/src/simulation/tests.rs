@@ -3,7 +3,10 @@
 use std::{cmp::Reverse, env};
 
 use super::{
-    feature::Feature::{self, *},
+    feature::{
+        ALL,
+        Feature::{self, *},
+    },
     plan::{Disturbance, Incident, Plan, Workload},
     run::run,
     world::Record,
@@ -45,11 +48,13 @@ fn describe(plan: &Plan, Record { events, violations, .. }: &Record) -> String {
     format!("seed {} failed: {}\n{plan:?}\n{}", plan.seed, violations.join("\n"), events.join("\n"))
 }
 
-/// Runs the seeds of the environment. Without any, runs seeds until every situation has occurred, and every supported
-/// pair of features has been used together.
+/// Runs the seeds of the environment. Without any, runs seeds until every situation has occurred, and every feature
+/// has been used.
 #[test]
 fn random_runs_keep_every_guarantee() {
-    let Some(first) = number("KVSTORE_SIMULATION_SEED") else { return cover_everything() };
+    let Some(first) = number("KVSTORE_SIMULATION_SEED") else {
+        return cover(ALL.map(|feature| [feature; 2]).into());
+    };
     let mut failed = Vec::new();
     for plan in (first..first + number("KVSTORE_SIMULATION_SEEDS").unwrap_or(1)).map(Plan::new) {
         let record = run(plan.clone(), None);
@@ -63,9 +68,15 @@ fn random_runs_keep_every_guarantee() {
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
-fn cover_everything() {
+#[test]
+#[ignore = "takes minutes; `.ci/full repetitions` runs it"]
+fn every_supported_pair_of_features_keeps_every_guarantee() {
+    cover(Feature::supported_pairs().collect());
+}
+
+/// Runs seeds until every situation has occurred, and the features of each pair have been used together.
+fn cover(mut pairs: Vec<[Feature; 2]>) {
     let (mut situations, mut plans) = (SITUATIONS.to_vec(), (0..).map(Plan::new));
-    let mut pairs: Vec<_> = Feature::supported_pairs().collect();
     for _ in 0..MAX_SEEDS {
         // Of the next plans, the one that promises the most.
         let promise = |plan: &Plan| {

@@ -1,5 +1,7 @@
 //! A reproducible random workload of valid and invalid commands, run alone, in transactions and in scripts.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use crate::{
@@ -240,15 +242,19 @@ impl Workload {
 
     /// A command with its name. One in ten has a wrong or missing argument.
     fn command(&mut self) -> (Operation, Vec<Vec<u8>>) {
+        static SPLIT: LazyLock<[Vec<&str>; 4]> = LazyLock::new(|| {
+            [RARE_TEMPLATES, V4_TEMPLATES, V6_TEMPLATES, TEMPLATES]
+                .map(|all| all.trim().split([';', '\n']).collect())
+        });
+        let [rare, v4, v6, common] = &*SPLIT;
         let templates = match self.below(100) {
-            0 => RARE_TEMPLATES,
-            1..12 if self.version >= 4 => V4_TEMPLATES,
-            12..24 if self.version >= 6 => V6_TEMPLATES,
-            _ => TEMPLATES,
+            0 => rare,
+            1..12 if self.version >= 4 => v4,
+            12..24 if self.version >= 6 => v6,
+            _ => common,
         };
-        let templates: Vec<_> = templates.trim().split([';', '\n']).collect();
         let mut args = Vec::new();
-        for word in self.pick(&templates).split_whitespace() {
+        for word in self.pick(templates).split_whitespace() {
             match word.strip_prefix('[') {
                 Some(_) if self.below(3) > 0 => {}
                 optional => {
