@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 pub const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Retries `attempt` until it succeeds, for at most [`TIMEOUT`].
+#[track_caller]
 pub fn eventually<T, E: std::fmt::Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -14,5 +15,14 @@ pub fn eventually<T, E: std::fmt::Debug>(what: &str, mut attempt: impl FnMut() -
             Err(error) if Instant::now() > deadline => panic!("{what}: {error:?}"),
             Err(_) => std::thread::sleep(Duration::from_millis(50)),
         }
+    }
+}
+
+/// Repeats `check` until `period` has passed, to show that a shorter timeout of the program has no effect.
+pub fn throughout(period: Duration, mut check: impl FnMut()) {
+    let end = Instant::now() + period;
+    while Instant::now() < end {
+        std::thread::sleep(period / 10);
+        check();
     }
 }
