@@ -200,7 +200,7 @@ impl Oracle {
         for op in ops {
             match op {
                 WriteOp::Accept { slot, ballot, entry, .. } => {
-                    verdict = verdict.and(self.vote(acceptor, *slot, *ballot, entry))
+                    verdict = verdict.and(self.vote(acceptor, *slot, *ballot, entry));
                 }
                 WriteOp::HardState { state, .. } => {
                     self.ballots.entry(state.promised).or_default().promised_by.insert(acceptor);

@@ -81,7 +81,7 @@ fn check_retention(sim: &Simulation<'_>, witness: usize, absent: usize) -> Check
         (status.snapshot.0 + 1..=status.applied.0).filter_map(|slot| oracle.decided(crate::Slot(slot)))
     {
         entries += 1;
-        bytes = bytes + entry.size() as u64;
+        bytes += entry.size() as u64;
         if entries == config.snapshot_entries || (1..=bytes).contains(&config.snapshot_bytes) {
             intervals += 1;
             entries = 0;

@@ -60,6 +60,9 @@ names! {
 
 names! { Sort, sort: Node = "Node", Ballot = "Ballot", }
 
+/// A table, a key and a value.
+type Assignment = (usize, Key, u64);
+
 const NODE_BITS: u32 = 16;
 
 /// Keeps the order of ballots, given the small node ids and rounds of a simulation.
@@ -169,7 +172,7 @@ pub(super) struct Behavior {
     /// The number of each disk among those of its node.
     disks: BTreeMap<Acceptor, u64>,
     /// The cells of each disk that has been replaced, by node and disk.
-    unmounted: BTreeMap<(u64, u64), Vec<(usize, Key, u64)>>,
+    unmounted: BTreeMap<(u64, u64), Vec<Assignment>>,
 }
 
 /// Steps.

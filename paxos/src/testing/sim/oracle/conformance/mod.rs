@@ -123,7 +123,7 @@ impl Conformance {
         for op in ops {
             match op {
                 WriteOp::Accept { slot, ballot, entry, .. } => {
-                    leaders.propose(behavior, *slot, *ballot, entry)
+                    leaders.propose(behavior, *slot, *ballot, entry);
                 }
                 WriteOp::HardState { state, .. } => leaders.claim(behavior, node, state.chosen),
                 WriteOp::Trim { upto, .. } => {
