@@ -131,8 +131,6 @@ fn the_archive_follows_a_forced_skip_that_overrules_its_uploader() {
         let row = listed.lines().filter(|line| line.contains(" paused ")).nth(1);
         row.map(|row| row.split_whitespace().nth(3).unwrap().to_owned()).ok_or(listed)
     });
-    // Node 1 may have lost its majority meanwhile, and a paused leader cannot upload the command.
-    succeeds(&cluster, &["leader", "transfer", "1"]);
     wait_until_archived("EVAL");
     assert!(kvstore(&cluster, &["skip", &slot]).1.contains("add --force"));
     succeeds(&cluster, &["skip", &slot, "--force"]);

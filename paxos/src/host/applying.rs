@@ -13,10 +13,7 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::{
-    core::{HandoverReason, Input},
-    types::Time,
-};
+use crate::{core::Input, types::Time};
 
 pub(super) struct Applying {
     offload: Offload,
@@ -147,13 +144,7 @@ impl Applying {
             self.resume(cx);
         }
         if self.retire_at.take_if(|at| *at <= cx.now).is_some() {
-            // Paused replicas must not pass the leadership back and forth.
-            let is_successor = cx.replica.last_handover().is_some_and(|handover| {
-                handover.reason == HandoverReason::Retired && Some(handover.to) == cx.group.leader
-            });
-            if !is_successor {
-                self.retire_if_paused(cx);
-            }
+            self.retire_if_paused(cx);
         }
     }
 
@@ -169,7 +160,7 @@ impl Applying {
         if cx.machine.steps.is_paused && cx.group.leads() {
             let token = cx.waiting.next_token();
             cx.step(Input::TransferLeadership { token, to: None });
-            // A new leader has no successor until its peers have answered a heartbeat.
+            // There may be no successor yet, as right after an election. A paused peer never is one.
             self.retire_at = Some(cx.now.plus(cx.group.settings.replica.election_timeout));
         }
     }

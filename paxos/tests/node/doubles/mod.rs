@@ -103,6 +103,11 @@ impl Disk {
         disk.damaged.insert((group, slot));
     }
 
+    /// Lowers the stored commit index, as a crash before its sync does.
+    pub(crate) fn forget_chosen(&self, group: GroupId, slot: Slot) {
+        lock(&self.0).groups.entry(group).or_default().hard_state.chosen = slot.previous();
+    }
+
     /// Corrupts a slot silently: only a read detects the damage. Rewriting the slot repairs it.
     pub(crate) fn corrupt_silently(&self, group: GroupId, slot: Slot) {
         lock(&self.0).corrupted.insert((group, slot));

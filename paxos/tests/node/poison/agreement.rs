@@ -137,26 +137,26 @@ async fn a_paused_node_names_the_command_and_rejects_requests_that_would_wait() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_node_that_becomes_the_leader_hands_over() {
-    let (mut cluster, _) = Cluster::poisoned().await;
-    for node in [2, 3] {
-        cluster.restart(node, words(true)).await;
-        assert_eq!(cluster.words(node).await, "first a panic b");
+async fn a_paused_leader_hands_over_once_it_has_a_successor() {
+    let (mut cluster, command) = Cluster::poisoned().await;
+    // A node that does not know that the command is chosen can be elected before it pauses.
+    for node in 1..=3 {
+        cluster.restart(node, words(false)).await;
+        cluster.group(node).wait_halted().await;
+        cluster.crash(node).await;
+        cluster.stores[&node].0.forget_chosen(GROUP, command.slot);
     }
-    sleep(Duration::from_secs(3)).await;
-    cluster.group(2).transfer_leadership(NodeId(1)).await.unwrap();
-    sleep(Duration::from_secs(3)).await;
-    assert_eq!(cluster.poison(1).unwrap().state, PoisonState::Paused);
-    assert!(cluster.group(2).is_leader() || cluster.group(3).is_leader());
-}
-
-#[tokio::test(start_paused = true)]
-async fn paused_nodes_do_not_keep_handing_over() {
-    let (cluster, _) = Cluster::poisoned().await;
+    cluster.restart_all(|| words(false)).await;
     sleep(Duration::from_secs(5)).await;
     let leader = cluster.group(1).leader().borrow().unwrap();
+    assert_eq!(cluster.poison(leader.node.0).unwrap().state, PoisonState::Paused);
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(*cluster.group(1).leader().borrow(), Some(leader));
+    assert_eq!(*cluster.group(1).leader().borrow(), Some(leader), "a paused node is no successor");
+
+    let successor = leader.node.0 % 3 + 1;
+    cluster.restart(successor, words(true)).await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(cluster.group(successor).is_leader());
 }
 
 #[tokio::test(start_paused = true)]

@@ -30,9 +30,7 @@ pub(super) async fn run(source: &Source, history: &History) -> Infallible {
             Ok(_) => {
                 delay = MAX_RETRY_DELAY.min(delay + RETRY_DELAY);
                 let url = history.store.url("");
-                anyhow!(
-                    "slot {next} has not arrived in {url}; check that its leader has the same --archive and is not paused"
-                )
+                anyhow!("slot {next} has not arrived in {url}; check that its leader has the same --archive")
             }
             Err(error) => {
                 delay = RETRY_DELAY;
