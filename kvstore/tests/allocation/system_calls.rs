@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kvstore_testkit::Cluster;
+use kvstore_testkit::{Cluster, HOST, eventually, run};
 
 const COMMANDS: usize = 500;
 
@@ -50,8 +50,15 @@ fn a_write_costs_few_system_calls() {
 /// Checks all calls of the leader from one reply to the next. On a busy machine many reads coincide with a timer,
 /// so this takes the cheapest one.
 fn assert_calls_per_read(flags: &[&str], max_calls: usize) {
-    let cluster = Cluster::start(3, &[&["--storage", "memory"], flags].concat());
+    let common = ["--storage=memory", "--election-timeout=2s", "--heartbeat-interval=400ms"];
+    let cluster = Cluster::start(3, &[&common, flags].concat());
     let leader = cluster.leader();
+    // Otherwise the leader may hand over, because tracing makes it slower than its peers.
+    let endpoint = format!("--endpoints={HOST}:{}", cluster.resp[leader - 1]);
+    eventually("a priority", || {
+        let output = run(&["member", "priority", &leader.to_string(), "7", &endpoint]);
+        (output.status.success() && cluster.leader() == leader).then_some(()).ok_or(output)
+    });
     let mut client = cluster.connect(leader);
     redis::cmd("SET").arg("key").arg("traced").exec(&mut client).unwrap();
     let read = || (0..COMMANDS).for_each(|_| redis::cmd("GET").arg("key").exec(&mut client).unwrap());

@@ -318,15 +318,14 @@ fn the_manuals_consumer_copies_and_follows_in_every_mode() {
         (&["--route=redirect", "--sharded"], &["RedisCluster"]),
     ] {
         let (cluster, mut client) = recording(3, &[&["--groups=6"], mode].concat());
-        eventually("leaders on several nodes", || {
-            let leaders: Vec<_> = cluster.status(1).unwrap()["groups"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|it| it["is_leader"] == true)
-                .collect();
-            (leaders.contains(&true) && leaders.contains(&false)).then_some(()).ok_or(leaders)
-        });
+        // The leaders are balanced only over nodes that are equally fast, so place two of them explicitly.
+        let endpoint = format!("--endpoints={HOST}:{}", cluster.resp[0]);
+        for (node, group) in [("1", "--group=0"), ("2", "--group=1")] {
+            eventually("leaders on several nodes", || {
+                let output = run(&["leader", "transfer", node, group, &endpoint]);
+                output.status.success().then_some(()).ok_or(output)
+            });
+        }
         for class in clients {
             ask::<()>(&mut client, "FLUSHALL");
             let script = [consumer, CHECK_COPY].concat();
