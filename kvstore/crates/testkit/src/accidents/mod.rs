@@ -88,11 +88,11 @@ fn survive(
     Some(refusal.is_none())
 }
 
-/// Waits until the node is ready, or returns its log if it refuses to serve.
+/// Waits until the node serves, or returns its log if it refuses to serve.
 fn outcome(nodes: &mut Nodes<'_>) -> Option<String> {
     let began = Instant::now();
     while !nodes.has_exited() {
-        if nodes.is_ready() {
+        if nodes.serves() {
             return None;
         }
         if nodes.is_stuck() {

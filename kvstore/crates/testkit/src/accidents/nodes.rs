@@ -185,8 +185,10 @@ impl<'a> Nodes<'a> {
         http::get(self.port(node, 2), "/readyz").is_ok_and(|it| it.status == 200)
     }
 
-    pub(super) fn is_ready(&self) -> bool {
+    /// The probe alone may pass between an election and the first read index, which exposes an outdated log.
+    pub(super) fn serves(&mut self) -> bool {
         self.passes_probe(self.victim)
+            && (self.is_witness(self.victim) || self.try_increment(self.victim, 0).is_ok())
     }
 
     /// Whether the node stays up only for its operator, or waits for peers that it does not have.
@@ -225,19 +227,20 @@ impl<'a> Nodes<'a> {
     }
 
     fn increment(&mut self, node: usize) {
-        let port = self.port(node, 0);
-        for (counter, possible) in self.counters.iter_mut().enumerate() {
-            let mut most = *possible.end();
-            let sum = eventually("a write", || {
-                most += 1;
-                (self.program.increment)(port, counter)
-            });
-            assert!(
-                (possible.start() + 1..=most).contains(&sum),
-                "node {node} counts {sum} after {possible:?}"
-            );
-            *possible = sum..=most;
+        for counter in 0..self.counters.len() {
+            eventually("a write", || self.try_increment(node, counter));
         }
+    }
+
+    fn try_increment(&mut self, node: usize, counter: usize) -> Result<(), String> {
+        let possible = self.counters[counter].clone();
+        let most = possible.end() + 1;
+        // A write that fails may still take effect.
+        self.counters[counter] = *possible.start()..=most;
+        let sum = (self.program.increment)(self.port(node, 0), counter)?;
+        assert!((possible.start() + 1..=most).contains(&sum), "node {node} counts {sum} after {possible:?}");
+        self.counters[counter] = sum..=most;
+        Ok(())
     }
 }
 
