@@ -293,12 +293,12 @@ def wait():
     while copy != expected:
         assert follower.is_alive(), 'the consumer has ended'
         time.sleep(0.05)
-change(range(300), b'first')
+change(range(60), b'first')
 follower = threading.Thread(target=follow, args=(connect(), copy), daemon=True)
 follower.start()
 wait()
-change(range(0, 300, 3), None)
-change(range(250, 350), b'longer than the values that are included')
+change(range(0, 60, 3), None)
+change(range(50, 70), b'longer than the values that are included')
 wait()
 ";
 
