@@ -73,9 +73,16 @@ fn masters(client: &mut Connection) -> Vec<(u16, u16, u16)> {
 fn cluster_clients_find_the_leader_of_each_slot() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4", "--route", "redirect"]);
     let mut client = cluster.connect(1);
-    // Wait until every group has a leader and all addresses are known. One node then leads two of the four
-    // groups.
-    let ranges = kvstore_testkit::eventually("the leaders are balanced", || {
+    // The leaders are balanced only over nodes that are equally fast, so place them explicitly.
+    let endpoint = format!("--endpoints={HOST}:{}", cluster.resp[0]);
+    for (group, node) in ["1", "2", "3", "1"].into_iter().enumerate() {
+        kvstore_testkit::eventually("a transfer", || {
+            let output =
+                kvstore_testkit::run(&["leader", "transfer", node, &format!("--group={group}"), &endpoint]);
+            output.status.success().then_some(()).ok_or(output)
+        });
+    }
+    let ranges = kvstore_testkit::eventually("all nodes know the leaders and the addresses", || {
         let info: String = cmd("CLUSTER").arg("INFO").query(&mut client).unwrap();
         let is_known = info.contains("cluster_known_nodes:3");
         if !is_known || !info.contains("cluster_state:ok") || !info.contains("cluster_size:3") {
