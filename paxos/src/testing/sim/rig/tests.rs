@@ -1,10 +1,16 @@
 //! Scenarios that need parts of the core that are not public.
 
 use super::{Packet, Rig};
-use crate::{core::Message, types::Slot};
+use crate::{
+    core::Message,
+    types::{NodeId, Slot},
+};
 
 /// Restarts n1 with a database at slot 1, and lets it be elected by n2, which accepts nothing.
 fn restart_with_database(rig: &mut Rig) {
+    // A database has applied the slot only if a leader has counted its votes.
+    let leader = NodeId(rig.leader().unwrap());
+    rig.oracle.conformance.observed(leader, Slot(1), None).unwrap();
     rig.crash(1);
     rig.crash(3);
     rig.take(|_| true);
