@@ -1,4 +1,4 @@
-//! Tells the files of one backend from those of another.
+//! Distinguishes the files of one backend from those of another.
 
 use std::path::Path;
 

@@ -52,7 +52,7 @@ fn hints(action: &str) -> Vec<(&'static str, Vec<&'static str>)> {
     parsed.collect()
 }
 
-/// The formulas that may be assumed, by name. Only induction hypotheses and proved claims get in.
+/// The formulas that may be assumed, by name. A failed claim gets in too, so that one run reports all failures.
 #[derive(Clone)]
 struct Known(BTreeMap<String, String>);
 
