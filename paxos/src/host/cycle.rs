@@ -370,6 +370,11 @@ impl<C> Host<C> {
         is_sane.then(|| self.status_without_digest(now))
     }
 
+    /// The machine's slot at the start, if that was ahead of the log; otherwise zero.
+    pub(crate) const fn head_start(&self) -> Slot {
+        self.parts.unconfirmed.slot()
+    }
+
     /// The current status. It includes the machine's digest, which may be expensive.
     pub(crate) fn status(&self, now: Time) -> GroupStatus {
         GroupStatus { digest: self.base.machine.digest(), ..self.status_without_digest(now) }

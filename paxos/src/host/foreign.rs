@@ -41,6 +41,10 @@ impl Unconfirmed {
         Self { slot, is_guard_waiting, probe: if needs_probe { Probe::Due(now) } else { Probe::Unneeded } }
     }
 
+    pub(super) const fn slot(&self) -> Slot {
+        self.slot
+    }
+
     pub(super) const fn deadline(&self) -> Option<Time> {
         if let Probe::Due(at) = self.probe { Some(at) } else { None }
     }

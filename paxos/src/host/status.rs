@@ -79,6 +79,9 @@ pub enum Obstacle {
     /// The node's log writes do not complete; see [`Group::is_disk_stalled`](crate::Group::is_disk_stalled).
     /// Only [`Group::in_sync`](crate::Group::in_sync) reports this.
     DiskStalled,
+    /// The state machine started at this slot, which is not known to be chosen. If it never was, the group halts.
+    /// Only [`Group::in_sync`](crate::Group::in_sync) reports this.
+    AheadOfLog(Slot),
 }
 
 impl GroupStatus {

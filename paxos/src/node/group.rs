@@ -491,13 +491,19 @@ impl Group {
     }
 
     /// Reports whether this node is in sync with the group; see [`GroupStatus::in_sync`]. A node whose
-    /// [disk is stalled](Self::is_disk_stalled) is not.
+    /// [disk is stalled](Self::is_disk_stalled), or whose state is [ahead of the log](Obstacle::AheadOfLog), is not.
     pub async fn in_sync(&self, max_lag_slots: u64) -> InSync {
-        let sync = self.status_without_digest().await.in_sync(max_lag_slots);
-        if self.is_disk_stalled() && !matches!(sync.obstacle, Some(Obstacle::Halted(_))) {
-            return InSync { in_sync: false, obstacle: Some(Obstacle::DiskStalled), ..sync };
-        }
-        sync
+        self.in_sync_at(&self.status_without_digest().await, max_lag_slots)
+    }
+
+    /// [`in_sync`](Self::in_sync) for a status that the caller already has.
+    #[doc(hidden)]
+    pub fn in_sync_at(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync {
+        let sync = status.in_sync(max_lag_slots);
+        let stall = (self.is_disk_stalled() && status.halted.is_none()).then_some(Obstacle::DiskStalled);
+        let ahead = (self.0.head_start > sync.known).then_some(Obstacle::AheadOfLog(self.0.head_start));
+        let obstacle = stall.or(sync.obstacle).or(ahead);
+        InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
     }
 
     /// Whether the group's pending log writes on this node, or a read of its log, have made no progress for two

@@ -31,7 +31,7 @@ use crate::{
     fence::Fence,
     host::{DigestComparison, End, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
-    types::{Ballot, GroupId, GroupIdentity, Membership, NodeId},
+    types::{Ballot, GroupId, GroupIdentity, Membership, NodeId, Slot},
     wire::skip::{SkipFrame, SkipMessage},
 };
 
@@ -39,6 +39,8 @@ pub(super) struct Shared {
     pub(super) id: GroupId,
     pub(super) node: NodeId,
     pub(super) is_witness: bool,
+    /// The machine's slot at the start, if that was ahead of the log; otherwise zero.
+    pub(super) head_start: Slot,
     pub(super) clock: Clock,
     pub(super) admissions: Admissions,
     /// Limits the number of pending administrative requests.

@@ -650,6 +650,7 @@ impl Node {
             id,
             node: self.environment.identity.node,
             is_witness: self.environment.identity.storage.is_witness(),
+            head_start: host.head_start(),
             clock: self.environment.clock,
             admissions: Admissions {
                 commands: admission(bounds.max_pending_commands, bounds.max_pending_bytes),

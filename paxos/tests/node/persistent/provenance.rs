@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use paxos::{
     Chosen, ClusterId, GroupId, Identity, MemorySnapshots, NodeError, Provenance, Read, Slot, StateMachine,
+    node::Obstacle,
 };
 use tokio::time::sleep;
 
@@ -188,6 +189,9 @@ async fn any_machine_that_is_ahead_of_its_group_halts_instead_of_swallowing_writ
         unused.start_with(node, List::default()).await.unwrap();
     }
     let idle = unused.start_with(3, ahead()).await.unwrap();
+    unused.group(1).read_barrier().await.unwrap();
+    let healthy = unused.group(1).status().await;
+    assert_eq!(idle.in_sync_at(&healthy, 1_000).obstacle, Some(Obstacle::AheadOfLog(Slot(404))));
     for group in [alone, idle] {
         let why = eventually(async || group.halted()).await;
         assert!(why.contains("started at slot 404") && why.contains("bootstrap_group"), "{why}");

@@ -156,8 +156,7 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
 
 /// Why this replica could not stand in for a voter that fails.
 fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Option<String> {
-    let stall = (replica.is_disk_stalled() && group.halted.is_none()).then_some(Obstacle::DiskStalled);
-    let obstacle = stall.or_else(|| group.in_sync(MAX_READY_LAG_SLOTS).obstacle);
+    let obstacle = replica.in_sync_at(group, MAX_READY_LAG_SLOTS).obstacle;
     let stuck_at = replica.poison().borrow().as_ref().map(|poison| poison.slot);
     obstacle
         .map(|it| describe(local.program, &it))
@@ -207,6 +206,7 @@ fn describe(program: Program, obstacle: &Obstacle) -> String {
             "it was removed from the cluster and can be shut down".into()
         }
         Obstacle::DiskStalled => "its disk completes no writes: check the disk and its free space".into(),
+        Obstacle::AheadOfLog(slot) => format!("its data is at slot {slot}, which the log has not reached"),
         Obstacle::NoLeader => "it knows no leader".into(),
         Obstacle::Behind { lag_slots } => format!("it has {lag_slots} slots to apply"),
         other => format!("{other:?}"),
