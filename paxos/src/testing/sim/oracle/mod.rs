@@ -13,7 +13,6 @@ use std::{
     vec::Vec,
 };
 
-use self::conformance::Conformance;
 use super::disk::DiskState;
 use crate::types::{Ballot, Entry, Incarnation, Member, Membership, NodeId, Slot, StorageId, WriteOp};
 
@@ -54,7 +53,10 @@ macro_rules! ensure {
         }
     };
 }
-pub(super) use self::{conformance::StepCounts, replica::within_bounds};
+pub(super) use self::{
+    conformance::{Conformance, StepCounts},
+    replica::within_bounds,
+};
 pub(super) use ensure;
 
 /// The durable votes for one slot and ballot.

@@ -25,7 +25,7 @@ use self::{
     snapshots::thaw,
 };
 use super::{
-    oracle::{Oracle, Violation},
+    oracle::{Conformance, Oracle, Violation},
     trace,
 };
 use crate::{
@@ -73,7 +73,8 @@ pub enum Ending {
 
 /// Replicas 1 to n under manual control. The network delivers only on request, disks sync immediately unless
 /// held, and the clock advances only on request. The safety oracles check every write and message, and panic
-/// on a violation. The specification is checked only until a message is delivered that no replica has sent.
+/// on a violation. The specification is checked only until a message is delivered that no replica has sent, or a
+/// node with an id above 65,535 joins.
 #[derive(Debug)]
 pub struct Rig {
     config: Config,
@@ -90,7 +91,7 @@ pub struct Rig {
     undecidable: Option<Slot>,
     oracle: Oracle,
     sent: HashSet<(NodeId, Message)>,
-    has_forged: bool,
+    is_unspecified: bool,
     /// The alarms raised since a disk was altered, each with its node.
     alarms: Vec<(u64, Alarm)>,
     transcript: String,
@@ -134,7 +135,7 @@ impl Rig {
             config,
             oracle: Oracle::new(membership.clone()),
             sent: HashSet::new(),
-            has_forged: false,
+            is_unspecified: false,
             membership,
             now: Time::default(),
             hosts: (1..=nodes).map(|id| (id, Host::default())).collect(),
@@ -165,7 +166,7 @@ impl Rig {
 
     fn require(&self, check: Result<(), Violation>) {
         if let Err(Violation { oracle, detail }) = check
-            && !(self.has_forged && oracle == "specification")
+            && !(self.is_unspecified && oracle == "specification")
         {
             panic!("{oracle}: {detail}\n{}", self.transcript);
         }
@@ -235,6 +236,7 @@ impl Rig {
 
     /// Starts a node without an initial membership, as one that joins an existing group.
     pub fn join(&mut self, node: u64) {
+        self.is_unspecified |= node > Conformance::MAX_NODE;
         self.hosts.entry(node).or_default().joins = true;
         self.restart(node);
     }
@@ -305,7 +307,7 @@ impl Rig {
         if let Input::Message { from, message, .. } = &input {
             // Any node may start an election, unless that releases a lease.
             let is_harmless = matches!(message, Message::TakeOver { .. }) && self.config.lease.is_none();
-            self.has_forged |= !is_harmless && !self.sent.contains(&(*from, message.clone()));
+            self.is_unspecified |= !is_harmless && !self.sent.contains(&(*from, message.clone()));
         }
         self.oracle.conformance.advance(nanos(now));
         self.oracle.conformance.input(NodeId(node), &input);

@@ -100,3 +100,22 @@ fn a_former_sole_voter_that_joins_again_does_not_lead_under_its_old_membership()
     rig.pass(5_000);
     assert_eq!((rig.status(1).standing, rig.applied(1)), (Standing::Learner, rig.applied(2)));
 }
+
+#[test]
+fn a_node_with_a_large_id_joins_and_leads() {
+    let (mut rig, node) = (Rig::new(3), NodeId(1 << 40));
+    rig.elect(1);
+    rig.join(node.0);
+    for change in [Change::AddLearner { node, address: format!("n{node}") }, Change::Promote { node }] {
+        rig.change(1, &[change], false);
+        rig.pass(200);
+    }
+    for (from, to) in [(1, node.0), (node.0, 2)] {
+        rig.transfer(from, Some(to));
+        rig.pass(200);
+        assert_eq!(rig.leader(), Some(to));
+        rig.propose(to, b"a");
+        rig.pass(200);
+    }
+    assert_eq!(rig.applied(node.0), ["a", "a"]);
+}

@@ -63,7 +63,7 @@ names! { Sort, sort: Node = "Node", Ballot = "Ballot", }
 /// A table, a key and a value.
 type Assignment = (usize, Key, u64);
 
-const NODE_BITS: u32 = 16;
+pub(super) const NODE_BITS: u32 = 16;
 
 /// Keeps the order of ballots, given the small node ids and rounds of a simulation.
 pub(super) const fn number(ballot: Ballot) -> u64 {

@@ -36,6 +36,9 @@ pub(crate) struct Conformance {
 }
 
 impl Conformance {
+    /// The highest node id whose ballots can be represented.
+    pub(crate) const MAX_NODE: u64 = (1 << behavior::NODE_BITS) - 1;
+
     pub(crate) fn new(first: Membership) -> Self {
         Self {
             behavior: Behavior::new(first),
