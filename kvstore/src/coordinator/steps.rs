@@ -412,7 +412,10 @@ impl Coordinator {
                 "the cluster is being restored, and serves clients once a majority of its initial members has the \
                  data{NOT_EXECUTED}"
             )),
-            Failure::Departed => RequestError::Unavailable(format!("the client has closed its connection{NOT_EXECUTED}")), Failure::Skipped => self.unavailable(format!(
+            Failure::Departed => {
+                RequestError::Unavailable(format!("the client has closed its connection{NOT_EXECUTED}"))
+            }
+            Failure::Skipped => self.unavailable(format!(
                 "this node could not order the read after the write before it{NOT_EXECUTED}"
             )),
             Failure::Write(WriteError::ReplyLost) => {

@@ -22,6 +22,9 @@ fn run(line: &str) -> Result<String, String> {
 fn restore(source: &str, more: &[&str]) {
     let flags = [&["--route", "redirect", "--sharded", "--restore", source], more].concat();
     let cluster = Cluster::start_without_waiting(4, &flags);
+    eventually("the status succeeds", || operate(&cluster, 1, "status"));
+    let admits = |node| !connect(&cluster, node).say("DBSIZE").contains("being restored");
+    assert!((1..=4).any(admits));
     settle(&cluster, &[1, 2, 3, 4]);
     assert_filled(&cluster, 2, KEYS);
     assert_eq!(all_keys(&cluster, &[3]).len(), KEYS);

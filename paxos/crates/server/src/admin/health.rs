@@ -18,6 +18,8 @@ pub(super) fn skip_advice(program: Program) -> String {
 
 /// The end of the alarm of a quarantined group.
 pub(super) const EXPORT_ADVICE: &str = "backup save FILE --data-dir DIR";
+/// The start of the alarm of a node that takes no traffic, whatever the state of its replicas.
+pub(super) const NOT_READY: &str = "not ready: ";
 const MAJORITY_LOST: &str = "no majority can return";
 
 /// The health of a cluster, from best to worst.
@@ -131,10 +133,12 @@ struct Voters<'a> {
     down: Vec<u64>,
     unreachable: Vec<u64>,
     behind: Vec<u64>,
+    /// If no replica is ready for clients: the node of the first one, and the reason.
+    unserved: Option<(u64, &'a str)>,
 }
 
 impl<'a> Voters<'a> {
-    fn of(reports: &[&Report], replicas: &'a [(u64, &'a GroupReport)]) -> Option<Self> {
+    fn of(reports: &[&'a Report], replicas: &'a [(u64, &'a GroupReport)]) -> Option<Self> {
         let (_, newest) = replicas.iter().max_by_key(|(_, group)| group.membership_version)?;
         let voters: Vec<u64> = newest.members.iter().filter(|it| it.votes()).map(|it| it.id).collect();
         let is_witness = |node: u64| newest.members.iter().any(|it| it.id == node && it.is_witness());
@@ -163,7 +167,10 @@ impl<'a> Voters<'a> {
                     .filter(|voter| !down.contains(voter) && witnesses::is_behind(reports, *voter)),
             )
             .collect();
-        Some(Self { replicas, newest, all: voters.len(), down, unreachable, behind })
+        let obstacles = replicas.iter().map(|(node, group)| Some((*node, obstacle(reports, *node, group)?)));
+        let unserved =
+            obstacles.reduce(|first, other| other.and(first)).flatten().filter(|_| unreachable.is_empty());
+        Some(Self { replicas, newest, all: voters.len(), down, unreachable, behind, unserved })
     }
 
     /// How many more of them may fail.
@@ -184,7 +191,7 @@ impl<'a> Voters<'a> {
 
     /// `spare` is that of the whole cluster.
     fn assess(&self, program: Program, spare: usize) -> (Health, String) {
-        let Self { replicas, newest, all, down, unreachable, behind } = self;
+        let Self { replicas, newest, all, down, unreachable, behind, unserved } = self;
         let (all, needed, up) = (*all, all / 2 + 1, all - down.len());
         let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
         let tolerance = match spare {
@@ -211,6 +218,11 @@ impl<'a> Voters<'a> {
                 "an election takes a moment; if this persists, check that the nodes can reach each other"
             };
             (Health::Down, format!("group {} has no leader: {advice}", newest.group))
+        } else if let Some((node, why)) = unserved {
+            (
+                Health::Down,
+                format!("{status}, but no node is ready to serve group {}; node {node}: {why}", newest.group),
+            )
         } else if !down.is_empty() {
             let tolerance = if spare == 0 { "one more failure stops writes" } else { &tolerance };
             let wait = if behind.is_empty() {
@@ -233,6 +245,13 @@ impl<'a> Voters<'a> {
             (Health::Good, format!("{status}, {tolerance}"))
         }
     }
+}
+
+/// Why clients should not use this replica.
+fn obstacle<'a>(reports: &[&'a Report], node: u64, group: &'a GroupReport) -> Option<&'a str> {
+    let report = reports.iter().find(|report| report.node_id == node)?;
+    let of_node = report.alarms.iter().find_map(|alarm| alarm.strip_prefix(NOT_READY));
+    group.out_of_sync.as_deref().or(of_node).or(report.stopping.then_some("it is shutting down"))
 }
 
 /// Formats a list such as "node 2", "node 2 or 3" or "nodes 1, 2 and 3".
@@ -300,6 +319,28 @@ mod tests {
         }
         all[2].groups[0].group = 1;
         check(&all, Health::Good, "2 of 2 voters are up, no failure is tolerated");
+    }
+
+    #[test]
+    fn a_group_that_no_node_is_ready_to_serve_is_down() {
+        let obstacles: [fn(&mut Report); 3] = [
+            |it| it.alarms.push(format!("{NOT_READY}it is restoring")),
+            |it| it.groups[0].out_of_sync = Some("it is behind".into()),
+            |it| it.stopping = true,
+        ];
+        for obstacle in obstacles {
+            let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(1))).collect();
+            all[..2].iter_mut().for_each(obstacle);
+            assert_ne!(Verdict::of(Program::new("test"), &Vec::from_iter(&all)).health, Health::Down);
+            obstacle(&mut all[2]);
+            check(
+                &all,
+                Health::Down,
+                "3 of 3 voters are up, but no node is ready to serve group 0; node 1: it is",
+            );
+            all[0].groups[0].members[2].alive = Some(true);
+            check(&all[..2], Health::Warning, "3 of 3 voters are up, but clients cannot reach node 3");
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ use tokio::{
 use super::{
     activity::Activity,
     context::{Context, View},
+    health::NOT_READY,
     http::Http,
     observations::Observations,
     placement_report::PlacementReport,
@@ -285,7 +286,7 @@ impl LocalNode {
     pub(crate) fn obstacle(&self, view: &dyn View) -> Option<String> {
         let (state, program) = (self.0.state.get(), self.0.program);
         let has_halted = || view.groups().first().is_some_and(|group| group.halted().is_some());
-        Some(match state.stage {
+        let why = match state.stage {
             Stage::Stopping => return None,
             Stage::Ending => "this node is about to stop; see its log".into(),
             _ if state.restore == Phase::Copying => format!(
@@ -297,7 +298,8 @@ impl LocalNode {
                 format!("it has no link to node {node} yet, which may be down or know only its old address")
             }
             Stage::Joining { unlinked: None } | Stage::Serving => return view.obstacle(),
-        })
+        };
+        Some(format!("{NOT_READY}{why}"))
     }
 
     fn context<'a>(&'a self, view: &'a dyn View) -> Context<'a> {

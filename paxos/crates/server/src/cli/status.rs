@@ -13,7 +13,7 @@ use serde_json::json;
 use super::options::{ClientOptions, OutputFormat};
 use crate::{
     admin::{
-        CallFailure, FailureKind, FullReport, GroupReport, Protocol, Report, Verdict,
+        CallFailure, FailureKind, FullReport, GroupReport, Health, Protocol, Report, Verdict,
         client::{Answer, Client, reports},
         witnesses,
     },
@@ -253,16 +253,14 @@ pub(super) async fn run(
     }
     loop {
         let answers = client.ask_cluster().await;
-        let (reports, failure) =
-            (reports(&answers).collect::<Vec<_>>(), failure(&answers).or_else(|| second_cluster(&answers)));
+        let failure = failure(&answers).or_else(|| second_cluster(&answers));
+        let verdict = Verdict::of(client.protocol.program(), &reports(&answers).collect::<Vec<_>>());
         let text = match options.output {
             OutputFormat::Table => {
-                let verdict =
-                    failure.clone().unwrap_or_else(|| Verdict::of(client.protocol.program(), &reports).text);
                 format!(
                     "{}{}\n\n{}",
                     scope(&answers).unwrap_or_default(),
-                    wrap(&verdict, WIDTH).join("\n"),
+                    wrap(failure.as_ref().unwrap_or(&verdict.text), WIDTH).join("\n"),
                     tables(client.protocol.program(), &answers, wide)
                 )
             }
@@ -272,7 +270,8 @@ pub(super) async fn run(
         print(format_args!("{clear}{text}"));
         if !watch {
             let nodes: Vec<_> = answers.iter().filter_map(|(_, full)| full.as_ref().ok()).collect();
-            let exit = match (has_leaders(&answers), has_archive_alarm(&nodes)) {
+            let is_available = verdict.health != Health::Down && has_leaders(&answers);
+            let exit = match (is_available, has_archive_alarm(&nodes)) {
                 (false, _) => Exit::NoQuorum,
                 (true, true) => Exit::Error,
                 (true, false) => Exit::Ok,
