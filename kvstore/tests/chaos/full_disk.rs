@@ -30,19 +30,13 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Fails if mounting is not permitted.
-    pub(crate) fn mount(path: &Path) -> Result<Self, String> {
-        std::fs::create_dir_all(path).map_err(|error| error.to_string())?;
+    /// `None` if mounting is not permitted.
+    pub(crate) fn mount(path: &Path) -> Option<Self> {
+        std::fs::create_dir_all(path).expect("a mount point");
         let size = format!("size={DISK_BYTES}");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "kvstore-chaos"])
-            .arg(path)
-            .output()
-            .map_err(|error| format!("mount: {error}"))?;
-        if !mounted.status.success() {
-            return Err(String::from_utf8_lossy(&mounted.stderr).into_owned());
-        }
-        Ok(Self { path: path.to_owned() })
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", &size, "kvstore-chaos"]).arg(path).output();
+        mounted.ok()?.status.success().then(|| Self { path: path.to_owned() })
     }
 
     fn ballast(&self) -> PathBuf {
@@ -148,9 +142,8 @@ fn a_disk_fills_up(storage: &str, victims: &[Victim]) {
     for (&victim, seed) in victims.iter().zip(1..) {
         let directory = run::directory();
         let disks = (1..=run::NODES).map(|node| SmallDisk::mount(&nodes::data_dir(directory.path(), node)));
-        let disks = match disks.collect::<Result<Vec<_>, _>>() {
-            Ok(disks) => disks,
-            Err(why) => return kvstore_testkit::skip(format_args!("cannot mount a small disk: {why}")),
+        let Some(disks) = disks.collect() else {
+            return kvstore_testkit::skip("cannot mount a tmpfs: needs root");
         };
         block_on(async {
             let mut run = Run::start(storage, seed, directory).await;

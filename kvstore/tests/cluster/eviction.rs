@@ -286,7 +286,7 @@ impl Drop for Cgroup {
 fn a_node_derives_its_limit_from_its_cgroup_and_survives_more_data_than_that_holds() {
     let cgroup = match Cgroup::create(176 << 20) {
         Ok(cgroup) => cgroup,
-        Err(error) => return skip(format_args!("cannot create a cgroup: {error}")),
+        Err(error) => return skip(format_args!("cannot create a cgroup, which needs root: {error}")),
     };
     let mut cluster = Cluster::start(1, &["--max-memory-policy", "allkeys-lru"]);
     cluster.terminate(1);
