@@ -196,7 +196,8 @@ fn an_idle_node_frees_deleted_values() {
     };
     eventually("the values are in files", || if files() > 8 << 20 { Ok(()) } else { Err(files()) });
     cmd("FLUSHALL").exec(&mut cluster.connect(1)).unwrap();
-    eventually("the files are deleted", || if files() < 1 << 20 { Ok(()) } else { Err(files()) });
+    // The last, partial memtable may share its file with the new checkpoint, and one stale file is not rewritten.
+    eventually("the files are deleted", || if files() < 4 << 20 { Ok(()) } else { Err(files()) });
 }
 
 #[test]

@@ -78,8 +78,9 @@ fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
     let probe = cluster.curl(&cluster.http(1), "/livez", &[]);
     assert!(probe.contains("has halted") && !probe.contains("panic"), "{probe}");
     cluster.expect(&cluster.remote("backup save halted"), 0, "before the poison command");
-    cluster.kill(3);
-    cluster.expect("backup save offline --data-dir 3", 0, "the rest is omitted");
+    // Node 1 has halted at the command. A node outside the quorum may not have received it.
+    cluster.kill(1);
+    cluster.expect("backup save offline --data-dir 1", 0, "the rest is omitted");
     (1..=3).for_each(|node| cluster.start(node, ""));
     eventually("paused", || {
         let listed = cluster.run(&cluster.remote("skip")).1;
