@@ -7,16 +7,23 @@ pub fn has_tool(name: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = Path::new(name).is_file() || env::split_paths(&path).any(|each| each.join(name).is_file());
     if !found {
-        let package = match name {
-            "prlimit" => "util-linux",
-            "promtool" => "prometheus",
-            "redis-cli" => "redis-tools",
-            "xz" => "xz-utils",
-            other => other,
-        };
-        missing(name, format_args!("install the Debian package {package}"));
+        missing(name, remedy(name));
     }
     found
+}
+
+fn remedy(tool: &str) -> String {
+    let package = match tool {
+        "redis-server-8" | "valkey-server-9" => {
+            return "run .ci/tools, which installs it from conda-forge".into();
+        }
+        "prlimit" => "util-linux",
+        "promtool" => "prometheus",
+        "redis-cli" => "redis-tools",
+        "xz" => "xz-utils",
+        other => other,
+    };
+    format!("install the Debian package {package}")
 }
 
 /// Reports that the current test is skipped for lack of `what`. With `CI=true` it fails instead.
