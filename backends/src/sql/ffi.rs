@@ -154,9 +154,16 @@ impl HookedConnection {
         })
     }
 
-    /// The sqlx connection. It must not be moved out of the reference.
+    /// The sqlx connection. It must not be moved out of the reference. After an error, call
+    /// [`wait_for_worker`](Self::wait_for_worker) before anything else uses the handle.
     pub(super) const fn sqlx(&mut self) -> &mut SqliteConnection {
         &mut self.connection
+    }
+
+    /// sqlx's thread reports an error before it resets the statement. The reset sets the connection's error code and
+    /// reads it back, and sqlx panics if another thread has cleared it in between.
+    pub(super) async fn wait_for_worker(&mut self) -> sqlx::Result<()> {
+        self.connection.ping().await
     }
 
     /// Release the guard before running a statement: the callbacks take the same lock.
@@ -258,8 +265,9 @@ impl HookedConnection {
 
     /// Returns when the files are closed. Merely dropping the connection closes them later, on the worker
     /// thread. A statement that is still running is interrupted.
-    pub(super) async fn close(self) -> sqlx::Result<()> {
+    pub(super) async fn close(mut self) -> sqlx::Result<()> {
         self.hooks().is_closing = true;
+        self.wait_for_worker().await?;
         drop(self.prepared);
         #[cfg(feature = "rusqlite")]
         drop(self.rusqlite);

@@ -104,7 +104,10 @@ impl Transaction {
         self.status.start(&self.connection, sql.as_str())
     }
 
-    fn finish<T>(&mut self, digest_before: u64, result: sqlx::Result<T>) -> sqlx::Result<T> {
+    async fn finish<T>(&mut self, digest_before: u64, mut result: sqlx::Result<T>) -> sqlx::Result<T> {
+        if result.is_err() {
+            result = self.connection.wait_for_worker().await.and(result);
+        }
         self.status.finish(&self.connection, digest_before, result)
     }
 
@@ -197,7 +200,7 @@ impl<'c> Executor<'c> for &'c mut Transaction {
             let statement = Statement::new(query)?;
             let (digest, sql) = (self.start(&statement.sql)?, statement.sql.clone());
             let steps = self.collect(statement).await.and_then(|steps| self.reject_nul(&sql).map(|()| steps));
-            self.finish(digest, steps)
+            self.finish(digest, steps).await
         };
         all.map_ok(|steps| stream::iter(steps).map(Ok)).try_flatten_stream().boxed()
     }
@@ -215,7 +218,7 @@ impl<'c> Executor<'c> for &'c mut Transaction {
                 // A row or an error ends the execution before it reaches a NUL.
                 row => row,
             };
-            self.finish(digest, row)
+            self.finish(digest, row).await
         }
         .boxed()
     }
@@ -232,7 +235,7 @@ impl<'c> Executor<'c> for &'c mut Transaction {
             let digest = self.start(&sql)?;
             let statement = self.connection.sqlx().prepare_with(before_nul(sql.clone()), parameters).await;
             let statement = statement.and_then(|statement| self.reject_nul(&sql).map(|()| statement));
-            self.finish(digest, statement)
+            self.finish(digest, statement).await
         }
         .boxed()
     }

@@ -235,10 +235,11 @@ impl Writer {
         self.connection().enforce_foreign_keys(false)?;
         let outcome = self.in_savepoint(|this| {
             let has_orphans = this.state.has_imported_orphans;
-            match this
-                .transaction
-                .supervise(watch.migration(), async |it| migration.run::<S>(it, has_orphans).await)?
-            {
+            let run = async |it: &mut Transaction| {
+                let outcome = migration.run::<S>(it, has_orphans).await;
+                it.connection.wait_for_worker().await.and(outcome)
+            };
+            match this.transaction.supervise(watch.migration(), run)? {
                 Err(error) if fault::cause(&error) == Cause::Data => Ok(Err(error.into())),
                 result => result,
             }

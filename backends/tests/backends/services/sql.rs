@@ -346,6 +346,33 @@ pub(super) fn a_damaged_file_halts_the_replica_even_if_the_command_ignores_the_e
 }
 
 #[test]
+fn a_failed_command_ends_only_after_sqlx_has_reset_its_statement() {
+    use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+
+    /// sqlx's thread is in the caller's span for as long as it works on a statement.
+    struct SlowWorker(mpsc::Sender<()>);
+
+    impl<S: tracing::Subscriber> Layer<S> for SlowWorker {
+        fn on_exit(&self, _: &tracing::Id, _: Context<'_, S>) {
+            if std::thread::current().name().is_some_and(|name| name.starts_with("sqlx")) {
+                std::thread::sleep(Duration::from_millis(50));
+                _ = self.0.send(());
+            }
+        }
+    }
+
+    for step in [Step::Run, Step::First] {
+        let (mut replica, (done, is_done)) = (Replica::new(TABLE), mpsc::channel());
+        let _subscriber =
+            tracing::subscriber::set_default(tracing_subscriber::registry().with(SlowWorker(done)));
+        let _span = tracing::error_span!("command").entered();
+        let error = replica.call([step("INSERT INTO t VALUES (1, 1), (1, 2)".into())]).unwrap_err();
+        assert!(error.contains("UNIQUE"), "{error}");
+        assert_eq!(is_done.try_recv(), Ok(()));
+    }
+}
+
+#[test]
 pub(super) fn sql_that_differs_between_replicas_rolls_back_even_if_the_command_ignores_the_error() {
     let mut replica = Replica::new(
         "CREATE TABLE t (k PRIMARY KEY, v);
