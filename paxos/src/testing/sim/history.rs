@@ -296,6 +296,10 @@ impl History {
         Ok(())
     }
 
+    pub(super) const fn decided_skip(&self) -> Option<Skip> {
+        self.skip
+    }
+
     /// From now on, no machine may apply this command.
     pub(super) const fn skip(&mut self, skip: Skip) {
         self.skip = Some(skip);

@@ -99,7 +99,7 @@
 //! | order | The proposals of one node take effect in order. |
 //! | quarantine | A replica with an altered log or state or a rolled-back disk, and no other, is quarantined or halts. The group continues. |
 //! | host | A snapshot holds the state at its slot. A restore waits for all readers. A database from another log is never read. |
-//! | poison | Replicas pause before a command that keeps failing, and all skip it. One that has applied it is quarantined. |
+//! | poison | Replicas pause before a command that keeps failing, and all skip it and keep the decision. One that has applied it is quarantined. |
 //! | removal | A removed replica answers its open requests and leaves no data. |
 //! | wire | Every frame that a node encodes passes its peer's checks and is decoded. |
 //! | workload | Some command succeeds: see [`Workload::is_failure`]. |

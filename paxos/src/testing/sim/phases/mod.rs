@@ -154,11 +154,15 @@ fn permanent_faults(sim: &mut Simulation<'_>) -> Check {
 fn skip(sim: &mut Simulation<'_>) -> Check {
     let group = sim.cluster.any_group();
     poison::poison(sim, group)?;
-    if sim.cluster.world.has(Fault::Reconfiguration) && sim.cluster.world.random.chance(500) {
-        removal::remove_and_rejoin(sim, group)?;
+    if sim.cluster.world.has(Fault::Reconfiguration) {
+        for _ in 0..sim.cluster.world.random.below(5) {
+            removal::remove_and_rejoin(sim, group)?;
+            poison::decision_is_known(&sim.cluster, group)?;
+        }
     }
     storm(sim)?;
-    calm::calm(sim)
+    calm::calm(sim)?;
+    poison::decision_is_known(&sim.cluster, group)
 }
 
 /// Injects at most one of the faults that need a healthy cluster.

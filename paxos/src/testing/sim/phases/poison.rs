@@ -91,6 +91,22 @@ pub(super) fn poison(sim: &mut Simulation<'_>, group: usize) -> Check {
     becomes_healthy(sim)
 }
 
+/// Every member that is past a skipped command has the decision. One that got there with a snapshot has the right state
+/// even without it, but could not inform its peers.
+pub(super) fn decision_is_known(cluster: &Cluster<'_>, group: usize) -> Check {
+    let Some(skip) = cluster.groups[group].history.decided_skip() else { return Ok(()) };
+    for node in cluster.members(group).into_iter().map(|member| &cluster.nodes[member]) {
+        let is_known = node.instance(group).is_none_or(|it| it.guard.decided().contains(&skip));
+        ensure!(
+            is_known || node.applied(group) < Some(skip.slot),
+            "poison",
+            "{} is past {skip:?}, but lacks the decision",
+            node.id()
+        );
+    }
+    Ok(())
+}
+
 /// A command is acknowledged, all nodes crash, and it fails when they replay it. Nodes record every run for a while
 /// after a restart, so this must precede the storms.
 pub(super) fn fail_on_replay(sim: &mut Simulation<'_>) -> Check {
