@@ -84,13 +84,13 @@ fn if_following_a_rival_ends_a_grant_a_lease_read_is_stale_as_in_0_2_3() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes; `.ci/full specification` runs it"]
 fn three_ballots_agree() {
     Instance { ballots: 3, ..WRITES }.check();
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes; `.ci/full specification` runs it"]
 fn a_fourth_node_replaces_a_voter() {
     let goal = "exists s b c: chosen(s, c) and basis(s, c) != 0 and b < c and chosen(previous(s), b)";
     let includes = |action: &str, arguments: &[u64]| {
@@ -101,7 +101,7 @@ fn a_fourth_node_replaces_a_voter() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes; `.ci/full specification` runs it"]
 fn a_new_disk_is_readmitted() {
     let goal = "exists s b: chosen(s, b) and not quorum n of log(0): voted(n, 0, s, b)";
     let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
@@ -114,7 +114,7 @@ fn a_new_disk_is_readmitted() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes; `.ci/full specification` runs it"]
 fn a_read_index_is_current() {
     let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
         ("propose", [_, 2, ..]) | ("confirm", [_, 0]) | ("answer_read", [0, ..]) => false,
@@ -125,7 +125,7 @@ fn a_read_index_is_current() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes; `.ci/full specification` runs it"]
 fn a_lease_outlasts_a_replacement() {
     LEASE_AFTER_REPLACEMENT.check();
 }

@@ -91,7 +91,7 @@ pub struct Rig {
     undecidable: Option<Slot>,
     oracle: Oracle,
     sent: HashSet<(NodeId, Message)>,
-    is_unspecified: bool,
+    is_outside_specification: bool,
     /// The alarms raised since a disk was altered, each with its node.
     alarms: Vec<(u64, Alarm)>,
     transcript: String,
@@ -135,7 +135,7 @@ impl Rig {
             config,
             oracle: Oracle::new(membership.clone()),
             sent: HashSet::new(),
-            is_unspecified: false,
+            is_outside_specification: false,
             membership,
             now: Time::default(),
             hosts: (1..=nodes).map(|id| (id, Host::default())).collect(),
@@ -166,7 +166,7 @@ impl Rig {
 
     fn require(&self, check: Result<(), Violation>) {
         if let Err(Violation { oracle, detail }) = check
-            && !(self.is_unspecified && oracle == "specification")
+            && !(self.is_outside_specification && oracle == "specification")
         {
             panic!("{oracle}: {detail}\n{}", self.transcript);
         }
@@ -236,7 +236,7 @@ impl Rig {
 
     /// Starts a node without an initial membership, as one that joins an existing group.
     pub fn join(&mut self, node: u64) {
-        self.is_unspecified |= node > Conformance::MAX_NODE;
+        self.is_outside_specification |= node > Conformance::MAX_NODE;
         self.hosts.entry(node).or_default().joins = true;
         self.restart(node);
     }
@@ -307,7 +307,7 @@ impl Rig {
         if let Input::Message { from, message, .. } = &input {
             // Any node may start an election, unless that releases a lease.
             let is_harmless = matches!(message, Message::TakeOver { .. }) && self.config.lease.is_none();
-            self.is_unspecified |= !is_harmless && !self.sent.contains(&(*from, message.clone()));
+            self.is_outside_specification |= !is_harmless && !self.sent.contains(&(*from, message.clone()));
         }
         self.oracle.conformance.advance(nanos(now));
         self.oracle.conformance.input(NodeId(node), &input);
