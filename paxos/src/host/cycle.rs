@@ -371,7 +371,7 @@ impl<C> Host<C> {
     }
 
     /// The machine's slot at the start, if that was ahead of the log; otherwise zero.
-    pub(crate) const fn head_start(&self) -> Slot {
+    pub(crate) const fn slot_ahead_of_log(&self) -> Slot {
         self.parts.unconfirmed.slot()
     }
 

@@ -501,7 +501,8 @@ impl Group {
     pub fn in_sync_at(&self, status: &GroupStatus, max_lag_slots: u64) -> InSync {
         let sync = status.in_sync(max_lag_slots);
         let stall = (self.is_disk_stalled() && status.halted.is_none()).then_some(Obstacle::DiskStalled);
-        let ahead = (self.0.head_start > sync.known).then_some(Obstacle::AheadOfLog(self.0.head_start));
+        let ahead =
+            (self.0.slot_ahead_of_log > sync.known).then_some(Obstacle::AheadOfLog(self.0.slot_ahead_of_log));
         let obstacle = stall.or(sync.obstacle).or(ahead);
         InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
     }

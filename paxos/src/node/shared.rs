@@ -40,7 +40,7 @@ pub(super) struct Shared {
     pub(super) node: NodeId,
     pub(super) is_witness: bool,
     /// The machine's slot at the start, if that was ahead of the log; otherwise zero.
-    pub(super) head_start: Slot,
+    pub(super) slot_ahead_of_log: Slot,
     pub(super) clock: Clock,
     pub(super) admissions: Admissions,
     /// Limits the number of pending administrative requests.

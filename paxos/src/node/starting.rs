@@ -650,7 +650,7 @@ impl Node {
             id,
             node: self.environment.identity.node,
             is_witness: self.environment.identity.storage.is_witness(),
-            head_start: host.head_start(),
+            slot_ahead_of_log: host.slot_ahead_of_log(),
             clock: self.environment.clock,
             admissions: Admissions {
                 commands: admission(bounds.max_pending_commands, bounds.max_pending_bytes),

@@ -20,7 +20,7 @@ pub enum Exit {
     Usage,
     /// 3: the member or key does not exist, or the key does not have the expected value.
     NotFound,
-    /// 4: there is no quorum, and nothing was changed.
+    /// 4: there is no quorum, or `status` finds the cluster down. Nothing was changed.
     NoQuorum,
 }
 

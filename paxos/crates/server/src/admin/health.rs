@@ -168,8 +168,8 @@ impl<'a> Voters<'a> {
             )
             .collect();
         let obstacles = replicas.iter().map(|(node, group)| Some((*node, obstacle(reports, *node, group)?)));
-        let unserved =
-            obstacles.reduce(|first, other| other.and(first)).flatten().filter(|_| unreachable.is_empty());
+        let obstacles: Option<Vec<_>> = obstacles.collect();
+        let unserved = obstacles.filter(|_| unreachable.is_empty()).and_then(|all| all.first().copied());
         Some(Self { replicas, newest, all: voters.len(), down, unreachable, behind, unserved })
     }
 
