@@ -235,6 +235,56 @@ pub fn has_data(path: &Path) -> bool {
     }
 }
 
+/// Moves a file or a tree. A mount point or a link to a directory stays, and is emptied. Can be repeated after a crash.
+pub fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return match fs::rename(from, to) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                fs::copy(from, to)?;
+                File::open(to)?.sync_all()?;
+                to.parent().map_or(Ok(()), sync)?;
+                fs::remove_file(from)
+            }
+            renamed => renamed,
+        };
+    }
+    create(to)?;
+    for entry in fs::read_dir(from)?.collect::<io::Result<std::vec::Vec<_>>>()? {
+        if entry.file_name() != LOST_AND_FOUND {
+            move_entry(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    }
+    sync(to).and_then(|()| sync(from))?;
+    let _ = fs::remove_dir(from);
+    Ok(())
+}
+
+/// Removes a file, a link or a tree, if it exists. A mount point stays, and is emptied.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let removed = path.symlink_metadata().and_then(|entry| {
+        if entry.is_dir() { empty(path).and_then(|()| fs::remove_dir(path)) } else { fs::remove_file(path) }
+    });
+    match removed.as_ref().map_err(io::Error::kind) {
+        Err(ErrorKind::NotFound | ErrorKind::ResourceBusy | ErrorKind::DirectoryNotEmpty)
+            if !has_data(path) =>
+        {
+            Ok(())
+        }
+        _ => removed,
+    }
+}
+
+/// [Removes](remove) the entries of a directory.
+pub fn empty(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_name() != LOST_AND_FOUND {
+            remove(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
 /// Creates a placeholder file that reserves `bytes` of disk space. Fails where only writing does that.
 pub fn occupy(path: &Path, bytes: u64) -> io::Result<()> {
     #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd"))]

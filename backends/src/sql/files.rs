@@ -9,6 +9,9 @@ use std::{
 
 use paxos::directory;
 
+/// The suffix of a copy that is about to become the database.
+pub(super) const PARTIAL: &str = "-partial";
+
 pub(super) fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
     let mut name = database.as_os_str().to_owned();
     name.push(suffix);
@@ -31,7 +34,8 @@ pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
         ),
         TryLockError::Error(error) => error,
     })?;
-    ignore_missing(fs::remove_dir_all(with_suffix(database, "-tmp")))?;
+    directory::remove(&with_suffix(database, "-tmp"))?;
+    ignore_missing(fs::remove_file(with_suffix(database, PARTIAL)))?;
     Ok(lock)
 }
 
@@ -84,11 +88,14 @@ impl Temporary {
     /// Durably replaces `database` with this file, which must be closed. A crash leaves the old database, no
     /// database, or the new one.
     pub(super) fn replace(self, database: &Path) -> io::Result<()> {
-        File::options().write(true).open(&self.0)?.sync_all()?;
+        // The temporary directory may be on another disk.
+        let staged = Self(with_suffix(database, PARTIAL));
+        directory::move_entry(&self.0, &staged.0)?;
+        File::options().write(true).open(&staged.0)?.sync_all()?;
         remove(database)?;
         // The removal of the old WAL must be durable before the new file appears.
         directory::sync(parent(database))?;
-        fs::rename(&self.0, database)?;
+        fs::rename(&staged.0, database)?;
         directory::sync(parent(database))
     }
 }

@@ -76,7 +76,7 @@ pub(super) fn back_up(view: View, path: &Path) -> sqlx::Result<Slot> {
         let why = format!("{} exists; choose another name for the backup", path.display());
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why).into());
     }
-    let copy = Temporary::at(files::with_suffix(path, "-partial"))?;
+    let copy = Temporary::at(files::with_suffix(path, files::PARTIAL))?;
     let mut target = copy_to(view, &copy, || Ok(()))?;
     let applied = block_on(async {
         let applied: i64 =

@@ -16,7 +16,10 @@ pub(crate) struct SmallDisk(TempDir);
 
 impl SmallDisk {
     pub(crate) fn mount(mebibytes: usize) -> Option<Self> {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        Self::mount_at(tempfile::tempdir().expect("a temporary directory"), mebibytes)
+    }
+
+    pub(crate) fn mount_at(directory: TempDir, mebibytes: usize) -> Option<Self> {
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
             .arg(directory.path())

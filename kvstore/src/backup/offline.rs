@@ -90,6 +90,7 @@ pub(crate) async fn save_directories<W: Write>(
 
 fn open_values(copy: &Path, plugins: Plugins) -> io::Result<Option<ValueStore>> {
     let values = ValueDirectory::new(copy);
+    values.finish_move()?;
     values
         .engine(plugins)?
         .map(|engine| ValueStore::open(engine, &values.store(engine), VALUE_CACHE_BYTES))

@@ -1,7 +1,8 @@
 //! The entries of a data directory that belong to values on disk.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -17,6 +18,8 @@ pub(crate) const ABANDONED: &str = "values.abandoned";
 const REPAIR: &str = "values.repair";
 /// A store that is temporary or half deleted. Every start removes it.
 const SCRATCH: &str = "values.tmp";
+/// Exists while a store moves file by file, and has the old and the new name on a line each.
+const MOVING: &str = "values.moving";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PutBackError {
@@ -61,9 +64,9 @@ impl ValueDirectory {
         self.engine_name()?.map(engine).transpose()
     }
 
-    /// There is at most one store.
+    /// There is at most one store. The mount point of an earlier one may remain.
     fn engine_name(&self) -> io::Result<Option<String>> {
-        if let Some(engine) = Engine::ALL.iter().find(|engine| self.store(**engine).is_dir()) {
+        if let Some(engine) = Engine::ALL.iter().find(|engine| directory::has_data(&self.store(**engine))) {
             return Ok(Some(engine.name().into()));
         }
         // An unreadable data directory is reported by whatever opens the log.
@@ -99,8 +102,7 @@ impl ValueDirectory {
             // The earlier repair is unfinished, so the older store is the more complete one.
             self.remove(&self.store(engine))?;
         } else {
-            fs::rename(self.store(engine), self.0.join(DAMAGED))?;
-            directory::sync(&self.0)?;
+            self.move_store(&self.store(engine), &self.0.join(DAMAGED))?;
         }
         ignore_missing(fs::remove_file(self.0.join(REPAIR)))
     }
@@ -108,6 +110,7 @@ impl ValueDirectory {
     /// Undoes [`set_aside`](Self::set_aside). Returns where the store that it replaces is kept, if there was
     /// one. Can be repeated after a crash.
     pub(crate) fn put_back(&self) -> Result<Option<PathBuf>, PutBackError> {
+        self.finish_move()?;
         let damaged = self.damaged().ok_or(PutBackError::NothingSetAside)?;
         let built_in = if damaged.join("blobs.redb").exists() { Engine::Redb } else { Engine::Fjall };
         let engine = directory::plugin_in(&damaged)?.unwrap_or_else(|| built_in.name().into());
@@ -116,25 +119,71 @@ impl ValueDirectory {
             if abandoned.exists() {
                 return Err(PutBackError::Occupied);
             }
-            fs::rename(self.named(&current), &abandoned)?;
+            self.move_store(&self.named(&current), &abandoned)?;
         }
         ignore_missing(fs::remove_file(self.0.join(REPAIR)))?;
         directory::sync(&self.0)?;
-        fs::rename(damaged, self.named(&engine))?;
-        directory::sync(&self.0)?;
+        self.move_store(&damaged, &self.named(&engine))?;
         Ok(abandoned.exists().then_some(abandoned))
     }
 
-    /// Deletes a closed store. The rename comes first, so that a crash cannot leave part of it in place.
+    /// Deletes a closed store. The move comes first, so that a crash cannot leave part of it in place.
     pub(crate) fn remove(&self, store: &Path) -> io::Result<()> {
         self.remove_scratch()?;
-        fs::rename(store, self.scratch())?;
-        directory::sync(&self.0)?;
+        self.move_store(store, &self.scratch())?;
         self.remove_scratch()
     }
 
     pub(crate) fn remove_scratch(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_dir_all(self.scratch()))
+        directory::remove(&self.scratch())
+    }
+
+    /// Durably renames a store. A mount point or a link stays where it is, and only its files move.
+    fn move_store(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if !from.is_symlink() && !to.exists() {
+            match fs::rename(from, to) {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices
+                    ) => {}
+                renamed => return renamed.and_then(|()| directory::sync(&self.0)),
+            }
+        }
+        let [from, to] = [from, to].map(|path| path.file_name().unwrap_or_default().display());
+        let mut record = directory::private().write(true).create_new(true).open(self.0.join(MOVING))?;
+        writeln!(record, "{from}\n{to}")?;
+        record.sync_all()?;
+        directory::sync(&self.0)?;
+        self.finish_move()
+    }
+
+    /// Completes a move that has begun. No store may be opened before that.
+    pub(crate) fn finish_move(&self) -> io::Result<()> {
+        let record = self.0.join(MOVING);
+        if !record.try_exists()? {
+            return Ok(());
+        }
+        let is_store = |name: &str| name.starts_with("values") && !name.contains('/');
+        // No file moves before the record is complete.
+        if let [from, to, ""] = fs::read_to_string(&record)?.split('\n').collect::<Vec<_>>()[..]
+            && is_store(from)
+            && is_store(to)
+            && self.0.join(from).try_exists()?
+        {
+            let source = self.0.join(from);
+            let moved = match to {
+                SCRATCH => directory::empty(&source)
+                    .and_then(|()| directory::sync(&source))
+                    .map(|()| _ = fs::remove_dir(&source)),
+                _ => directory::move_entry(&source, &self.0.join(to)),
+            };
+            moved.map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot move {from} to {to}: {error}"))
+            })?;
+        }
+        fs::remove_file(record)?;
+        directory::sync(&self.0)
     }
 }
 
@@ -144,11 +193,45 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{os::unix::fs::symlink, sync::Arc};
 
     use kvstore_blobs::{BlobPlugin, MemoryBlobs};
 
     use super::*;
+
+    #[test]
+    fn a_store_on_another_disk_is_set_aside_put_back_and_removed() {
+        let [data_dir, disk] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (directory, file) = (ValueDirectory::new(data_dir.path()), disk.path().join("blobs.redb"));
+        symlink(disk.path(), directory.store(Engine::Redb)).unwrap();
+        fs::write(&file, "old").unwrap();
+        directory.set_aside(Engine::Redb).unwrap();
+        assert!(!file.exists());
+        fs::write(&file, "new").unwrap();
+        let abandoned = directory.put_back().unwrap().unwrap();
+        assert_eq!(fs::read_to_string(abandoned.join("blobs.redb")).unwrap(), "new");
+        assert_eq!((fs::read_to_string(&file).unwrap(), directory.damaged()), ("old".into(), None));
+        directory.remove(&directory.store(Engine::Redb)).unwrap();
+        assert!(!file.exists() && directory.store(Engine::Redb).is_symlink());
+        assert_eq!(directory.engine(Plugins::default()).unwrap(), None);
+    }
+
+    #[test]
+    fn an_interrupted_move_is_completed() {
+        for moved in 0..=2 {
+            let data_dir = tempfile::tempdir().unwrap();
+            let directory = ValueDirectory::new(data_dir.path());
+            for file in 0..2 {
+                let store = data_dir.path().join(if file < moved { DAMAGED } else { "values-fjall" });
+                fs::create_dir_all(&store).unwrap();
+                fs::write(store.join(file.to_string()), "data").unwrap();
+            }
+            fs::write(data_dir.path().join(MOVING), "values-fjall\nvalues.damaged\n").unwrap();
+            directory.finish_move().unwrap();
+            assert_eq!(fs::read_dir(directory.damaged().unwrap()).unwrap().count(), 2);
+            assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 1);
+        }
+    }
 
     #[test]
     fn a_second_repair_keeps_the_store_that_the_first_set_aside() {
@@ -196,6 +279,7 @@ mod tests {
         let replace_store = || {
             directory.set_aside(Engine::Redb).unwrap();
             fs::create_dir(directory.store(Engine::Fjall)).unwrap();
+            fs::write(directory.store(Engine::Fjall).join("file"), "new").unwrap();
             directory.request_repair().unwrap();
         };
         fs::create_dir(directory.store(Engine::Redb)).unwrap();

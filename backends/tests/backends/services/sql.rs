@@ -21,7 +21,7 @@ use paxos_backends::sql::{
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::support::block_on;
+use crate::{small_disk::SmallDisk, support::block_on};
 
 /// Runs any SQL. Replies and answers are the last column of the rows, as text.
 pub(super) struct Shell;
@@ -532,6 +532,19 @@ pub(super) fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_i
     for replica in [source, target] {
         assert_eq!(fs::read_dir(replica.path("db-tmp")).unwrap().count(), 0);
     }
+}
+
+#[test]
+fn the_temporary_directory_may_be_a_mount_point() {
+    let (mut source, mut target) = (Replica::new(TABLE), Replica::new(TABLE));
+    let directory = tempfile::Builder::new().prefix("db-tmp").rand_bytes(0).tempdir_in(&target.directory);
+    let Some(_disk) = SmallDisk::mount_at(directory.unwrap(), 8) else { return };
+    let leftovers = ["db-tmp/7", "db-partial"].map(|name| target.path(name));
+    target = target.reopen(|_| leftovers.iter().for_each(|file| fs::write(file, "left").unwrap()));
+    assert!(!leftovers.iter().any(|file| file.exists()));
+    source.call([insert(1)]).unwrap();
+    target.machine.restore(Slot(2), &mut &*source.snapshot()).unwrap();
+    assert_eq!((target.ask("SELECT k FROM t"), target.digest()), ("1".into(), source.digest()));
 }
 
 #[test]

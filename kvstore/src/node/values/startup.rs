@@ -36,6 +36,7 @@ pub(in crate::node) fn convert(
     &Opening { groups, is_sharded, snapshots, .. }: &Opening<'_>,
 ) -> Result<(), ValueError> {
     let directory = ValueDirectory::new(&config.data_dir);
+    directory.finish_move()?;
     directory.remove_scratch()?;
     let Some(engine) = directory.engine(config.platform.plugins())?.filter(|engine| Some(*engine) != wanted)
     else {

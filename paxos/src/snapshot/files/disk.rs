@@ -99,9 +99,6 @@ impl Disk {
     /// Removes the directory and its contents, if it exists.
     pub(super) fn remove_directory(&self, path: &Path) -> io::Result<()> {
         self.before(Step::Remove)?;
-        match fs::remove_dir_all(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        directory::remove(path)
     }
 }

@@ -141,30 +141,6 @@ pub(crate) fn is_being_rebuilt(root: &Path) -> bool {
     root.join(PENDING).is_dir()
 }
 
-/// Moves a file or a tree. A mount point or a link to a directory stays, and is emptied. Can be repeated after a crash.
-fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
-    if !from.is_dir() {
-        return match fs::rename(from, to) {
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                fs::copy(from, to)?;
-                fs::File::open(to)?.sync_all()?;
-                to.parent().map_or(Ok(()), directory::sync)?;
-                fs::remove_file(from)
-            }
-            renamed => renamed,
-        };
-    }
-    directory::create(to)?;
-    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-        if entry.file_name() != directory::LOST_AND_FOUND {
-            move_entry(&entry.path(), &to.join(entry.file_name()))?;
-        }
-    }
-    directory::sync(to).and_then(|()| directory::sync(from))?;
-    let _ = fs::remove_dir(from);
-    Ok(())
-}
-
 /// Finishes a pending rebuild. The manifest moves last, so that the directory never has data without one.
 pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
     let root = &setup.config.data_dir;
@@ -179,7 +155,7 @@ pub(super) fn set_data_aside(setup: &Setup) -> Result<(), StartError> {
         });
         entries.sort_by_key(|entry| entry.path() == manifest);
         for entry in entries {
-            move_entry(&entry.path(), &pending.join(entry.file_name()))?;
+            directory::move_entry(&entry.path(), &pending.join(entry.file_name()))?;
             directory::sync(&pending).and_then(|()| directory::sync(root))?;
         }
         fs::rename(&pending, root.join(KEPT)).and_then(|()| directory::sync(root))

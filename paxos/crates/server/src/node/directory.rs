@@ -96,15 +96,10 @@ pub(super) fn log_path(layout: &Layout, root: &Path, is_witness: bool) -> PathBu
 
 /// Durably deletes the files, and empties the directories, among these entries of `root`.
 pub(crate) fn clear(root: &Path, entries: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
-    let remove = |path: PathBuf| match path {
-        _ if path.ends_with(directory::LOST_AND_FOUND) => Ok(()),
-        _ if path.is_dir() => fs::remove_dir_all(path),
-        _ => fs::remove_file(path),
-    };
-    entries.into_iter().filter(|path| path.exists()).try_for_each(|path| match fs::read_dir(&path) {
-        Ok(mut entries) => entries.try_for_each(|entry| remove(entry?.path())),
-        Err(_) => remove(path),
-    })?;
+    for path in entries.into_iter().filter(|path| path.exists() && !path.ends_with(directory::LOST_AND_FOUND))
+    {
+        if path.is_dir() { directory::empty(&path)? } else { fs::remove_file(path)? }
+    }
     directory::sync(root)
 }
 

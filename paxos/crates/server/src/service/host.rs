@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::Path,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -146,8 +146,6 @@ impl ShardHost for Host {
 
 /// Durably removes a directory, if it exists.
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => path.parent().filter(|parent| parent.exists()).map_or(Ok(()), directory::sync),
-    }
+    directory::remove(path)?;
+    path.parent().filter(|parent| parent.exists()).map_or(Ok(()), directory::sync)
 }
