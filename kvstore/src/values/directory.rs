@@ -82,9 +82,10 @@ impl ValueDirectory {
         Ok(None)
     }
 
-    /// The store that an unfinished repair has set aside.
+    /// The store that an unfinished repair has set aside. A finished repair may leave an empty mount point or link.
     pub(crate) fn damaged(&self) -> Option<PathBuf> {
-        Some(self.0.join(DAMAGED)).filter(|path| path.exists())
+        Some(self.0.join(DAMAGED))
+            .filter(|path| directory::has_data(path) || matches!(directory::plugin_in(path), Ok(Some(_))))
     }
 
     pub(crate) fn request_repair(&self) -> io::Result<()> {
@@ -214,6 +215,21 @@ mod tests {
         directory.remove(&directory.store(Engine::Redb)).unwrap();
         assert!(!file.exists() && directory.store(Engine::Redb).is_symlink());
         assert_eq!(directory.engine(Plugins::default()).unwrap(), None);
+    }
+
+    #[test]
+    fn every_repair_keeps_the_store_if_the_damaged_ones_go_to_another_disk() {
+        let [data_dir, disk] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let directory = ValueDirectory::new(data_dir.path());
+        symlink(disk.path(), data_dir.path().join(DAMAGED)).unwrap();
+        for contents in ["first", "second"] {
+            fs::create_dir(directory.store(Engine::Redb)).unwrap();
+            fs::write(directory.store(Engine::Redb).join("file"), contents).unwrap();
+            directory.set_aside(Engine::Redb).unwrap();
+            assert_eq!(fs::read_to_string(disk.path().join("file")).unwrap(), contents);
+            directory.remove(&directory.damaged().unwrap()).unwrap();
+            assert_eq!(directory.damaged(), None);
+        }
     }
 
     #[test]
