@@ -268,7 +268,8 @@ pub fn remove(path: &Path) -> io::Result<()> {
         Err(ErrorKind::NotFound | ErrorKind::ResourceBusy | ErrorKind::DirectoryNotEmpty)
             if !has_data(path) =>
         {
-            Ok(())
+            // Callers sync the parent, which does not cover a mount point's entries.
+            if path.is_dir() { sync(path) } else { Ok(()) }
         }
         _ => removed,
     }

@@ -98,7 +98,11 @@ pub(super) fn log_path(layout: &Layout, root: &Path, is_witness: bool) -> PathBu
 pub(crate) fn clear(root: &Path, entries: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
     for path in entries.into_iter().filter(|path| path.exists() && !path.ends_with(directory::LOST_AND_FOUND))
     {
-        if path.is_dir() { directory::empty(&path)? } else { fs::remove_file(path)? }
+        if path.is_dir() {
+            directory::empty(&path).and_then(|()| directory::sync(&path))?;
+        } else {
+            fs::remove_file(path)?;
+        }
     }
     directory::sync(root)
 }
