@@ -1,8 +1,7 @@
 //! The entries of a data directory that belong to values on disk.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -18,8 +17,9 @@ pub(crate) const ABANDONED: &str = "values.abandoned";
 const REPAIR: &str = "values.repair";
 /// A store that is temporary or half deleted. Every start removes it.
 const SCRATCH: &str = "values.tmp";
-/// Exists while a store moves file by file, and has the old and the new name on a line each.
-const MOVING: &str = "values.moving";
+/// Exists while a store moves file by file, and has the old and the new name on a line each. Both lines are repeated,
+/// which reveals damage.
+const MOVING: &str = "values.moving.txt";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PutBackError {
@@ -152,10 +152,7 @@ impl ValueDirectory {
             }
         }
         let [from, to] = [from, to].map(|path| path.file_name().unwrap_or_default().display());
-        let mut record = directory::private().write(true).create_new(true).open(self.0.join(MOVING))?;
-        writeln!(record, "{from}\n{to}")?;
-        record.sync_all()?;
-        directory::sync(&self.0)?;
+        directory::replace_file(&self.0.join(MOVING), format!("{from}\n{to}\n").repeat(2).as_bytes())?;
         self.finish_move()
     }
 
@@ -166,13 +163,20 @@ impl ValueDirectory {
             return Ok(());
         }
         let is_store = |name: &str| name.starts_with("values") && !name.contains('/');
-        // No file moves before the record is complete.
-        if let [from, to, ""] = fs::read_to_string(&record)?.split('\n').collect::<Vec<_>>()[..]
-            && is_store(from)
-            && is_store(to)
-            && self.0.join(from).try_exists()?
-        {
-            let source = self.0.join(from);
+        let text = String::from_utf8(fs::read(&record)?).unwrap_or_default();
+        let (from, to) = match text.split('\n').collect::<Vec<_>>()[..] {
+            [from, to, ref again @ ..] if again == [from, to, ""] && is_store(from) && is_store(to) => {
+                (from, to)
+            }
+            _ => {
+                let why = format!(
+                    "{MOVING} is damaged, and a store is half moved; put that file back, or rebuild the node"
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            }
+        };
+        let source = self.0.join(from);
+        if source.try_exists()? {
             let moved = match to {
                 SCRATCH => directory::empty(&source)
                     .and_then(|()| directory::sync(&source))
@@ -233,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_move_is_completed() {
+    fn an_interrupted_move_is_completed_once_its_record_is_intact() {
         for moved in 0..=2 {
             let data_dir = tempfile::tempdir().unwrap();
             let directory = ValueDirectory::new(data_dir.path());
@@ -242,7 +246,16 @@ mod tests {
                 fs::create_dir_all(&store).unwrap();
                 fs::write(store.join(file.to_string()), "data").unwrap();
             }
-            fs::write(data_dir.path().join(MOVING), "values-fjall\nvalues.damaged\n").unwrap();
+            let record = b"values-fjall\nvalues.damaged\n".repeat(2);
+            for at in 0..record.len() {
+                let mut flipped = record.clone();
+                flipped[at] ^= 1 << (at % 8);
+                for damaged in [&flipped, &record[..at]] {
+                    fs::write(data_dir.path().join(MOVING), damaged).unwrap();
+                    assert!(directory.finish_move().unwrap_err().to_string().contains(MOVING));
+                }
+            }
+            fs::write(data_dir.path().join(MOVING), record).unwrap();
             directory.finish_move().unwrap();
             assert_eq!(fs::read_dir(directory.damaged().unwrap()).unwrap().count(), 2);
             assert_eq!(fs::read_dir(data_dir.path()).unwrap().count(), 1);
