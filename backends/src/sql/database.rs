@@ -218,10 +218,10 @@ impl<S: SqlService> Database<S> {
         verified.map_err(|error| with_path(&self.readers.path, error))
     }
 
-    /// The damage that a scrub, [`verify`](Self::verify), a snapshot or a backup has found in this node's
+    /// The damage that a read, a scrub, [`verify`](Self::verify), a snapshot or a backup has found in this node's
     /// file. Report it in the service's health check.
     pub fn damage(&self) -> Option<String> {
-        lock(&self.readers.findings.damage).clone()
+        self.readers.mismatch().or_else(|| lock(&self.readers.findings.damage).clone())
     }
 
     /// Makes every replica compute its [`Fingerprint`] at the same slot, and returns this node's. The others

@@ -54,9 +54,17 @@ pub(super) fn result_code(error: &sqlx::Error) -> Option<i32> {
     error.as_database_error()?.code()?.parse().ok()
 }
 
+/// What `SQLITE_IOERR_DATA` means. SQLite's text for it is "disk I/O error".
+pub(super) fn checksum_mismatch() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the database is damaged: a page does not match its checksum")
+}
+
 pub(super) fn with_path(path: &Path, error: impl Borrow<sqlx::Error>) -> io::Error {
     let (kind, why) = match error.borrow() {
         sqlx::Error::Io(error) => (error.kind(), error.to_string()),
+        error if result_code(error) == Some(libsqlite3_sys::SQLITE_IOERR_DATA) => {
+            (io::ErrorKind::InvalidData, checksum_mismatch().to_string())
+        }
         error => (io::ErrorKind::Other, error.to_string()),
     };
     io::Error::new(kind, format!("{}: {why}", path.display()))

@@ -3,6 +3,7 @@
 #![allow(unsafe_code)]
 
 mod extensions;
+mod verification;
 
 use std::{
     cell::RefCell,
@@ -16,9 +17,13 @@ use std::{
 use libsqlite3_sys as sys;
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
-pub(super) use self::extensions::{Collation, ServiceFunction, define_collation, define_function};
+pub(super) use self::{
+    extensions::{Collation, ServiceFunction, define_collation, define_function},
+    verification::{read_uncovered, verify_reads},
+};
 use super::{
     digest::{self, Value},
+    error::checksum_mismatch,
     policy::{self, Action, Caller},
     watch::Timer,
 };
@@ -251,10 +256,18 @@ impl HookedConnection {
     /// Turns foreign key enforcement on or off. Unlike `PRAGMA foreign_keys`, this works inside a
     /// transaction.
     pub(super) fn enforce_foreign_keys(&mut self, enforce: bool) -> io::Result<()> {
-        let (db, enforce) = (self.handle.as_ptr(), c_int::from(enforce));
-        // SAFETY: `db` is open, and this option takes an `int` and a nullable `int *`.
+        self.configure(sys::SQLITE_DBCONFIG_ENABLE_FKEY, enforce)
+    }
+
+    /// Disables the checkpoint at the end, so that the WAL still fits the database if the operator puts that back.
+    pub(super) fn keep_wal(&mut self) -> io::Result<()> {
+        self.configure(sys::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+    }
+
+    fn configure(&mut self, flag: c_int, value: bool) -> io::Result<()> {
+        // SAFETY: `handle` is open, and every flag takes an `int` and a nullable `int *`.
         check(unsafe {
-            sys::sqlite3_db_config(db, sys::SQLITE_DBCONFIG_ENABLE_FKEY, enforce, ptr::null_mut::<c_int>())
+            sys::sqlite3_db_config(self.handle.as_ptr(), flag, c_int::from(value), ptr::null_mut::<c_int>())
         })
     }
 
@@ -356,12 +369,10 @@ pub(super) async fn copy_pages(
 /// locks that SQLite holds on the file.
 pub(super) async fn sync_database(connection: &mut SqliteConnection) -> sqlx::Result<()> {
     let mut locked = connection.lock_handle().await?;
-    let (db, mut file) = (locked.as_raw_handle().as_ptr(), ptr::null_mut::<sys::sqlite3_file>());
-    // SAFETY: `db` is open and locked, and this operation stores a pointer to its file, which it keeps open.
+    let file = verification::file_of(&mut locked, sys::SQLITE_FCNTL_FILE_POINTER)?;
+    // SAFETY: `file` is open, and its connection is locked.
     unsafe {
-        let out = (&raw mut file).cast();
-        check(sys::sqlite3_file_control(db, c"main".as_ptr(), sys::SQLITE_FCNTL_FILE_POINTER, out))?;
-        let sync = file.as_ref().and_then(|file| file.pMethods.as_ref()?.xSync);
+        let sync = (*(*file).pMethods).xSync;
         Ok(check(sync.map_or(sys::SQLITE_MISUSE, |sync| sync(file, sys::SQLITE_SYNC_FULL)))?)
     }
 }
@@ -588,5 +599,5 @@ fn check(code: c_int) -> io::Result<()> {
 }
 
 fn error(code: c_int) -> io::Error {
-    io::Error::other(sys::Error::new(code))
+    if code == sys::SQLITE_IOERR_DATA { checksum_mismatch() } else { io::Error::other(sys::Error::new(code)) }
 }

@@ -34,9 +34,31 @@ pub(super) fn lock(database: &Path) -> io::Result<directory::Lock> {
         ),
         TryLockError::Error(error) => error,
     })?;
-    directory::remove(&with_suffix(database, "-tmp"))?;
+    remove_temporaries(database)?;
     ignore_missing(fs::remove_file(with_suffix(database, PARTIAL)))?;
     Ok(lock)
+}
+
+fn remove_temporaries(database: &Path) -> io::Result<()> {
+    let (folder, kept) = (with_suffix(database, "-tmp"), checksums(database));
+    if !kept.is_file() {
+        return directory::remove(&folder);
+    }
+    fs::read_dir(folder)?.try_for_each(|entry| {
+        let path = entry?.path();
+        if path == kept || path.is_dir() { Ok(()) } else { fs::remove_file(path) }
+    })
+}
+
+/// Releases before 0.2.4 do not update the checksums, but delete this folder when they open the database.
+pub(super) fn checksums(database: &Path) -> PathBuf {
+    with_suffix(database, "-tmp").join("checksums")
+}
+
+/// Must precede the creation of another database at this path.
+pub(super) fn remove_checksums(database: &Path) -> io::Result<()> {
+    let path = checksums(database);
+    if path.exists() { fs::remove_file(&path).and_then(|()| directory::sync(parent(&path))) } else { Ok(()) }
 }
 
 /// Creates an empty file that only its owner can read, unless the file already exists. SQLite gives its
@@ -93,6 +115,7 @@ impl Temporary {
         directory::move_entry(&self.0, &staged.0)?;
         File::options().write(true).open(&staged.0)?.sync_all()?;
         remove(database)?;
+        remove_checksums(database)?;
         // The removal of the old WAL must be durable before the new file appears.
         directory::sync(parent(database))?;
         fs::rename(&staged.0, database)?;

@@ -38,8 +38,9 @@ pub(super) async fn verify(connection: &mut SqliteConnection, depth: Depth) -> s
 
 pub(super) fn is_damage(error: &sqlx::Error) -> bool {
     matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData)
-        || result_code(error)
-            .is_some_and(|code| matches!(code & 0xff, sys::SQLITE_CORRUPT | sys::SQLITE_NOTADB))
+        || result_code(error).is_some_and(|code| {
+            code == sys::SQLITE_IOERR_DATA || matches!(code & 0xff, sys::SQLITE_CORRUPT | sys::SQLITE_NOTADB)
+        })
 }
 
 /// FTS3 and FTS4, unlike FTS5, also complain about an index that lags behind an external content table.

@@ -78,7 +78,7 @@ impl<S: SqlService> SqlMachine<S> {
         unreplicated: Unreplicated,
         file_lock: paxos::directory::Lock,
     ) -> sqlx::Result<Self> {
-        let writer = Writer::open::<S>(&readers.path, &readers, unreplicated)?;
+        let writer = Writer::open_verified::<S>(&readers, unreplicated)?;
         let scrub = Scan::scrub(&readers)?;
         *lock(&readers.is_open) = true;
         let mut dispatcher = Dispatcher::new();
@@ -193,7 +193,7 @@ impl<S: SqlService> SqlMachine<S> {
         readers.exclusively(|| {
             self.writer.take().map(Writer::close).transpose()?;
             copy.replace(path)?;
-            self.writer = Some(Writer::open::<S>(path, readers, Unreplicated::Reject)?);
+            self.writer = Some(Writer::open_verified::<S>(readers, Unreplicated::Reject)?);
             *lock(&readers.findings.damage) = None;
             self.scrub = Scan::scrub(readers)?;
             Ok(())
@@ -302,7 +302,11 @@ impl<S> Drop for SqlMachine<S> {
         *lock(&self.readers.is_open) = false;
         // The last connection to close moves the WAL into the database. If that fails, the next start
         // recovers it.
-        let _ = self.readers.exclusively(|| self.writer.take().map(Writer::close));
+        self.readers.exclusively(|| {
+            let _ = self.writer.take().map(Writer::close);
+            // A `Database` can still read, and another machine may change the file. Known damage must remain an error.
+            lock(&self.readers.checksums).take_if(|checksums| checksums.damage().is_none());
+        });
     }
 }
 
@@ -356,7 +360,10 @@ impl<S: SqlService> ReadView for Reading<S, View> {
 }
 
 fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
-    MachineError(with_path(&readers.path, error).to_string())
+    let error = with_path(&readers.path, error);
+    MachineError(
+        readers.mismatch().map_or_else(|| error.to_string(), |mismatch| format!("{error}; {mismatch}")),
+    )
 }
 
 fn closed() -> MachineError {

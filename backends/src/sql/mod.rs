@@ -29,6 +29,7 @@
 //! that loops or blocks without running a statement cannot be interrupted.
 
 mod behavior;
+mod checksums;
 mod database;
 mod digest;
 mod error;

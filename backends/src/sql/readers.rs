@@ -16,8 +16,9 @@ use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
     Extensions, Options,
+    checksums::Checksums,
     error::with_path,
-    ffi::{Interrupter, PROGRESS_INSTRUCTIONS, lock},
+    ffi::{self, Interrupter, PROGRESS_INSTRUCTIONS, lock},
     findings::Findings,
     integrity, watch,
 };
@@ -31,6 +32,8 @@ pub(super) struct Readers {
     pub(super) options: Options,
     pub(super) extensions: Extensions,
     pub(super) findings: Findings,
+    /// Those of the machine's current file.
+    pub(super) checksums: Mutex<Option<Arc<Checksums>>>,
     /// Whether the machine has the file open. Every writer of the file holds this lock.
     pub(super) is_open: Mutex<bool>,
     pool: Mutex<Pool>,
@@ -78,6 +81,7 @@ impl Readers {
             options,
             extensions,
             findings: Findings::default(),
+            checksums: Mutex::default(),
             is_open: Mutex::new(false),
             pool: Mutex::default(),
             interrupt: Arc::default(),
@@ -89,6 +93,24 @@ impl Readers {
         Some(lock(&self.is_open))
             .filter(|is_open| **is_open)
             .ok_or_else(|| io::Error::other("the replica has stopped"))
+    }
+
+    /// Opens a connection to the database that verifies what it reads.
+    pub(super) async fn connect_verified(
+        &self,
+        options: SqliteConnectOptions,
+    ) -> sqlx::Result<SqliteConnection> {
+        let mut connection = self.extensions.connect(options.filename(&self.path)).await?;
+        let checksums = lock(&self.checksums).clone();
+        if let Some(checksums) = checksums {
+            ffi::verify_reads(&mut connection, &checksums).await?;
+        }
+        Ok(connection)
+    }
+
+    /// Describes the first page that did not match its checksum.
+    pub(super) fn mismatch(&self) -> Option<String> {
+        lock(&self.checksums).as_ref()?.damage()
     }
 
     /// Raises an alarm if `error` reports damage in the file.
@@ -122,8 +144,7 @@ impl Readers {
     }
 
     async fn connect(&self, generation: u64) -> sqlx::Result<Reader> {
-        let options = SqliteConnectOptions::new().filename(&self.path).read_only(true);
-        let mut connection = self.extensions.connect(options).await?;
+        let mut connection = self.connect_verified(SqliteConnectOptions::new().read_only(true)).await?;
         // The first read opens the WAL.
         sqlx::raw_sql("SELECT 1 FROM paxos_state").execute(&mut connection).await?;
         let deadline = Arc::new(Mutex::new(Instant::now()));

@@ -11,6 +11,7 @@ use std::{
 };
 
 use super::{
+    error::checksum_mismatch,
     ffi::lock,
     findings::Progress,
     fingerprint,
@@ -98,7 +99,10 @@ fn sleep(duration: Duration, stop: &AtomicBool) -> bool {
 /// Damage does not halt the replica: the same page may be damaged on all of them, and never be needed.
 pub(super) fn verify(readers: &Arc<Readers>, stop: &AtomicBool) -> sqlx::Result<()> {
     let scan = |view: View| view.scan(stop, async |db| integrity::verify(db, Depth::Indexes).await);
-    let result = readers.view().and_then(scan).map(drop);
+    let result = readers.view().and_then(scan).and_then(|_| {
+        // SQLite's check skips free pages, but a snapshot reads them.
+        readers.mismatch().map_or(Ok(()), |_| Err(checksum_mismatch().into()))
+    });
     match &result {
         Ok(()) => *lock(&readers.findings.damage) = None,
         Err(error) => readers.note_damage(error),

@@ -98,7 +98,10 @@ fn copy_to(
 ) -> sqlx::Result<SqliteConnection> {
     let readers = Arc::clone(view.readers());
     let mut target = connect(copy, &readers)?;
-    block_on(ffi::copy_pages(view.connection(), &mut target))?;
+    if let Err(error) = block_on(ffi::copy_pages(view.connection(), &mut target)) {
+        let _ = block_on(target.close());
+        return Err(error);
+    }
     // Ends the read transaction, so that the WAL can be reset.
     drop(view);
     let interrupter = block_on(Interrupter::new(&mut target))?;

@@ -11,8 +11,7 @@ pub(super) fn vacuum(readers: &Readers) -> sqlx::Result<()> {
     let _no_other_writer = readers.lock_for_writing()?;
     let copy = Temporary::next_to(&readers.path)?;
     block_on(async {
-        let mut database =
-            readers.extensions.connect(SqliteConnectOptions::new().filename(&readers.path)).await?;
+        let mut database = readers.connect_verified(SqliteConnectOptions::new()).await?;
         let rebuilt = rebuild(&mut database, &copy).await;
         database.close().await.and(rebuilt)
     })

@@ -8,16 +8,16 @@
 
 use std::{
     io,
-    path::Path,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use futures_executor::block_on;
-use sqlx::{ConnectOptions, Connection, sqlite::SqliteConnectOptions};
+use sqlx::{Connection, sqlite::SqliteConnectOptions};
 
 use super::{
+    checksums::{Checksums, Commit},
     ffi::{self, HookedConnection},
     readers::Readers,
 };
@@ -33,7 +33,7 @@ const LONG_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Wal {
-    page_bytes: u64,
+    pub(super) checksums: Arc<Checksums>,
     /// The size of the WAL when a checkpoint last failed to reset it.
     blocked_at_bytes: u64,
     /// The size of the WAL when the last background checkpoint started.
@@ -42,8 +42,8 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    pub(super) const fn new(page_bytes: u64) -> Self {
-        Self { page_bytes, blocked_at_bytes: 0, started_at_bytes: 0, checkpoint: None }
+    pub(super) const fn new(checksums: Arc<Checksums>) -> Self {
+        Self { checksums, blocked_at_bytes: 0, started_at_bytes: 0, checkpoint: None }
     }
 
     /// Waits for the background checkpoint, if there is one, and returns its error.
@@ -52,14 +52,17 @@ impl Wal {
         checkpoint.join().map_err(|_| io::Error::other("the checkpoint thread panicked"))?
     }
 
-    fn start_checkpoint_if_due(&mut self, bytes: u64, path: &Path) -> sqlx::Result<()> {
+    fn start_checkpoint_if_due(&mut self, bytes: u64, readers: &Arc<Readers>) -> sqlx::Result<()> {
         if self.checkpoint.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {
             return Ok(());
         }
         self.finish_checkpoint()?;
         if bytes >= self.started_at_bytes + CHECKPOINT_BYTES {
-            let (thread, path) = (thread::Builder::new().name("paxos-sql-wal".into()), path.to_owned());
-            self.checkpoint = Some(thread.spawn(move || block_on(checkpoint(&path)))?);
+            let (readers, checksums) = (Arc::clone(readers), Arc::clone(&self.checksums));
+            self.checkpoint = Some(thread::Builder::new().name("paxos-sql-wal".into()).spawn(move || {
+                checksums.before_checkpoint()?;
+                block_on(checkpoint(&readers))
+            })?);
             self.started_at_bytes = bytes;
         }
         Ok(())
@@ -69,9 +72,11 @@ impl Wal {
     pub(super) fn maintain(
         &mut self,
         connection: &mut HookedConnection,
-        readers: &Readers,
+        readers: &Arc<Readers>,
+        last: Commit,
     ) -> sqlx::Result<()> {
-        let bytes = connection.hooks().wal_pages * self.page_bytes;
+        self.checksums.after_commit(last)?;
+        let bytes = connection.hooks().wal_pages * self.checksums.page_bytes() as u64;
         if bytes < self.blocked_at_bytes.max(self.started_at_bytes) {
             // SQLite has reset the WAL.
             self.blocked_at_bytes = 0;
@@ -87,9 +92,10 @@ impl Wal {
         let is_held_outside = self.blocked_at_bytes >= limit && !is_copying;
         let retry_bytes = self.blocked_at_bytes + RESET_BYTES;
         if bytes < if is_held_outside { retry_bytes } else { retry_bytes.min(limit) } {
-            return self.start_checkpoint_if_due(bytes, &readers.path);
+            return self.start_checkpoint_if_due(bytes, readers);
         }
         self.finish_checkpoint()?;
+        self.checksums.before_checkpoint()?;
         let mut is_reset = reset(connection, SHORT_WAIT)?;
         if !is_reset && bytes >= limit {
             tracing::warn!(
@@ -108,9 +114,8 @@ impl Wal {
 }
 
 /// Copies as much of the WAL into the database as the readers allow, without blocking the writer.
-async fn checkpoint(path: &Path) -> sqlx::Result<()> {
-    let options = super::files::flushing(SqliteConnectOptions::new().filename(path));
-    let mut connection = options.disable_statement_logging().connect().await?;
+async fn checkpoint(readers: &Readers) -> sqlx::Result<()> {
+    let mut connection = readers.connect_verified(SqliteConnectOptions::new()).await?;
     sqlx::raw_sql("PRAGMA wal_checkpoint(PASSIVE)").execute(&mut connection).await?;
     // Sync explicitly. SQLite syncs only once the whole WAL is copied, which would leave all the I/O to
     // `reset`.

@@ -1,17 +1,21 @@
 //! The write connection, and the adapter's own tables.
 
-use std::{fmt::Write, fs::File, io, path::Path, sync::Arc, time::UNIX_EPOCH};
+use std::{cmp::Ordering, fmt::Write, fs::File, io, path::Path, sync::Arc, time::UNIX_EPOCH};
 
 use futures_executor::block_on;
 use paxos::{Provenance, Slot, directory, service::Context};
-use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
+use sqlx::{
+    AssertSqlSafe, SqliteConnection,
+    sqlite::{SqliteConnectOptions, SqliteSynchronous},
+};
 
 use super::{
     Error, Outcome, SqlService, Transaction,
     behavior::Behavior,
+    checksums::{Checksums, Commit, Frames},
     digest,
     fault::{self, Cause},
-    ffi::HookedConnection,
+    ffi::{self, HookedConnection, lock},
     files,
     migration::Migration,
     orphans::Orphans,
@@ -51,6 +55,12 @@ pub(super) struct State {
     has_imported_orphans: bool,
 }
 
+impl State {
+    const fn commit(self) -> Commit {
+        Commit { applied: self.applied.0, digest: self.digest }
+    }
+}
+
 /// All methods block. After an error, only [`close`](Self::close) may be called.
 #[derive(Debug)]
 pub(super) struct Writer {
@@ -60,12 +70,48 @@ pub(super) struct Writer {
     may_defer: bool,
     /// That of this program, and that of the group.
     behavior: (Behavior, Option<Behavior>),
-    wal: Wal,
+    /// `None` for a temporary copy.
+    wal: Option<Wal>,
     /// Commits are not synced; syncing this file makes all of them durable.
     wal_file: Arc<File>,
 }
 
 impl Writer {
+    /// Opens the machine's database, and makes all connections verify their reads.
+    pub(super) fn open_verified<S: SqlService>(
+        readers: &Readers,
+        unreplicated: Unreplicated,
+    ) -> sqlx::Result<Self> {
+        let mut this = Self::open::<S>(&readers.path, readers, unreplicated)?;
+        match block_on(this.start_verifying(&readers.path)) {
+            Ok(checksums) => {
+                *lock(&readers.checksums) = Some(Arc::clone(&checksums));
+                Ok(Self { wal: Some(Wal::new(checksums)), ..this })
+            }
+            Err(error) => {
+                abandon(this.transaction.connection, &readers.path);
+                Err(error)
+            }
+        }
+    }
+
+    async fn start_verifying(&mut self, path: &Path) -> sqlx::Result<Arc<Checksums>> {
+        let connection = self.transaction.connection.sqlx();
+        let frames = committed_frames(connection, &self.wal_file).await?;
+        let checksums = Arc::new(Checksums::open(path, frames, self.state.commit())?);
+        ffi::verify_reads(connection, &checksums).await?;
+        ffi::read_uncovered(connection, &checksums).await?;
+        // `open` has read the schema and the state unverified, and every query reads the migrations.
+        let own = "SELECT * FROM sqlite_schema; SELECT * FROM paxos_state; SELECT * FROM paxos_migrations";
+        if let Err(error) = sqlx::raw_sql(own).execute(connection).await {
+            return Err(checksums.damage().map_or(error, invalid));
+        }
+        self.connection().execute("BEGIN IMMEDIATE")?;
+        checksums.trim_wal()?;
+        self.connection().execute("COMMIT")?;
+        Ok(checksums)
+    }
+
     pub(super) fn open<S: SqlService>(
         path: &Path,
         readers: &Readers,
@@ -82,14 +128,15 @@ impl Writer {
             .pragma("journal_size_limit", (RESET_BYTES + CHECKPOINT_BYTES).to_string());
         let mut connection =
             block_on(HookedConnection::open(settings, async |it| extensions.connect(it).await))?;
-        let (state, page_bytes) = match block_on(load::<S>(&mut connection, unreplicated)) {
-            Ok(loaded) => loaded,
+        let state = match block_on(load::<S>(&mut connection, path, unreplicated)) {
+            Ok(state) => state,
             Err(error) => {
-                let _ = block_on(connection.close());
+                abandon(connection, path);
                 return Err(error);
             }
         };
-        let wal_file = File::options().write(true).open(files::with_suffix(&path.canonicalize()?, "-wal"))?;
+        let wal_file =
+            File::options().read(true).write(true).open(files::with_suffix(&path.canonicalize()?, "-wal"))?;
         wal_file.sync_data()?;
         directory::sync(files::parent(path))?;
         connection.execute(PROBE)?;
@@ -97,19 +144,17 @@ impl Writer {
         let may_defer = block_on(deferred.persistent(false).fetch_one(connection.sqlx()))?;
         let behavior = (block_on(Behavior::own())?, block_on(Behavior::stored(connection.sqlx()))?);
         let transaction = Transaction::new(connection, options.max_result_bytes);
-        Ok(Self {
-            transaction,
-            state,
-            may_defer,
-            behavior,
-            wal: Wal::new(page_bytes),
-            wal_file: Arc::new(wal_file),
-        })
+        Ok(Self { transaction, state, may_defer, behavior, wal: None, wal_file: Arc::new(wal_file) })
     }
 
     pub(super) fn close(mut self) -> sqlx::Result<()> {
-        let checkpointed = self.wal.finish_checkpoint();
-        block_on(self.transaction.connection.close()).and(checkpointed)
+        let Some(mut wal) = self.wal.take() else { return block_on(self.transaction.connection.close()) };
+        let checkpointed = wal.finish_checkpoint();
+        if wal.checksums.damage().is_some() {
+            self.connection().keep_wal()?;
+        }
+        let closed = block_on(self.transaction.connection.close());
+        closed.and(checkpointed).and(wal.checksums.close().map_err(Into::into))
     }
 
     pub(super) const fn state(&self) -> State {
@@ -164,13 +209,14 @@ impl Writer {
     }
 
     /// Commits the batch atomically with the slot and the digest.
-    pub(super) fn commit(&mut self, applied: Slot, readers: &Readers) -> sqlx::Result<()> {
+    pub(super) fn commit(&mut self, applied: Slot, readers: &Arc<Readers>) -> sqlx::Result<()> {
         let digest = self.connection().hooks().digest;
         let (slot, signed) = (applied.0.cast_signed(), digest.cast_signed());
         self.connection()
             .execute(&format!("UPDATE paxos_state SET applied = {slot}, digest = {signed}; COMMIT"))?;
         self.state = State { applied, digest, ..self.state };
-        self.wal.maintain(&mut self.transaction.connection, readers)
+        let Some(wal) = &mut self.wal else { return Ok(()) };
+        wal.maintain(&mut self.transaction.connection, readers, self.state.commit())
     }
 
     /// Executes one command of the batch. The outer error is a fault of this replica.
@@ -276,13 +322,12 @@ impl Writer {
 /// Fails if the WAL has commits, but the database cannot be read. A connection that may write would delete them, although
 /// the operator may be about to put the database back.
 async fn protect_wal(path: &Path) -> sqlx::Result<()> {
-    let has_bytes = |file: &Path| file.metadata().is_ok_and(|file| file.len() > 0);
     if !has_bytes(&files::with_suffix(path, "-wal")) {
         return Ok(());
     }
     if !has_bytes(path) {
         let why = "it is missing or empty, but its -wal file is not; put it back, or delete both to recover from the peers";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why).into());
+        return Err(invalid(why.into()));
     }
     let options = SqliteConnectOptions::new().filename(path).read_only(true);
     let mut connection = sqlx::ConnectOptions::connect(&options).await?;
@@ -290,13 +335,52 @@ async fn protect_wal(path: &Path) -> sqlx::Result<()> {
     read.and(sqlx::Connection::close(connection).await)
 }
 
-/// Returns the state and the page size, after creating our tables if necessary. A rejected file is not
-/// changed.
+fn invalid(why: String) -> sqlx::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why).into()
+}
+
+fn has_bytes(file: &Path) -> bool {
+    file.metadata().is_ok_and(|file| file.len() > 0)
+}
+
+/// Closes a database that cannot be used, without changing it.
+fn abandon(mut connection: HookedConnection, path: &Path) {
+    if has_bytes(&files::with_suffix(path, "-wal")) {
+        let _ = connection.keep_wal();
+    }
+    let _ = block_on(connection.close());
+}
+
+async fn committed_frames(connection: &mut SqliteConnection, wal: &Arc<File>) -> sqlx::Result<Frames> {
+    let settings = sqlx::query_as("SELECT * FROM pragma_page_size, pragma_user_version").persistent(false);
+    let (page_bytes, version): (u32, i64) = settings.fetch_one(&mut *connection).await?;
+    let read = || Frames::read(Arc::clone(wal), page_bytes as usize);
+
+    let count = sqlx::query_as("PRAGMA main.wal_checkpoint(NOOP)").persistent(false);
+    let (_, committed): (i64, u32) = count.fetch_one(&mut *connection).await?;
+    let frames = read()?;
+    // The counts can differ only if SQLite has skipped recovery, because another program has kept the database open.
+    match frames.count().cmp(&(committed as usize)) {
+        Ordering::Equal => Ok(frames),
+        Ordering::Less => {
+            Err(invalid("its -wal file is damaged; close it in other programs, and start again".into()))
+        }
+        Ordering::Greater => {
+            // A crash has left a whole commit that SQLite ignores. Any write overwrites it.
+            sqlx::raw_sql(AssertSqlSafe(format!("PRAGMA user_version = {version}")))
+                .execute(connection)
+                .await?;
+            Ok(read()?)
+        }
+    }
+}
+
+/// Returns the state, after creating our tables if necessary. A rejected file is not changed.
 async fn load<S: SqlService>(
     connection: &mut HookedConnection,
+    path: &Path,
     unreplicated: Unreplicated,
-) -> sqlx::Result<(State, u64)> {
-    let invalid = |why: String| sqlx::Error::Io(io::Error::new(io::ErrorKind::InvalidData, why));
+) -> sqlx::Result<State> {
     let schema = "SELECT count(*) > 0, count(*) FILTER (WHERE name = 'paxos_state') > 0 FROM sqlite_schema";
     let (has_tables, is_replicated): (bool, bool) =
         sqlx::query_as(schema).fetch_one(connection.sqlx()).await?;
@@ -314,6 +398,7 @@ async fn load<S: SqlService>(
         )));
     }
     if !is_replicated {
+        files::remove_checksums(path)?;
         adopt::<S>(connection, (unreplicated == Unreplicated::Import).then_some(Provenance::IMPORTED))
             .await?;
     }
@@ -324,9 +409,8 @@ async fn load<S: SqlService>(
             "the database has format {format}, but this release supports up to {FORMAT_WITH_ORPHANS}; upgrade the program"
         )));
     }
-    let state =
-        sqlx::query_as("SELECT applied, digest, provenance, page_size FROM paxos_state, pragma_page_size");
-    let (applied, digest, provenance, page_bytes): (i64, i64, Option<Vec<u8>>, i64) =
+    let state = sqlx::query_as("SELECT applied, digest, provenance FROM paxos_state");
+    let (applied, digest, provenance): (i64, i64, Option<Vec<u8>>) =
         state.persistent(false).fetch_one(connection.sqlx()).await?;
     let provenance = provenance.map(|bytes| {
         Provenance::from_bytes(&bytes).ok_or_else(|| invalid("its provenance is malformed".into()))
@@ -338,7 +422,7 @@ async fn load<S: SqlService>(
         has_imported_orphans: format == FORMAT_WITH_ORPHANS,
     };
     sqlx::Connection::clear_cached_statements(connection.sqlx()).await?;
-    Ok((state, page_bytes.cast_unsigned()))
+    Ok(state)
 }
 
 /// Adds our tables and triggers in one transaction, and computes the digest of the existing rows.

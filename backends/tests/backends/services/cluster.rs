@@ -217,6 +217,7 @@ async fn a_sqlite_replica_whose_file_was_altered_is_quarantined_until_it_is_rebu
     let trigger =
         outside(&file, "SELECT sql FROM sqlite_schema WHERE name = 'paxos_update_t'").await.unwrap();
     outside(&file, &format!("DROP TRIGGER paxos_update_t; UPDATE t SET v = 0; {trigger}")).await.unwrap();
+    fs::remove_file(file.with_file_name("db-tmp/checksums")).unwrap();
     cluster.increment(1).await;
     for _ in 0..2 {
         cluster.start(3).await;

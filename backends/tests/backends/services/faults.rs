@@ -56,7 +56,7 @@ pub(super) fn a_damaged_full_text_index_halts_the_replica() {
     let mut replica = Replica::import(AWKWARD_DATA);
     replica.call([run("INSERT INTO search (search) VALUES ('rebuild')")]).unwrap();
     let garble = "UPDATE search_data SET block = x'0000ffff' WHERE id > 10";
-    let mut replica = replica.reopen(|path| _ = sqlite(path, garble));
+    let mut replica = replica.reopen_unnoticed(|path| _ = sqlite(path, garble));
     let error = replica.try_apply(&[command([Step::Try("SELECT body FROM search('index')".into())])]);
     let error = error.unwrap_err().0;
     assert!(error.contains("code: 267") && error.contains("search"), "{error}");

@@ -46,7 +46,7 @@ fn a_damaged_file_yields_no_snapshot_and_no_backup() {
     for damage in [|path: &Path| zero_page(path, "t"), garble_index] {
         let replica = with_one_row();
         block_on(replica.database.verify()).unwrap();
-        let replica = replica.reopen(damage);
+        let replica = replica.reopen_unnoticed(damage);
         let mut sent = Vec::new();
         let error = replica.machine.machine().snapshot().unwrap().write_to(&mut sent).unwrap_err();
         assert!(error.to_string().contains("damaged") && sent.is_empty(), "{error}");
@@ -80,7 +80,7 @@ fn many_rows_that_violate_a_constraint_do_not_hide_damage() {
          INSERT INTO t VALUES ('needle', 1)",
     );
     block_on(replica.database.backup(replica.path("intact"))).unwrap();
-    let replica = replica.reopen(|path| {
+    let replica = replica.reopen_unnoticed(|path| {
         sqlite(path, "PRAGMA wal_checkpoint(TRUNCATE)");
         let mut bytes = fs::read(path).unwrap();
         let at = bytes.windows(6).position(|window| window == b"needle").unwrap();
@@ -161,7 +161,7 @@ fn fingerprints_ignore_batching_and_layout_and_name_the_table_that_differs() {
     ] {
         let mut replica = Replica::new(schema);
         (1..=2).for_each(|n| _ = replica.batch(&[fill(n)]));
-        let mut replica = replica.reopen(|path| _ = sqlite(path, change));
+        let mut replica = replica.reopen_unnoticed(|path| _ = sqlite(path, change));
         block_on(replica.database.vacuum()).unwrap();
         replica.try_apply(std::slice::from_ref(&request)).unwrap();
         let found = result(&replica);

@@ -1,5 +1,7 @@
 //! Services whose state is in a database.
 
+#[cfg(unix)]
+mod checksums;
 mod cluster;
 mod faults;
 mod importing;

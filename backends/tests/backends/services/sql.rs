@@ -154,7 +154,7 @@ pub(super) fn open(directory: &Path) -> SqlMachine<Shell> {
 pub(super) struct Replica {
     pub(super) machine: Sessions<SqlMachine<Shell>>,
     pub(super) database: Database<Shell>,
-    directory: TempDir,
+    pub(super) directory: TempDir,
 }
 
 impl Replica {
@@ -182,6 +182,14 @@ impl Replica {
     /// Closes the database, lets `change` modify the file, and opens it again.
     pub(super) fn reopen(self, change: impl FnOnce(&Path)) -> Self {
         self.reopen_with(Options::default(), change)
+    }
+
+    /// The same for a change that the checksums miss, such as one from before they existed.
+    pub(super) fn reopen_unnoticed(self, change: impl FnOnce(&Path)) -> Self {
+        self.reopen(|path| {
+            change(path);
+            fs::remove_file(path.with_file_name("db-tmp/checksums")).unwrap();
+        })
     }
 
     pub(super) fn reopen_with(self, options: Options, change: impl FnOnce(&Path)) -> Self {
@@ -341,7 +349,7 @@ pub(super) fn a_damaged_file_halts_the_replica_even_if_the_command_ignores_the_e
     fs::write(&path, bytes).unwrap();
     replica.machine = sql::open(&path, Options::default()).unwrap().0;
     let error = replica.try_apply(&[command([Step::Try("SELECT v FROM t".into())])]).unwrap_err();
-    assert!(error.0.contains("malformed") && error.0.contains(path.to_str().unwrap()), "{error}");
+    assert!(error.0.contains("checksum") && error.0.contains(path.to_str().unwrap()), "{error}");
     assert_eq!(replica.machine.machine().applied(), Slot(2));
 }
 
@@ -530,13 +538,15 @@ pub(super) fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_i
     target.machine.restore(Slot(2), &mut &*snapshot).unwrap();
     assert_eq!((target.ask("SELECT rowid FROM t"), target.digest()), ("2".into(), source.digest()));
     for replica in [source, target] {
-        assert_eq!(fs::read_dir(replica.path("db-tmp")).unwrap().count(), 0);
+        let left = fs::read_dir(replica.path("db-tmp")).unwrap().map(|it| it.unwrap().file_name());
+        assert_eq!(left.collect::<Vec<_>>(), ["checksums"]);
     }
 }
 
 #[test]
 fn the_temporary_directory_may_be_a_mount_point() {
     let (mut source, mut target) = (Replica::new(TABLE), Replica::new(TABLE));
+    fs::remove_dir_all(target.path("db-tmp")).unwrap();
     let directory = tempfile::Builder::new().prefix("db-tmp").rand_bytes(0).tempdir_in(&target.directory);
     let Some(_disk) = SmallDisk::mount_at(directory.unwrap(), 8) else { return };
     let leftovers = ["db-tmp/7", "db-partial"].map(|name| target.path(name));
@@ -545,6 +555,7 @@ fn the_temporary_directory_may_be_a_mount_point() {
     source.call([insert(1)]).unwrap();
     target.machine.restore(Slot(2), &mut &*source.snapshot()).unwrap();
     assert_eq!((target.ask("SELECT k FROM t"), target.digest()), ("1".into(), source.digest()));
+    drop(target.machine);
 }
 
 #[test]

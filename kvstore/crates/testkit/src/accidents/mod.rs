@@ -93,7 +93,8 @@ fn outcome(nodes: &mut Nodes<'_>) -> Option<String> {
     let began = Instant::now();
     while !nodes.has_exited() {
         if nodes.serves() {
-            return None;
+            // A SQLite service verifies a page when it reads it, so it may refuse only at a command.
+            return nodes.halts_at_damaged_page().then(|| nodes.log());
         }
         if nodes.is_stuck() {
             break;

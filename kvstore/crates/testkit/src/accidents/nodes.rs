@@ -224,6 +224,21 @@ impl<'a> Nodes<'a> {
         }
     }
 
+    /// Writes to every counter, unless the node stops a replica because a page is damaged.
+    pub(super) fn halts_at_damaged_page(&mut self) -> bool {
+        let has_halted = |nodes: &mut Self| {
+            nodes.log().contains("does not match its checksum; put the file back")
+                && (nodes.has_exited() || nodes.is_stuck())
+        };
+        let counters = if self.is_witness(self.victim) { 0 } else { self.counters.len() };
+        for counter in 0..counters {
+            eventually("a write", || {
+                if has_halted(self) { Ok(()) } else { self.try_increment(self.victim, counter) }
+            });
+        }
+        has_halted(self)
+    }
+
     fn increment(&mut self, node: usize) {
         for counter in 0..self.counters.len() {
             eventually("a write", || self.try_increment(node, counter));

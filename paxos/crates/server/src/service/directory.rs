@@ -53,8 +53,9 @@ impl DataDir {
     }
 
     /// The SQLite database, its WAL, and its other companion files.
-    pub(crate) fn database(&self) -> [PathBuf; 4] {
-        ["", "-wal", "-shm", "-journal"].map(|suffix| self.root.join(format!("{}.db{suffix}", self.program)))
+    pub(crate) fn database(&self) -> [PathBuf; 5] {
+        ["", "-wal", "-shm", "-journal", "-tmp"]
+            .map(|suffix| self.root.join(format!("{}.db{suffix}", self.program)))
     }
 
     /// All files and directories that may hold state.

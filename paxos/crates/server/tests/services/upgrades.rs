@@ -102,6 +102,7 @@ async fn a_program_with_another_sqlite_runs_only_if_it_is_unaffected_or_after_a_
         sqlx::SqliteConnection::connect(cluster.path("1/ledger.db").to_str().unwrap()).await.unwrap();
     sqlx::raw_sql("DELETE FROM paxos_state WHERE rowid > 1").execute(&mut file).await.unwrap();
     file.close().await.unwrap();
+    std::fs::remove_dir_all(cluster.path("1/ledger.db-tmp")).unwrap();
     cluster.ok("backup save backup --data-dir 1");
 
     cluster.expect(&cluster.serve(1, ""), 1, "differs in \"float-to-text\"");

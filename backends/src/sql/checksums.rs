@@ -1,0 +1,286 @@
+//! Page checksums, which SQLite lacks. They are in a separate file, so the database remains an ordinary one.
+//!
+//! A page of the database is intact if it matches its stored checksum, or a committed frame in the WAL. It therefore
+//! does not matter how far a checkpoint got, or which program ran it. The checksums of the frames are stored before
+//! SQLite resets the WAL. If another program has reset it, all checksums are computed again.
+
+mod frames;
+mod positioned;
+mod table;
+
+use std::{
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use self::table::{Checkpoint, Header, Page, Table};
+pub(super) use self::{frames::Frames, table::Commit};
+use super::files;
+
+/// Shared by all connections to one database.
+#[derive(Debug)]
+pub(super) struct Checksums {
+    database: PathBuf,
+    page_bytes: usize,
+    /// Written only while `state` is locked.
+    table: Table,
+    state: Mutex<State>,
+    damage: OnceLock<String>,
+}
+
+#[derive(Debug)]
+struct State {
+    header: Header,
+    frames: Frames,
+    last: Commit,
+    /// A read may outlast the machine, and the files may belong to another one by then.
+    is_closed: bool,
+}
+
+impl Checksums {
+    /// `found` is the last commit that SQLite has recovered.
+    pub(super) fn open(database: &Path, frames: Frames, found: Commit) -> io::Result<Self> {
+        let path = files::checksums(database);
+        let table = Table::open(&path)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+        let stored = table.header();
+        let (mut header, has_commits) = (stored.unwrap_or_default(), frames.count() > 0);
+        let lacks_commits = match header.checkpoint {
+            Checkpoint::None if !has_commits => false,
+            Checkpoint::Writing if !has_commits => true,
+            _ => found.applied < header.copied.applied,
+        };
+        if lacks_commits {
+            let why = format!("its -wal file is missing, damaged or outdated; {}", remedy(database));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        // Another copy of the database differs in both values. A flipped bit changes only one.
+        let is_replaced =
+            !has_commits && found.applied != header.copied.applied && found.digest != header.copied.digest;
+        let is_outdated = stored.is_none() || header.salt != frames.salt || is_replaced;
+        if is_outdated && !has_commits {
+            header = Header { copied: found, checkpoint: Checkpoint::None, ..header };
+        }
+        let this = Self {
+            database: database.into(),
+            page_bytes: frames.page_bytes,
+            table,
+            state: Mutex::new(State { header, frames, last: found, is_closed: false }),
+            damage: OnceLock::new(),
+        };
+        if is_outdated {
+            this.discard(&mut this.lock())?;
+        }
+        Ok(this)
+    }
+
+    /// The bytes of the database after its last checksum. Reading them computes theirs.
+    pub(super) fn uncovered(&self) -> io::Result<Range<u64>> {
+        Ok(self.table.pages()? * self.page_bytes as u64..self.database.metadata()?.len())
+    }
+
+    pub(super) const fn page_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    /// The first mismatch.
+    pub(super) fn damage(&self) -> Option<String> {
+        self.damage.get().cloned()
+    }
+
+    /// Whether a page that was read from the database is intact. SQLite does not overwrite a page that a transaction
+    /// may read, so `content` is still current.
+    pub(super) fn verify_page(&self, offset: u64, content: &[u8]) -> io::Result<bool> {
+        let page = Page::new((offset / self.page_bytes as u64 + 1) as u32, content);
+        if self.table.get(page.number) == Some(page) {
+            return Ok(true);
+        }
+        let mut state = self.lock();
+        if self.accept(&state, page) {
+            return Ok(true);
+        }
+        self.follow(&mut state)?;
+        Ok(self.accept(&state, page) || self.reject(&mut state, page, "the database"))
+    }
+
+    /// The same for the WAL, whose own checksums SQLite verifies only after a crash.
+    pub(super) fn verify_frame(&self, offset: u64, content: &[u8]) -> io::Result<bool> {
+        let mismatch = |known: Page| Some(Page::new(known.number, content)).filter(|page| *page != known);
+        let known = self.lock().frames.at(offset);
+        if known.and_then(mismatch).is_none() {
+            return Ok(true);
+        }
+        let mut state = self.lock();
+        self.follow(&mut state)?;
+        let damaged = state.frames.at(offset).and_then(mismatch);
+        Ok(damaged.is_none_or(|page| self.reject(&mut state, page, "the -wal file")))
+    }
+
+    /// A page without a checksum gets one.
+    fn accept(&self, state: &State, page: Page) -> bool {
+        if state.frames.contains(page) {
+            return true;
+        }
+        if let Some(stored) = self.table.get(page.number) {
+            return stored == page;
+        }
+        if page != state.header.damaged && !state.is_closed {
+            // Reads must work on a full disk. The next one tries again.
+            let _ = self.table.set(&[page]);
+        }
+        page != state.header.damaged
+    }
+
+    /// Raises the alarm, and returns `false`.
+    fn reject(&self, state: &mut State, page: Page, file: &str) -> bool {
+        self.damage.get_or_init(|| {
+            let (path, remedy) = (self.database.display(), remedy(&self.database));
+            let why = format!("page {} in {file} does not match its checksum; {remedy}", page.number);
+            tracing::error!(%path, %why, "alarm: the SQLite file is damaged");
+            if !state.is_closed {
+                state.header.damaged = page;
+                // The read fails in any case.
+                let _ = self.table.set_header(state.header);
+            }
+            why
+        });
+        false
+    }
+
+    /// Reads the new frames while they are still in the kernel's cache.
+    pub(super) fn after_commit(&self, commit: Commit) -> io::Result<()> {
+        let mut state = self.lock();
+        state.last = commit;
+        self.follow(&mut state)
+    }
+
+    /// Removes what follows the last commit in the WAL. A replayed command could rewrite a torn frame exactly, and the old
+    /// frames after it would then look committed. The caller holds SQLite's write lock.
+    pub(super) fn trim_wal(&self) -> io::Result<()> {
+        let mut state = self.lock();
+        self.follow(&mut state)?;
+        state.frames.file.set_len(state.frames.end())
+    }
+
+    /// Records that the database is about to be inconsistent without the commits so far.
+    pub(super) fn before_checkpoint(&self) -> io::Result<()> {
+        let (wal, last) = {
+            let state = self.lock();
+            (Arc::clone(&state.frames.file), state.last)
+        };
+        wal.sync_data()?;
+        let mut state = self.lock();
+        state.header.copied = state.header.copied.max(last);
+        state.header.checkpoint = state.header.checkpoint.max(Checkpoint::Started);
+        self.table.set_header(state.header)
+    }
+
+    /// Records whether a checkpoint is writing pages.
+    pub(super) fn set_writing(&self, is_writing: bool) -> io::Result<()> {
+        let mut state = self.lock();
+        state.header.checkpoint = if is_writing { Checkpoint::Writing } else { Checkpoint::Started };
+        self.table.set_header(state.header)
+    }
+
+    /// Runs `reset`, with which SQLite overwrites the header of the WAL or empties it. All frames have been copied.
+    pub(super) fn reset_wal<T>(&self, reset: impl FnOnce() -> T) -> io::Result<T> {
+        let mut state = self.lock();
+        self.store_frames(&mut state)?;
+        let result = reset();
+        state.frames.start_over()?;
+        state.header = Header {
+            salt: state.frames.salt,
+            copied: state.last,
+            checkpoint: Checkpoint::None,
+            ..state.header
+        };
+        self.store_header(state.header).map(|()| result)
+    }
+
+    /// Call it after the write connection has been closed.
+    pub(super) fn close(&self) -> io::Result<()> {
+        let mut state = self.lock();
+        let followed = self.follow(&mut state);
+        state.is_closed = true;
+        followed?;
+        // SQLite deletes the WAL only when all of it has been copied.
+        if files::with_suffix(&self.database, "-wal").try_exists()? {
+            return Ok(());
+        }
+        self.store_frames(&mut state)?;
+        self.store_header(Header {
+            salt: 0,
+            copied: state.last,
+            checkpoint: Checkpoint::None,
+            ..state.header
+        })
+    }
+
+    fn follow(&self, state: &mut State) -> io::Result<()> {
+        if state.is_closed {
+            return Ok(());
+        }
+        state.frames.catch_up()?;
+        if state.frames.salt == state.header.salt { Ok(()) } else { self.discard(state) }
+    }
+
+    fn store_frames(&self, state: &mut State) -> io::Result<()> {
+        self.follow(state)?;
+        if state.frames.count() == 0 {
+            return Ok(());
+        }
+        self.table.set(state.frames.pages())?;
+        self.table.truncate(state.frames.database_pages)?;
+        self.table.sync()
+    }
+
+    fn discard(&self, state: &mut State) -> io::Result<()> {
+        if self.table.pages()? > 0 {
+            let path = self.database.display();
+            tracing::warn!(%path, "the SQLite files were changed from outside: computing their checksums again");
+            self.table.truncate(0)?;
+            self.table.sync()?;
+        }
+        state.header.salt = state.frames.salt;
+        self.store_header(state.header)
+    }
+
+    fn store_header(&self, header: Header) -> io::Result<()> {
+        self.table.set_header(header).and_then(|()| self.table.sync())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn remedy(database: &Path) -> String {
+    format!(
+        "put the file back or rebuild this node. If you changed the files on purpose, delete {} and restart",
+        files::checksums(database).display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_without_its_wal_is_refused_if_a_checkpoint_was_interrupted() {
+        let (directory, wal) = (tempfile::tempdir().unwrap(), Arc::new(tempfile::tempfile().unwrap()));
+        let open = || {
+            Checksums::open(
+                &directory.path().join("db"),
+                Frames::read(Arc::clone(&wal), 512)?,
+                Commit::default(),
+            )
+        };
+        let checksums = open().unwrap();
+        checksums.set_writing(true).unwrap();
+        assert!(open().unwrap_err().to_string().contains("its -wal file is missing"));
+        checksums.set_writing(false).unwrap();
+        open().unwrap();
+    }
+}
