@@ -108,8 +108,12 @@ impl Checksums {
     /// The same for the WAL, whose own checksums SQLite verifies only after a crash.
     pub(super) fn verify_frame(&self, offset: u64, content: &[u8]) -> io::Result<bool> {
         let mismatch = |known: Page| Some(Page::new(known.number, content)).filter(|page| *page != known);
-        let known = self.lock().frames.at(offset);
-        if known.and_then(mismatch).is_none() {
+        let (salt, known) = {
+            let frames = &self.lock().frames;
+            (frames.salt, frames.at(offset))
+        };
+        // A frame in a WAL that was empty is another program's.
+        if salt != 0 && known.and_then(mismatch).is_none() {
             return Ok(true);
         }
         let mut state = self.lock();
@@ -161,7 +165,9 @@ impl Checksums {
     pub(super) fn trim_wal(&self) -> io::Result<()> {
         let mut state = self.lock();
         self.follow(&mut state)?;
-        state.frames.file.set_len(state.frames.end())
+        state.frames.file.set_len(state.frames.end())?;
+        // The new modification time is not the work of another program.
+        state.frames.catch_up()
     }
 
     /// Records that the database is about to be inconsistent without the commits so far.
@@ -222,8 +228,9 @@ impl Checksums {
         if state.is_closed {
             return Ok(());
         }
+        let known = (state.header.salt, state.frames.emptied);
         state.frames.catch_up()?;
-        if state.frames.salt == state.header.salt { Ok(()) } else { self.discard(state) }
+        if (state.frames.salt, state.frames.emptied) == known { Ok(()) } else { self.discard(state) }
     }
 
     fn store_frames(&self, state: &mut State) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Follows the committed frames in SQLite's [WAL](https://sqlite.org/fileformat2.html#walformat).
 
-use std::{collections::HashSet, fs::File, io, sync::Arc};
+use std::{collections::HashSet, fs::File, io, sync::Arc, time::SystemTime};
 
 use super::{positioned::read_at, table::Page};
 
@@ -13,6 +13,8 @@ pub(in crate::sql) struct Frames {
     pub(super) page_bytes: usize,
     /// Changes whenever SQLite resets the WAL. Zero without a valid header.
     pub(super) salt: u64,
+    /// The modification time of a WAL without a salt. It changes if another program writes and then empties the WAL.
+    pub(super) emptied: Option<SystemTime>,
     /// The size of the database at the last commit.
     pub(super) database_pages: u32,
     /// SQLite's checksum of everything up to the last commit.
@@ -23,16 +25,18 @@ pub(in crate::sql) struct Frames {
 
 impl Frames {
     pub(in crate::sql) fn read(file: Arc<File>, page_bytes: usize) -> io::Result<Self> {
+        let modified = file.metadata()?.modified()?;
         let (salt, chain) = header(&file)?;
+        let emptied = (salt == 0).then_some(modified);
         let (pages, index) = Default::default();
-        let mut frames = Self { file, page_bytes, salt, database_pages: 0, chain, pages, index };
+        let mut frames = Self { file, page_bytes, salt, emptied, database_pages: 0, chain, pages, index };
         frames.read_commits().map(|()| frames)
     }
 
     /// Reads the new commits. If the salt changes, some may have been missed.
     pub(super) fn catch_up(&mut self) -> io::Result<()> {
         self.read_commits()?;
-        if header(&self.file)?.0 == self.salt { Ok(()) } else { self.start_over() }
+        if self.salt != 0 && header(&self.file)?.0 == self.salt { Ok(()) } else { self.start_over() }
     }
 
     pub(super) fn start_over(&mut self) -> io::Result<()> {

@@ -197,6 +197,18 @@ fn rewriting_a_torn_frame_does_not_revive_the_commits_after_it() {
 }
 
 #[test]
+fn another_program_may_write_to_an_empty_wal_and_empty_it_again() {
+    let replica = filled().reopen(|_| {});
+    let modified = || replica.path("db-wal").metadata().unwrap().modified().unwrap();
+    let before = modified();
+    // File times advance in ticks.
+    while modified() == before {
+        sqlite(&replica.path("db"), "ANALYZE; PRAGMA wal_checkpoint(TRUNCATE)");
+    }
+    assert_intact(&replica);
+}
+
+#[test]
 fn no_sequence_of_writes_restarts_and_other_programs_is_taken_for_damage() {
     for seed in 0..amount("PAXOS_SEEDS", 4) {
         let mut random = fastrand::Rng::with_seed(seed as u64);
