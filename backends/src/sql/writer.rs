@@ -402,6 +402,12 @@ async fn load<S: SqlService>(
         adopt::<S>(connection, (unreplicated == Unreplicated::Import).then_some(Provenance::IMPORTED))
             .await?;
     }
+    // Reads are not verified yet, and sqlx panics on a column whose type is not UTF-8.
+    let definition =
+        sqlx::query_scalar("SELECT CAST(sql AS TEXT) FROM sqlite_schema WHERE name = 'paxos_state'");
+    let _: String = definition.fetch_one(connection.sqlx()).await.map_err(|error| {
+        invalid(format!("its schema is damaged; put the file back or rebuild this node: {error}"))
+    })?;
     let format: i64 =
         sqlx::query_scalar("SELECT format FROM paxos_state").fetch_one(connection.sqlx()).await?;
     if !(FORMAT..=FORMAT_WITH_ORPHANS).contains(&format) {

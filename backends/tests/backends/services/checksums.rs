@@ -104,6 +104,14 @@ fn no_flipped_bit_changes_the_state_or_an_answer() {
 }
 
 #[test]
+fn a_column_type_that_is_not_utf8_is_refused() {
+    let replica = filled().reopen(|_| {});
+    let at = fs::read(replica.path("db")).unwrap().windows(8).position(|it| it == b"format I").unwrap() + 7;
+    let error = after_kill(&replica, |it| flip(&it.join("db"), 8 * at + 7)).err().unwrap();
+    assert!(error.to_string().contains("its schema is damaged"), "{error}");
+}
+
+#[test]
 fn damage_under_a_running_replica_is_found_in_both_files() {
     for (replica, file) in [(filled(), "db-wal"), (filled().reopen(|_| {}), "db")] {
         flip_needle(&replica.path(file));
