@@ -40,8 +40,13 @@ struct State {
 }
 
 impl Checksums {
-    /// `found` is the last commit that SQLite has recovered.
-    pub(super) fn open(database: &Path, frames: Frames, found: Commit) -> io::Result<Self> {
+    /// `found` is the last commit that SQLite has recovered. `read` reads the page at an offset of the database.
+    pub(super) fn open(
+        database: &Path,
+        frames: Frames,
+        found: Commit,
+        mut read: impl FnMut(u64, &mut [u8]) -> bool,
+    ) -> io::Result<Self> {
         let path = files::checksums(database);
         let table = Table::open(&path)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
@@ -56,9 +61,16 @@ impl Checksums {
             let why = format!("its -wal file is missing, damaged or outdated; {}", remedy(database));
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        // Another copy of the database differs in both values. A flipped bit changes only one.
-        let is_replaced =
-            !has_commits && found.applied != header.copied.applied && found.digest != header.copied.digest;
+        let mut content = vec![0; frames.page_bytes];
+        let mut changed_pages = (1..=table.pages()? as u32).filter(|&number| {
+            !read(u64::from(number - 1) * frames.page_bytes as u64, &mut content)
+                || table.get(number) != Some(Page::new(number, &content))
+        });
+        // Another copy of the database has another state and other rows. A flipped bit or a lost write changes one page.
+        let is_replaced = !has_commits
+            && found.applied != header.copied.applied
+            && found.digest != header.copied.digest
+            && changed_pages.nth(1).is_some();
         let is_outdated = stored.is_none() || header.salt != frames.salt || is_replaced;
         if is_outdated && !has_commits {
             header = Header { copied: found, checkpoint: Checkpoint::None, ..header };
@@ -282,6 +294,7 @@ mod tests {
                 &directory.path().join("db"),
                 Frames::read(Arc::clone(&wal), 512)?,
                 Commit::default(),
+                |_, _| false,
             )
         };
         let checksums = open().unwrap();

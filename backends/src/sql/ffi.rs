@@ -19,7 +19,7 @@ use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 pub(super) use self::{
     extensions::{Collation, ServiceFunction, define_collation, define_function},
-    verification::{read_uncovered, verify_reads},
+    verification::{read_page, read_uncovered, verify_reads},
 };
 use super::{
     digest::{self, Value},

@@ -98,7 +98,11 @@ impl Writer {
     async fn start_verifying(&mut self, path: &Path) -> sqlx::Result<Arc<Checksums>> {
         let connection = self.transaction.connection.sqlx();
         let frames = committed_frames(connection, &self.wal_file).await?;
-        let checksums = Arc::new(Checksums::open(path, frames, self.state.commit())?);
+        let checksums = {
+            let mut locked = connection.lock_handle().await?;
+            let read = |offset, page: &mut [u8]| ffi::read_page(&mut locked, offset, page);
+            Arc::new(Checksums::open(path, frames, self.state.commit(), read)?)
+        };
         ffi::verify_reads(connection, &checksums).await?;
         ffi::read_uncovered(connection, &checksums).await?;
         // `open` has read the schema and the state unverified, and every query reads the migrations.

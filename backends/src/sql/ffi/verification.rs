@@ -59,24 +59,30 @@ pub(in crate::sql) async fn verify_reads(
     Ok(())
 }
 
-/// Reads the pages that have no checksum yet. Closing a descriptor of our own would release SQLite's locks.
+/// Reads the pages that have no checksum yet.
 pub(in crate::sql) async fn read_uncovered(
     connection: &mut SqliteConnection,
     checksums: &Checksums,
 ) -> sqlx::Result<()> {
     let mut locked = connection.lock_handle().await?;
-    let file = file_of(&mut locked, sys::SQLITE_FCNTL_FILE_POINTER)?;
-    let mut page = vec![0_u8; checksums.page_bytes()];
+    let mut page = vec![0; checksums.page_bytes()];
     for offset in checksums.uncovered()?.step_by(page.len()) {
-        // SAFETY: `file` is open, the connection is locked, and the length is that of the buffer.
-        unsafe {
-            if let Some(read) = (*(*file).pMethods).xRead {
-                // An unreadable page fails only the statements that need it.
-                read(file, page.as_mut_ptr().cast(), (page.len() as u32).cast_signed(), offset.cast_signed());
-            }
-        }
+        // An unreadable page fails only the statements that need it.
+        read_page(&mut locked, offset, &mut page);
     }
     Ok(())
+}
+
+/// Returns whether it has succeeded. Closing a descriptor of our own would release SQLite's locks.
+pub(in crate::sql) fn read_page(locked: &mut LockedSqliteHandle<'_>, offset: u64, page: &mut [u8]) -> bool {
+    let Ok(file) = file_of(locked, sys::SQLITE_FCNTL_FILE_POINTER) else { return false };
+    let (length, offset) = ((page.len() as u32).cast_signed(), offset.cast_signed());
+    // SAFETY: `file` is open, the connection is locked, and the length is that of the buffer.
+    unsafe {
+        (*(*file).pMethods)
+            .xRead
+            .is_some_and(|read| read(file, page.as_mut_ptr().cast(), length, offset) == sys::SQLITE_OK)
+    }
 }
 
 pub(super) fn file_of(

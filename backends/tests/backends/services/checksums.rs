@@ -149,6 +149,18 @@ fn an_older_copy_of_the_database_is_not_damage() {
 }
 
 #[test]
+fn a_lost_write_of_the_state_is_not_taken_for_an_older_copy() {
+    let mut replica = filled().reopen(|_| {});
+    let older = fs::read(replica.path("db")).unwrap();
+    replica.call([insert(1)]).unwrap();
+    let opened = after_kill(&replica.reopen(|_| {}), |it| {
+        let file = fs::File::options().write(true).open(it.join("db")).unwrap();
+        file.write_all_at(&older[4096..8192], 4096).unwrap();
+    });
+    assert!(opened.err().unwrap().to_string().contains("page 2 in the database does not match"));
+}
+
+#[test]
 fn damaged_checksums_are_not_blamed_on_the_database() {
     let replica = filled().reopen(|_| {});
     let bytes = fs::read(replica.path(CHECKSUMS)).unwrap();
