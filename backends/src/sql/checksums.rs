@@ -277,7 +277,7 @@ impl Checksums {
 
 fn remedy(database: &Path) -> String {
     format!(
-        "put the file back or rebuild this node. If you changed the files on purpose, delete {} and restart",
+        "put the file back or rebuild this node. If you made the change through SQLite, delete {} and restart",
         files::checksums(database).display()
     )
 }
