@@ -182,7 +182,7 @@ impl Checksums {
         state.frames.catch_up()
     }
 
-    /// Records that the database is about to be inconsistent without the commits so far.
+    /// Records the last commit, so that a start can refuse a WAL that ends before it.
     pub(super) fn before_checkpoint(&self) -> io::Result<()> {
         let (wal, last) = {
             let state = self.lock();

@@ -13,7 +13,7 @@ use crate::sql::checksums::Checksums;
 
 type Verify = fn(&Checksums, u64, &[u8]) -> io::Result<bool>;
 
-/// The methods of one open file, which owns this. A pointer to `methods` is also a pointer to the whole.
+/// The methods of one open file, freed in `close`. A pointer to `methods` is also a pointer to the whole.
 #[repr(C)]
 struct Verified {
     methods: sys::sqlite3_io_methods,
@@ -98,7 +98,7 @@ pub(super) fn file_of(
     if is_open { Ok(file) } else { Err(io::Error::other("the database is no longer in WAL mode")) }
 }
 
-/// Runs `call` with the file's original methods in place, because those of the writer find their own state there.
+/// Runs `call` with the file's original methods in place, because `write_file` casts `pMethods` to its own type.
 ///
 /// # Safety
 ///
