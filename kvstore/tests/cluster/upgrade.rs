@@ -27,7 +27,9 @@ const THIRD: &str = "8fe12f38";
 /// Release 0.2.2, which has cluster version 5.
 const FOURTH: &str = "5ef03584";
 /// Release 0.2.3, which has cluster version 5 too.
-const LAST: &str = "518f83f3";
+const FIFTH: &str = "518f83f3";
+/// Release 0.2.4, which has cluster version 6.
+const LAST: &str = "458d6b5e";
 
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
@@ -439,8 +441,8 @@ fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
-fn no_shard_is_raised_while_any_node_runs_the_last_release() {
-    let Some(released) = released(LAST) else { return };
+fn no_shard_is_raised_while_any_node_runs_an_older_release() {
+    let Some(released) = released(FIFTH) else { return };
     let (new, flags) = (Path::new(program()), ["--groups", "9", "--sharded", "--route", "redirect"]);
     let mut cluster = Mixed::start_with(&released, "wal", &flags);
     cluster.run(4, &released, &flags);
@@ -495,6 +497,7 @@ fn catching_up_works_with_the_last_release() {
 fn catching_up_works_with_an_older_release() {
     each_catches_up_from_the_other_by_log_and_by_snapshot(THIRD);
     each_catches_up_from_the_other_by_log_and_by_snapshot(FOURTH);
+    each_catches_up_from_the_other_by_log_and_by_snapshot(FIFTH);
 }
 
 macro_rules! with_storage {
@@ -512,6 +515,7 @@ macro_rules! with_storage {
             fn all_types_survive_an_upgrade_from_an_older_release_and_a_rollback() {
                 types_in_both_releases(THIRD, $feature);
                 types_in_both_releases(FOURTH, $feature);
+                types_in_both_releases(FIFTH, $feature);
             }
 
             #[test]
