@@ -127,6 +127,8 @@ mod identity;
 pub mod metrics;
 #[cfg(feature = "runtime")]
 pub mod node;
+#[cfg(feature = "runtime")]
+mod opaque;
 #[cfg(feature = "std")]
 #[cfg_attr(not(feature = "runtime"), allow(dead_code))]
 pub mod placement;

@@ -4,7 +4,7 @@ use std::{
     boxed::Box,
     fmt, slice,
     string::String,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
     vec,
     vec::Vec,
@@ -35,6 +35,7 @@ use crate::{
         poison::Poison, unwind::lock,
     },
     metrics::GroupMetrics,
+    opaque::{Opaque, WeakOpaque},
     snapshot::SnapshotError,
     state_machine::StateMachine,
     types::{Ballot, Change, ChangeRejection, GroupId, GroupIdentity, Membership, NodeId, Role, Slot},
@@ -48,12 +49,17 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// After the group or its node has stopped, requests fail with the reason.
 #[derive(Clone)]
 pub struct Group(
-    pub(super) Arc<Shared>,
+    pub(super) Opaque<Arc<Shared>>,
     /// Owned by the worker, so that dropping the runtime drops the driver and answers all waiting callers.
-    pub(super) Weak<Registration>,
+    pub(super) WeakOpaque<Registration>,
 );
 
 impl Group {
+    /// A handle that leaves every read to the worker.
+    pub(super) fn without_driver(shared: Arc<Shared>) -> Self {
+        Self(Opaque::new(shared), WeakOpaque::new())
+    }
+
     /// The id of the group.
     pub fn id(&self) -> GroupId {
         self.0.id

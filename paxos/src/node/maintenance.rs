@@ -1,11 +1,6 @@
 //! Keeps leadership off a node for a time, and keeps automatic membership from replacing it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-    time::Duration,
-    vec::Vec,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration, vec::Vec};
 
 use tokio::time::timeout;
 
@@ -47,7 +42,7 @@ pub(super) async fn avoid_leading(environment: Arc<Environment>) {
     loop {
         let nodes: Vec<_> = liveness.maintenance.remaining().into_keys().collect();
         let (is_on, reachable) = (nodes.contains(&own), liveness.reachable());
-        for group in environment.routes.all().into_iter().map(|group| Group(group, Weak::new())) {
+        for group in environment.routes.all().into_iter().map(Group::without_driver) {
             group.0.notify(Event::Host(host::Event::AvoidLeading(is_on)));
             if !is_on || !group.is_leader() {
                 continue;

@@ -31,6 +31,7 @@ use crate::{
         unwind::lock,
     },
     metrics::NodeMetrics,
+    opaque::Opaque,
     peers::Announcement,
     recovery::LogState,
     storage::{Finding, RecoveredGroup},
@@ -43,8 +44,8 @@ use crate::{
 /// [`shutdown`](Self::shutdown) stops it gracefully. Dropping it stops it abruptly, like a crash, and the
 /// store may stay open for a moment afterwards.
 pub struct Node {
-    pub(super) environment: Arc<Environment>,
-    pub(super) router: Arc<Router>,
+    pub(super) environment: Opaque<Arc<Environment>>,
+    pub(super) router: Opaque<Router>,
     /// The store's own id, which differs from the identity's on a witness.
     pub(super) store_id: crate::StorageId,
     pub(super) incarnation: Incarnation,
@@ -53,8 +54,8 @@ pub struct Node {
     /// Background tasks such as heartbeats, discovery and the scrub.
     pub(super) background: Vec<JoinHandle<()>>,
     /// The recovered state of groups that have not been added yet.
-    pub(super) recovered: Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>,
-    pub(super) groups: Arc<Mutex<BTreeMap<GroupId, Served>>>,
+    pub(super) recovered: Opaque<Mutex<BTreeMap<GroupId, Arc<RecoveredGroup>>>>,
+    pub(super) groups: Opaque<Mutex<BTreeMap<GroupId, Served>>>,
     pub(super) workers: Workers,
     /// Groups that are being added or removed.
     pub(super) changes: UnfinishedGroups,

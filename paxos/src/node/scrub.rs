@@ -5,7 +5,7 @@ use std::{
     boxed::Box,
     io::{self, Read as _},
     string::ToString,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
@@ -42,7 +42,7 @@ pub(super) async fn run(environment: Arc<Environment>, metrics: Arc<NodeMetrics>
         due = environment.clock.after(interval);
         for group in environment.routes.all() {
             read_log(&environment, &metrics, &group).await;
-            check_snapshot(&environment, &Group(group, Weak::new())).await;
+            check_snapshot(&environment, &Group::without_driver(group)).await;
         }
         metrics.scrubs.increment();
     }
@@ -63,7 +63,7 @@ pub(super) async fn watch_files(environment: Arc<Environment>) {
         let lost = lock(&environment.alarms.snapshots).clone();
         for (id, (upto, _)) in lost {
             match environment.routes.get(id) {
-                Some(group) => replace_snapshot(&environment, &Group(group, Weak::new()), upto).await,
+                Some(group) => replace_snapshot(&environment, &Group::without_driver(group), upto).await,
                 None => drop(lock(&environment.alarms.snapshots).remove(&id)),
             }
         }

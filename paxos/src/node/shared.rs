@@ -31,6 +31,7 @@ use crate::{
     fence::Fence,
     host::{DigestComparison, End, GroupStatus, poison::Guard, unwind::lock},
     metrics::GroupMetrics,
+    opaque::Opaque,
     types::{Ballot, GroupId, GroupIdentity, Membership, NodeId, Slot},
     wire::skip::{SkipFrame, SkipMessage},
 };
@@ -46,7 +47,7 @@ pub(super) struct Shared {
     /// Limits the number of pending administrative requests.
     pub(super) responders: Arc<Semaphore>,
     /// The mailbox of the group's worker.
-    pub(super) mailbox: Mailbox,
+    pub(super) mailbox: Opaque<Mailbox>,
     pub(super) inbox: InboxCapacity,
     pub(super) durable: Durable,
     pub(super) exchange: Exchange,
@@ -193,7 +194,6 @@ pub(super) enum Mail {
 }
 
 /// The sending ends of a worker's channels. They are unbounded, so each sender must bound what it sends.
-#[derive(Clone)]
 pub(super) struct Mailbox {
     pub(super) events: mpsc::UnboundedSender<Mail>,
     pub(super) requests: mpsc::UnboundedSender<(Arc<Shared>, UserRequest)>,

@@ -9,6 +9,7 @@ use std::{
     boxed::Box,
     collections::BTreeSet,
     format,
+    pin::Pin,
     string::String,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     vec,
@@ -62,6 +63,7 @@ use crate::{
         unwind::{caught, lock},
     },
     metrics::{GroupMetrics, NodeMetrics},
+    opaque::Opaque,
     recovery::{self, BOOTSTRAP_ADVICE, LogState, OpenError, Opened},
     snapshot::{Found, SnapshotHeader, SnapshotStore},
     state_machine::{MachineError, Provenance, StateMachine},
@@ -79,6 +81,9 @@ const SMALL_SNAPSHOT_BYTES: u64 = 64 << 20;
 
 /// The maximum number of pending administrative requests per group.
 const MAX_RESPONDERS: usize = 1_024;
+
+/// A future that is compiled once, in this crate. That of an `async fn` is compiled in each crate that awaits it.
+type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The slot of the newest intact snapshot, or zero.
 fn newest_slot(found: &Found) -> Slot {
@@ -228,15 +233,17 @@ impl Node {
         }
         Ok(Self {
             workers: Workers::start(&environment),
-            environment,
+            environment: Opaque::new(environment),
             background,
-            router,
+            router: router.into(),
             store_id: recovered.identity.storage,
             incarnation: recovered.incarnation,
             findings: recovered.findings,
             metrics,
-            recovered: Mutex::new(recovered.groups.into_iter().map(|(id, held)| (id, held.into())).collect()),
-            groups: Arc::default(),
+            recovered: Opaque::new(Mutex::new(
+                recovered.groups.into_iter().map(|(id, held)| (id, held.into())).collect(),
+            )),
+            groups: Opaque::new(Mutex::default()),
             changes: UnfinishedGroups::default(),
             removals: Mutex::default(),
             is_down: false,
@@ -306,25 +313,36 @@ impl Node {
         machine: M,
     ) -> Result<Group, NodeError> {
         self.check_machine::<M>(group)?;
-        let (_changing, recovered) = self.reserve_group(group)?;
-        let (own, log) = (Provenance::new(self.environment.identity, group), LogState::of(&recovered));
-        let began = Instant::now();
-        let before = machine.applied();
-        let open = move |store: Option<&dyn SnapshotStore>, machine: &mut dyn StateMachine| {
-            recovery::open(store, own, log, machine)
-        };
-        let (machine, opened) = self.prepare_machine(group, Box::new(machine), open).await?;
-        let node = self.environment.identity.node;
-        for (upto, detail) in &opened.found.damaged {
-            tracing::error!(%group, %node, %upto, detail, "a snapshot is damaged and was set aside");
-        }
-        if machine.applied() != before && !opened.is_checkpoint {
-            tracing::info!(
-                %group, %node, upto = %machine.applied(), millis = began.elapsed().as_millis() as u64,
-                "the state machine is restored from a snapshot"
-            );
-        }
-        self.start_replica(group, membership, &recovered, machine, opened).await
+        self.open_group(group, membership, Box::new(machine)).await
+    }
+
+    fn open_group(
+        &self,
+        group: GroupId,
+        membership: Membership,
+        machine: Box<dyn AnyMachine>,
+    ) -> Compiled<'_, Result<Group, NodeError>> {
+        Box::pin(async move {
+            let (_changing, recovered) = self.reserve_group(group)?;
+            let (own, log) = (Provenance::new(self.environment.identity, group), LogState::of(&recovered));
+            let began = Instant::now();
+            let before = machine.applied();
+            let open = move |store: Option<&dyn SnapshotStore>, machine: &mut dyn StateMachine| {
+                recovery::open(store, own, log, machine)
+            };
+            let (machine, opened) = self.prepare_machine(group, machine, open).await?;
+            let node = self.environment.identity.node;
+            for (upto, detail) in &opened.found.damaged {
+                tracing::error!(%group, %node, %upto, detail, "a snapshot is damaged and was set aside");
+            }
+            if machine.applied() != before && !opened.is_checkpoint {
+                tracing::info!(
+                    %group, %node, upto = %machine.applied(), millis = began.elapsed().as_millis() as u64,
+                    "the state machine is restored from a snapshot"
+                );
+            }
+            self.start_replica(group, membership, &recovered, machine, opened).await
+        })
     }
 
     /// Prevents other calls from adding or removing the group, and returns its recovered state.
@@ -679,8 +697,8 @@ impl Node {
             change_timeout: config.change_timeout,
         });
         let (has_ended, ended) = oneshot::channel();
-        let driver = Driver::new(self.environment.clone(), group.clone(), host, subscribers, has_ended);
-        let handle = Group(group.clone(), worker.register(group.clone(), driver));
+        let driver = Driver::new(Arc::clone(&self.environment), group.clone(), host, subscribers, has_ended);
+        let handle = Group(Opaque::new(group.clone()), worker.register(group.clone(), driver));
         self.environment.liveness.introduce(&group);
         tracing::info!(group = %id, node = %self.environment.identity.node, "group started");
         lock(&self.groups).insert(id, Served { handle: handle.clone(), ended });

@@ -14,7 +14,7 @@ use std::{
     convert::Infallible,
     mem,
     pin::Pin,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
     time::Duration,
     vec::Vec,
 };
@@ -42,6 +42,7 @@ use crate::{
         self, Budget, End, Read,
         unwind::{caught, lock},
     },
+    opaque::{Opaque, WeakOpaque},
     types::{GroupId, Time},
 };
 
@@ -91,9 +92,9 @@ impl Registration {
 /// A handle for giving a worker groups, events and requests.
 #[derive(Clone)]
 pub(super) struct WorkerHandle {
-    pub(super) mailbox: Mailbox,
+    pub(super) mailbox: Opaque<Mailbox>,
     /// The worker exits once all handles are dropped and its last group has ended.
-    groups: mpsc::UnboundedSender<Arc<Registration>>,
+    groups: Opaque<mpsc::UnboundedSender<Arc<Registration>>>,
     load: Load,
 }
 
@@ -128,16 +129,20 @@ impl WorkerHandle {
             watchdog.watch(&worker.iteration.activity);
         }
         tokio::spawn(worker.run());
-        Self { mailbox: Mailbox { events, requests }, groups, load: Load::default() }
+        Self {
+            mailbox: Opaque::new(Mailbox { events, requests }),
+            groups: Opaque::new(groups),
+            load: Load::default(),
+        }
     }
 
     /// Moves a group into this worker.
-    pub(super) fn register(self, shared: Arc<Shared>, driver: Driver) -> Weak<Registration> {
+    pub(super) fn register(self, shared: Arc<Shared>, driver: Driver) -> WeakOpaque<Registration> {
         let registration =
             Arc::new(Registration { shared, driver: Mutex::new(Some(driver)), _load: self.load });
         // Fails only if the runtime has ended.
         let _ = self.groups.send(registration.clone());
-        Arc::downgrade(&registration)
+        Opaque::from(registration).downgrade()
     }
 }
 
@@ -147,7 +152,7 @@ pub(super) struct Workers {
     /// Every worker holds a sender, so this closes when the last one exits. Nothing is ever sent.
     ended: mpsc::Receiver<Infallible>,
     /// `None` if the node does not use threads.
-    watchdog: Option<Watchdog>,
+    watchdog: Option<Opaque<Watchdog>>,
 }
 
 impl Workers {
@@ -159,7 +164,7 @@ impl Workers {
             None
         });
         let spawn = |_| WorkerHandle::spawn(environment.clone(), alive.clone(), watchdog.as_ref());
-        Self { handles: (0..threads()).map(spawn).collect(), ended, watchdog }
+        Self { handles: (0..threads()).map(spawn).collect(), ended, watchdog: watchdog.map(Opaque::new) }
     }
 
     /// The worker for a new group: the first of those with the fewest groups. Nodes that add their groups in the

@@ -1,6 +1,13 @@
 //! A service on one node.
 
-use std::{boxed::Box, fmt, format, string::String, sync::Arc, time::Duration, vec::Vec};
+use std::{
+    boxed::Box,
+    fmt, format,
+    string::String,
+    sync::{Arc, Weak},
+    time::Duration,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -16,6 +23,7 @@ use super::{
 use crate::{
     error::ProposeError,
     node::{Group, Node, NodeError},
+    opaque::Opaque,
     sessions::{Batcher, ClientOptions, Proposer, SessionClient},
     state_machine::StateMachine,
     typed::{Service, decode_command, decode_query, topics::Topic},
@@ -55,7 +63,8 @@ impl Origin {
 
 /// The service `S` on one node. Clones are cheap. It runs until its group stops, also without any clone.
 pub struct Replica<S> {
-    gate: Gate,
+    group: Group,
+    gate: Opaque<Gate>,
     handle: Handle<S>,
     applied: Arc<watch::Receiver<Slot>>,
 }
@@ -82,19 +91,15 @@ impl<S: Service> Replica<S> {
         let group = origin.start(node, group, machine).await?;
         let gate = Gate {
             membership: group.membership(),
-            group: group.clone(),
-            liveness: liveness.clone(),
-            published: published.clone(),
+            group,
+            liveness,
+            published,
             active_version,
             own_version: S::VERSION,
             version_of: version_of::<S>,
         };
-        let _ = published.clock.set(Box::new(gate.query_clock()));
-        tokio::spawn(gate.clone().raise_version());
-        tokio::spawn(leading::run(gate.clone()));
-        tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied.clone()));
-        let session = Batcher::spawn(SessionClient::new([gate.clone()], ClientOptions::default()));
-        Ok(Self { handle: Handle::new(Local::new(session, group, published, topic_of::<S>)), gate, applied })
+        let local = spawn_tasks(&gate, sender, applied.clone(), topic_of::<S>);
+        Ok(Self { handle: Handle::new(local), group: gate.group.clone(), gate: Opaque::new(gate), applied })
     }
 
     /// Announces the service's version, as [`start`](Self::start) does. With [placement](crate::placement), call this
@@ -133,7 +138,7 @@ impl<S: Service> Replica<S> {
 
     /// The group, for administration and for [tasks on the leader](Group::while_leader).
     pub const fn group(&self) -> &Group {
-        &self.gate.group
+        &self.group
     }
 
     /// Notifies whenever this replica has applied commands or a snapshot, and holds the slot of the last one.
@@ -172,14 +177,35 @@ impl<S: Service> Proposer for Replica<S> {
 
 impl<S> Clone for Replica<S> {
     fn clone(&self) -> Self {
-        Self { gate: self.gate.clone(), handle: self.handle.clone(), applied: self.applied.clone() }
+        Self {
+            group: self.group.clone(),
+            gate: self.gate.clone(),
+            handle: self.handle.clone(),
+            applied: self.applied.clone(),
+        }
     }
 }
 
 impl<S> fmt::Debug for Replica<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Replica").field(&self.gate.group).finish()
+        f.debug_tuple("Replica").field(&self.group).finish()
     }
+}
+
+/// Not generic, so that a service's crate does not compile these tasks.
+fn spawn_tasks(
+    gate: &Gate,
+    sender: Weak<watch::Sender<Slot>>,
+    applied: Arc<watch::Receiver<Slot>>,
+    topic_of: fn(&[u8]) -> Option<Topic>,
+) -> Local {
+    let Gate { group, liveness, published, .. } = gate.clone();
+    let _ = published.clock.set(Box::new(gate.query_clock()));
+    tokio::spawn(gate.clone().raise_version());
+    tokio::spawn(leading::run(gate.clone()));
+    tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied));
+    let session = Batcher::spawn(SessionClient::new([gate.clone()], ClientOptions::default()));
+    Local::new(session, group, published, topic_of)
 }
 
 fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {

@@ -11,8 +11,10 @@ use super::super::{
     storage::{Done, Job, Write},
     tombstones,
 };
+use super::Compiled;
 use crate::{
     core::Tombstone,
+    host::AnyMachine,
     host::{
         store::{self, Cancel},
         unwind::lock,
@@ -57,60 +59,85 @@ impl Node {
         machine: M,
     ) -> Result<Group, NodeError> {
         self.check_machine::<M>(group)?;
-        let (_changing, recovered) = self.reserve_group(group)?;
-        if !LogState::of(&recovered).is_empty {
-            return Err(NodeError::Configuration(format!(
-                "group {group} cannot be bootstrapped: this node already has a log for it. Restart it with \
-                 Node::join_group, or move the data directory away to start a new group"
-            )));
-        }
-        if self.environment.snapshots.is_none() {
-            return Err(NodeError::Configuration(format!(
-                "group {group} cannot be bootstrapped without a snapshot store; give the node one with \
-                 Node::builder(..).snapshots(..)"
-            )));
-        }
-        let identity = self.environment.identity;
-        // The slot after the machine's last one stands in for the log entry of the initial membership.
-        let upto = machine.reaches().next();
-        let mut membership = Membership::new([Member::voter(identity.node, address)]);
-        if self.environment.config.replica.pin_storages {
-            // Without an identity, the replica would obey the members of an earlier bootstrap until it leads.
-            membership.identify(GroupIdentity::new(
-                self.seed(group),
-                identity.storage,
-                self.replica_incarnation(group)?,
-            ));
-        }
-        let header = SnapshotHeader {
-            group,
-            upto,
-            membership: ChosenMembership { at: upto, ballot: Ballot::ZERO, membership: membership.clone() },
-            origins: Origins::default(),
-            // The hash differs between bootstraps, so that their logs are never mistaken for each other. It
-            // must not be zero, which means unknown.
-            hash: identity.storage.0 | 1,
-        };
-        let own = Provenance::new(identity, group);
-        let (machine, opened) = self
-            .prepare_machine(group, Box::new(machine), move |store, machine| {
-                store.map_or_else(|| Ok(Opened::default()), |store| save_first(store, own, header, machine))
-            })
-            .await?;
+        self.create_group(group, address.into(), Box::new(machine)).await
+    }
 
-        tombstones::update(&self.environment, group, Tombstone::drop_unidentified).await?;
-        // The group exists once this write is durable.
-        let round = (self.liveness().wall_clock().as_millis() as u64).saturating_mul(ROUNDS_PER_MILLISECOND);
-        let promised = Ballot { round, ..Ballot::ZERO };
-        let hard_state = HardState { promised, chosen: upto, membership: upto, ..HardState::default() };
-        let recovered = Arc::new(RecoveredGroup { hard_state, trimmed: upto, ..RecoveredGroup::default() });
-        lock(&self.recovered).insert(group, recovered.clone());
-        let ops = vec![WriteOp::HardState { group, state: hard_state }, WriteOp::Trim { group, upto }];
-        let (done, written) = oneshot::channel();
-        self.environment.storage.send(Job::Write(vec![Write::new(group, ops, true, Done::Written(done))]));
-        written.await.map_err(|_| self.environment.stopped())?;
-        tracing::info!(%group, node = %identity.node, slot = %upto, "group bootstrapped from existing state");
-        self.start_replica(group, membership, &recovered, machine, opened).await
+    fn create_group(
+        &self,
+        group: GroupId,
+        address: String,
+        machine: Box<dyn AnyMachine>,
+    ) -> Compiled<'_, Result<Group, NodeError>> {
+        Box::pin(async move {
+            let (_changing, recovered) = self.reserve_group(group)?;
+            if !LogState::of(&recovered).is_empty {
+                return Err(NodeError::Configuration(format!(
+                    "group {group} cannot be bootstrapped: this node already has a log for it. Restart it with \
+                 Node::join_group, or move the data directory away to start a new group"
+                )));
+            }
+            if self.environment.snapshots.is_none() {
+                return Err(NodeError::Configuration(format!(
+                    "group {group} cannot be bootstrapped without a snapshot store; give the node one with \
+                 Node::builder(..).snapshots(..)"
+                )));
+            }
+            let identity = self.environment.identity;
+            // The slot after the machine's last one stands in for the log entry of the initial membership.
+            let upto = machine.reaches().next();
+            let mut membership = Membership::new([Member::voter(identity.node, address)]);
+            if self.environment.config.replica.pin_storages {
+                // Without an identity, the replica would obey the members of an earlier bootstrap until it leads.
+                membership.identify(GroupIdentity::new(
+                    self.seed(group),
+                    identity.storage,
+                    self.replica_incarnation(group)?,
+                ));
+            }
+            let header = SnapshotHeader {
+                group,
+                upto,
+                membership: ChosenMembership {
+                    at: upto,
+                    ballot: Ballot::ZERO,
+                    membership: membership.clone(),
+                },
+                origins: Origins::default(),
+                // The hash differs between bootstraps, so that their logs are never mistaken for each other. It
+                // must not be zero, which means unknown.
+                hash: identity.storage.0 | 1,
+            };
+            let own = Provenance::new(identity, group);
+            let (machine, opened) = self
+                .prepare_machine(group, machine, move |store, machine| {
+                    store.map_or_else(
+                        || Ok(Opened::default()),
+                        |store| save_first(store, own, header, machine),
+                    )
+                })
+                .await?;
+
+            tombstones::update(&self.environment, group, Tombstone::drop_unidentified).await?;
+            // The group exists once this write is durable.
+            let round =
+                (self.liveness().wall_clock().as_millis() as u64).saturating_mul(ROUNDS_PER_MILLISECOND);
+            let promised = Ballot { round, ..Ballot::ZERO };
+            let hard_state = HardState { promised, chosen: upto, membership: upto, ..HardState::default() };
+            let recovered =
+                Arc::new(RecoveredGroup { hard_state, trimmed: upto, ..RecoveredGroup::default() });
+            lock(&self.recovered).insert(group, recovered.clone());
+            let ops = vec![WriteOp::HardState { group, state: hard_state }, WriteOp::Trim { group, upto }];
+            let (done, written) = oneshot::channel();
+            self.environment.storage.send(Job::Write(vec![Write::new(
+                group,
+                ops,
+                true,
+                Done::Written(done),
+            )]));
+            written.await.map_err(|_| self.environment.stopped())?;
+            tracing::info!(%group, node = %identity.node, slot = %upto, "group bootstrapped from existing state");
+            self.start_replica(group, membership, &recovered, machine, opened).await
+        })
     }
 }
 

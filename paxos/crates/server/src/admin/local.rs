@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    ops::Deref,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -58,7 +59,10 @@ pub enum Stop {
 
 /// Executes administrative requests, and reports the status of a running node. Clones share their state.
 #[derive(Clone)]
-pub struct LocalNode(pub(crate) Arc<Shared>);
+pub struct LocalNode(
+    /// A trait object, so that rustc does not prove `Send` for all of `Shared` in each `#[async_trait]` method.
+    pub(crate) Arc<dyn Deref<Target = Shared> + Send + Sync>,
+);
 
 pub(crate) struct Shared {
     pub(crate) program: Program,
@@ -141,7 +145,7 @@ impl LocalNode {
     ) -> Self {
         let prober = Prober { platform: Arc::new(System(program.plugins)), security };
         let shared = Shared::new(program, owner, consensus, prober);
-        Self(Arc::new(Shared { request_timeout, ..shared }))
+        Self(Arc::new(Box::new(Shared { request_timeout, ..shared })))
     }
 
     /// Executes a request in the selected groups, in parallel. A [`Protocol`](super::Protocol) returns the JSON of

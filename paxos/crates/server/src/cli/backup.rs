@@ -20,7 +20,7 @@ use crate::{
     net::is_url,
     program::Program,
     terminal::{
-        NewFile, eprint_line, is_standard_output, print_line, progress_bar, scratch_directory,
+        NewFile, block_on, eprint_line, is_standard_output, print_line, progress_bar, scratch_directory,
         unless_interrupted,
     },
 };
@@ -60,7 +60,11 @@ pub(crate) struct InspectOptions {
     access: AccessOptions,
 }
 
-pub(super) async fn run(command: &BackupCommand, program: Program, format: &dyn BackupFormat) -> Result {
+pub(super) fn run(command: &BackupCommand, program: Program, format: &dyn BackupFormat) -> Result {
+    block_on(execute(command, program, format))
+}
+
+async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupFormat) -> Result {
     let (output, text, json) = match command {
         BackupCommand::Save { file, data_dir, client, access } => {
             let (backup, writer) = NewBackup::create(file, access)?;

@@ -30,7 +30,7 @@ use crate::{
     },
     config::storage_engine,
     failure::{Exit, Failure, Result},
-    terminal::{Signals, print, print_line, stop_blocking},
+    terminal::{Signals, block_on, print, print_line, stop_blocking},
 };
 
 /// A program's part in `demo`. Nodes are numbered from 1.
@@ -115,7 +115,11 @@ struct Session {
     leader: Option<(u64, u64)>,
 }
 
-pub(crate) async fn run(options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<dyn Protocol>) -> Result {
+pub(crate) fn run(options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<dyn Protocol>) -> Result {
+    block_on(supervise(options, program, protocol))
+}
+
+async fn supervise(options: DemoOptions, program: Box<dyn Demo>, protocol: Arc<dyn Protocol>) -> Result {
     // The cluster must keep running even if nobody reads the output.
     stop_blocking();
     let mut signals = Signals::new()?;

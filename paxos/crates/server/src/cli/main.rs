@@ -1,4 +1,7 @@
 //! Builds the command line, parses it and runs a subcommand.
+//!
+//! This code is generic, so each program compiles it, including any future that it polls. The subcommands therefore
+//! start their own runtimes.
 
 use std::{ffi::OsString, process::ExitCode};
 
@@ -24,7 +27,7 @@ use super::{
 };
 use crate::{
     failure::{Failure, Result},
-    terminal::{block_on, eprint_line},
+    terminal::eprint_line,
 };
 
 /// The subcommands that connect to no node, and so work without a valid login.
@@ -117,21 +120,21 @@ fn run(mut own: impl CommandLine, command: Command, matches: &ArgMatches, warnin
     match own.run(matches) {
         Some(outcome) => return outcome,
         None if name == "serve" => return serve::run(own, flags, warnings),
-        None if name == "demo" => return block_on(demo::run(parse(flags)?, own.demo(flags)?, protocol())),
+        None if name == "demo" => return demo::run(parse(flags)?, own.demo(flags)?, protocol()),
         None => {}
     }
     match parse(matches)? {
         Action::Admin(action) => action.run(protocol(), certificates.as_ref()),
         Action::Placement(action) => {
             parsing::unit_warnings(flags).iter().for_each(|warning| eprint_line!("warning: {warning}"));
-            block_on(action.run(protocol()))
+            action.run(protocol())
         }
         Action::Archive(action) => match *action {
             ArchiveCommand::List(source) => list::list(&source),
-            ArchiveCommand::Verify => block_on(verify::run(program, &parse(flags)?, own.backups(flags))),
-            ArchiveCommand::Log => log::run(program, &parse(flags)?, own.search(flags)?),
+            ArchiveCommand::Verify => verify::run(program, &parse(flags)?, own.backups(flags)),
+            ArchiveCommand::Log => log::run(program, &parse(flags)?, &own.search(flags)?),
         },
-        Action::Backup(action) => block_on(backup::run(&action, program, &*own.backups(flags))),
+        Action::Backup(action) => backup::run(&action, program, &*own.backups(flags)),
         Action::Config(action) => config_file::run(own, &action, &command),
         #[cfg(feature = "tls")]
         Action::Certs(options) => {

@@ -13,7 +13,7 @@ use crate::{
         client::{Client, require_current_release},
     },
     failure::{Exit, Result},
-    terminal::{Table, or_dash, print, print_line},
+    terminal::{Table, block_on, or_dash, print, print_line},
 };
 
 #[derive(Clone, Debug, Subcommand)]
@@ -61,7 +61,11 @@ pub(crate) enum PlacementCommand {
 }
 
 impl PlacementCommand {
-    pub(crate) async fn run(&self, protocol: Arc<dyn Protocol>) -> Result {
+    pub(crate) fn run(&self, protocol: Arc<dyn Protocol>) -> Result {
+        block_on(self.execute(protocol))
+    }
+
+    async fn execute(&self, protocol: Arc<dyn Protocol>) -> Result {
         let none = PlacementChange::default();
         let (options, change) = match *self {
             Self::Set { sharded, voters, replace_after, ref client } => {

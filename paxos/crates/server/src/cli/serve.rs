@@ -16,9 +16,8 @@ use crate::{
     admin::Stop,
     config::Config,
     failure::{Exit, Failure, Result},
-    node::Node,
+    node::{Definition, Node},
     program::Program,
-    server::Server,
     terminal::{Signals, block_on_threads, eprint_line, errors},
 };
 
@@ -57,13 +56,13 @@ pub(super) fn run(own: impl CommandLine, flags: &ArgMatches, warnings: &[String]
     let program = own.program();
     let (server, config) = own.server(node.config(program)?, flags)?;
     if node.witness {
-        return process.run(program, 1, server.witness().start(config));
+        return process.run(1, server.witness().define(&config)?.0, config);
     }
     let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
     process.run(
-        program,
         process.threads.map_or_else(cores, usize::from),
-        server.apply_flags(flags)?.start(config),
+        server.apply_flags(flags)?.define(&config)?.0,
+        config,
     )
 }
 
@@ -80,18 +79,13 @@ pub(super) fn check(mut own: impl CommandLine, flags: &ArgMatches, has_id: bool)
     }
     let (server, config) = own.server(node, flags)?;
     if options.witness {
-        check_node(server.witness(), &config, has_id)
+        check_node(&server.witness().define(&config)?.0, &config, has_id)
     } else {
-        check_node(server, &config, has_id)
+        check_node(&server.define(&config)?.0, &config, has_id)
     }
 }
 
-fn check_node<R: Clone + Send + Sync + 'static>(
-    server: Server<R>,
-    config: &Config,
-    has_id: bool,
-) -> Result<()> {
-    let definition = server.define(config)?;
+fn check_node(definition: &Definition<()>, config: &Config, has_id: bool) -> Result<()> {
     definition.check_settings(config)?.iter().for_each(|warning| eprint_line!("note: {warning}"));
     if has_id { definition.check_directory(config) } else { Ok(()) }
 }
@@ -120,21 +114,17 @@ impl ProcessOptions {
         Ok(())
     }
 
-    /// Runs the node that `start` returns until it is stopped.
-    fn run<R: Clone + Send + Sync + 'static>(
-        &self,
-        program: Program,
-        threads: usize,
-        start: impl Future<Output = Result<Node<R>>>,
-    ) -> Result {
+    /// Runs the node until it is stopped.
+    fn run(&self, threads: usize, definition: Definition<()>, config: Config) -> Result {
+        let program = definition.program;
         let stdin_closed = if self.exit_with_stdin { watch_stdin() } else { CancellationToken::new() };
-        block_on_threads(program.name, threads, serve(program, Box::pin(start), stdin_closed))
+        block_on_threads(program.name, threads, serve(program, Node::start(definition, config), stdin_closed))
     }
 }
 
-async fn serve<R: Clone + Send + Sync + 'static>(
+async fn serve(
     program: Program,
-    start: impl Future<Output = Result<Node<R>>>,
+    start: impl Future<Output = Result<Node<()>>>,
     stdin_closed: CancellationToken,
 ) -> Result {
     let mut signals = Signals::new()?;

@@ -55,7 +55,7 @@ impl<R> Extras<R> {
     }
 }
 
-impl<R: Clone + Send + Sync + 'static> Definition<R> {
+impl Definition<()> {
     /// Validates the settings without opening a port or the data directory. Returns the warnings.
     pub(crate) fn check_settings(&self, config: &Config) -> Result<Vec<String>> {
         let (program, layout) = (self.program, self.application.layout());

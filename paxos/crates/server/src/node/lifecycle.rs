@@ -76,8 +76,8 @@ struct HttpPort {
 }
 
 impl HttpPort {
-    fn open<R: Clone + Send + Sync + 'static>(
-        ports: &mut Ports<R>,
+    fn open(
+        ports: &mut Ports<()>,
         config: &Config,
         [plain, tls]: [(&'static str, Option<&String>); 2],
         limits: Limits,
@@ -93,19 +93,55 @@ impl HttpPort {
     }
 }
 
-impl<R: Clone + Send + Sync + 'static> Node<R> {
-    /// The settings must be valid.
-    pub(crate) async fn start(definition: Definition<R>, config: Config) -> Result<Self> {
-        let mut ports = Ports::new(config.platform(definition.program));
-        let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports)).await;
-        // After a failure, the ports are closed on return.
-        for server in &ports.servers {
-            server.tasks.stop(Duration::ZERO).await;
-        }
-        started
+impl Node<()> {
+    /// Boxed, because the future of an `async fn` is compiled in each crate that awaits it.
+    pub(crate) fn start(definition: Definition<()>, config: Config) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            definition.check_settings(&config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
+            let mut ports = Ports::new(config.platform(definition.program));
+            let started = Box::pin(Self::bind_and_load(definition, &config, &mut ports)).await;
+            // After a failure, the ports are closed on return.
+            for server in &ports.servers {
+                server.tasks.stop(Duration::ZERO).await;
+            }
+            started
+        })
     }
 
-    async fn bind_and_load(definition: Definition<R>, config: &Config, ports: &mut Ports<R>) -> Result<Self> {
+    pub(crate) fn with_replica<R>(self, replica: R) -> Node<R> {
+        let Self {
+            replica: (),
+            instance,
+            admin,
+            url,
+            clients,
+            background,
+            archiving,
+            _registration: registration,
+            consensus,
+            operators,
+            _claim: claim,
+        } = self;
+        Node {
+            replica,
+            instance,
+            admin,
+            url,
+            clients,
+            background,
+            archiving,
+            _registration: registration,
+            consensus,
+            operators,
+            _claim: claim,
+        }
+    }
+
+    async fn bind_and_load(
+        definition: Definition<()>,
+        config: &Config,
+        ports: &mut Ports<()>,
+    ) -> Result<Self> {
         let layout = definition.application.layout();
         let setup = definition.setup(&layout, config)?;
         let Definition { mut application, extras: Extras { routes, listeners, tasks, metrics }, .. } =
@@ -123,15 +159,16 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         let operators = HttpPort::open(ports, config, flags, Limits::OPERATORS)?;
 
         let start = Start { config, layout: &layout, startup: &ports.startup, http: operators.addresses };
-        let Started { replica, running, consensus, local, launch, protocol, http, url, claim } =
+        let Started { running, consensus, local, launch, protocol, http, url, claim } =
             Box::pin(start.run(setup, application)).await?;
-        let (exposed, manifest, setup) = (replica.clone(), launch.manifest.clone(), launch.setup.clone());
+        let manifest = launch.manifest.clone();
+        let setup = launch.setup.clone();
         let instance = Arc::new(Instance {
             local: local.0.clone(),
             running,
             password: config.password.clone(),
             own_metrics: Box::new(move |to: &mut Exposition| {
-                metrics.iter().for_each(|expose| expose(&exposed, to));
+                metrics.iter().for_each(|expose| expose(&(), to));
             }),
             is_witness: setup.is_witness,
         });
@@ -139,7 +176,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         let mut clients = std::mem::take(&mut ports.servers);
         let node = Self {
             archiving: start_archiving(&instance),
-            replica,
+            replica: (),
             admin: Admin::over(http, vec![url.clone()]),
             url: service.as_ref().and_then(|port| start::url(port.addresses, None, &manifest.peer)),
             operators: clients.pop().expect("the operators' port is the last one"),
@@ -166,7 +203,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
                 local.log_warnings(&**running),
             );
         });
-        node.spawn_service(service.map(|port| (port.site, routes)), Arc::clone(&ports.replica), tasks);
+        node.spawn_service(service.map(|port| (port.site, routes)), Arc::clone(&ports.loaded), tasks);
         Ok(node)
     }
 
@@ -183,11 +220,11 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// Runs the program's own code once the state is prepared. An error or a panic fails the node.
     fn spawn_service(
         &self,
-        routes: Option<(Arc<Site>, Vec<Routes<R>>)>,
-        loaded: Arc<SetOnce<R>>,
-        tasks: Vec<Task<R>>,
+        routes: Option<(Arc<Site>, Vec<Routes<()>>)>,
+        loaded: Arc<SetOnce<()>>,
+        tasks: Vec<Task<()>>,
     ) {
-        let (instance, replica) = (Arc::clone(&self.instance), self.replica.clone());
+        let instance = Arc::clone(&self.instance);
         let mut prepare: BoxFuture<'_, _> = Box::pin({
             let instance = Arc::clone(&instance);
             async move { instance.running.prepare(&instance.local).await }
@@ -195,7 +232,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
         // An application that needs no preparation serves as soon as `start` returns.
         if let Some(prepared) = (&mut prepare).now_or_never() {
             if prepared.is_ok() && routes.is_none() {
-                let _ = loaded.set(replica.clone());
+                let _ = loaded.set(());
                 instance.local.0.state.advance(Event::Prepared);
             }
             prepare = Box::pin(ready(prepared));
@@ -205,8 +242,7 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             let Instance { local, running, .. } = &*instance;
             let first = running.groups().into_iter().next().ok_or(Failure::error("it runs no group"))?;
             if let Some((site, routes)) = routes {
-                let router =
-                    routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(replica.clone())));
+                let router = routes.into_iter().fold(Router::new(), |all, routes| all.merge(routes(())));
                 let router = router.layer(Extension(Draining(local.0.state.watch())));
                 let counted = local.clone();
                 site.attach(routes::unless_removed(&first, router), move |event| {
@@ -215,10 +251,10 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
                     }
                 });
             }
-            let _ = loaded.set(replica.clone());
+            let _ = loaded.set(());
             local.0.state.advance(Event::Prepared);
             tracing::info!(endpoint = local.0.endpoint, "serving");
-            let tasks = tasks.into_iter().map(|task| task(replica.clone(), first.clone()));
+            let tasks = tasks.into_iter().map(|task| task((), first.clone()));
             tasks.collect::<JoinSet<()>>().join_all().await;
             Ok::<_, Failure>(())
         };
@@ -230,7 +266,9 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
             }
         });
     }
+}
 
+impl<R: Clone + Send + Sync + 'static> Node<R> {
     /// This node's replica, or the [`Shards`](crate::Shards). Wait until the node is [`ready`](Self::ready) before
     /// you send it commands.
     pub const fn replica(&self) -> &R {

@@ -33,6 +33,7 @@ mod commit_indexes;
 mod consensus;
 mod definition;
 mod directory;
+mod erasing;
 mod joining;
 mod layout;
 mod lifecycle;
@@ -60,6 +61,7 @@ pub use self::{consensus::fit_to_disk, routes::serve_operators};
 pub(crate) use self::{
     definition::{Definition, Extras},
     directory::clear,
+    erasing::{ReplicaCell, erase},
     layout::Kind,
     lifecycle::DRAIN_TIMEOUT,
     routes::administration,

@@ -1,6 +1,11 @@
 //! The ports on which a node serves clients, from its start to its shutdown.
 
-use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +26,9 @@ use crate::{
 pub struct Ports<R> {
     platform: Arc<dyn Platform>,
     pub(super) startup: Startup,
-    pub(super) replica: Arc<SetOnce<R>>,
+    /// Set after `replica`, once clients may be served.
+    pub(super) loaded: Arc<SetOnce<()>>,
+    replica: Arc<OnceLock<R>>,
     pub(super) servers: Vec<Frontend>,
 }
 
@@ -49,15 +56,42 @@ pub struct Port {
 #[derive(Clone)]
 pub struct Clients<R> {
     startup: Startup,
-    replica: Arc<SetOnce<R>>,
+    loaded: Arc<SetOnce<()>>,
+    replica: Arc<OnceLock<R>>,
     drain: CancellationToken,
 }
 
-impl<R> Ports<R> {
+impl Ports<()> {
     pub(super) fn new(platform: Arc<dyn Platform>) -> Self {
-        Self { platform, startup: Startup::default(), replica: Arc::default(), servers: Vec::new() }
+        Self {
+            platform,
+            startup: Startup::default(),
+            loaded: Arc::default(),
+            replica: Arc::new(().into()),
+            servers: Vec::new(),
+        }
     }
 
+    /// Lets `listen` add servers that receive this `replica`.
+    pub(super) fn with_replica<R>(
+        &mut self,
+        replica: Arc<OnceLock<R>>,
+        listen: impl FnOnce(&mut Ports<R>) -> Result<()>,
+    ) -> Result<()> {
+        let mut typed = Ports {
+            platform: self.platform.clone(),
+            startup: self.startup.clone(),
+            loaded: self.loaded.clone(),
+            replica,
+            servers: Vec::new(),
+        };
+        let listening = listen(&mut typed);
+        self.servers.append(&mut typed.servers);
+        listening
+    }
+}
+
+impl<R> Ports<R> {
     /// Binds a plaintext listener. An error names `flag`.
     pub fn bind(&self, flag: &'static str, address: &str) -> Result<Port> {
         self.bind_with_tls((flag, Some(&address.to_owned())), (flag, None), None)
@@ -94,7 +128,12 @@ impl<R> Ports<R> {
         F: Future<Output = ()> + Send + 'static,
     {
         let (tasks, startup, replica) = (Tasks::default(), self.startup.clone(), Arc::clone(&self.replica));
-        tasks.spawn(server(Clients { startup, replica, drain: tasks.drain_token() }));
+        tasks.spawn(server(Clients {
+            startup,
+            loaded: self.loaded.clone(),
+            replica,
+            drain: tasks.drain_token(),
+        }));
         self.servers.push(Frontend { name, drain, tasks });
     }
 }
@@ -107,7 +146,8 @@ impl<R: Clone> Clients<R> {
 
     /// Waits until the node may serve clients. `None` if it is shut down before that. Cancel safe.
     pub async fn loaded(&self) -> Option<R> {
-        self.drain.run_until_cancelled(self.replica.wait()).await.cloned()
+        self.drain.run_until_cancelled(self.loaded.wait()).await?;
+        self.replica.get().cloned()
     }
 
     /// Waits until the server must accept nothing new, answer what it has received, and return. Cancel safe.
@@ -124,6 +164,6 @@ impl<R> fmt::Debug for Ports<R> {
 
 impl<R> fmt::Debug for Clients<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Clients").field("is_loaded", &self.replica.initialized()).finish_non_exhaustive()
+        f.debug_struct("Clients").field("is_loaded", &self.loaded.initialized()).finish_non_exhaustive()
     }
 }

@@ -33,7 +33,7 @@ use crate::{
 /// The connections of remote handles that a node accepts for each shard, in addition to the default.
 pub(super) const CONNECTIONS_PER_SHARD: usize = 32;
 
-type Boxed<R> = Box<dyn Application<Replica = R>>;
+type Boxed = Box<dyn Application<Replica = ()>>;
 
 /// A node whose ports are bound.
 pub(super) struct Start<'a> {
@@ -44,8 +44,7 @@ pub(super) struct Start<'a> {
     pub(super) http: [Option<SocketAddr>; 2],
 }
 
-pub(super) struct Started<R> {
-    pub(super) replica: R,
+pub(super) struct Started {
     pub(super) running: Arc<dyn Running>,
     pub(super) consensus: Arc<paxos::Node>,
     pub(super) local: Registration,
@@ -68,11 +67,7 @@ impl Drop for Registration {
 }
 
 impl Start<'_> {
-    pub(super) async fn run<R: Clone + Send + Sync + 'static>(
-        &self,
-        setup: Setup,
-        application: Boxed<R>,
-    ) -> Result<Started<R>> {
+    pub(super) async fn run(&self, setup: Setup, application: Boxed) -> Result<Started> {
         let (config, own_protocol) = (self.config, application.protocol());
         // Nothing is created in a directory that is not this program's.
         let is_adopted = inspect(&setup, self.layout)?;
@@ -106,14 +101,14 @@ impl Start<'_> {
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
         let local = Registration(self.local(&launch, &consensus, peers, endpoint));
         let starting = self.starting(&launch, &consensus, &local.0, clients);
-        let (replica, running) = application.start(&starting).await?;
+        let ((), running) = application.start(&starting).await?;
         if launch.manifest.restore_phase() == Phase::Loading {
             local.0.update_manifest(|manifest| manifest.after(Phase::Loading))?;
         }
         launch.finish_loading()?;
         local.0.0.state.advance(Event::Restored(launch.manifest.restore_phase()));
         self.add_archiver(&launch, &consensus, &local.0)?;
-        Ok(Started { replica, running, consensus, local, launch, protocol, http, url, claim })
+        Ok(Started { running, consensus, local, launch, protocol, http, url, claim })
     }
 
     /// The log has confirmed the node and the cluster. A manifest without a checksum may still have lost a group.
@@ -174,12 +169,12 @@ impl Start<'_> {
     }
 
     /// Opens the stores and the application's state. Also returns whether that has stored a restored state.
-    async fn open<R: Clone + Send + Sync + 'static>(
+    async fn open(
         &self,
         launch: &mut Launch,
         claim: &Arc<Claim>,
-        mut application: Boxed<R>,
-    ) -> Result<(Boxed<R>, Stores, bool)> {
+        mut application: Boxed,
+    ) -> Result<(Boxed, Stores, bool)> {
         let (is_new, is_loading) = (
             claim.is_new(launch.setup.program, self.layout),
             launch.manifest.restore_phase() == Phase::Loading,
@@ -215,7 +210,7 @@ impl Start<'_> {
         if let Some(directory) = &data_dir {
             maintenance::resume(node, directory);
         }
-        LocalNode(Arc::new(Shared {
+        LocalNode(Arc::new(Box::new(Shared {
             cluster: manifest.cluster_label(),
             storage: manifest.storage.clone(),
             certificates: self.config.certificates.clone(),
@@ -228,7 +223,7 @@ impl Start<'_> {
             startup: self.startup.clone(),
             data_dir,
             ..Shared::new(setup.program, manifest.owner(), Arc::downgrade(node), setup.prober.clone())
-        }))
+        })))
     }
 
     fn starting(
@@ -290,13 +285,13 @@ pub(super) fn url(
 }
 
 /// Blocks.
-fn open_directory<R: Clone + Send + Sync + 'static>(
+fn open_directory(
     setup: &Setup,
     manifest: &Manifest,
     claim: &Claim,
     layout: &Layout,
     startup: &Startup,
-    application: &mut dyn Application<Replica = R>,
+    application: &mut dyn Application<Replica = ()>,
 ) -> Result<(Stores, bool)> {
     // The source is opened first: without it, an earlier attempt's copy may be the only one.
     let open = || {

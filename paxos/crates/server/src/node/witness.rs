@@ -29,20 +29,20 @@ const QUEUE_BYTES: usize = 8 << 20;
 
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) struct Witness<R> {
+pub(crate) struct Witness {
     /// What the other nodes run.
-    application: Box<dyn Application<Replica = R>>,
+    application: Box<dyn Application<Replica = ()>>,
     groups: u16,
 }
 
-impl<R: Clone + Send + Sync + 'static> Witness<R> {
-    pub(crate) fn of(application: Box<dyn Application<Replica = R>>) -> Box<dyn Application<Replica = ()>> {
+impl Witness {
+    pub(crate) fn of(application: Box<dyn Application<Replica = ()>>) -> Box<dyn Application<Replica = ()>> {
         Box::new(Self { application, groups: 1 })
     }
 }
 
 #[async_trait]
-impl<R: Clone + Send + Sync + 'static> Application for Witness<R> {
+impl Application for Witness {
     type Replica = ();
 
     fn layout(&self) -> Layout {

@@ -23,7 +23,7 @@ use crate::{
     config::Config,
     error::MAX_GROUPS,
     failure::Failure,
-    node::{Application, Definition, Extras, Node, Ports, Witness},
+    node::{Application, Definition, Extras, Node, Ports, ReplicaCell, Witness, erase},
     program::Program,
     service::{
         self,
@@ -233,22 +233,21 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
     /// Starts a node on the current tokio runtime. It does not wait for a majority: see [`Node::ready`]. On its
     /// first start, a node that joins or restores a cluster waits for another node to answer.
     pub async fn start(self, config: Config) -> Result<Node<R>, Failure> {
-        let definition = self.define(&config)?;
-        definition.check_settings(&config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Box::pin(Node::start(definition, config)).await
+        let (definition, replica) = self.define(&config)?;
+        Ok(Node::start(definition, config).await?.with_replica(replica.get().clone()))
     }
 
     /// Validates the settings as [`start`](Self::start) does, without opening a port or changing a file. Returns
     /// warnings about those that have no effect.
     pub fn check(self, config: &Config) -> Result<Vec<String>, Failure> {
-        self.define(config)?.check_settings(config)
+        self.define(config)?.0.check_settings(config)
     }
 
     /// A witness of this program's cluster, as with `serve --witness`: it votes and keeps the log, but has no data,
     /// routes or tasks.
     pub fn witness(self) -> Server<()> {
         let program = self.program;
-        let witness = Witness::of(self.into_definition().application);
+        let witness = Witness::of(self.into_definition().0.application);
         Server { is_witness: true, ..Server::with_contents(program, Contents::Application(witness)) }
     }
 
@@ -258,7 +257,7 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
         flags.into_iter().try_fold(self, |server, own| (own.configure)(server, matches))
     }
 
-    pub(crate) fn define(self, config: &Config) -> Result<Definition<R>, Failure> {
+    pub(crate) fn define(self, config: &Config) -> Result<(Definition<()>, ReplicaCell<R>), Failure> {
         if self.is_sharded_late {
             return Err(Failure::error(
                 "this program must call `sharded` before `routes`, `listen`, `task`, `leader_task`, `metrics` and `flags`",
@@ -275,13 +274,13 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
         Ok(self.into_definition())
     }
 
-    fn into_definition(self) -> Definition<R> {
+    fn into_definition(self) -> (Definition<()>, ReplicaCell<R>) {
         let Self { program, contents, extras, is_witness, .. } = self;
         let application = match contents {
             Contents::Service(state) => Box::new(service::Service::new(program, state)),
             Contents::Application(application) => application,
         };
-        Definition { program, application, extras, is_witness }
+        erase(Definition { program, application, extras, is_witness })
     }
 }
 

@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::ensure;
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use paxos::service::Origin;
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
     host::Host,
     replay::ReplayMachines,
     running::{Replicas, RunningService},
-    state::{Opened, State},
+    state::{Open, Opened, Serving, State},
 };
 use crate::{
     admin::Http,
@@ -92,17 +93,8 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
         let draining = Draining(starting.local.0.state.watch());
         let (replica, replicas) = if let State::Sharded { count, open, connect, announce } = state {
             announce(&starting.node).map_err(StartError::Consensus)?;
-            let clients = starting
-                .clients
-                .clone()
-                .expect("a sharded service requires TCP, and --tls-peer-name with TLS");
-            let host = Host::new(starting, data, open, clients.clone());
-            let placement = starting.start_placement(host.clone()).await?;
-            clients.redirect_with(&placement);
-            (
-                connect(dialer(starting).shards(count)?, Some(&draining)),
-                Replicas::Sharded(placement, Box::new(host)),
-            )
+            let replicas = start_shards(starting, data, open).await?;
+            (connect(dialer(starting).shards(count)?, Some(&draining)), replicas)
         } else {
             let origin = match starting.origin() {
                 // Only the import creates the group of a restored cluster.
@@ -112,15 +104,33 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             let started = opened.expect("`open` precedes `start`").start(&starting.node, GROUP, origin).await;
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
             serving.group().suspend_requests(starting.local.is_restoring());
-            let watched = Arc::downgrade(&serving);
-            tokio::spawn(async move {
-                draining.wait().await;
-                watched.upgrade().inspect(|replica| replica.end_watches());
-            });
+            end_watches_when(draining, &serving);
             (replica, Replicas::Single(serving))
         };
         Ok((replica, Arc::new(RunningService::new(starting, replicas, Arc::new(reopen)))))
     }
+}
+
+/// Boxed, so that the generic caller does not compile placement into each program.
+fn start_shards(starting: &Starting, data: DataDir, open: Open<()>) -> BoxFuture<'_, Result<Replicas>> {
+    Box::pin(async move {
+        let clients =
+            starting.clients.clone().expect("a sharded service requires TCP, and --tls-peer-name with TLS");
+        let host = Host::new(starting, data, open, clients.clone());
+        let placement = starting.start_placement(host.clone()).await?;
+        clients.redirect_with(&placement);
+        Ok(Replicas::Sharded(placement, Box::new(host)))
+    })
+}
+
+fn end_watches_when(draining: Draining, replica: &Arc<dyn Serving>) {
+    let replica = Arc::downgrade(replica);
+    tokio::spawn(async move {
+        draining.wait().await;
+        if let Some(replica) = replica.upgrade() {
+            replica.end_watches();
+        }
+    });
 }
 
 /// Fails unless `source` has all `count` shards, and a backup is intact.

@@ -40,7 +40,7 @@ struct Search<'a, F> {
 pub(crate) fn run(
     program: Program,
     options: &LogOptions,
-    describe: impl Fn(&ApplyCommand) -> Vec<String>,
+    describe: &dyn Fn(&ApplyCommand) -> Vec<String>,
 ) -> Result {
     let history = options.source.open(program)?;
     let (mut search, mut is_complete) = (Search { options, describe, first: BTreeMap::new() }, true);

@@ -24,7 +24,7 @@ use crate::{
     platform::{Progress, Startup},
     program::Program,
     restore::{Archive, Machines, OpenedBy, Replay, Replayed, RestorePoint, Scrutiny, format_time},
-    terminal::{Table, print, print_json, print_line, unless_interrupted},
+    terminal::{Table, block_on, print, print_json, print_line, unless_interrupted},
 };
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +50,11 @@ struct Findings {
     errors: Vec<String>,
 }
 
-pub(crate) async fn run(program: Program, options: &VerifyOptions, format: Arc<dyn BackupFormat>) -> Result {
+pub(crate) fn run(program: Program, options: &VerifyOptions, format: Arc<dyn BackupFormat>) -> Result {
+    block_on(verify(program, options, format))
+}
+
+async fn verify(program: Program, options: &VerifyOptions, format: Arc<dyn BackupFormat>) -> Result {
     let VerifyOptions { source, to, scratch_dir } = options.clone();
     let (history, parent) = (source.open(program)?, scratch_dir.unwrap_or_else(std::env::temp_dir));
     let scratch = tempfile::Builder::new()
