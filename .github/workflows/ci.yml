@@ -27,7 +27,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.full && 360 || 120 }}
     container:
-      # .ci/tools needs root and Debian's packages. Debian 12 has Redis 7.0, the reference of the differential tests.
+      # .ci/helpers/tools needs root and Debian's packages. Debian 12 has Redis 7.0, the reference of the differential tests.
       image: rust:1.95-bookworm
       # The tests leave killed processes to be reaped, and mount small disks.
       options: --init --privileged

@@ -1,8 +1,8 @@
 //! Workloads whose cost is counted instead of timed. Allocations and instructions per command are the same on
 //! every machine, so a test can compare them with a baseline (`benches/costs.txt`).
 //!
-//! `cargo test -p paxos-benches --test costs` counts allocations. `.ci/costs` also counts instructions if
-//! `valgrind` is installed, and `.ci/costs --update` rewrites the baseline.
+//! `cargo test -p paxos-benches --test costs` counts allocations. `.ci/helpers/costs` also counts instructions if
+//! `valgrind` is installed, and `.ci/helpers/costs --update` rewrites the baseline.
 
 use std::{cell::LazyCell, fmt, hint::black_box, time::Duration};
 

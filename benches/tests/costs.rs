@@ -78,7 +78,7 @@ fn allocations_stay_within_the_baseline() {
     }
     assert!(
         worse.is_empty(),
-        "costs have risen or workloads have changed; if this is intended, run .ci/costs --update:\n{}",
+        "costs have risen or workloads have changed; if this is intended, run .ci/helpers/costs --update:\n{}",
         worse.join("\n")
     );
 }

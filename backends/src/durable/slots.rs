@@ -152,6 +152,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn a_slot_map_behaves_like_a_btree_map(steps in prop::collection::vec(step(), 0..80), first in 0..50_u64, more in 0..50_u64) {
             let mut map = SlotMap::default();

@@ -195,6 +195,7 @@ impl Torn {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_frame_torn_at_any_byte_is_dropped_entirely() {
     for used in [false, true] {
         let torn = Torn::new(used).await;
@@ -357,6 +358,7 @@ async fn the_first_frame_of_a_segment_has_the_records_of_all_groups() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_flipped_bit_in_any_frame_is_detected() {
     let mut fixture = Fixture::new(32 << 10);
     let (mut wal, _) = fixture.open().await.expect("a new store");

@@ -11,10 +11,11 @@ use paxos::{
     testing::storage::crashes::{act_as_writer, whole_batches, writer},
 };
 use paxos_backends::{Backend, LevelDb, Sqlite, Wal, WalOptions};
+use paxos_testkit::search;
 
 use crate::{
     small_disk::SmallDisk,
-    support::{DURABLE, accept, amount, block_on, hard_state, missing, recover, write},
+    support::{DURABLE, accept, block_on, hard_state, missing, recover, write},
 };
 
 paxos::storage_crash_conformance!(wal, |directory, owner| Wal::open(directory, owner));
@@ -75,6 +76,7 @@ fn traced(
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn every_acknowledged_batch_has_its_own_sync() {
     const SYNCS: [&str; 2] = ["-e", "trace=fdatasync,fsync"];
     if !has_strace() {
@@ -87,7 +89,7 @@ fn every_acknowledged_batch_has_its_own_sync() {
             assert_eq!((acknowledged, error), (batches as u64, None));
             log.lines().filter(|line| line.contains("sync(") && !line.contains("= -1")).count()
         };
-        let batches = amount("PAXOS_SYNC_BATCHES", 100);
+        let batches = search::length(100) as usize;
         let idle = count(0);
         let syncs = count(batches) - idle;
         assert!(syncs >= batches, "{backend}: {syncs} syncs for {batches} batches");
@@ -99,6 +101,7 @@ fn every_acknowledged_batch_has_its_own_sync() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_log_costs_one_write_and_one_sync_per_batch() {
     // `-y` prints the path of each file descriptor.
     const CALLS: [&str; 3] = ["-y", "-e", "trace=fdatasync,pwrite64,rename,ftruncate,openat"];
@@ -128,6 +131,7 @@ fn the_log_costs_one_write_and_one_sync_per_batch() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_failed_sync_is_fatal_and_loses_nothing_acknowledged() {
     if !has_strace() {
         return;
@@ -156,6 +160,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_full_disk_is_reported_and_loses_nothing_acknowledged() {
     for backend in DURABLE {
         // The larger disk fills up during a compaction or checkpoint.

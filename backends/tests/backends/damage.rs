@@ -12,9 +12,10 @@ use paxos::{
     testing::storage::Model,
 };
 use paxos_backends::Backend;
+use paxos_testkit::search;
 use tempfile::TempDir;
 
-use crate::support::{DURABLE, accept, amount, block_on, hard_state, open, recover, write};
+use crate::support::{DURABLE, accept, block_on, hard_state, open, recover, write};
 
 fn payload(group: u32, slot: u64) -> Bytes {
     Bytes::from(format!("group {group}, slot {slot}; ").repeat(1 + (slot % 20) as usize))
@@ -216,9 +217,10 @@ fn an_undamaged_copy_reads_unaltered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flipped_bits_are_detected() {
     for backend in DURABLE {
-        let outcomes = every_file(backend, amount("PAXOS_FLIPS", 24), |bytes, time, times| {
+        let outcomes = every_file(backend, search::length(24) as usize, |bytes, time, times| {
             let at = (bytes.len() - 1) * time / (times - 1).max(1);
             bytes[at] ^= 1 << (time % 8);
         });
@@ -227,9 +229,10 @@ fn flipped_bits_are_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overwritten_sectors_are_detected() {
     for backend in DURABLE {
-        let outcomes = every_file(backend, amount("PAXOS_SECTORS", 12), |bytes, time, times| {
+        let outcomes = every_file(backend, search::length(12) as usize, |bytes, time, times| {
             let at = bytes.len() * time / times;
             let end = (at + 512).min(bytes.len());
             bytes[at..end].fill(if time % 2 == 0 { 0 } else { 0xFF });
@@ -239,9 +242,10 @@ fn overwritten_sectors_are_detected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncated_files_are_detected() {
     for backend in DURABLE {
-        let outcomes = every_file(backend, amount("PAXOS_CUTS", 8), |bytes, time, times| {
+        let outcomes = every_file(backend, search::length(8) as usize, |bytes, time, times| {
             bytes.truncate(bytes.len() * time / times);
         });
         assert!(outcomes.refused > 0, "{backend}: {outcomes:?}");
@@ -345,6 +349,7 @@ fn a_directory_of_another_backend_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_is_put_back_is_used_although_the_store_has_run_without_it() {
     type Damage = fn(&Path, Vec<u8>) -> std::io::Result<()>;
     let damages: [Damage; 3] = [

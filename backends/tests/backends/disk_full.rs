@@ -49,6 +49,7 @@ async fn write_until_full(storage: &mut dyn Storage, model: &mut Model, from: u6
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_full_disk_is_not_fatal_and_loses_nothing() {
     for backend in DURABLE {
         let Some(disk) = SmallDisk::mount(24) else { return };
@@ -83,6 +84,7 @@ fn a_full_disk_is_not_fatal_and_loses_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn small_commits_continue_when_another_program_fills_the_disk() {
     for backend in DURABLE {
         let Some(disk) = SmallDisk::mount(120) else { return };
@@ -99,6 +101,7 @@ async fn small_commits_continue_when_another_program_fills_the_disk() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_store_can_fill_the_disk_and_still_reopen() {
     for backend in DURABLE {
         let Some(disk) = SmallDisk::mount(24) else { return };
@@ -146,6 +149,7 @@ fn save(snapshots: &FileSnapshots, upto: u64, mebibytes: usize) -> Result<(), Sn
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn snapshots_leave_space_for_the_log_and_the_oldest_is_deleted_first() {
     let Some(disk) = SmallDisk::mount(32) else { return };
     let directory = disk.path().join("snapshots");

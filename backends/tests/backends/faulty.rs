@@ -9,6 +9,7 @@ use paxos::{
     testing::storage::{Fault, FaultyStorage, Place, run_all},
 };
 use paxos_backends::{Memory, MemoryDisk};
+use paxos_testkit::search;
 
 use crate::support::{OWNER, accept, block_on, write};
 
@@ -115,7 +116,7 @@ fn a_failed_call_poisons_the_store() {
 #[test]
 fn a_power_failure_keeps_a_prefix_of_the_unsynced_writes() {
     let mut kept = std::collections::BTreeSet::new();
-    for seed in 0..40 {
+    for seed in search::seeds(0..40) {
         block_on(async {
             let disk = MemoryDisk::default();
             let mut storage = faulty(&disk).await;

@@ -9,6 +9,7 @@ use paxos::{
     testing::storage::{Endurance, Model, directory_bytes},
 };
 use paxos_backends::{Backend, Wal, WalOptions};
+use paxos_testkit::search;
 use paxos_transports::Network;
 use rusty_leveldb::{DB, LdbIterator, Options};
 use sqlx::{Connection, SqliteConnection};
@@ -19,6 +20,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn no_backend_keeps_growing() {
     for backend in DURABLE {
         let directory = tempfile::tempdir().unwrap();
@@ -37,6 +39,7 @@ fn no_backend_keeps_growing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_endurance_check_fails_if_consumption_follows_the_writes() {
     let (disk, mut leaked) = (paxos_backends::MemoryDisk::default(), (0..).step_by(64 << 10));
     let open = |owner| paxos_backends::Memory::open(&disk, owner);
@@ -45,6 +48,7 @@ fn the_endurance_check_fails_if_consumption_follows_the_writes() {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn small_commits_do_not_grow_the_wal_of_sqlite() {
     let Some(disk) = SmallDisk::mount(256) else { return };
     let (mut storage, _) = recover(Backend::Sqlite, &disk.store()).await.unwrap();
@@ -55,6 +59,7 @@ async fn small_commits_do_not_grow_the_wal_of_sqlite() {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn scarce_space_is_reclaimed_in_steps_without_further_writes() {
     for backend in [Backend::LevelDb, Backend::Sqlite] {
         let Some(disk) = SmallDisk::mount(64) else { return };
@@ -86,6 +91,7 @@ async fn pin_trimmed_segments(store: &Path) -> Model {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn an_idle_wal_shrinks_on_a_full_disk() {
     let Some(disk) = SmallDisk::mount(80) else { return };
     let model = pin_trimmed_segments(&disk.store()).await;
@@ -102,6 +108,7 @@ async fn an_idle_wal_shrinks_on_a_full_disk() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_shrinks_its_wal_without_any_write() {
     let directory = tempfile::tempdir().unwrap();
     pin_trimmed_segments(directory.path()).await;
@@ -158,11 +165,12 @@ fn plain_leveldb(store: &Path) -> (DB, usize) {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn leveldb_can_read_and_compact_the_store_between_any_two_starts() {
     // A small disk gets small tables.
     let Some(disk) = SmallDisk::mount(24) else { return };
     let mut model = Model::default();
-    for seed in 0..30 {
+    for seed in search::seeds(0..30) {
         churn(Backend::LevelDb, &disk.store(), &mut model, seed).await;
         if seed % 3 == 0 {
             let slots: usize = model.recovered().values().map(|group| group.index.len()).sum();
@@ -172,6 +180,7 @@ async fn leveldb_can_read_and_compact_the_store_between_any_two_starts() {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn a_bloated_leveldb_shrinks_on_a_full_disk() {
     let Some(disk) = SmallDisk::mount(96) else { return };
     let mut model = Model::default();
@@ -192,6 +201,7 @@ async fn a_bloated_leveldb_shrinks_on_a_full_disk() {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn a_sqlite_table_without_row_ids_works_and_is_converted_when_there_is_space() {
     let Some(disk) = SmallDisk::mount(64) else { return };
     let (mut model, file) = (Model::default(), disk.store().join("sqlite.db"));

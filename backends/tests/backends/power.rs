@@ -9,9 +9,10 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{GroupId, Slot, Storage, storage::Finding};
+use paxos_testkit::search;
 use tempfile::TempDir;
 
-use crate::support::{DURABLE, accept, amount, block_on, hard_state, missing, open, recover, write};
+use crate::support::{DURABLE, accept, block_on, hard_state, missing, open, recover, write};
 
 /// Issues the `FS_IOC_SHUTDOWN` ioctl, which stops all further writes to the filesystem.
 const CUT_OFF: &str = "import fcntl, os, struct, sys
@@ -39,7 +40,7 @@ impl Disk {
         if is_made && disk.mount() {
             return Some(disk);
         }
-        kvstore_testkit::skip(
+        paxos_testkit::skip(
             "cannot mount a filesystem image: needs root, a loop device and mkfs.ext4 (package e2fsprogs)",
         );
         None
@@ -102,13 +103,14 @@ async fn write_until_power_fails(disk: &Disk, storage: &mut dyn Storage, before:
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn power_failures_lose_nothing_acknowledged() {
     for backend in DURABLE {
         let Some(mut disk) = Disk::new() else {
             return;
         };
         let mut acknowledged = 0;
-        for cycle in 0..amount("PAXOS_POWER_FAILURES", 3) as u64 {
+        for cycle in 0..search::length(3) {
             let store = disk.path().join("store");
             let batches = 40 + 37 * cycle;
             let is_cut_off = block_on(async {
@@ -149,6 +151,7 @@ fn no_damage(findings: &[Finding]) -> bool {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn creating_a_store_is_atomic_across_a_power_failure() {
     for backend in DURABLE {
         let Some(mut disk) = Disk::new() else {

@@ -28,7 +28,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self(directory));
         }
-        kvstore_testkit::skip("cannot mount a tmpfs: needs root");
+        paxos_testkit::skip("cannot mount a tmpfs: needs root");
         None
     }
 

@@ -15,11 +15,6 @@ pub(crate) const OWNER: Owner = Owner { cluster: ClusterId(0xBEEF), node: NodeId
 
 pub(crate) const DURABLE: [Backend; 3] = [Backend::Wal, Backend::LevelDb, Backend::Sqlite];
 
-/// Reads a test's iteration count from an environment variable.
-pub(crate) fn amount(name: &str, default: usize) -> usize {
-    std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(default)
-}
-
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime can be built").block_on(future)
@@ -69,5 +64,5 @@ pub(crate) fn hard_state(group: u32, round: u64, chosen: u64) -> WriteOp {
 
 /// Reports that the current test is skipped for lack of a tool. With `CI=true` it fails instead.
 pub(crate) fn missing(tool: &str) {
-    kvstore_testkit::missing(tool, format_args!("install the Debian package {tool}"));
+    paxos_testkit::missing(tool, format_args!("install the Debian package {tool}"));
 }

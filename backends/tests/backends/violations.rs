@@ -214,7 +214,10 @@ fn the_suite_names_each_mistake() {
 
 fn assert_found(test: &str, mistake: &'static str, expected: &str) {
     let open = |path: &Path, owner| Ok(Wrong::new(mistake, Wal::open(path, owner)?));
-    match power_failures_lose_nothing(&[test, "--exact", "--nocapture", "--test-threads=1"], open) {
+    match power_failures_lose_nothing(
+        &[test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"],
+        open,
+    ) {
         Ok(Verdict::Holds) => panic!("a store that {mistake} passes"),
         Ok(Verdict::Skipped(_)) => missing("strace"),
         Err(failure) => assert!(failure.to_string().contains(expected), "{failure}"),

@@ -17,7 +17,7 @@ from waiting import spawn
 
 
 def parse_arguments():
-    parser = argparse.ArgumentParser(prog=".ci/kubernetes", description=__doc__)
+    parser = argparse.ArgumentParser(prog=".ci/helpers/kubernetes", description=__doc__)
     parser.add_argument("suite", nargs="?", default="short", choices=[*SUITES, "all"])
     parser.add_argument("--kvstore", type=Path, required=True, help="the kvstore binary")
     parser.add_argument("--orders", type=Path, required=True, help="the binary of the orders example")
@@ -53,7 +53,7 @@ def main():
     images = {suite.program: getattr(arguments, suite.program).resolve(strict=True) for suite in suites.values()}
     # The test uses fixed ports, and relies on the kernel to end all its processes when process 1 exits.
     if os.getpid() != 1 or subprocess.check_output(["ip", "link", "show", "up"]):
-        raise SystemExit("this test needs new network and PID namespaces: run it with .ci/kubernetes")
+        raise SystemExit("this test needs new network and PID namespaces: run it with .ci/helpers/kubernetes")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
     started = time.monotonic()

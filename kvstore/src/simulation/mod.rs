@@ -25,12 +25,13 @@
 //! | Checks | linearizability and strict serializability; no node gives up the last copy, is ready before it may vote, or is promoted without the data; consumers get every change or a gap; `status` counts no stopped node toward the failures that it tolerates; no panic or exit |
 //! | Final checks | every node accepts writes, has the same digest and raises no alarm; the archive's latest point, and four that `status` has called restorable, restore to the right state |
 //!
+//! `.ci/test` builds with `--cfg tokio_unstable`, which lets the seed determine tokio's random choices too.
+//!
 //! ```sh
-//! export RUSTFLAGS='--cfg tokio_unstable'   # lets the seed determine tokio's random choices too
-//! # Search 100 seeds. Each takes about 4 s in a debug build.
-//! KVSTORE_SIMULATION_SEED=1000 KVSTORE_SIMULATION_SEEDS=100 cargo test -p kvstore --all-features --lib random_runs
+//! # Search 100 seeds. Each takes about 4 s.
+//! PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_runs
 //! # Replay one with the nodes' logs. The level `trace` adds all traffic.
-//! KVSTORE_SIMULATION_SEED=1042 KVSTORE_SIMULATION_LOG=info cargo test -p kvstore --all-features --lib random_runs -- --nocapture
+//! PAXOS_SEED=1042 KVSTORE_SIMULATION_LOG=info .ci/test random_runs --nocapture
 //! ```
 //!
 //! Without these variables, the tests run a few seeds that together reach every kind of incident and use every

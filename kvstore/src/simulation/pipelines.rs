@@ -53,6 +53,7 @@ fn bulk(number: usize) -> String {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn ten_thousand_writes_take_two_round_trips_and_as_many_reads_take_one() {
     let (cluster, leader) = distant_cluster().await;
     let (mut client, value) = (connect(&cluster, leader), "v".repeat(100));
@@ -68,6 +69,7 @@ async fn ten_thousand_writes_take_two_round_trips_and_as_many_reads_take_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn five_thousand_reads_between_writes_take_one_round_trip() {
     let (cluster, leader) = distant_cluster().await;
     let (mut commands, mut replies) = (String::new(), String::new());

@@ -1,6 +1,8 @@
 //! The searches that run as tests.
 
-use std::{cmp::Reverse, env};
+use std::cmp::Reverse;
+
+use kvstore_testkit::search;
 
 use super::{
     feature::{
@@ -39,11 +41,6 @@ const SITUATIONS: &[(&str, Filter)] = &[
     ("the jobs are checked", |plan| plan.workloads.contains(&Workload::Jobs)),
 ];
 
-fn number(variable: &str) -> Option<u64> {
-    let text = env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', expected a number")))
-}
-
 fn describe(plan: &Plan, Record { events, violations, .. }: &Record) -> String {
     format!("seed {} failed: {}\n{plan:?}\n{}", plan.seed, violations.join("\n"), events.join("\n"))
 }
@@ -51,12 +48,13 @@ fn describe(plan: &Plan, Record { events, violations, .. }: &Record) -> String {
 /// Runs the seeds of the environment. Without any, runs seeds until every situation has occurred, and every feature
 /// has been used.
 #[test]
+#[ignore = "slow"]
 fn random_runs_keep_every_guarantee() {
-    let Some(first) = number("KVSTORE_SIMULATION_SEED") else {
+    if search::given_seed().is_none() && search::factor() == 1 {
         return cover(ALL.map(|feature| [feature; 2]).into());
-    };
+    }
     let mut failed = Vec::new();
-    for plan in (first..first + number("KVSTORE_SIMULATION_SEEDS").unwrap_or(1)).map(Plan::new) {
+    for plan in search::seeds(0..1).map(Plan::new) {
         let record = run(plan.clone(), None);
         if record.violations.is_empty() {
             println!("seed {} passed with trace {:016x}", plan.seed, record.trace_hash);
@@ -69,7 +67,7 @@ fn random_runs_keep_every_guarantee() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/full repetitions` runs it"]
+#[ignore = ".ci/full repetitions"]
 fn every_supported_pair_of_features_keeps_every_guarantee() {
     cover(Feature::supported_pairs().collect());
 }
@@ -103,7 +101,7 @@ fn cover(mut pairs: Vec<[Feature; 2]>) {
 
 /// The plans with exactly these features, from the seed of the environment on.
 fn plans(features: &[Feature], suitable: Filter) -> impl Iterator<Item = Plan> {
-    let seeds = number("KVSTORE_SIMULATION_SEED").unwrap_or(0)..;
+    let seeds = search::seed(0)..;
     seeds.map(|seed| Plan::with(seed, features)).filter(suitable)
 }
 
@@ -119,6 +117,7 @@ fn pass(features: &[Feature], suitable: Filter, situation: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_stay_isolated_while_all_nodes_restart() {
     pass(
         &[],
@@ -128,6 +127,7 @@ fn transactions_stay_isolated_while_all_nodes_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_with_values_in_memory_and_on_disk_stay_equal_and_within_the_limit_while_they_evict() {
     let suitable = |plan: &Plan| {
         plan.evicts
@@ -139,6 +139,7 @@ fn replicas_with_values_in_memory_and_on_disk_stay_equal_and_within_the_limit_wh
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_draws_conclusions_from_the_groups_that_it_lacks_is_found() {
     let plan = Plan {
         workloads: Vec::new(),
@@ -181,12 +182,14 @@ fn find(bug: Bug, features: &[Feature], suitable: Filter, symptom: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repair_that_gives_up_the_last_copy_is_found() {
     let suitable = |plan: &Plan| plan.incidents == [Incident::DamagedValues] && plan.snapshot_entries < 40;
     find(Bug::SilentPeerHasCopy, &[ValuesOnDisk], suitable, "gave up the last running copy");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_ready_before_it_may_vote_is_found() {
     find(
         Bug::ReadyBeforeAdmission,
@@ -197,6 +200,7 @@ fn a_node_that_is_ready_before_it_may_vote_is_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_promotion_of_a_node_without_the_data_is_found() {
     find(
         Bug::EarlyPromotion,
@@ -207,12 +211,14 @@ fn a_promotion_of_a_node_without_the_data_is_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_that_escape_a_rejected_multi_are_found() {
     let suitable = |plan: &Plan| plan.incidents == [Incident::Outage] && plan.workloads == [Workload::Lists];
     find(Bug::RejectedMultiIsForgotten, &[], suitable, "aborted read");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_cluster_that_acknowledges_writes_with_one_voter_is_found() {
     for features in [&[Restore][..], &[Restore, Sharding]] {
         find(Bug::RestoreAcceptsWrites, features, |_| true, "acknowledged a write with 1 of its voters");
@@ -220,6 +226,7 @@ fn a_restored_cluster_that_acknowledges_writes_with_one_voter_is_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_that_starts_a_second_cluster_is_found() {
     find(
         Bug::RestoreRunsBesideCluster,

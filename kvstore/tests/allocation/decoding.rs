@@ -20,7 +20,7 @@ fn is_bounded(bytes: usize, fixed_bytes: u64, read: impl FnOnce()) -> Result<(),
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(kvstore_testkit::search::cases(128))]
 
     #[test]
     fn parsing_requests_allocates_a_bounded_amount(text in "([*$]-?[0-9]{0,12}\r\n|[a-z\"' \\\\x]{0,9}\r?\n?){0,30}") {

@@ -5,14 +5,16 @@ use std::{cell::Cell, collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use kvstore_resp::Value;
-use kvstore_testkit::workloads::{Client, Target};
+use kvstore_testkit::{
+    search,
+    workloads::{Client, Target},
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     block_on,
     nemesis::{Nemesis, ensure_none_exited},
     nodes::Nodes,
-    number,
     run::{NODES, TIMEOUT, agree, directory},
 };
 
@@ -134,7 +136,7 @@ async fn consume_under_faults(nodes: &mut Nodes, nemesis: &mut Nemesis) {
         nodes.kill(leader);
         client(0).call(WRITES[2]).await;
         nodes.heal();
-        nemesis.inject_faults(nodes, Duration::from_secs(number("KVSTORE_CHAOS_SECONDS", 8))).await.unwrap();
+        nemesis.inject_faults(nodes, Duration::from_secs(search::length(8))).await.unwrap();
         is_over.set(true);
     };
     let write = async |node: usize| {
@@ -159,17 +161,15 @@ async fn consume_under_faults(nodes: &mut Nodes, nemesis: &mut Nemesis) {
 
 #[test]
 fn consumers_see_every_change_once_and_in_order() {
-    let first = number("KVSTORE_CHAOS_SEED", 6);
-    let limit = Duration::from_secs(number("KVSTORE_CHAOS_SECONDS", 8)) + 4 * TIMEOUT;
-    for seed in first..first + number("KVSTORE_CHAOS_SEEDS", 1) {
-        block_on(async {
-            let (mut directory, mut nemesis) = (directory(), Nemesis::new(seed));
-            println!("seed {seed}; a failure keeps {}", directory.path().display());
-            directory.disable_cleanup(true);
-            let mut nodes = Nodes::start(NODES, 0, directory.path(), STORAGE).await;
-            let run = Box::pin(consume_under_faults(&mut nodes, &mut nemesis));
-            tokio::time::timeout(limit, run).await.expect("the consumers reach the last change");
-            directory.disable_cleanup(false);
-        });
-    }
+    let seed = search::seed(6);
+    let limit = Duration::from_secs(search::length(8)) + 4 * TIMEOUT;
+    block_on(async {
+        let (mut directory, mut nemesis) = (directory(), Nemesis::new(seed));
+        println!("seed {seed}; a failure keeps {}", directory.path().display());
+        directory.disable_cleanup(true);
+        let mut nodes = Nodes::start(NODES, 0, directory.path(), STORAGE).await;
+        let run = Box::pin(consume_under_faults(&mut nodes, &mut nemesis));
+        tokio::time::timeout(limit, run).await.expect("the consumers reach the last change");
+        directory.disable_cleanup(false);
+    });
 }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use kvstore::net::Client;
+use kvstore_testkit::search;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    block_on, number,
+    block_on,
     run::{Run, TIMEOUT, directory},
 };
 
@@ -31,9 +32,9 @@ async fn kill_during_checkpoints(run: &mut Run, seed: u64, kills: u64) -> Result
 #[test]
 fn wal_with_fjall_survives_kills_during_checkpoints() {
     block_on(async {
-        let seed = number("KVSTORE_CHAOS_SEED", 1);
+        let seed = search::seed(1);
         let mut run = Run::start("wal_with_fjall", seed, directory()).await;
-        let outcome = kill_during_checkpoints(&mut run, seed, number("KVSTORE_CHAOS_SECONDS", 8)).await;
+        let outcome = kill_during_checkpoints(&mut run, seed, search::length(8)).await;
         run.finish(outcome).await;
     });
 }

@@ -3,11 +3,7 @@
 //! conserve money, a lock must have one holder, and each job must go to one worker. At the end, every node
 //! must respond and hold the same state.
 //!
-//! | variable | default | meaning |
-//! |---|---|---|
-//! | `KVSTORE_CHAOS_SECONDS` | 8 | how long faults are injected in each run |
-//! | `KVSTORE_CHAOS_SEED` | one per storage engine | the first seed, which determines faults and requests |
-//! | `KVSTORE_CHAOS_SEEDS` | 1 | the number of consecutive seeds to run |
+//! `PAXOS_SEARCH` multiplies the duration of the faults, and `PAXOS_SEED` determines the faults and requests.
 
 #[cfg(feature = "wal")]
 mod changes;
@@ -22,14 +18,9 @@ mod run;
 
 use std::time::Duration;
 
-use run::Run;
+use kvstore_testkit::search;
 
-fn number(variable: &str, default: u64) -> u64 {
-    match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is '{text}', expected a number")),
-        Err(_) => default,
-    }
-}
+use run::Run;
 
 /// The runtime's threads must outlive the nodes, because a node exits when the thread that spawned it ends.
 fn block_on(scenario: impl Future<Output = ()>) {
@@ -38,18 +29,16 @@ fn block_on(scenario: impl Future<Output = ()>) {
 }
 
 fn chaos(storage: &str, default_seed: u64) {
-    let first = number("KVSTORE_CHAOS_SEED", default_seed);
-    let length = Duration::from_secs(number("KVSTORE_CHAOS_SECONDS", 8));
-    for seed in first..first + number("KVSTORE_CHAOS_SEEDS", 1) {
-        block_on(async {
-            let mut run = Run::start(storage, seed, run::directory()).await;
-            let outcome = match run.wait_until_serving().await {
-                Ok(()) => run.inject_faults(length).await,
-                Err(text) => Err(text),
-            };
-            run.finish(outcome).await;
-        });
-    }
+    let seed = search::seed(default_seed);
+    let length = Duration::from_secs(search::length(8));
+    block_on(async {
+        let mut run = Run::start(storage, seed, run::directory()).await;
+        let outcome = match run.wait_until_serving().await {
+            Ok(()) => run.inject_faults(length).await,
+            Err(text) => Err(text),
+        };
+        run.finish(outcome).await;
+    });
 }
 
 #[cfg(feature = "leveldb")]

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use kvstore_testkit::run;
+use kvstore_testkit::{run, search};
 use tokio::time::sleep;
 
 use crate::{
-    block_on, number,
+    block_on,
     run::{NODES, Run, TIMEOUT, directory},
 };
 
@@ -47,10 +47,9 @@ async fn replace_all(run: &mut Run, length: Duration) -> Result<(), String> {
 #[cfg(feature = "wal")]
 #[test]
 fn three_nodes_are_replaced_under_load_and_nothing_is_lost() {
-    let length = Duration::from_secs(number("KVSTORE_CHAOS_SECONDS", 4));
+    let length = Duration::from_secs(search::length(4));
     block_on(async {
-        let mut run =
-            Run::start_with_spares("wal", number("KVSTORE_CHAOS_SEED", 5), directory(), NODES).await;
+        let mut run = Run::start_with_spares("wal", search::seed(5), directory(), NODES).await;
         let outcome = replace_all(&mut run, length).await;
         run.finish(outcome).await;
     });

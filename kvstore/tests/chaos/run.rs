@@ -121,10 +121,11 @@ impl Run {
         let file = directory.keep().join("faults.txt");
         let written = std::fs::write(&file, format!("{}\n\n{text}\n", nemesis.fault_log.join("\n")));
         panic!(
-            "{storage}, seed {seed}: {text}\nkept: {} ({written:?})\nreproduce: KVSTORE_CHAOS_SEED={seed} \
-             KVSTORE_CHAOS_SECONDS={} cargo test -p kvstore --all-features --test chaos {storage}",
+            "{storage}, seed {seed}: {text}\nkept: {} ({written:?})\nreproduce: PAXOS_SEED={seed} \
+             PAXOS_SEARCH={} .ci/test {}",
             file.display(),
-            elapsed.as_secs(),
+            kvstore_testkit::search::factor(),
+            std::thread::current().name().unwrap_or_default(),
         );
     }
 }

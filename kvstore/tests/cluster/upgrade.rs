@@ -1,7 +1,6 @@
 //! Rolling upgrades and rollbacks between an earlier release and this one, under load.
 //!
-//! `KVSTORE_RELEASED` names the directory with the release binaries, which `.ci/releases` builds. The tests with
-//! `older_release` in their path need releases before the last one, and `.ci/run` leaves them to `.ci/full`.
+//! `KVSTORE_RELEASED` names the directory with the release binaries, which `.ci/helpers/releases` builds.
 
 use std::{
     path::{Path, PathBuf},
@@ -34,7 +33,7 @@ const LAST: &str = "458d6b5e";
 /// The binary of a release. Reports it as missing if `KVSTORE_RELEASED` is not set.
 fn released(release: &str) -> Option<PathBuf> {
     let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
-        missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/releases)");
+        missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
         return None;
     };
     let program = Path::new(&directory).join(format!("kvstore-{release}"));
@@ -343,6 +342,7 @@ fn types_in_both_releases(release: &str, storage: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
+#[ignore = ".ci/full older-releases"]
 fn an_upgrade_from_an_older_release_may_skip_others() {
     types_in_both_releases(SECOND, "wal");
 }
@@ -350,6 +350,7 @@ fn an_upgrade_from_an_older_release_may_skip_others() {
 /// Release 0.2.1 knows nothing of the cluster's identity, but must preserve it as a leader and in snapshots.
 #[cfg(feature = "wal")]
 #[test]
+#[ignore = ".ci/full older-releases"]
 fn a_cluster_with_an_older_release_acquires_an_identity_and_keeps_it_while_disks_are_replaced() {
     let Some(released) = released(THIRD) else {
         return;
@@ -441,6 +442,7 @@ fn each_catches_up_from_the_other_by_log_and_by_snapshot(release: &str) {
 
 #[cfg(feature = "wal")]
 #[test]
+#[ignore = ".ci/full older-releases"]
 fn no_shard_is_raised_while_any_node_runs_an_older_release() {
     let Some(released) = released(FIFTH) else { return };
     let (new, flags) = (Path::new(program()), ["--groups", "9", "--sharded", "--route", "redirect"]);
@@ -494,6 +496,7 @@ fn catching_up_works_with_the_last_release() {
 
 #[cfg(feature = "wal")]
 #[test]
+#[ignore = ".ci/full older-releases"]
 fn catching_up_works_with_an_older_release() {
     each_catches_up_from_the_other_by_log_and_by_snapshot(THIRD);
     each_catches_up_from_the_other_by_log_and_by_snapshot(FOURTH);
@@ -512,6 +515,7 @@ macro_rules! with_storage {
             }
 
             #[test]
+            #[ignore = ".ci/full older-releases"]
             fn all_types_survive_an_upgrade_from_an_older_release_and_a_rollback() {
                 types_in_both_releases(THIRD, $feature);
                 types_in_both_releases(FOURTH, $feature);
@@ -519,11 +523,13 @@ macro_rules! with_storage {
             }
 
             #[test]
+            #[ignore = ".ci/full older-releases"]
             fn an_older_release_is_upgraded_under_load() {
                 upgraded_under_load($feature);
             }
 
             #[test]
+            #[ignore = ".ci/full older-releases"]
             fn an_older_release_is_restored_under_load() {
                 rolled_back_under_load($feature);
             }

@@ -74,10 +74,10 @@ const FOREIGN_FLAGS: [&str; 16] = [
 fn every_flag_in_the_manual_exists() {
     let kvstore = Path::new(env!("CARGO_BIN_EXE_kvstore"));
     // Completions list the flags of all subcommands.
-    let programs = [kvstore.to_owned(), kvstore.with_file_name("examples/orders")];
+    let programs = [kvstore.to_owned(), kvstore_testkit::example("paxos-server", "orders")];
     let completions = programs.map(|program| {
         let output = Command::new(&program).args(["completions", "bash"]).output();
-        output.unwrap_or_else(|error| panic!("{program:?}: {error}; run `.ci/test`, which builds it")).stdout
+        output.unwrap_or_else(|error| panic!("{program:?}: {error}")).stdout
     });
     let completions = String::from_utf8(completions.concat()).expect("a shell script");
     let known: Vec<_> = completions

@@ -100,14 +100,6 @@ fn invalid_flags_are_named_in_the_error() {
     assert!(lines[0].contains("--cluster"), "{lines:?}");
 }
 
-#[cfg(not(feature = "sqlite"))]
-#[test]
-fn a_storage_engine_that_is_not_built_in_names_its_feature() {
-    Flags::new()
-        .with("--storage", "sqlite")
-        .refused(2, &["sqlite is not built into this program", "--features sqlite"]);
-}
-
 #[test]
 fn ports_in_use_are_named_in_the_error() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -21,6 +21,7 @@ fn http_status(port: u16, path: &str, login: Option<&str>) -> u16 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_user_is_replicated_to_all_nodes_and_its_permissions_are_enforced() {
     let cluster = Cluster::start(3, &["--storage", "wal", "--groups", "2"]);
     let mut admin = cluster.connect(1);
@@ -153,6 +154,7 @@ fn deleting_a_user_closes_its_idle_connections_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_majority_still_requires_the_password_and_suggests_a_remedy() {
     let mut cluster = Cluster::start(3, &["--storage", "wal"]);
     let mut admin = cluster.connect(1);

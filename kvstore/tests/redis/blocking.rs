@@ -44,6 +44,7 @@ fn strings(value: RedisResult<Value>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_push_on_one_node_wakes_clients_on_another_in_fifo_order() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
@@ -95,6 +96,7 @@ fn a_client_blocked_on_several_keys_gets_what_earlier_clients_leave() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_can_block_on_sorted_sets_and_streams() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);
@@ -147,6 +149,7 @@ fn a_value_of_another_type_does_not_unblock_xread() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_push_that_races_with_a_blocking_pop_is_never_missed() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut producer = cluster.connect(1);
@@ -268,6 +271,7 @@ fn a_blocked_command_ends_on_timeout_or_client_unblock() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocked_clients_add_no_log_entries_and_pop_nothing_after_disconnecting() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let mut client = cluster.connect(1);

@@ -49,6 +49,7 @@ fn the_commands_of_clients_that_leave_during_a_pause_do_not_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wait_counts_both_replicas_on_every_node_and_ends_with_its_client() {
     let mut cluster = Cluster::start(3, &["--storage", "memory", "--groups", "3"]);
     for node in 1..=3 {

@@ -75,6 +75,7 @@ fn a_key_expires_when_the_groups_clock_reaches_its_expiry_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restored_replicas_remove_expired_keys_in_the_same_order() {
     let mut machine = machine();
     for key in 0..2_500 {

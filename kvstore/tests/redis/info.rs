@@ -23,6 +23,7 @@ fn hits_and_misses(client: &mut Client, lines: &str) -> [String; 2] {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn reads_count_hits_and_misses_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -40,6 +41,7 @@ fn reads_count_hits_and_misses_as_in_redis() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn calls_and_errors_are_counted_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -101,6 +103,7 @@ fn resetstat_resets_info_but_not_the_metrics() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn client_list_has_the_fields_and_states_of_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);

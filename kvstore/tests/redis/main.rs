@@ -32,6 +32,7 @@ mod commands;
 mod connections;
 mod differential;
 mod expiry;
+mod failover;
 mod info;
 mod one_server;
 mod pipelines;

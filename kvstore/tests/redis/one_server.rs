@@ -43,6 +43,7 @@ fn start_with_election_timeout(timeout: &str) -> (Cluster, [Client; 3]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_counts_a_subscription_as_soon_as_it_is_confirmed() {
     let (cluster, _subscribers) = start();
     let [mut first, mut second, mut observer] = [1, 2, 3].map(|node| connect(&cluster, node));
@@ -71,6 +72,7 @@ fn every_node_counts_a_subscription_as_soon_as_it_is_confirmed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_follow_nodes_that_freeze_die_and_restart() {
     let (mut cluster, _subscribers) = start();
     let (mut observer, mut many) = (connect(&cluster, 1), connect(&cluster, 2));
@@ -91,6 +93,7 @@ fn counts_follow_nodes_that_freeze_die_and_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
     let (cluster, _subscribers) = start();
     let [mut admin, mut worker, mut writer] = [1, 2, 3].map(|node| connect(&cluster, node));
@@ -118,6 +121,7 @@ fn clients_of_other_nodes_can_be_listed_unblocked_paused_and_killed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_address_that_matches_clients_of_two_nodes_kills_neither() {
     let (cluster, _subscribers) = start();
     let (mut address, mut connections) = ("127.0.0.1:0".parse().unwrap(), Vec::new());
@@ -181,6 +185,7 @@ fn a_write_pause_delays_only_what_may_write_and_counts_its_clients_as_blocked() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_skips_a_node_that_restarts_before_it_answers() {
     // The node must be back before it is considered down.
     let (mut cluster, _subscribers) = start_with_election_timeout("5s");
@@ -213,6 +218,7 @@ fn the_write_of_a_client_that_is_killed_during_a_pause_is_not_executed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settings_users_and_scripts_are_in_effect_on_all_nodes_when_the_command_returns() {
     let (cluster, _subscribers) = start();
     let [mut admin, mut other] = [1, 3].map(|node| connect(&cluster, node));
@@ -231,6 +237,7 @@ fn settings_users_and_scripts_are_in_effect_on_all_nodes_when_the_command_return
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalidations_are_redirected_across_nodes_until_one_end_is_gone() {
     let (mut cluster, _subscribers) = start();
     let [mut reader, mut listener, mut writer] = [1, 2, 3].map(|node| connect(&cluster, node));

@@ -56,6 +56,7 @@ fn mixes(key: &str, rounds: usize) -> Vec<Vec<Step>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_mixed_pipeline_costs_one_commit_on_the_leader_and_on_a_follower() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let leader = cluster.leader();
@@ -79,6 +80,7 @@ fn a_mixed_pipeline_costs_one_commit_on_the_leader_and_on_a_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelines_keep_their_order_across_groups_and_batches() {
     let cluster = Cluster::start(1, &["--storage", "memory", "--groups", "4"]);
     let mut client = Client::of_node(cluster.resp[0]);

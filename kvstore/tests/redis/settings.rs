@@ -19,6 +19,7 @@ fn wait_for_value(cluster: &Cluster, node: usize, name: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_setting_overrides_the_flags_of_all_nodes_until_it_is_reset() {
     let mut cluster = Cluster::start(3, &["--max-memory", "1gb"]);
     let mut client = Client::of_node(cluster.resp[0]);
@@ -78,6 +79,7 @@ fn a_password_file_that_the_stored_password_overrides_is_reported() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn values_are_parsed_and_reported_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);

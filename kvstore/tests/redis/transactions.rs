@@ -22,6 +22,7 @@ fn ask_text(client: &mut Connection, command: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_is_atomic() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
@@ -82,6 +83,7 @@ fn a_transaction_is_atomic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_uses_its_selected_database() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "2"]);
     let (mut client, mut other) = (cluster.connect(1), cluster.connect(2));
@@ -137,6 +139,7 @@ fn unwatch_releases_the_watch_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_may_have_more_than_65_536_commands() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut transaction = pipe();
@@ -163,6 +166,7 @@ fn with_an_outage_between(cluster: &mut Cluster, first: &str, later: &[&str]) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_never_run_after_a_rejected_multi_select_auth_or_watch() {
     let mut cluster = Cluster::start(
         2,

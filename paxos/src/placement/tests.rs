@@ -1,6 +1,8 @@
 //! The map and the planner, without any node.
 
-use std::{collections::BTreeSet, format, ops::Range, time::Duration, vec::Vec};
+use std::{collections::BTreeSet, format, time::Duration, vec::Vec};
+
+use paxos_testkit::search;
 
 use super::{
     map::Map,
@@ -14,10 +16,6 @@ use crate::{
 };
 
 const GROUP: GroupId = GroupId(1);
-
-fn seeds(default: u64) -> Range<u64> {
-    0..std::env::var("PAXOS_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
-}
 
 /// A map, with every record that it has accepted.
 #[derive(Default)]
@@ -89,8 +87,9 @@ impl History {
 }
 
 #[test]
+#[ignore = "slow"]
 fn growth_balances_the_nodes_and_moves_little_more_than_the_shares_of_the_new_ones() {
-    for seed in seeds(2) {
+    for seed in search::seeds(0..2) {
         let mut random = fastrand::Rng::with_seed(seed);
         let (groups, mut nodes) = (random.u32(16..=64), 3);
         let mut history = History::new(groups, 1);
@@ -173,8 +172,9 @@ fn skewed(random: &mut fastrand::Rng, groups: u32) -> Vec<(GroupId, u64)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn skewed_sizes_are_balanced_and_their_fluctuation_does_not_keep_replicas_moving() {
-    for seed in seeds(5) {
+    for seed in search::seeds(0..5) {
         let mut random = fastrand::Rng::with_seed(seed);
         let (groups, nodes) = (random.u32(12..=48), random.u64(4..=12));
         let (mut history, sizes) = (History::new(groups, 1), skewed(&mut random, groups));

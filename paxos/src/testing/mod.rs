@@ -5,6 +5,7 @@ mod contexts;
 pub mod database;
 pub mod linearizability;
 mod random;
+mod search;
 pub mod sim;
 pub mod snapshots;
 pub mod state_machine;

@@ -257,6 +257,7 @@ fn slots_that_overflow_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_strategy_generates_every_message_kind() {
     let is_known = |kind: &u8| {
         let mut frame = encoded(heartbeat())[..PREFIX_BYTES].to_vec();
@@ -272,6 +273,8 @@ fn the_strategy_generates_every_message_kind() {
 }
 
 proptest! {
+    #![proptest_config(paxos_testkit::search::cases(256))]
+
     #[test]
     fn every_message_round_trips(
         cluster: u64, from: u64, storage: u64, group: u32, message in any_message(),

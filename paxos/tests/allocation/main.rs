@@ -67,7 +67,7 @@ fn sealed_record(kind: [u8; 2], body: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(paxos_testkit::search::cases(256))]
 
     #[test]
     fn frames_with_valid_checksums_stay_within_the_budget(kind in 0_u8..64, fields in claims()) {

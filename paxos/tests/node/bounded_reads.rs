@@ -14,6 +14,7 @@ async fn read(group: &Group) -> Result<bytes::Bytes, ReadError> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_learner_reads_locally_and_sees_its_own_writes() {
     let mut cluster = Cluster::start().await;
     cluster.leader().await;

@@ -363,7 +363,7 @@ mod tests {
     /// The failure that a power loss reveals in a storage with `defect`, or `None` if the check was skipped.
     /// `test` is the name of the calling test.
     fn after_power_failures(defect: Defect, test: &str) -> Option<String> {
-        let this = [test, "--exact", "--nocapture", "--test-threads=1"];
+        let this = [test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"];
         let open = |directory: &Path, owner| OneFile::open(&directory.join("store"), owner, defect);
         kills_lose_nothing(&this, open).expect("the kernel still writes unsynced data after a kill");
         match power_failures_lose_nothing(&this, open) {
@@ -385,6 +385,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_storage_that_does_not_sync_its_directory_is_caught() {
         let test = "defective_storage::tests::a_storage_that_does_not_sync_its_directory_is_caught";
         if let Some(found) = after_power_failures(Defect::SyncsTheFileOnly, test) {
@@ -393,6 +394,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn simulated_clusters_on_the_correct_storage_lose_nothing() {
         assert_eq!(simulate(Defect::None, 3), None);
     }
@@ -404,6 +406,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn simulated_clusters_catch_a_storage_that_tears_batches() {
         let failure = simulate(Defect::DropsTheSecondGroupOfABatch, 20).expect("the loss is detected");
         assert_eq!(failure.violation.oracle, "I5", "{failure}");
@@ -417,6 +420,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn the_correct_storage_passes() {
         let report = run_all(|| OwnDirectory::new(Defect::None)).await;
         assert_eq!(report.failed, [], "{report}");

@@ -129,6 +129,7 @@ async fn a_stable_digest_quarantines_the_forked_member_until_it_is_rebuilt() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_minority_is_quarantined_whichever_node_leads() {
     for odd in 0..3 {
         let mut shops = Shops::<true>::default();
@@ -150,6 +151,7 @@ async fn without_a_majority_no_node_is_quarantined() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn equal_replicas_are_compared_under_load_and_on_request_but_not_while_idle() {
     let mut shops = Shops::<true>::default();
     let groups = shops.bootstrap([0; 3]).await;

@@ -334,6 +334,7 @@ async fn the_scrubber_finds_and_repairs_damage_in_unread_entries() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn without_the_scrubber_damage_in_unread_entries_remains() {
     let config = Config { scrub_bytes_per_second: 0, scrub_interval: Duration::from_mins(1), ..config() };
     let (cluster, victim) = with_unnoticed_damage(config).await;
@@ -342,6 +343,7 @@ async fn without_the_scrubber_damage_in_unread_entries_remains() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_scrubber_respects_its_rate_limit() {
     let config =
         Config { scrub_bytes_per_second: 10_000, scrub_interval: Duration::from_mins(1), ..config() };

@@ -34,6 +34,7 @@ async fn quiesced(cluster: &Cluster) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn idle_groups_send_nothing_and_wake_on_demand() {
     let cluster = with_two_groups(config()).await;
     cluster.group(1).propose(text("a")).await.unwrap();

@@ -9,6 +9,7 @@ use std::{
 };
 
 use paxos::{Change, GroupIdentity, Node, NodeId, Slot, node::Config, transport::Peer};
+use paxos_testkit::search;
 use tokio::time::sleep;
 
 use crate::{
@@ -100,8 +101,9 @@ async fn a_group_without_an_identity_acquires_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_second_bootstrap_stays_apart_from_the_first_and_both_report_it() {
-    for seed in 0..10 {
+    for seed in search::seeds(0..10) {
         let (mut cluster, identity) = with_data(Config { seed: Some(seed), ..config() }).await;
         cluster.crash(2).await;
         cluster.crash(3).await;
@@ -156,8 +158,9 @@ async fn an_empty_node_at_a_reused_address_hears_nothing_from_the_cluster_that_d
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_empty_majority_does_not_bootstrap_while_a_member_with_data_is_up() {
-    for seed in 0..20 {
+    for seed in search::seeds(0..20) {
         let (mut cluster, identity) = with_data(Config { seed: Some(seed), ..config() }).await;
         for node in [1, 2] {
             wipe(&mut cluster, node).await;
@@ -204,6 +207,7 @@ async fn a_strict_node_joins_only_the_cluster_that_its_discovery_finds() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_member_that_is_up_without_the_group_delays_only_a_strict_bootstrap() {
     for is_strict in [false, true] {
         let network = Network::default();

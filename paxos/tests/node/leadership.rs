@@ -256,6 +256,7 @@ mod balance {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow"]
     async fn leaders_of_many_groups_are_balanced_across_nodes_and_stay_put() {
         let mut config = config();
         config.replica.balance_leaders = true;

@@ -3,12 +3,10 @@
 //! Unless they need several threads, tests run on a paused clock: timeouts take no real time, and results do
 //! not depend on the speed of the machine.
 
-#[cfg(feature = "testing")]
 mod announcements;
 mod bounded_reads;
 mod broadcasts;
 mod cluster;
-#[cfg(feature = "testing")]
 mod defective_storage;
 mod digests;
 mod discovery;
@@ -32,9 +30,7 @@ mod relays;
 mod router;
 mod running;
 #[cfg(unix)]
-#[cfg(feature = "testing")]
 mod session_client;
-#[cfg(feature = "testing")]
 mod snapshot_stores;
 mod snapshots;
 mod storm;

@@ -132,6 +132,7 @@ impl Outcomes {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_slow_disk_under_tenfold_overload_keeps_its_throughput_its_leader_and_a_bounded_queue() {
     let mut config = config();
     config.target_delay = Duration::from_millis(500);
@@ -166,6 +167,7 @@ async fn a_slow_disk_under_tenfold_overload_keeps_its_throughput_its_leader_and_
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_command_that_cannot_meet_its_deadline_is_rejected_immediately() {
     let cluster = Cluster::start().await;
     let group = cluster.group(cluster.leader().await);

@@ -202,6 +202,7 @@ fn the_suite_detects_faulty_stores() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn files_are_durable() {
     check_durable("snapshot_stores::files_are_durable", |path| FileSnapshots::open(path));
 }

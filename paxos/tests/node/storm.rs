@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use paxos::{ProposeError, node::Config};
+use paxos_testkit::search;
 
 use crate::{
     cluster::{Cluster, config, text},
@@ -104,13 +105,12 @@ impl Random {
     }
 }
 
-/// `PAXOS_NODE_SEEDS` sets the number of seeds (default 20).
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reported_outcomes_are_true_under_random_faults() {
-    let seeds = std::env::var("PAXOS_NODE_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20);
     let mut installed = 0;
-    for seed in 0..seeds {
+    for seed in search::seeds(0..20) {
         installed += storm(seed).await;
     }
-    assert!(seeds < 20 || installed > 0, "no run installed a peer's snapshot");
+    assert!(installed > 0, "no run installed a peer's snapshot");
 }

@@ -48,6 +48,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn forgotten_votes_form_no_quorum_with_a_stale_voter() {
     for choices in 0..64 {
         let [has_snapshots, is_stored, restarts, adds, is_repeated, has_identity] =

@@ -1,5 +1,4 @@
 //! The protocol and placement on virtual time: scenarios, golden traces, model checking, simulation, and formats.
-#![cfg(feature = "testing")]
 
 mod golden;
 mod model;

@@ -61,6 +61,8 @@ fn is_refused(records: Records, group: GroupId, slot: Slot, bytes: &Bytes) -> bo
 }
 
 proptest! {
+    #![proptest_config(paxos_testkit::search::cases(256))]
+
     #[test]
     fn an_entry_record_round_trips(group: u32, slot: u64, accepted in accepted()) {
         let records = Records::new(IDENTITY);

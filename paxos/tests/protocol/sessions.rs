@@ -1,7 +1,5 @@
 //! Checks the session layer against a reference model, under random retries, reordering, batching and
 //! snapshots.
-//!
-//! `PROPTEST_CASES` sets the number of cases.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -177,6 +175,8 @@ struct Model {
 }
 
 proptest! {
+    #![proptest_config(paxos_testkit::search::cases(256))]
+
     #[test]
     fn a_call_has_one_effect_and_one_reply(events in events(3, 25), cuts in vec((1..9_usize, any::<bool>()), 1..40)) {
         let limits = Limits { max_window: 8, ..Limits::default() };

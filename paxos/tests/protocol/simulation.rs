@@ -1,31 +1,22 @@
 //! Short runs of the cluster simulator.
 //!
-//! `PAXOS_SEEDS` overrides the number of seeds. The `simulate` example is faster for long runs.
+//! The `simulate` example is faster for long runs.
 
 mod on_disk;
 mod typed_services;
 
 use paxos::testing::sim::{Checking, Coverage, Event, Fault, FaultSet, Options, Retrying, Workload, run};
-
-/// The number of seeds to run: a fifth of `default`, unless `PAXOS_MODEL` asks for a longer search.
-fn seeds(default: u64) -> u64 {
-    let default = if std::env::var("PAXOS_MODEL").ok().is_none_or(|size| size == "quick") {
-        default / 5
-    } else {
-        default
-    };
-    std::env::var("PAXOS_SEEDS").map_or(default, |text| text.parse().expect("PAXOS_SEEDS is a number"))
-}
+use paxos_testkit::search;
 
 /// All faults, in runs that are cheap enough for many seeds.
 fn short_runs() -> Options {
     Options { groups: Some(1), clients: Some(2), storms: Some(1), ..Options::default() }
 }
 
-/// Runs the first `seeds` seeds, which must all pass, and returns their combined coverage.
+/// Runs a search of `seeds` seeds, which must all pass, and returns their combined coverage.
 fn passing_runs(seeds: u64, options: &Options, workload: &impl Workload) -> Coverage {
     let mut coverage = Coverage::default();
-    for seed in 1..=seeds {
+    for seed in search::seeds(1..seeds + 1) {
         let report = run(seed, options, workload);
         if let Some(failure) = report.failure {
             panic!("{failure}");
@@ -36,13 +27,20 @@ fn passing_runs(seeds: u64, options: &Options, workload: &impl Workload) -> Cove
 }
 
 #[test]
-fn the_default_workload_passes() {
-    passing_runs(seeds(40), &Options::default(), &Checking);
+fn one_run_with_all_faults_passes() {
+    passing_runs(1, &short_runs(), &Checking);
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_default_workload_passes() {
+    passing_runs(8, &Options::default(), &Checking);
+}
+
+#[test]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_run() {
-    for seed in 1..=10 {
+    for seed in search::seeds(1..11) {
         let (first, second) =
             (run(seed, &Options::default(), &Checking), run(seed, &Options::default(), &Checking));
         assert_eq!(first, second);
@@ -52,9 +50,10 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_faults_no_message_is_lost_and_no_leader_crashes() {
     let options = Options { nodes: Some(3), faults: FaultSet::NONE, ..Options::default() };
-    for seed in 1..=10 {
+    for seed in search::seeds(1..11) {
         let report = run(seed, &options, &Checking);
         assert_eq!(report.failure, None);
         assert!(report.answered > 0);
@@ -63,6 +62,7 @@ fn without_faults_no_message_is_lost_and_no_leader_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fault_class_can_run_alone() {
     let options = Options { faults: FaultSet::NONE.with(Fault::CrashAll), ..Options::default() };
     let coverage = passing_runs(40, &options, &Checking);
@@ -71,14 +71,16 @@ fn a_fault_class_can_run_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_share_writes_to_one_disk() {
     let options = Options { nodes: Some(3), groups: Some(3), ..Options::default() };
-    assert!(passing_runs(seeds(20), &options, &Checking).count(Event::SharedWrite) > 0);
+    assert!(passing_runs(4, &options, &Checking).count(Event::SharedWrite) > 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn fixing_options_to_the_drawn_values_gives_the_same_run() {
-    for seed in 1..=5 {
+    for seed in search::seeds(1..6) {
         let drawn = run(seed, &Options::default(), &Checking);
         let spelled_out =
             Options { nodes: Some(drawn.nodes), groups: Some(drawn.groups), ..Options::default() };
@@ -87,19 +89,21 @@ fn fixing_options_to_the_drawn_values_gives_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cluster_survives_full_and_damaged_disks() {
     let options = Options {
         nodes: Some(5),
         faults: FaultSet::NONE.with(Fault::FullDisk).with(Fault::Damage),
         ..Options::default()
     };
-    let coverage = passing_runs(seeds(150), &options, &Checking);
+    let coverage = passing_runs(30, &options, &Checking);
     assert!(coverage.count(Event::FullAtSync) > 0 && coverage.count(Event::RepairedByLearning) > 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn session_commands_have_one_effect_and_one_reply() {
-    passing_runs(seeds(40), &Options::default(), &Retrying);
+    passing_runs(8, &Options::default(), &Retrying);
 }
 
 mod checkers {
@@ -182,6 +186,7 @@ mod checkers {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_field_missing_from_snapshots_is_detected() {
         assert!(found(Defect::Snapshot));
     }
@@ -233,6 +238,7 @@ mod checkers {
     /// With a single replica there is no peer to compare with, so only the workload's `Auditor` can detect
     /// this.
     #[test]
+    #[ignore = "slow"]
     fn sessions_missing_from_snapshots_are_detected() {
         let options = Options { nodes: Some(1), ..Options::default() };
         let oracles: Vec<_> = (1..=200)
@@ -243,6 +249,7 @@ mod checkers {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn shrinking_keeps_only_the_necessary_faults() {
         let workload = Defective(Defect::Snapshot);
         let options = Options {

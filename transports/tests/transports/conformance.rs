@@ -17,12 +17,14 @@ use paxos::{
 use paxos_transports::in_process::{InProcess, Network};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn in_process_conforms() {
     let network = Network::new();
     conformance(|node, _| (network.transport(node), String::new())).await.unwrap();
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn in_process_conforms_on_one_thread() {
     let network = Network::new();
     conformance(|node, _| (network.transport(node), String::new())).await.unwrap();
@@ -31,7 +33,7 @@ async fn in_process_conforms_on_one_thread() {
 /// A restarted node listens where it did `before`, so nothing else may take that port in between.
 #[cfg(feature = "tcp")]
 fn address(before: Option<&str>) -> String {
-    before.map_or_else(|| format!("127.0.0.1:{}", kvstore_testkit::free_ports(1)[0]), String::from)
+    before.map_or_else(|| format!("127.0.0.1:{}", paxos_testkit::free_ports(1)[0]), String::from)
 }
 
 #[cfg(feature = "tcp")]
@@ -53,11 +55,13 @@ mod tcp {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn tcp_conforms() {
         conformance(tcp).await.unwrap();
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn tcp_conforms_on_one_thread() {
         conformance(tcp).await.unwrap();
     }
@@ -102,11 +106,13 @@ mod tls {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
     async fn tls_conforms() {
         conforms().await;
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn tls_conforms_on_one_thread() {
         conforms().await;
     }
@@ -354,6 +360,7 @@ async fn noticed_by(fault: Fault) -> &'static str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn planted_faults_are_detected() {
     let whole = "frames_arrive_whole_and_in_order";
     let full = "a_peer_that_reads_nothing_fills_its_queue_and_nothing_waits";

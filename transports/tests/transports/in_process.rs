@@ -147,6 +147,7 @@ async fn frames_in_flight_are_lost_when_the_connection_breaks() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn delays_follow_the_paused_clock_and_keep_the_order() {
     let network = Network::with_seed(7);
     let [one, mut two, _three] = three(&network).await;

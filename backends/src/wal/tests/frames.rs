@@ -49,6 +49,8 @@ fn decoded(frame: &Frame) -> Changes {
 }
 
 proptest! {
+    #![proptest_config(paxos_testkit::search::cases(256))]
+
     #[test]
     fn frames_round_trip(changes in changes(), at in 0..3_usize) {
         let frames = Frames::new(Identity::default());

@@ -72,6 +72,7 @@ async fn a_log_of_one_segment_shrinks_after_a_trim_of_many_slots() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn shrinking_ends_although_the_group_records_exceed_the_limit() {
     let mut fixture = Fixture::new(64 << 20);
     let (mut wal, _) = fixture.open().await.expect("a new store");
@@ -92,6 +93,7 @@ async fn a_busy_log_keeps_its_files() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_disk_that_fails_while_the_log_shrinks_loses_nothing() {
     let original = Fixture::bloated(1, 30).await;
     for call in 0.. {

@@ -7,10 +7,11 @@ use paxos_backends::sql::{
     self, Options,
     sqlx::{Connection, SqliteConnection},
 };
+use paxos_testkit::search;
 use tempfile::TempDir;
 
 use super::sql::{Replica, Step, TABLE, command, insert, rows, run, sqlite};
-use crate::support::{amount, block_on};
+use crate::support::block_on;
 
 const CHECKSUMS: &str = "db-tmp/checksums";
 const FILL: &str = "INSERT INTO t VALUES (0, printf('%20000s', 'needle'))";
@@ -91,8 +92,8 @@ fn no_flipped_bit_changes_the_state_or_an_answer() {
     let all = "SELECT k || v FROM t; SELECT v FROM t WHERE k = 2";
     let bytes = fs::read(replica.path("db")).unwrap();
     let mut bits: Vec<_> = (0..8 * bytes.len()).filter(|bit| bytes[bit / 8] != 0).collect();
-    fastrand::Rng::with_seed(0).shuffle(&mut bits);
-    bits.truncate(amount("FLIPPED_BITS", 100));
+    fastrand::Rng::with_seed(search::seed(0)).shuffle(&mut bits);
+    bits.truncate(search::length(100) as usize);
     // The row of `paxos_state` ends the second page.
     for bit in bits.into_iter().chain((8 * (8192 - 20)..8 * 8192).step_by(3)) {
         let Ok(damaged) = after_kill(&replica, |it| flip(&it.join("db"), bit)) else { continue };
@@ -229,9 +230,10 @@ fn another_program_may_write_to_an_empty_wal_and_empty_it_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_sequence_of_writes_restarts_and_other_programs_is_taken_for_damage() {
-    for seed in 0..amount("PAXOS_SEEDS", 4) {
-        let mut random = fastrand::Rng::with_seed(seed as u64);
+    for seed in search::seeds(0..4) {
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut replica = filled();
         for _ in 0..60 {
             let (key, bytes) = (random.u8(1..9), random.u32(..30_000));

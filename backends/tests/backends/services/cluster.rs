@@ -191,6 +191,7 @@ async fn imported_state_is_rejected_without_a_bootstrap<M: Counter>() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn sqlite_members_get_the_imported_state_and_heal_after_losing_their_log_or_database() {
     members_get_the_imported_state_and_heal_after_losing_their_log_or_database::<SqlMachine<Shell>>().await;
 }

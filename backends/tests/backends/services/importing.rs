@@ -64,6 +64,7 @@ fn a_migration_fails_only_for_the_orphans_that_it_adds() {
 
 #[cfg(unix)]
 #[test]
+#[ignore = "needs tools"]
 fn orphans_that_release_0_2_1_imported_fail_its_migrations_but_not_timed_ones() {
     let released = super::orders::released("orphan");
     let (machine, _) = sql::open::<Shell>(released.path(1).join("orders.db"), Options::default()).unwrap();

@@ -171,6 +171,7 @@ fn fingerprints_ignore_batching_and_layout_and_name_the_table_that_differs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_is_rebuilt_from_the_intact_peer_and_the_replicas_can_be_compared() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     assert_eq!(orders(&["order", &cluster.address_list(), "nails", "2"]).as_deref(), Ok("3"));

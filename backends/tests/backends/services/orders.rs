@@ -1,6 +1,6 @@
 //! Runs `sql_console` as a cluster of three processes.
 //!
-//! `PAXOS_CHAOS_ROUNDS` sets how many times each fault is injected (default 1). `PAXOS_CHAOS_SEED` determines
+//! `PAXOS_SEARCH` sets how many times each fault is injected (default 1). `PAXOS_SEED` determines
 //! the order of the faults and the nodes that they hit.
 
 use std::{
@@ -16,7 +16,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_testkit::signal;
 use paxos::{
     ClusterId, FileSnapshots, GroupId, Node, NodeId, ProposeError, Read,
     service::Machine,
@@ -28,6 +27,7 @@ use paxos_backends::{
     Wal,
     sql::{self, Error, Outcome, SqlService, Transaction, sqlx},
 };
+use paxos_testkit::{search, signal};
 use paxos_transports::{
     Network,
     client::{Client, ClientConfig, TypedClient},
@@ -42,9 +42,7 @@ const ITEMS: [&str; 2] = ["nails", "screws"];
 const INITIAL_STOCK: i64 = 5;
 
 pub(super) fn program(args: &[&str]) -> Command {
-    let path = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/sql_console");
-    assert!(path.exists(), "run `cargo build -p paxos-backends --all-features --example sql_console` first");
-    let mut command = Command::new(path);
+    let mut command = Command::new(paxos_testkit::example("paxos-backends", "sql_console"));
     command.args(args);
     command
 }
@@ -74,6 +72,7 @@ async fn propose_migration(nodes: &str, script: &str) -> Result<Bytes, SessionEr
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     let (second, first) = (cluster.addresses[&1].clone(), cluster.addresses[&2].clone());
@@ -100,6 +99,7 @@ fn a_second_bootstrap_on_a_new_disk_is_reported_and_does_not_touch_the_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_existing_file_is_replicated_backed_up_and_restored() {
     let mut cluster = Cluster::bootstrap(program, existing_file);
     let nodes = cluster.address_list();
@@ -178,6 +178,7 @@ impl SqlService for Released {
 
 /// `sql_console` would raise its version at once, which changes the digest.
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
     let cluster = released("shop");
     let (data, owner) = (cluster.path(1), Owner { cluster: ClusterId::from_name("orders"), node: NodeId(1) });
@@ -200,6 +201,7 @@ async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_service_opens_a_directory_of_release_0_2_1() {
     let mut cluster = released("shop");
     cluster.start("serve", 1);
@@ -326,11 +328,11 @@ async fn client(nodes: String, item: &str, load: Arc<Load>) -> Vec<Operation<i64
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_service_survives_kills_pauses_wiped_disks_and_member_replacement() {
-    let variable = |name| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let seed = variable("PAXOS_CHAOS_SEED").unwrap_or_else(|| fastrand::u64(..));
+    let seed = search::seed(fastrand::u32(..).into());
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut faults = FAULTS.repeat(variable("PAXOS_CHAOS_ROUNDS").unwrap_or(1) as usize);
+    let mut faults = FAULTS.repeat(search::length(1) as usize);
     random.shuffle(&mut faults);
 
     let mut cluster = Cluster::bootstrap(program, existing_file);

@@ -5,7 +5,7 @@ use paxos_backends::sql::sqlx::{Connection, SqliteConnection};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::sql::{Replica, command, rows, run};
-use crate::support::{amount, block_on};
+use crate::support::block_on;
 
 const TABLES: [&str; 3] = ["a", "b", "c"];
 const DUMP: &str = "
@@ -100,9 +100,10 @@ async fn in_transaction(plain: &mut SqliteConnection, statements: &[String]) -> 
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(amount("PROPTEST_CASES", 32) as u32))]
+    #![proptest_config(paxos_testkit::search::cases(32))]
 
     #[test]
+    #[ignore = "slow"]
     fn outcomes_and_rows_are_those_of_plain_sqlite_however_commands_are_batched(
         schema in schema(),
         batches in vec(vec(vec(statement(), 1..4), 1..10), 1..6),

@@ -10,13 +10,13 @@ use std::{
     thread,
 };
 
-use kvstore_testkit::{HOST, Processes, TIMEOUT, free_ports};
+use paxos_testkit::{HOST, Processes, TIMEOUT, free_ports};
 use tempfile::TempDir;
 
 /// Repeats `attempt` until it succeeds.
 #[track_caller]
 pub(super) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
-    kvstore_testkit::eventually("timed out", attempt)
+    paxos_testkit::eventually("timed out", attempt)
 }
 
 struct Console {

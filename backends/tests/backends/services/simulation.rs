@@ -1,5 +1,4 @@
-//! Runs both on-disk state machines (SQLite and LevelDB) in the simulator, on real files. `PAXOS_SEEDS` sets
-//! the number of runs.
+//! Runs both on-disk state machines (SQLite and LevelDB) in the simulator, on real files.
 
 use std::path::Path;
 
@@ -12,6 +11,7 @@ use paxos::{
     },
     typed::{encode_command, encode_query},
 };
+use paxos_testkit::search;
 
 use super::{
     leveldb::Counters,
@@ -46,9 +46,8 @@ impl<M: StateMachine> Workload for OnFiles<M> {
 }
 
 fn passes(workload: &impl Workload) {
-    let seeds = std::env::var("PAXOS_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
     let options = Options { nodes: Some(3), groups: Some(1), clients: Some(2), ..Options::default() };
-    for seed in 1..=seeds {
+    for seed in search::seeds(1..4) {
         let report = run(seed, &options, workload);
         if let Some(failure) = report.failure {
             panic!("{failure}");
@@ -58,6 +57,7 @@ fn passes(workload: &impl Workload) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_sqlite_adapter_passes_in_the_simulator() {
     passes(&OnFiles {
         open: sql::open,
@@ -73,6 +73,7 @@ fn the_sqlite_adapter_passes_in_the_simulator() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leveldb_machine_passes_in_the_simulator() {
     passes(&OnFiles {
         open: Counters::open,

@@ -544,6 +544,7 @@ pub(super) fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_i
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_temporary_directory_may_be_a_mount_point() {
     let (mut source, mut target) = (Replica::new(TABLE), Replica::new(TABLE));
     fs::remove_dir_all(target.path("db-tmp")).unwrap();
@@ -598,6 +599,7 @@ async fn a_long_query_is_interrupted_before_the_wal_outgrows_its_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_wal_is_checkpointed_and_reused_under_constant_writes() {
     let mut replica = Replica::new(TABLE);
     for key in 0..100 {

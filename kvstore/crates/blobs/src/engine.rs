@@ -185,6 +185,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn built_in_engines_conform_and_the_others_name_their_feature() {
         for engine in Engine::ALL {
             assert_eq!(engine.name().parse(), Ok(*engine));

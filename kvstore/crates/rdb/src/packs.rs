@@ -156,6 +156,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn arbitrary_bytes_never_cause_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = listpack(&bytes, Dialect::Redis);

@@ -153,6 +153,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn arbitrary_input_never_panics(bytes in "[*$%_:+\\-0-9\r\na]{0,100}", noise: Vec<u8>) {
             let _ = Value::take(&mut BytesMut::from(bytes.as_bytes()));

@@ -115,6 +115,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(kvstore_testkit::search::cases(256))]
+
         #[test]
         fn messages_round_trip_and_anything_else_is_skipped(
             is_sharded: bool,

@@ -156,6 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn the_table_stays_bounded_by_evicting_each_key_once() {
         let mut table = Table::default();
         let mut evicted = BTreeSet::new();

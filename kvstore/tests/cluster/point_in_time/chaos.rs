@@ -1,11 +1,9 @@
 //! Under failovers, store outages and damage, a restore gives the digests that the nodes had, or a clear error.
-//!
-//! `KVSTORE_CHAOS_SEED` selects the faults, and `KVSTORE_RESTORE_ROUNDS` (default 2) how many there are.
 
 use std::{collections::BTreeSet, fs, thread, time::Duration};
 
 use fastrand::Rng;
-use kvstore_testkit::{Cluster, eventually, signal};
+use kvstore_testkit::{Cluster, eventually, search, signal};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
@@ -108,8 +106,8 @@ impl Run {
 
 #[test]
 fn restores_to_random_slots_give_the_recorded_digests_or_a_clear_error() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let (seed, rounds) = (number("KVSTORE_CHAOS_SEED", 1), number("KVSTORE_RESTORE_ROUNDS", 2));
+    let seed = search::seed(1);
+    let rounds = search::length(2);
     let archive = Archive::new();
     let flags = ["--groups=2", "--archive-base-interval=2s", "--snapshot-entries=20", "--snapshot-tail=5"];
     let cluster = archive.cluster(3, &flags);

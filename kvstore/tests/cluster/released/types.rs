@@ -155,7 +155,7 @@ fn a_backup_with_all_types_is_restored_intact() {
 }
 
 #[test]
-#[ignore = "regenerates the archives with the release's binary"]
+#[ignore = "not a test: regenerates the archives with the release's binary"]
 fn write_archives() {
     let directory =
         std::env::var_os("KVSTORE_RELEASED").expect("KVSTORE_RELEASED names the program's directory");

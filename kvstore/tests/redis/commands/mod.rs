@@ -87,6 +87,7 @@ fn a_read_only_script_delays_neither_writes_nor_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_serves_any_client() {
     let cluster = Cluster::start(3, &["--storage", "memory"]);
     for writer in 1..=3 {
@@ -338,6 +339,7 @@ fn http_reports_node_status(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cli_subcommands_work_against_any_node_and_exit_with_the_documented_codes() {
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);
     let endpoints = format!("127.0.0.1:1,{HOST}:{}", cluster.resp[2]);

@@ -20,6 +20,7 @@ fn scan(cluster: &Cluster, count: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_are_sharded_across_groups() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4"]);
     let mut client = cluster.connect(2);
@@ -70,6 +71,7 @@ fn masters(client: &mut Connection) -> Vec<(u16, u16, u16)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_clients_find_the_leader_of_each_slot() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4", "--route", "redirect"]);
     let mut client = cluster.connect(1);

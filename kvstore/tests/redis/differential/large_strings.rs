@@ -1,7 +1,7 @@
 //! Strings of megabytes, up to the maximum size.
 
 use kvstore_testkit::{
-    Cluster, RedisServer,
+    Cluster, RedisServer, search,
     wire::{Client, Command, command},
 };
 
@@ -35,8 +35,9 @@ fn compare(commands: impl IntoIterator<Item = Command>) {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn random_commands_on_long_strings_get_the_same_replies_as_in_redis() {
-    let mut random = fastrand::Rng::with_seed(super::setting("AS_REDIS_SEED", 1));
+    let mut random = fastrand::Rng::with_seed(search::seed(1));
     let random_command = |_| {
         let [key, other] = [(); 2].map(|()| random.choice(["a", "b", "c"]).expect("a key"));
         // Offsets are close together, so that commands touch overlapping bytes.
@@ -67,6 +68,7 @@ fn random_commands_on_long_strings_get_the_same_replies_as_in_redis() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_string_grows_to_the_same_maximum_size_as_in_redis() {
     let lines = [
         "SETBIT k 4294967295 1",

@@ -61,6 +61,7 @@ fn copy_key(from: &mut Client, to: &mut Client, key: &[u8]) {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn dump_payloads_round_trip_with_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);

@@ -1,11 +1,8 @@
 //! An emulated ARM node in one cluster with native nodes.
 
-use kvstore_testkit::{Cluster, RedisServer, wire::Client};
+use kvstore_testkit::{Cluster, RedisServer, search, wire::Client};
 
-use super::{
-    compare::{self, Mode},
-    setting,
-};
+use super::compare::{self, Mode};
 
 /// Stores the bits of each operation on each pair of unusual numbers.
 const FLOATS: &str = r"
@@ -18,7 +15,7 @@ const FLOATS: &str = r"
     end end";
 
 #[test]
-#[ignore = "needs a build for ARM; run `.ci/full arm`"]
+#[ignore = ".ci/full arm"]
 fn arm_and_x86_nodes_agree_and_open_each_others_directories() {
     let Some(redis) = RedisServer::start() else { return };
     let program = std::env::var("KVSTORE_ARM").expect("KVSTORE_ARM is the path of the build for ARM");
@@ -32,8 +29,8 @@ fn arm_and_x86_nodes_agree_and_open_each_others_directories() {
             cluster.wrapper = emulator.to_vec();
             cluster.restart_with(node, &flags);
             let clients = [Client::of_redis(redis.connect()), Client::of_node(cluster.resp[node - 1])];
-            let seed = setting("AS_REDIS_SEED", 1) + backend.len() as u64;
-            let found = compare::run(clients, version, mode, seed, setting("AS_REDIS_COMMANDS", 2_000));
+            let seed = search::seed(1) + backend.len() as u64;
+            let found = compare::run(clients, version, mode, seed, search::length(2_000));
             assert!(found.is_empty(), "{backend}, {mode:?}, {} differences:\n{found}", found.len());
             redis::cmd("EVAL").arg((FLOATS, 1, "floats")).exec(&mut cluster.connect(3)).unwrap();
             cluster.wait_for_same_digests();

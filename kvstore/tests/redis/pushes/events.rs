@@ -24,6 +24,7 @@ fn messages_during(connect: impl Fn() -> Client, listen: &str, lines: &[&str]) -
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn keyspace_events_match_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -166,6 +167,7 @@ fn keyspace_events_match_redis() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_publishes_all_events_and_repeats_none_after_a_restart() {
     let (mut cluster, _listeners) = listening(&["--notify-keyspace-events", "KEA"]);
     let mut writer = Client::of_node(cluster.resp[0]);
@@ -197,6 +199,7 @@ fn every_node_publishes_all_events_and_repeats_none_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_redis_cluster_a_master_publishes_the_events_of_its_slots_and_a_replica_all() {
     let flags = "--storage memory --groups 2 --cluster-mode yes --notify-keyspace-events E$ \
                  --balance-leaders false --election-timeout 1500ms";

@@ -30,6 +30,7 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_that_exceeds_the_queue_between_nodes_arrives_whole() {
     // The subscribers may read slowly, and a busy node must not count as failed.
     let (cluster, listeners) = listening(&["--storage", "memory", "--election-timeout", "3s"]);
@@ -45,6 +46,7 @@ fn a_burst_that_exceeds_the_queue_between_nodes_arrives_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_subscribers_that_missed_a_message_are_disconnected() {
     let (cluster, _listeners) = listening(&["--storage", "memory"]);
     let stopped = cluster.leader() % 3 + 1;
@@ -70,6 +72,7 @@ fn only_the_subscribers_that_missed_a_message_are_disconnected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_can_read_a_write_that_preceded_the_message() {
     let (cluster, listeners) = listening(&["--storage", "memory"]);
     let mut writer = Client::of_node(cluster.resp[0]);
@@ -85,6 +88,7 @@ fn a_subscriber_can_read_a_write_that_preceded_the_message() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_subscriber_is_disconnected_without_delaying_others() {
     let (cluster, mut listeners) = listening(&["--storage", "memory"]);
     let mut stopped = Client::of_node(cluster.resp[2]);
@@ -127,6 +131,7 @@ fn a_blocked_client_still_receives_messages() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn pubsub_replies_match_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);

@@ -76,6 +76,7 @@ impl CachingClient {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn tracking_replies_match_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -249,6 +250,7 @@ fn a_resp2_client_gets_invalidations_through_a_redirect() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_cached_value_stays_stale_across_concurrent_writes_and_a_leader_failure() {
     const KEYS: usize = 20;
     let mut cluster = Cluster::start(3, &["--storage", "memory"]);

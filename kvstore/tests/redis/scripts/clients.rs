@@ -133,6 +133,7 @@ fn with_acl_errors_of_7_4(reply: &str, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn script_replies_match_redis() {
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     for version in ["2", "3"] {
@@ -148,6 +149,7 @@ fn script_replies_match_redis() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_accesses_only_the_keys_of_its_group() {
     let cluster = Cluster::start(3, &["--storage", "memory", "--groups", "4"]);
     let mut client = cluster.connect(2);

@@ -99,6 +99,7 @@ fn transcript<S: Read + Write>(line: &mut Line<S>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn functions_get_the_same_replies_as_in_redis() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -120,6 +121,7 @@ fn copy(from: &mut Line<impl Read + Write>, to: &mut Line<impl Read + Write>, po
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn dumps_are_exchanged_with_redis_in_both_directions() {
     let Some(redis) = RedisServer::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
@@ -199,6 +201,7 @@ fn versions(cluster: &Cluster, node: usize) -> redis::RedisResult<Vec<usize>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_groups_agree_on_the_libraries_after_concurrent_loads_and_restarts() {
     let flags = ["--groups", "4", "--storage", "wal", "--snapshot-entries", "20", "--snapshot-tail", "5"];
     let mut cluster = Cluster::start(3, &flags);
@@ -251,6 +254,7 @@ fn a_leader_fetches_a_change_that_its_group_has_missed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_outside_the_first_group_fetches_the_libraries_from_a_peer() {
     let cluster = Cluster::start(2, &["--storage", "memory", "--groups", "2"]);
     let load = |version| {

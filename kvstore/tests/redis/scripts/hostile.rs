@@ -44,6 +44,7 @@ const HOSTILE: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn hostile_scripts_are_rejected_and_the_node_keeps_running() {
     let cluster = Cluster::start(1, &["--storage", "memory", "--max-memory", "4gb"]);
     let mut client = cluster.connect(1);

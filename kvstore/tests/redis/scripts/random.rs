@@ -1,9 +1,7 @@
 //! Seeded random scripts that call commands. The replies and the resulting data must match Redis.
-//!
-//! `SCRIPTS_SEED` sets the seed, and `SCRIPTS` the number of scripts.
 
 use fastrand::Rng;
-use kvstore_testkit::{Cluster, oracle::Reference};
+use kvstore_testkit::{Cluster, oracle::Reference, search};
 
 use super::wire::connect;
 
@@ -82,18 +80,15 @@ fn block(random: &mut Rng, depth: usize) -> String {
     (0..random.usize(1..4)).map(|_| statement(random, depth)).collect::<Vec<_>>().join(" ")
 }
 
-fn number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable).ok().and_then(|number| number.parse().ok()).unwrap_or(default)
-}
-
 #[test]
+#[ignore = "needs tools"]
 fn random_scripts_behave_as_in_redis() {
     let Some(mut redis) = Reference::start() else { return };
     let cluster = Cluster::start(1, &["--storage", "memory"]);
     let mut ours = connect(&cluster, 1, "3");
-    let seed = number("SCRIPTS_SEED", 1);
+    let seed = search::seed(1);
     let mut random = Rng::with_seed(seed);
-    for number in 0..number("SCRIPTS", 1_000) {
+    for number in 0..search::length(1_000) {
         let version = if random.bool() { "redis.setresp(3) " } else { "" };
         let script = format!("{version}local r, i = {{}}, 0 {} return r", block(&mut random, 0));
         let eval = [&[b"EVAL", script.as_bytes(), b"4"], &KEYS[..], &[b"argument"]].concat();

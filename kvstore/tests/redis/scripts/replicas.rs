@@ -29,6 +29,7 @@ fn run(cluster: &Cluster, node: usize, from: usize, count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_agree_after_scripts_kills_and_snapshots() {
     let mut cluster =
         Cluster::start(3, &["--storage", "wal", "--snapshot-entries", "40", "--snapshot-tail", "10"]);

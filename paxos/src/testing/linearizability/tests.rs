@@ -28,6 +28,7 @@ enum Output {
 
 use Input::{Cas, Del, Get, Incr, Set};
 use Output::{Count, Ok as Done, Value};
+use paxos_testkit::search;
 
 impl Model for Register {
     type State = Option<i64>;
@@ -291,8 +292,9 @@ fn execution(
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_of_a_real_execution_pass() {
-    for seed in 0..300 {
+    for seed in search::seeds(0..300) {
         let random = &mut Random::new(seed);
         let clients = random.between(1, 8) as usize;
         let unknown_permille = random.pick(&[0, 10, 100]);
@@ -302,6 +304,7 @@ fn histories_of_a_real_execution_pass() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_history_takes_few_steps() {
     let history = execution(&mut Random::new(1), 20_000, 8, 1_000_000, 1);
     assert!(history.len() > 10_000);
@@ -311,7 +314,7 @@ fn a_long_history_takes_few_steps() {
 /// One read returns a value that was never written.
 #[test]
 fn histories_with_a_planted_read_fail() {
-    for seed in 0..200 {
+    for seed in search::seeds(0..200) {
         let random = &mut Random::new(seed);
         let mut history = execution(random, 100, 4, 100, 20);
         let reads =
@@ -326,7 +329,7 @@ fn histories_with_a_planted_read_fail() {
 /// At a random position, the count is one too low or one too high.
 #[test]
 fn histories_with_a_lost_or_doubled_increment_fail() {
-    for seed in 0..200 {
+    for seed in search::seeds(0..200) {
         let random = &mut Random::new(seed);
         let (faulty_at, doubled) = (random.below(30).cast_signed(), random.chance(500));
         let mut count = 0;
@@ -364,7 +367,7 @@ fn any_order(rest: &[Operation<Input, Output>], state: Option<i64>) -> bool {
 fn the_verdict_matches_a_brute_force_search() {
     let mut good = 0;
     let mut bad = 0;
-    for seed in 0..6_000 {
+    for seed in search::seeds(0..6_000) {
         let random = &mut Random::new(seed);
         let clients = random.between(2, 4) as usize;
         let mut history = execution(random, 6, clients, 3, 300);

@@ -1,27 +1,26 @@
 //! Compares the store with the model over random histories.
 
-use std::{env, vec, vec::Vec};
+use std::{vec, vec::Vec};
 
 use fastrand::Rng;
 
 use super::{Failure, Fixture, Model, Outcome, support::*};
 use crate::storage::Finding;
+use crate::testing::search;
 use crate::types::{GroupId, Slot, WriteOp};
 
 /// The default number of histories.
 const HISTORIES: u64 = 12;
 const BATCHES: usize = 40;
 
-/// `PAXOS_STORAGE_HISTORIES` sets the number of histories, `PAXOS_STORAGE_SEED` the first seed.
 pub(super) async fn random_histories_match_the_model(fixture: &mut Fixture<'_>) -> Outcome {
-    let number = |name: &str| env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
-    let first = number("PAXOS_STORAGE_SEED").unwrap_or(0);
-    let histories = number("PAXOS_STORAGE_HISTORIES").unwrap_or(HISTORIES);
+    let first = search::first_seed();
+    let histories = search::length("PAXOS_STORAGE_HISTORIES", HISTORIES);
     for seed in first..first.saturating_add(histories) {
         fixture.place = (fixture.new_place)();
         history(fixture, seed)
             .await
-            .map_err(|failure| failure.when(std::format_args!("PAXOS_STORAGE_SEED={seed}")))?;
+            .map_err(|failure| failure.when(std::format_args!("PAXOS_SEED={seed}")))?;
     }
     Ok(())
 }

@@ -75,6 +75,7 @@ async fn a_snapshot_is_taken_for_a_peer_that_needs_one_and_deleted_on_both_sides
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_throttled_transfer_under_constant_writes_finishes_with_one_snapshot() {
     let mut cluster = throttled_with_node_3_behind().await;
     cluster.start(3).await.unwrap();

@@ -109,6 +109,7 @@ async fn a_node_that_lost_its_log_does_not_use_its_database_until_a_peer_has_rep
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_heals_when_its_database_is_lost_or_older_or_a_peers_or_its_checkpoint_is_lost() {
     let mut cluster = Cluster::with_rows(30).await;
     let (older, of_peer) = (cluster.hosts[&3].database.contents(), cluster.hosts[&2].database.contents());

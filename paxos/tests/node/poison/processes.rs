@@ -12,7 +12,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_testkit::{HOST, Processes, free_ports};
 use paxos::{
     ClusterId, FileSnapshots, Group, Member, Membership, Node, NodeId, Read,
     sessions::{self, Sessions},
@@ -20,6 +19,7 @@ use paxos::{
     typed::{Typed, TypedGroup, encode_command},
 };
 use paxos_backends::Wal;
+use paxos_testkit::{HOST, Processes, free_ports};
 use paxos_transports::tcp::{Tcp, TcpConfig};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -118,7 +118,12 @@ impl Cluster {
             format!("{id}\n{}\n{}", self.path(id.to_string()).display(), self.addresses.join("\n"));
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
-            .args(["--exact", "--nocapture", &format!("poison::processes::{}", self.test)])
+            .args([
+                "--exact",
+                "--include-ignored",
+                "--nocapture",
+                &format!("poison::processes::{}", self.test),
+            ])
             .env(NODE, settings);
         // An abort may leave a core file in the working directory.
         self.nodes.start(id, command.current_dir(self.directory.path()).stdout(Stdio::null()));
@@ -186,6 +191,7 @@ fn an_abort() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_endless_loop() {
     let log = Cluster::start("an_endless_loop").recover_from("loop");
     assert!(log.contains("alarm: the state machine has been applying command 1."), "{log}");

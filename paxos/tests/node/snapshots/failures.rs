@@ -36,6 +36,7 @@ async fn a_full_disk_fails_only_the_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn fetching_a_snapshot_onto_a_full_disk_backs_off() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
@@ -61,6 +62,7 @@ async fn a_poisoned_store_is_reported_and_not_used_again() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_node_with_a_poisoned_store_fetches_no_snapshot() {
     let mut cluster = Cluster::start_with_snapshots(eager()).await;
     let (_, follower) = leave_behind(&mut cluster).await;

@@ -23,6 +23,7 @@ async fn entries(group: &Group, from: Slot) -> Vec<AppliedEntry> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn every_node_returns_each_command_once_from_any_slot_after_failovers() {
     let mut cluster = Cluster::start_with(eager()).await;
     for round in 0..3 {

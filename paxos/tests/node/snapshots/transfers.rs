@@ -106,6 +106,7 @@ async fn all_caught_up(cluster: &Cluster, groups: std::ops::RangeInclusive<u32>)
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn transfers_complete_even_if_a_shared_rate_limit_makes_their_receivers_time_out() {
     let mut config = eager();
     // Each of the two peers serves six groups, so each group gets one chunk every six seconds.
@@ -117,6 +118,7 @@ async fn transfers_complete_even_if_a_shared_rate_limit_makes_their_receivers_ti
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_small_snapshot_uses_only_its_own_size_of_the_rate_limit() {
     let mut config = eager();
     config.replica.snapshot_chunk_bytes = 1 << 20;
@@ -198,6 +200,7 @@ async fn a_node_that_lost_its_snapshots_fetches_one_from_a_peer() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_store_that_is_slow_per_call_is_read_and_written_in_large_blocks() {
     const MEGABYTES: u64 = 32;
     let mut config = Config::default();

@@ -119,7 +119,7 @@ pub(crate) const BASE: Bounds = Bounds {
     is_led: false,
 };
 
-/// The size of the explorations, from `PAXOS_MODEL`.
+/// The size of the explorations, from `PAXOS_SEARCH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
     /// The default: only the first states within the small bounds, which the test build explores in a
@@ -132,11 +132,10 @@ pub(crate) enum Size {
 }
 
 pub(crate) fn size() -> Size {
-    match std::env::var("PAXOS_MODEL").as_deref() {
-        Ok("quick") | Err(_) => Size::Quick,
-        Ok("small") => Size::Small,
-        Ok("large") => Size::Large,
-        Ok(other) => panic!("PAXOS_MODEL is {other:?}; it must be quick, small or large"),
+    match paxos_testkit::search::factor() {
+        ..5 => Size::Quick,
+        5..1_000 => Size::Small,
+        1_000.. => Size::Large,
     }
 }
 

@@ -13,11 +13,11 @@
 //! - forwarded commands;
 //! - separate writes of the commit index: a restart sees the index that was last stored with a promise.
 //!
-//! By default the search stops early. `PAXOS_MODEL=small` completes it, and `large` raises the bounds:
+//! By default the search stops early. `PAXOS_SEARCH=5` completes it, and 1000 raises the bounds:
 //!
 //! ```text
-//! PAXOS_MODEL=large cargo test --release -p paxos --features testing --test protocol model:: \
-//!     -- --nocapture --test-threads=1
+//! PAXOS_SEARCH=1000 cargo test --release -p paxos --test protocol model:: \
+//!     -- --include-ignored --nocapture --test-threads=1
 //! ```
 
 mod bounds;
@@ -365,6 +365,7 @@ fn explore(bounds: Bounds) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_leaders_two_slots_and_a_restart_that_loses_writes() {
     let small = Bounds { restarts: 1, disks_lag: [true; 3], ..BASE };
     let large = Bounds { candidacies: [2, 1, 0], ..small };
@@ -372,6 +373,7 @@ fn two_leaders_two_slots_and_a_restart_that_loses_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_leads_again() {
     let small = Bounds { candidacies: [2, 1, 0], ..BASE };
     let large = Bounds { restarts: 1, ..small };
@@ -379,6 +381,7 @@ fn a_node_leads_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_are_duplicated() {
     let small = Bounds { repeats: true, ..BASE };
     let large = Bounds { restarts: 1, ..small };
@@ -386,6 +389,7 @@ fn messages_are_duplicated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_learn_from_each_other() {
     let small = Bounds { learning: true, ..BASE };
     let large = Bounds { restarts: 1, ..small };
@@ -393,6 +397,7 @@ fn nodes_learn_from_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn heartbeats_carry_votes() {
     let small = Bounds { proposals: [1, 0, 0], heartbeats: Some(0), ..BASE };
     let large = Bounds { proposals: BASE.proposals, ..small };
@@ -400,6 +405,7 @@ fn heartbeats_carry_votes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn refusals_depose_leaders() {
     let small = Bounds { refusals: true, ..BASE };
     let large = Bounds { restarts: 1, ..small };
@@ -409,6 +415,7 @@ fn refusals_depose_leaders() {
 /// The new voter is not part of the old quorum that chose the change, so any later leader must get the new
 /// voter's promise.
 #[test]
+#[ignore = "slow"]
 fn the_voters_change_to_a_node_outside_the_old_quorum() {
     let small = Bounds {
         proposals: [0, 1, 0],
@@ -423,6 +430,7 @@ fn the_voters_change_to_a_node_outside_the_old_quorum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_last_voter_leads() {
     let small = Bounds {
         candidacies: [1, 0, 1],
@@ -437,6 +445,7 @@ fn the_last_voter_leads() {
 
 /// Node 3 may ask a deposed leader, or a new one whose inherited slot is not chosen yet.
 #[test]
+#[ignore = "slow"]
 fn a_follower_reads_while_the_leader_changes() {
     let small = Bounds { proposals: [1, 0, 0], reads: [0, 0, 1], commit_index_messages: false, ..BASE };
     let large = Bounds { restarts: 1, disks_lag: [false, false, true], ..small };
@@ -469,6 +478,7 @@ const WITNESS: Bounds = Bounds {
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_connects_two_leaders_that_never_meet() {
     let small = Bounds { restarts: 1, ..WITNESS };
     let large = Bounds { disks_lag: [true; 3], ..small };
@@ -476,6 +486,7 @@ fn a_witness_connects_two_leaders_that_never_meet() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_bounds_its_log_while_a_replica_is_away() {
     let small = Bounds { proposals: [5, 0, 0], restarts: 1, ..WITNESS };
     let large = Bounds { disks_lag: [true; 3], ..small };
@@ -487,11 +498,13 @@ const REPLACING: Bounds =
     Bounds { replaces: true, is_led: true, proposals: [0, 1, 0], commit_index_messages: false, ..BASE };
 
 #[test]
+#[ignore = "slow"]
 fn a_fourth_node_replaces_a_voter_while_the_old_voters_elect_a_rival() {
     explore(small_or_large(REPLACING, Bounds { restarts: 1, ..REPLACING }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_outlasts_a_replacement() {
     let small = Bounds {
         expiries: Some(0),
@@ -504,6 +517,7 @@ fn a_lease_outlasts_a_replacement() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_expires_before_a_rival_leads() {
     let small = Bounds {
         expiries: Some(1),
@@ -518,6 +532,7 @@ fn a_lease_expires_before_a_rival_leads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_voter_loses_its_disk_and_is_readmitted() {
     let small = Bounds {
         loss: Loss::Disk,
@@ -532,6 +547,7 @@ fn a_voter_loses_its_disk_and_is_readmitted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_record_is_damaged() {
     let small = Bounds { loss: Loss::Record, restarts: 1, ..BASE };
     explore(small_or_large(small, Bounds { learning: true, ..small }));

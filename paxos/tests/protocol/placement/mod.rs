@@ -1,6 +1,4 @@
 //! Placement on whole nodes, with the production agent, driver and protocol on virtual time.
-//!
-//! `PAXOS_SEEDS` overrides the number of random runs, and `PAXOS_SEED` selects one.
 
 mod cluster;
 mod oracle;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use paxos::NodeId;
+use paxos_testkit::search;
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -14,11 +15,9 @@ use super::{
 const MAX_NODES: u64 = 7;
 
 #[test]
+#[ignore = "slow"]
 fn placement_is_safe_under_faults_and_converges_after_them() {
-    let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let count = variable("PAXOS_SEEDS").unwrap_or(3);
-    for seed in variable("PAXOS_SEED").map_or(1..=count, |seed| seed..=seed) {
-        println!("PAXOS_SEED={seed}");
+    for seed in search::seeds(1..4) {
         simulate(seed, run);
     }
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use paxos::{GroupId, NodeId};
+use paxos_testkit::search;
 
 use super::{
     cluster::{Cluster, SECOND, loads},
@@ -12,9 +13,9 @@ use super::{
 /// More than any one change in these tests needs.
 const MAX_COPIES: usize = 40;
 
-/// `PAXOS_MODEL=large` selects 64 nodes, and frequent writes.
+/// `PAXOS_SEARCH=1000` selects 64 nodes, and frequent writes.
 fn is_large() -> bool {
-    std::env::var("PAXOS_MODEL").is_ok_and(|size| size == "large")
+    search::factor() >= 1_000
 }
 
 /// Runs `change`, and returns how many replicas it has caused to be copied.
@@ -38,6 +39,7 @@ async fn copies_for(cluster: &mut Cluster, change: impl AsyncFnOnce(&mut Cluster
 }
 
 #[test]
+#[ignore = "slow"]
 fn joining_nodes_receive_exactly_their_share_and_writes_barely_pause() {
     simulate(1, async || {
         let mut cluster = Cluster::new(1).bootstrap(24).await;
@@ -60,6 +62,7 @@ fn joining_nodes_receive_exactly_their_share_and_writes_barely_pause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drained_nodes_leave_the_cluster_empty() {
     simulate(2, async || {
         let mut cluster = Cluster::new(3).bootstrap(12).await;
@@ -79,6 +82,7 @@ fn drained_nodes_leave_the_cluster_empty() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_replicas_of_a_lost_machine_are_replaced_by_several_nodes_and_it_gets_its_share_when_it_returns() {
     let nodes = if is_large() { 64 } else { 8 };
     simulate(3, async || {
@@ -104,8 +108,9 @@ fn the_replicas_of_a_lost_machine_are_replaced_by_several_nodes_and_it_gets_its_
 }
 
 #[test]
+#[ignore = "slow"]
 fn skewed_sizes_converge_and_then_nothing_moves_although_they_fluctuate() {
-    for seed in 1..=std::env::var("PAXOS_SEEDS").map_or(1, |seeds| seeds.parse().unwrap()) {
+    for seed in search::seeds(1..2) {
         simulate(seed, async || {
             let mut cluster = Cluster::new(1).bootstrap(12).await;
             cluster.start_clients(5 * SECOND);

@@ -7,6 +7,7 @@ use paxos::{
     GroupId, NodeId, Read,
     placement::{Error, MAX_GROUPS, Map, Policy},
 };
+use paxos_testkit::search;
 use tokio::time::sleep;
 
 use super::{
@@ -47,6 +48,7 @@ async fn restart_and_release(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_initial_member_that_returns_to_a_group_does_not_bootstrap_it_again() {
     simulate(1, async || {
         let mut cluster = one_group(4).await;
@@ -58,8 +60,9 @@ fn an_initial_member_that_returns_to_a_group_does_not_bootstrap_it_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
-    for seed in 1..=3 {
+    for seed in search::seeds(1..4) {
         simulate(seed, async || {
             let mut cluster = one_group(4).await;
             replace(&mut cluster, 1, 4).await;
@@ -89,6 +92,7 @@ fn a_node_that_replays_an_old_map_keeps_a_replica_that_it_has_received_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stale_replica_forms_no_quorum_with_a_node_that_has_deleted_its_votes() {
     simulate(3, async || {
         let mut cluster = one_group(7).await;
@@ -114,6 +118,7 @@ fn a_stale_replica_forms_no_quorum_with_a_node_that_has_deleted_its_votes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_source_keeps_its_replica_until_a_quorum_of_the_new_voters_has_the_log() {
     simulate(4, async || {
         let mut cluster = one_group(4).await;
@@ -138,6 +143,7 @@ fn the_source_keeps_its_replica_until_a_quorum_of_the_new_voters_has_the_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_receives_only_what_fits_and_more_when_it_has_space_again() {
     simulate(5, async || {
         let mut cluster = Cluster::new(1).bootstrap(8).await;
@@ -154,6 +160,7 @@ fn a_node_receives_only_what_fits_and_more_when_it_has_space_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_move_to_a_node_that_dies_or_cannot_open_it_goes_to_another() {
     simulate(6, async || {
         let mut cluster = one_group(7).await;
@@ -178,6 +185,7 @@ fn a_move_to_a_node_that_dies_or_cannot_open_it_goes_to_another() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_repaired_while_a_third_of_the_nodes_are_down_unless_they_are_drained() {
     simulate(7, async || {
         let mut cluster = Cluster::new(3).bootstrap(2).await;
@@ -197,6 +205,7 @@ fn nothing_is_repaired_while_a_third_of_the_nodes_are_down_unless_they_are_drain
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_restart_and_serve_without_the_home_group() {
     simulate(8, async || {
         let mut cluster = one_group(5).await;
@@ -212,6 +221,7 @@ fn groups_restart_and_serve_without_the_home_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_policy_changes_the_number_of_voters_unless_it_is_paused() {
     simulate(9, async || {
         let cluster = one_group(5).await;
@@ -226,6 +236,7 @@ fn the_policy_changes_the_number_of_voters_unless_it_is_paused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_cluster_quiesces() {
     simulate(10, async || {
         let mut cluster = Cluster::new(1).bootstrap(4).await;
@@ -258,6 +269,7 @@ fn invalid_requests_are_rejected_with_advice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_quarantined_replica_is_kept_after_its_group_has_moved() {
     simulate(1, async || {
         let mut cluster = one_group(4).await;
@@ -271,6 +283,7 @@ fn a_quarantined_replica_is_kept_after_its_group_has_moved() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_keeps_returning_briefly_is_replaced() {
     simulate(12, async || {
         let mut cluster = one_group(5).await;
@@ -288,6 +301,7 @@ fn a_node_that_keeps_returning_briefly_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_in_maintenance_leads_nothing_and_keeps_its_replicas_until_that_ends() {
     simulate(13, async || {
         let mut cluster = one_group(5).await;
@@ -312,6 +326,7 @@ fn a_node_in_maintenance_leads_nothing_and_keeps_its_replicas_until_that_ends() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pinned_replica_is_replaced_when_its_node_dies_and_returns_with_it() {
     simulate(14, async || {
         let mut cluster = one_group(6).await;

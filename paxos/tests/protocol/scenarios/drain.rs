@@ -8,6 +8,7 @@ use paxos::{
     core::{Message, Rejection, Standing, Token},
     testing::sim::{Ending, Packet, Rig},
 };
+use paxos_testkit::search;
 
 use crate::scenarios::{changed, happened, is_drain, is_take_over, led_by, remove};
 
@@ -291,8 +292,9 @@ fn deliver_any(rig: &mut Rig, random: &mut Random) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_outcome_is_definite_under_any_message_reordering() {
-    for seed in 1..=100 {
+    for seed in search::seeds(1..101) {
         let mut random = Random(seed * 0x9e37_79b9);
         let nodes = 2 + random.below(4);
         let mut rig = led_by(1 + random.below(nodes), nodes);

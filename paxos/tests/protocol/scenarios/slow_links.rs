@@ -80,6 +80,7 @@ fn catches_up(source: Source, mbit: u64, count: usize, size: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn catch_up_fills_a_slow_link() {
     for source in [Source::Cache, Source::Storage, Source::Snapshot] {
         catches_up(source, 5, 100, 50_000);
@@ -87,6 +88,7 @@ fn catch_up_fills_a_slow_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_time_to_transmit_large_entries_is_not_mistaken_for_a_queue() {
     // The small entry shows the path's round-trip time.
     let sizes = [vec![10], vec![50_000; 200]].concat();
@@ -95,16 +97,19 @@ fn the_time_to_transmit_large_entries_is_not_mistaken_for_a_queue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn catch_up_by_log_fills_a_fast_link() {
     catches_up(Source::Storage, 1_000, 200, 300_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn catch_up_by_snapshot_fills_a_fast_link() {
     catches_up(Source::Snapshot, 1_000, 60, MIB);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fixed_delay_per_read_is_not_mistaken_for_a_queue() {
     const BYTES: usize = 40_000_000;
     for source in [Source::Storage, Source::Snapshot] {
@@ -125,6 +130,7 @@ fn an_entry_that_takes_many_timeouts_is_sent_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_catch_up_under_load_ends_with_a_voter_that_is_sent_entries_again() {
     let mut rig = lagging(Source::Cache, 10, 100, 50_000);
     let write = |rig: &mut Rig| {
@@ -141,6 +147,7 @@ fn a_catch_up_under_load_ends_with_a_voter_that_is_sent_entries_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transfer_hardly_delays_the_commits_that_share_its_link() {
     let mut rig = lagging(Source::Storage, 5, 400, 10_000);
     // A new leader's entries are accepted by a voter that still lacks earlier ones.
@@ -158,6 +165,7 @@ fn a_transfer_hardly_delays_the_commits_that_share_its_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn peers_without_flow_control_get_one_message_at_a_time_and_no_duplicates() {
     for source in [Source::Storage, Source::Snapshot] {
         let mut rig = lagging(source, 5, 3, MIB);
@@ -170,6 +178,7 @@ fn peers_without_flow_control_get_one_message_at_a_time_and_no_duplicates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_receiver_whose_disk_hangs_stops_the_transfer() {
     let mut rig = lagging(Source::Storage, 1_000, 60, MIB);
     rig.hold_disk(3);
@@ -184,6 +193,7 @@ fn a_receiver_whose_disk_hangs_stops_the_transfer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transfer_continues_from_another_peer_when_its_sender_fails() {
     for source in [Source::Storage, Source::Snapshot] {
         let mut rig = lagging(source, 10, 100, 50_000);

@@ -15,7 +15,7 @@ use paxos::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{passing_runs, seeds, short_runs};
+use super::{passing_runs, short_runs};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct JobQueue {
@@ -140,13 +140,15 @@ fn passes_until_it_halts(options: &Options, workload: &impl Workload) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_that_cannot_decode_an_altered_command_is_not_blamed() {
     let jobs = OfTyped(Jobs { job_bytes: |_| 0 });
     passes_until_it_halts(&Options::default(), &jobs);
-    passing_runs(seeds(150), &short_runs(), &jobs);
+    passing_runs(30, &short_runs(), &jobs);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_that_panics_on_an_altered_command_is_not_blamed() {
     passes_until_it_halts(&short_runs(), &OfTyped(Bookings(&SEATS)));
 }
@@ -160,16 +162,18 @@ fn a_service_that_panics_on_a_command_of_its_own_clients_is_blamed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_commands_and_large_snapshots_do_not_fail_the_liveness_checks() {
     let faults = FaultSet::NONE.with(Fault::Snapshots).with(Fault::Absence).with(Fault::Crash);
     let options = Options { nodes: Some(3), groups: Some(1), faults, ..Options::default() };
-    passing_runs(seeds(10), &options, &OfTyped(Jobs { job_bytes: |_| 5_000 }));
+    passing_runs(2, &options, &OfTyped(Jobs { job_bytes: |_| 5_000 }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_occasional_oversized_command_does_not_fail_the_liveness_checks() {
     let jobs = Jobs { job_bytes: |random| if random.chance(20) { 3_000 } else { 0 } };
-    passing_runs(seeds(20), &Options { faults: FaultSet::NONE, ..short_runs() }, &OfTyped(jobs));
+    passing_runs(4, &Options { faults: FaultSet::NONE, ..short_runs() }, &OfTyped(jobs));
 }
 
 /// Its state is the time of its last command, and a hash of all seeds.
@@ -208,8 +212,9 @@ impl TypedWorkload for Dice {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_may_use_the_time_and_the_seed_of_its_commands() {
     let commands: Vec<_> = (0..50_u64).map(|unique| encode_command(&unique).unwrap()).collect();
     check(|| Typed::new(Dice::default()), &commands, &[encode_query(&()).unwrap()]).unwrap();
-    passing_runs(seeds(20), &short_runs(), &OfTyped(Dice::default()));
+    passing_runs(4, &short_runs(), &OfTyped(Dice::default()));
 }

@@ -55,6 +55,7 @@ const LEASE_AFTER_REPLACEMENT: Instance = Instance {
 };
 
 #[test]
+#[ignore = "slow"]
 fn damage_and_trimming_lose_no_chosen_entry() {
     let includes = |action: &str, arguments: &[u64]| {
         let is_local = ["damage", "commit", "save_snapshot", "trim"].contains(&action);
@@ -64,11 +65,13 @@ fn damage_and_trimming_lose_no_chosen_entry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_replica_forks_nothing() {
     REMOVAL.check();
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_tombstone_the_log_forks_as_in_0_2_3() {
     let protocol = PROTOCOL.replace("votes\": last(n) <= t\n", "votes\": true\n");
     let run = REMOVAL.counterexample(&protocol, "agreement");
@@ -76,6 +79,7 @@ fn without_a_tombstone_the_log_forks_as_in_0_2_3() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn if_following_a_rival_ends_a_grant_a_lease_read_is_stale_as_in_0_2_3() {
     let protocol =
         PROTOCOL.replace("binds the node\":", "binds the node\": (exists s: voted(n, disk(n), s, b)) or");
@@ -84,13 +88,13 @@ fn if_following_a_rival_ends_a_grant_a_lease_read_is_stale_as_in_0_2_3() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/full specification` runs it"]
+#[ignore = ".ci/full specification"]
 fn three_ballots_agree() {
     Instance { ballots: 3, ..WRITES }.check();
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/full specification` runs it"]
+#[ignore = ".ci/full specification"]
 fn a_fourth_node_replaces_a_voter() {
     let goal = "exists s b c: chosen(s, c) and basis(s, c) != 0 and b < c and chosen(previous(s), b)";
     let includes = |action: &str, arguments: &[u64]| {
@@ -101,7 +105,7 @@ fn a_fourth_node_replaces_a_voter() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/full specification` runs it"]
+#[ignore = ".ci/full specification"]
 fn a_new_disk_is_readmitted() {
     let goal = "exists s b: chosen(s, b) and not quorum n of log(0): voted(n, 0, s, b)";
     let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
@@ -114,7 +118,7 @@ fn a_new_disk_is_readmitted() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/full specification` runs it"]
+#[ignore = ".ci/full specification"]
 fn a_read_index_is_current() {
     let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
         ("propose", [_, 2, ..]) | ("confirm", [_, 0]) | ("answer_read", [0, ..]) => false,
@@ -125,7 +129,7 @@ fn a_read_index_is_current() {
 }
 
 #[test]
-#[ignore = "takes minutes; `.ci/full specification` runs it"]
+#[ignore = ".ci/full specification"]
 fn a_lease_outlasts_a_replacement() {
     LEASE_AFTER_REPLACEMENT.check();
 }

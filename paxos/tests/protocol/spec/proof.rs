@@ -18,7 +18,7 @@ const EFFORT: u64 = 1_000_000;
 fn solve(query: &str, options: &[&str]) -> String {
     let mut command = Command::new("z3");
     command.arg("-in").args(options).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut solver = command.spawn().expect("z3 is installed; `.ci/tools z3` does that");
+    let mut solver = command.spawn().expect("z3 is installed; `.ci/helpers/tools z3` does that");
     write!(solver.stdin.take().unwrap(), "{query}(check-sat)").unwrap();
     let answer = String::from_utf8(solver.wait_with_output().unwrap().stdout).unwrap();
     assert!(["sat", "unsat", "unknown"].contains(&answer.trim()), "{answer}");
@@ -74,7 +74,7 @@ impl Known {
 }
 
 #[test]
-#[ignore = "needs z3"]
+#[ignore = ".ci/full specification"]
 fn the_invariant_is_inductive_for_any_number_of_nodes_ballots_and_slots() {
     let specification = specification(PROTOCOL);
     let translator = Translator(&specification, Scope::Unbounded);
@@ -112,7 +112,7 @@ fn the_invariant_is_inductive_for_any_number_of_nodes_ballots_and_slots() {
 
 /// Each counterexample is also a model of the axioms and the invariant, which are therefore consistent.
 #[test]
-#[ignore = "needs z3"]
+#[ignore = ".ci/full specification"]
 fn without_any_one_condition_a_step_violates_the_invariant() {
     let specification = specification(PROTOCOL);
     let translator = Translator(&specification, Scope::Small);

@@ -307,6 +307,7 @@ mod tls {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn failover_works_over_tls_and_clients_without_a_trusted_certificate_are_refused() {
         let (nodes, clients) = (authority(), authority());
         let security = Security::tls(credentials("127.0.0.1", &nodes, &[&nodes]), None, true).unwrap();

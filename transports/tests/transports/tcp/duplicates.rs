@@ -70,7 +70,7 @@ async fn a_node_with_the_same_id_and_another_disk_is_refused_but_not_called_a_co
 #[tokio::test]
 async fn a_copy_cannot_replace_a_node_that_is_down() {
     let mut one = start(1, "127.0.0.1:0").await;
-    let original = start(2, &format!("127.0.0.1:{}", kvstore_testkit::free_ports(1)[0])).await;
+    let original = start(2, &format!("127.0.0.1:{}", paxos_testkit::free_ports(1)[0])).await;
     let (first, second) = (one.address(), original.address());
     let members = [(1, first.as_str()), (2, second.as_str())];
     one.joins(&members);

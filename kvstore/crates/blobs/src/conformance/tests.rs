@@ -62,6 +62,7 @@ fn failure(check: impl FnOnce()) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_mistake_is_named() {
     for (mistake, expected) in [
         ("cuts large puts", "a large put is complete"),
@@ -100,21 +101,25 @@ mod power {
     }
 
     #[test]
+    #[ignore = "needs tools"]
     fn fjall_is_durable() {
         run("fjall_is_durable", Engine::Fjall, "", None);
     }
 
     #[test]
+    #[ignore = "needs tools"]
     fn redb_is_durable() {
         run("redb_is_durable", Engine::Redb, "", None);
     }
 
     #[test]
+    #[ignore = "needs tools"]
     fn a_missing_sync_is_found() {
         run("a_missing_sync_is_found", Engine::Redb, "never syncs", Some("after a synced put"));
     }
 
     #[test]
+    #[ignore = "needs tools"]
     fn an_unsynced_delete_is_found() {
         run("an_unsynced_delete_is_found", Engine::Redb, "syncs only puts", Some("after a synced delete"));
     }

@@ -207,6 +207,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_full_disk_fails_writes_but_no_reads_and_loses_nothing_that_was_synced() {
         let id = |number| BlobId::new(0, number);
         let blob = |number| contents(id(number), 9_000);

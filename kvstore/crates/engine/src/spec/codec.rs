@@ -247,6 +247,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn decoding_inverts_encoding(
             code in prop_oneof![0..600_u32, any::<u32>()],

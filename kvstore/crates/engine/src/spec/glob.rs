@@ -129,6 +129,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn any_pattern_on_any_text_never_panics(pattern in r"[\[\]\\^*?a\-b]{0,12}", text in "[ab]{0,8}") {
             matches(pattern.as_bytes(), text.as_bytes());

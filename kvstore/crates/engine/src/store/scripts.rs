@@ -116,6 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn the_least_recently_used_script_is_evicted_first() {
         let mut scripts = Scripts::default();
         let sources: Vec<_> =

@@ -213,6 +213,7 @@ mod tests {
 
     /// Keys with the same hash span several leaves, and entire leaves and branches are removed.
     #[test]
+    #[ignore = "slow"]
     fn colliding_keys_are_found_after_their_neighbours_are_removed() {
         for (first, last) in [(0, 3), (7, 29), (20, 40), (1, 39)] {
             let (mut slot, mut model) = (HashSlot::default(), BTreeMap::new());
@@ -249,7 +250,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(32))]
+        #![proptest_config(paxos_testkit::search::cases(32))]
 
         /// Holds for any number of keys and any number of hash collisions.
         #[test]

@@ -77,6 +77,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         /// Holds for any width and offset.
         #[test]
         fn setting_a_field_leaves_the_other_bits_unchanged(

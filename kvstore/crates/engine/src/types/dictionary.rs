@@ -276,11 +276,12 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(paxos_testkit::search::cases(64))]
 
         /// After any sequence of writes, the members match a model map, snapshots are unchanged, and the
         /// encoding is independent of history.
         #[test]
+        #[ignore = "slow"]
         fn members_are_a_map(
             steps in prop::collection::vec((0..8_u8, 0..200_u16, 0..300_usize, 1..60_u16), 0..60)
         ) {

@@ -262,6 +262,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn a_score_decodes_to_its_point(point in point()) {
             prop_assert!(Point::of(point.score()).distance(point) < 1.0);

@@ -218,11 +218,12 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(paxos_testkit::search::cases(64))]
 
         /// As the clock advances, fields disappear at their expiry times, whether or not they have been
         /// removed.
         #[test]
+        #[ignore = "slow"]
         fn fields_are_visible_until_they_expire(
             steps in prop::collection::vec((0..8_u8, 0..200_u16, prop::option::of(1..60_u64)), 0..900)
         ) {

@@ -75,6 +75,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn the_matches_form_a_longest_subsequence(one in "[abc]{0,8}", other in "[abc]{0,8}") {
             let (one, other) = (one.as_bytes(), other.as_bytes());

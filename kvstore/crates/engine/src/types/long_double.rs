@@ -293,6 +293,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(paxos_testkit::search::cases(256))]
+
         #[test]
         fn parsing_arbitrary_text_never_panics(text in "[-+0-9.exp]{0,45}", other in "-?[0-9]{1,30}\\.[0-9]{0,30}") {
             let _ = sum(&text, &other);

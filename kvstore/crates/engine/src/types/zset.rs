@@ -420,10 +420,11 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(paxos_testkit::search::cases(64))]
 
         /// After any sequence of writes, members and ranks match a model, and snapshots are unchanged.
         #[test]
+        #[ignore = "slow"]
         fn a_sorted_set_is_a_map_with_ranks(
             steps in prop::collection::vec((0..8_u8, 0..250_u16, 1..80_u16, -3..3_i8), 0..40)
         ) {

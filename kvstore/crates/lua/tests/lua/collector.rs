@@ -31,11 +31,12 @@ fn within_limit(source: &str) -> Result<String, Exhausted> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn collecting_at_every_opportunity_changes_no_reply_and_no_cost() {
-    let mut rng = Rng::with_seed(5);
+    let mut rng = Rng::with_seed(kvstore_testkit::search::seed(5));
     let listed = programs::FILES.iter().flat_map(|(_, text)| programs::read(text)).map(|it| it.source);
-    let generated =
-        (0..1_000).map(|n| if n % 2 == 0 { random::call(&mut rng) } else { random::program(&mut rng) });
+    let generated = (0..kvstore_testkit::search::length(1_000))
+        .map(|n| if n % 2 == 0 { random::call(&mut rng) } else { random::program(&mut rng) });
     let limits = Limits { steps: 5_000, ..Limits::default() };
     for source in listed.chain(generated).filter(|source| Script::compile(source.as_bytes()).is_ok()) {
         let [lazy, eager] = [false, true].map(|it| outcome(Store::collecting(None, it), &source, limits));

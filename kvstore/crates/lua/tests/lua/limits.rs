@@ -361,7 +361,7 @@ const WORDS: &[&str] = &[
 ];
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(kvstore_testkit::search::cases(500))]
 
     #[test]
     fn arbitrary_source_never_panics(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..40), noise: Vec<u8>) {

@@ -75,6 +75,7 @@ fn each_program_returns_its_expected_reply() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn redis_gives_the_same_replies() {
     let Some(mut redis) = Reference::start() else { return };
     let keys = KEYS.map(str::as_bytes);

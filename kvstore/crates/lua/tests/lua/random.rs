@@ -1,9 +1,8 @@
-//! Differential tests against Redis, using seeded random programs and library calls. `LUA_SEED=n` selects
-//! another seed, and `LUA_PROGRAMS=n` sets the number of programs.
+//! Differential tests against Redis, using seeded random programs and library calls.
 
 use fastrand::Rng;
 use kvstore_lua::Limits;
-use kvstore_testkit::oracle::Reference;
+use kvstore_testkit::{oracle::Reference, search};
 
 use crate::{
     host::{Store, reply},
@@ -271,8 +270,9 @@ fn comparable(reply: &[u8]) -> String {
 
 #[test]
 fn every_replica_stops_a_program_at_the_same_step() {
-    let mut random = Rng::with_seed(3);
-    let programs: Vec<_> = (0..300).map(|_| (program(&mut random), random.u64(50..3_000))).collect();
+    let mut random = Rng::with_seed(search::seed(3));
+    let programs: Vec<_> =
+        (0..search::length(300)).map(|_| (program(&mut random), random.u64(50..3_000))).collect();
     // Each thread has its own interpreter, and each interpreter has run different programs beforehand.
     let endings = |skipped: usize| {
         let programs = programs.clone();
@@ -295,12 +295,11 @@ fn every_replica_stops_a_program_at_the_same_step() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn random_programs_behave_as_in_redis() {
     let Some(mut redis) = Reference::start() else { return };
-    let number =
-        |name, otherwise| std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"));
-    let mut random = Rng::with_seed(number("LUA_SEED", 1));
-    let (programs, mut compared, mut differences) = (number("LUA_PROGRAMS", 3_000), 0, Vec::new());
+    let mut random = Rng::with_seed(search::seed(1));
+    let (programs, mut compared, mut differences) = (search::length(3_000), 0, Vec::new());
     for _ in 0..programs {
         let source = if random.bool() { call(&mut random) } else { program(&mut random) };
         let ours = reply(&mut Store::default(), source.as_bytes(), &[], &[], Limits::default());

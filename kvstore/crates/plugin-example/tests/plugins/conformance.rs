@@ -1,6 +1,5 @@
 //! The tests that a plug-in's author writes.
 
-use kvstore_testkit::{HOST, free_ports};
 use paxos::{
     service::Machine,
     testing::{
@@ -9,6 +8,7 @@ use paxos::{
     },
 };
 use paxos_server::testing::Cluster;
+use paxos_testkit::{HOST, free_ports};
 use plugin_example::{Counter, LOG, PLUGINS, SNAPSHOTS, SOCKETS, VALUES};
 
 paxos::storage_conformance!(log, || temporary(&LOG));

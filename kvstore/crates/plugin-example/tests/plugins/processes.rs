@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kvstore_testkit::{HOST, Processes, TIMEOUT, eventually, free_ports, http, wait_for_end};
+use paxos_testkit::{HOST, Processes, TIMEOUT, eventually, free_ports, http, wait_for_end};
 use tempfile::TempDir;
 
 const NODES: usize = 4;

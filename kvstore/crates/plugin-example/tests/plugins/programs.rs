@@ -2,8 +2,8 @@
 
 use std::{fs, net::TcpStream};
 
-use kvstore_testkit::{eventually, http};
 use paxos_server::{Config, Server};
+use paxos_testkit::{eventually, http};
 use plugin_example::{Counter, LOG, PLUGINS};
 
 use crate::processes::{Cluster, Program};

@@ -123,6 +123,8 @@ fn commands_before_an_error_are_kept() {
 }
 
 proptest! {
+    #![proptest_config(paxos_testkit::search::cases(256))]
+
     #[test]
     fn arbitrary_fragmented_input_never_panics(pieces: Vec<Vec<u8>>) {
         let pieces: Vec<&[u8]> = pieces.iter().map(Vec::as_slice).collect();

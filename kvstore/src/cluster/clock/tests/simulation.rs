@@ -1,8 +1,6 @@
 //! Three nodes compete for a lock, with the real heartbeats, [`Clock`] and state machine. Any amount of time
 //! may pass before each clock reading, and heartbeats and commands wait in queues for as long as the seed
 //! decides.
-//!
-//! `KVSTORE_CLOCK_SEEDS` sets the number of seeds.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -13,6 +11,7 @@ use kvstore_engine::{
     codec::{self, Header},
     op,
 };
+use kvstore_testkit::search;
 use paxos::{
     ApplyCommand, Ballot, Chosen, Incarnation, NodeId, ProposalId, StateMachine, Time,
     core::peers::{Announcement, Beat, Peers},
@@ -206,9 +205,9 @@ fn command(operation: &Operation, time: Option<u64>, operands: &[&str]) -> Bytes
 
 /// The longest time by which the lock was granted early in any run, and the seed of that run.
 fn worst_overlap(variant: Variant) -> (Micros, u64) {
-    let seeds = std::env::var("KVSTORE_CLOCK_SEEDS").map_or(60, |seeds| seeds.parse().expect("a number"));
+    let seeds = search::length(60);
     let (mut worst, mut grants) = ((0, 0), 0);
-    for seed in 0..seeds {
+    for seed in search::seeds(0..60) {
         let mut world = World::new(seed, variant);
         (0..STEPS).for_each(|_| world.step());
         worst = worst.max((world.overlap, seed));
@@ -225,6 +224,7 @@ fn a_lock_never_expires_early_whatever_is_paused_or_delayed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_simulation_catches_point_estimates_and_rounding_toward_earlier() {
     assert!(worst_overlap(Variant::PointEstimates).0 > 1_000);
     assert!((1..=1_000).contains(&worst_overlap(Variant::Version3).0));
@@ -232,7 +232,7 @@ fn the_simulation_catches_point_estimates_and_rounding_toward_earlier() {
 
 #[test]
 fn a_clock_that_jumps_by_hours_does_not_take_cluster_time_along() {
-    for seed in 0..30 {
+    for seed in search::seeds(0..30) {
         let mut world = World::new(seed, Variant::OneWrongClock);
         for _ in 0..STEPS {
             world.step();

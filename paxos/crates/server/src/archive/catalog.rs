@@ -261,8 +261,8 @@ mod tests {
 
     #[test]
     fn random_archives_restore_exactly_the_covered_slots_before_and_after_retention() {
-        let mut random = fastrand::Rng::with_seed(1);
-        for _ in 0..500 {
+        let mut random = fastrand::Rng::with_seed(paxos_testkit::search::seed(1));
+        for _ in 0..paxos_testkit::search::length(500) {
             let bases = [(); 3].map(|()| random.u64(1..40));
             let segments =
                 [(); 12].map(|()| (random.u64(1..40), random.u64(..8))).map(|(at, more)| (at, at + more));

@@ -1,10 +1,10 @@
 //! A node of a SQLite service survives anything that happens to one of its files.
 
-use kvstore_testkit::{
+use paxos_server::Backend;
+use paxos_testkit::{
     accidents::{self, Origin, Program},
     http,
 };
-use paxos_server::Backend;
 
 use crate::processes::Cluster;
 
@@ -28,36 +28,43 @@ fn search(origin: Origin) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_single_node_survives_accidents() {
     search(Origin::Alone);
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_initial_member_survives_accidents() {
     search(Origin::Bootstrapped);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_node_that_a_cluster_grew_from_survives_accidents() {
     search(Origin::Grown);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_has_joined_survives_accidents() {
     search(Origin::Joined);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_node_of_a_restored_cluster_survives_accidents() {
     search(Origin::Restored);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_node_survives_accidents() {
     search(Origin::Sharded);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_survives_accidents() {
     search(Origin::Witness);
 }

@@ -1,6 +1,6 @@
 //! Discovery and automatic membership, on real processes.
 
-use kvstore_testkit::has_tool;
+use paxos_testkit::has_tool;
 use serde_json::Value;
 
 use crate::processes::{Cluster, eventually};
@@ -29,6 +29,7 @@ fn await_members(cluster: &Cluster, expected: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_nodes_bootstrap_only_when_permitted_and_complete_and_can_restore_a_backup() {
     if !has_tool("curl") {
         return;
@@ -76,6 +77,7 @@ fn empty_nodes_bootstrap_only_when_permitted_and_complete_and_can_restore_a_back
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dead_voter_is_replaced_and_returns_as_a_spare_at_another_address() {
     let mut cluster = Cluster::new("ledger");
     (1..=4).for_each(|node| start(&mut cluster, node, "--bootstrap-expect 3 --replace-after 3s"));
@@ -99,6 +101,7 @@ fn a_dead_voter_is_replaced_and_returns_as_a_spare_at_another_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_grows_over_the_zones_and_shrinks_to_one_node() {
     if !has_tool("curl") {
         return;
@@ -120,6 +123,7 @@ fn a_cluster_grows_over_the_zones_and_shrinks_to_one_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_spares_are_removed_and_a_voter_in_maintenance_is_not_replaced() {
     let mut cluster = Cluster::new("ledger");
     let flags = "--bootstrap-expect 3 --replace-after 3s";
@@ -133,13 +137,14 @@ fn dead_spares_are_removed_and_a_voter_in_maintenance_is_not_replaced() {
     eventually("(0, ", || format!("{:?}", cluster.run(&cluster.remote("leader transfer 3"))));
     assert!(cluster.admin("member maintenance 3 --for 1h").starts_with("Node 3 leads no group"));
     cluster.kill(3);
-    kvstore_testkit::throughout(std::time::Duration::from_secs(8), || await_members(&cluster, "1 2 3 (6)"));
+    paxos_testkit::throughout(std::time::Duration::from_secs(8), || await_members(&cluster, "1 2 3 (6)"));
     eventually("waiting, because node 3 is in maintenance", || cluster.run(&cluster.remote("status")).1);
     cluster.admin("member maintenance 3 --cancel");
     await_members(&cluster, "1 2 6");
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_discovery_a_dead_learner_is_removed_only_if_it_is_a_spare() {
     let mut cluster = Cluster::new("ledger");
     let (flags, seed) = ("--voters 3 --replace-after 3s", cluster.peer(1));

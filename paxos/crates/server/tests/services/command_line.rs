@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use kvstore_testkit::{free_port_block, has_tool};
+use paxos_testkit::{free_port_block, has_tool};
 
 use crate::processes::{Cluster, eventually};
 
@@ -46,6 +46,7 @@ fn every_help_page_names_only_this_program() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_flag_of_the_service_is_also_a_variable_and_a_setting_in_the_file() {
     if !has_tool("curl") {
         return;
@@ -64,6 +65,7 @@ fn a_flag_of_the_service_is_also_a_variable_and_a_setting_in_the_file() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn only_the_probes_and_the_routes_of_the_service_need_no_password() {
     if !has_tool("curl") {
         return;
@@ -117,6 +119,7 @@ fn a_node_is_protected_from_a_second_process_and_from_another_program() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_demo_runs_the_service_with_its_flags() {
     if !has_tool("curl") {
         return;

@@ -7,7 +7,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use kvstore_testkit::signal;
 use paxos::{
     ClusterId,
     service::{self, Error, Handle},
@@ -15,6 +14,7 @@ use paxos::{
     typed::TypedStateMachine,
 };
 use paxos_server::GROUP;
+use paxos_testkit::{search, signal};
 use paxos_transports::client::{self, ClientConfig};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional},
@@ -35,10 +35,6 @@ const LOCK: &str = "locks/printer";
 
 fn acquire(lease: u64) -> Command {
     Command::Put { key: LOCK.into(), value: String::new(), lease: Some(lease) }
-}
-
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("PAXOS_SEEDS").map_or(30, |seeds| seeds.parse().unwrap())
 }
 
 /// The coordinator, with a bug unless `BUG` is 0.
@@ -139,10 +135,11 @@ impl<const BUG: u8> TypedWorkload for Simulated<BUG> {
 
 fn first_failure<const BUG: u8>() -> Option<String> {
     let run = |seed| sim::run(seed, &sim::Options::default(), &OfTyped(Simulated::<BUG>::default())).failure;
-    seeds().find_map(run).map(|failure| failure.to_string())
+    search::seeds(0..30).find_map(run).map(|failure| failure.to_string())
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_the_simulator_a_lock_has_one_holder_and_tokens_rise() {
     assert_eq!(first_failure::<0>(), None);
     assert!(TAKEOVERS.load(Relaxed) > 0, "no lease has expired");
@@ -225,6 +222,7 @@ async fn watch_at_node(address: String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools"]
 async fn under_kills_pauses_and_partitions_a_lock_has_one_holder_and_watches_reach_the_final_state() {
     let (mut cluster, proxies, deaf) =
         (Cluster::new("coordinator"), [(); 3].map(|()| address()), watch::Sender::new(0));
@@ -261,7 +259,7 @@ async fn under_kills_pauses_and_partitions_a_lock_has_one_holder_and_watches_rea
     };
     let workers: JoinSet<()> = std::iter::repeat_n((service.clone(), held.clone()), 3).map(work).collect();
 
-    for round in 0..seeds().end as usize / 5 {
+    for round in 0..search::length(6) as usize {
         // Five of six rounds have the leader as their victim, unless the last fault delays the transfer.
         let node = fastrand::usize(1..=3);
         cluster.run(

@@ -2,13 +2,13 @@
 
 use std::{convert::Infallible, fs, path::Path, time::Duration};
 
-use kvstore_testkit::{HOST, free_ports};
 use paxos::{
     ClusterId, Group, Read,
     service::Error,
     typed::{Typed, TypedGroup, TypedStateMachine},
 };
 use paxos_server::{Config, Exit, GROUP, Node, Secret, Server};
+use paxos_testkit::{HOST, free_ports};
 use paxos_transports::client::{self, ClientConfig};
 use tokio::sync::mpsc;
 
@@ -109,6 +109,7 @@ async fn any_state_machine_is_imported_backed_up_and_restored() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_remote_handle_never_carries_its_session_into_a_restored_cluster() {
     let (directory, peer) = (tempfile::tempdir().unwrap(), address());
     let (server, backup) =

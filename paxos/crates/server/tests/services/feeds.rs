@@ -41,6 +41,7 @@ async fn next<S: Service>(feed: &mut Feed<S>) -> (S::Command, S::Reply) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn each_command_appears_once_with_its_reply_on_any_node_through_kills() {
     let mut cluster = Cluster::start(Large::default()).await;
     let delay = Duration::from_millis(5)..Duration::from_millis(20);

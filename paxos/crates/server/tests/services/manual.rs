@@ -2,7 +2,7 @@
 
 use std::{env, process::Command};
 
-use kvstore_testkit::has_tool;
+use paxos_testkit::has_tool;
 
 use crate::processes::Cluster;
 
@@ -37,9 +37,10 @@ fn block(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_is_started_rebuilt_replaced_and_restored_as_written() {
-    if kvstore_testkit::HOST.ip() == std::net::Ipv4Addr::LOCALHOST {
-        return kvstore_testkit::skip("this system has only one loopback address");
+    if paxos_testkit::HOST.ip() == std::net::Ipv4Addr::LOCALHOST {
+        return paxos_testkit::skip("this system has only one loopback address");
     }
     if !has_tool("openssl") {
         return;
@@ -75,6 +76,7 @@ fn a_cluster_is_started_rebuilt_replaced_and_restored_as_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sharding_after_a_task_is_an_error_that_names_the_order() {
     #[derive(Clone, serde::Serialize, serde::Deserialize)]
     struct Nothing;

@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path, process::Command};
 
-use kvstore_testkit::has_tool;
 use paxos_server::sql::sqlx::{self, ConnectOptions as _, Connection as _, sqlite::SqliteConnectOptions};
+use paxos_testkit::has_tool;
 use serde_json::Value;
 
 use crate::processes::{Cluster, eventually};
@@ -29,6 +29,7 @@ fn order(cluster: &Cluster, node: usize, count: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sqlite_file_becomes_three_tls_nodes_and_survives_the_loss_of_one_two_and_all() {
     if !has_tool("curl") {
         return;
@@ -65,6 +66,7 @@ fn a_sqlite_file_becomes_three_tls_nodes_and_survives_the_loss_of_one_two_and_al
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_in_memory_is_restarted_backed_up_and_restored() {
     if !has_tool("curl") {
         return;
@@ -109,6 +111,7 @@ fn a_service_in_memory_is_restarted_backed_up_and_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_member_that_has_lost_its_disk_never_serves_the_imported_file_again() {
     if !has_tool("curl") {
         return;
@@ -139,6 +142,7 @@ fn a_first_member_that_has_lost_its_disk_never_serves_the_imported_file_again() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_imported_database_is_not_served_while_its_first_node_is_the_only_voter() {
     if !has_tool("curl") {
         return;
@@ -158,6 +162,7 @@ fn an_imported_database_is_not_served_while_its_first_node_is_the_only_voter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_or_interrupted_import_is_repeated_and_existing_files_are_kept() {
     if !has_tool("curl") {
         return;
@@ -185,6 +190,7 @@ fn a_failed_or_interrupted_import_is_repeated_and_existing_files_are_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_directory_of_the_example_in_release_0_2_1_is_taken_over() {
     if !has_tool("curl") {
         return;
@@ -208,6 +214,7 @@ fn the_directory_of_the_example_in_release_0_2_1_is_taken_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_upgrade_enables_a_command_and_a_failing_migration_stops_only_its_node() {
     let mut cluster = Cluster::secure("ledger");
     cluster.bootstrap("");
@@ -231,6 +238,7 @@ fn a_rolling_upgrade_enables_a_command_and_a_failing_migration_stops_only_its_no
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_poison_command_is_listed_and_skipped() {
     let mut cluster = Cluster::new("ledger");
     cluster.bootstrap("");

@@ -5,7 +5,7 @@ use std::{
     net::TcpStream,
 };
 
-use kvstore_testkit::{HOST, free_ports};
+use paxos_testkit::{HOST, free_ports};
 
 use crate::processes::{Cluster, eventually};
 
@@ -20,6 +20,7 @@ fn draw(port: u16) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_line_protocol_is_served_through_a_kill_and_a_restore() {
     let (mut cluster, ports) = (Cluster::new("tickets"), free_ports(3));
     let bootstrap = |cluster: &mut Cluster, flags: &str| {

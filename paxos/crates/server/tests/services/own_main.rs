@@ -4,9 +4,9 @@ use std::{fs, time::Duration};
 
 use axum::{Extension, Router, routing::get};
 use clap::{Arg, Command};
-use kvstore_testkit::http;
 use paxos::service::Replica;
 use paxos_server::{Admin, Draining, HttpError, Secret, Server};
+use paxos_testkit::http;
 use tokio::{
     net::TcpListener,
     sync::mpsc,

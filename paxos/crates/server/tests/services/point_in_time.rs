@@ -2,12 +2,12 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use kvstore_testkit::{has_tool, manual};
 use paxos::{
     service::{Machine, Replica},
     typed::TypedStateMachine,
 };
 use paxos_server::{Config, Node, Server};
+use paxos_testkit::{has_tool, manual};
 use serde_json::Value;
 
 use crate::{
@@ -31,6 +31,7 @@ fn before(cluster: &Cluster, url: &str, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_manual_undoes_a_command_in_sqlite() {
     if has_tool("curl") {
         let page = include_str!("../../../../book/operations/point-in-time.md");
@@ -40,6 +41,7 @@ fn the_manual_undoes_a_command_in_sqlite() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_delete_is_undone_across_a_skipped_command_an_upgrade_and_a_migration() {
     let mut cluster = Cluster::new("ledger");
     let url = bootstrap(&mut cluster);
@@ -69,6 +71,7 @@ fn a_delete_is_undone_across_a_skipped_command_an_upgrade_and_a_migration() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
     let mut cluster = Cluster::new("ledger");
     let url = bootstrap(&mut cluster);
@@ -100,6 +103,7 @@ fn the_writes_before_a_poison_command_are_archived_and_backed_up() {
 }
 
 #[test]
+#[ignore = "needs tools"]
 fn a_service_in_memory_is_restored_from_an_archive_and_from_a_backup_at_a_url() {
     if !has_tool("curl") {
         return;

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kvstore_testkit::{HOST, Processes, free_ports};
+use paxos_testkit::{HOST, Processes, free_ports};
 use tempfile::TempDir;
 
 const NODES: usize = 6;
@@ -14,7 +14,7 @@ const NODES: usize = 6;
 /// Repeats `attempt` until its text contains `expected`.
 #[track_caller]
 pub(crate) fn eventually(expected: &str, mut attempt: impl FnMut() -> String) -> String {
-    kvstore_testkit::eventually(&format!("expected {expected:?} in"), || {
+    paxos_testkit::eventually(&format!("expected {expected:?} in"), || {
         let text = attempt();
         if text.contains(expected) { Ok(text) } else { Err(text) }
     })
@@ -31,9 +31,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(name: &str) -> Self {
-        let program =
-            std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples").join(name);
-        assert!(program.exists(), "run `cargo build -p paxos-server --examples` first");
+        let program = paxos_testkit::example("paxos-server", name);
         let directory = TempDir::new().unwrap();
         Self {
             program,

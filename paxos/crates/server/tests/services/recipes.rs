@@ -264,6 +264,7 @@ fn leases<const STEP: u64>(seconds: u64) -> Release<Lease<STEP>> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_change_that_only_a_late_timer_reaches_is_found() {
     for seconds in [30, 30 * 86_400] {
         assert_eq!(Box::pin(check_upgrade(leases::<1>(seconds), leases::<1>(seconds))).await, Ok(()));
@@ -312,6 +313,7 @@ impl<const VERSION: u32> SqlService for Table<VERSION> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_column_is_added() {
     let upgrade = check_upgrade::<SqlMachine<Table<1>>, SqlMachine<Table<2>>>(
         Release::sqlite([1]),

@@ -1,6 +1,6 @@
 //! Bad commands and upgrades in a sharded service.
 
-use kvstore_testkit::has_tool;
+use paxos_testkit::has_tool;
 use serde_json::Value;
 
 use crate::{
@@ -28,6 +28,7 @@ fn add_to_all(cluster: &Cluster, node: usize, total: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_halts_one_shard_leaves_the_nodes_in_the_load_balancer() {
     if !has_tool("curl") {
         return;
@@ -59,6 +60,7 @@ fn a_command_that_halts_one_shard_leaves_the_nodes_in_the_load_balancer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_version_becomes_active_only_after_the_last_node_although_shards_move_meanwhile() {
     if !has_tool("curl") {
         return;
@@ -100,6 +102,7 @@ fn a_version_becomes_active_only_after_the_last_node_although_shards_move_meanwh
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_endless_statement_fails_readiness_and_is_listed() {
     if !has_tool("curl") {
         return;

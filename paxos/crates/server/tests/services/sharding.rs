@@ -11,12 +11,12 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use kvstore_testkit::has_tool;
 use paxos::{ClusterId, GroupId, service::Error};
 use paxos_server::{
     Admin, Config, Node, Server, Shards,
     sql::{Outcome, SqlMachine, SqlService, Transaction, sqlx},
 };
+use paxos_testkit::has_tool;
 use paxos_transports::client::{self, ClientConfig};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -117,6 +117,7 @@ pub(crate) fn join(cluster: &mut Cluster, node: usize, flags: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
     let (mut cluster, runtime) = (Cluster::new("tenants"), Runtime::new().unwrap());
     cluster.bootstrap("");
@@ -147,6 +148,7 @@ fn a_sharded_service_grows_loses_a_machine_and_shrinks_without_a_failed_call() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are_left() {
     if !has_tool("curl") {
         return;
@@ -209,6 +211,7 @@ async fn totals(node: &Node<Shards<Counter>>) -> Result<Vec<i64>, Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn keys_keep_their_shard_and_the_number_of_shards_cannot_change() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = Config::new(1, directory.path());

@@ -6,6 +6,7 @@ use paxos::testing::{
     sim::{Options, Random, Workload, run},
 };
 use paxos_server::testing::SqlWorkload;
+use paxos_testkit::search;
 
 use crate::sqlite::Notes;
 
@@ -18,8 +19,9 @@ fn options() -> Options {
 }
 
 #[test]
+#[ignore = "slow"]
 fn its_migrations_and_commands_run() {
-    for seed in 1..=std::env::var("PAXOS_SEEDS").map_or(2, |seeds| seeds.parse().unwrap()) {
+    for seed in search::seeds(1..3) {
         let report = run(seed, &options(), &notes());
         assert!(report.failure.is_none() && report.answered > 0, "{:#?}", report.failure);
     }

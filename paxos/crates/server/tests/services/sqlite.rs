@@ -35,6 +35,7 @@ async fn write(notes: &sql::Handle<Notes>, round: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn sql_reads_the_time_of_its_command_on_every_replica_after_restarts_and_snapshots() {
     let mut cluster = Cluster::<sql::SqlMachine<Notes>>::start_sql().await;
     let (notes, leader) = (cluster.handle(), cluster.leader().await);

@@ -15,6 +15,7 @@ use paxos_server::{
     sql::{Outcome, SqlService, Transaction, sqlx},
     testing::{Cluster, SqlWorkload},
 };
+use paxos_testkit::search;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,6 +49,7 @@ async fn a_lease_expires_on_time_with_one_command() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_lease_outlasts_every_kind_of_outage() {
     for outage in ["followers", "all", "network", "pause"] {
         let (mut cluster, follower) = start().await;
@@ -159,6 +161,7 @@ async fn a_timer_runs_once_although_two_leaders_propose_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_timer_that_never_moves_is_slowed_and_raises_an_alarm() {
     let cluster = Cluster::start(Bell::default()).await;
     cluster.handle().call(&Action::Start(Duration::ZERO)).await.unwrap();
@@ -245,10 +248,11 @@ async fn a_sqlite_service_has_timers_watches_and_equal_tokens_through_a_crash() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sqlite_timer_runs_in_the_simulator() {
     let options =
         sim::Options { nodes: Some(3), groups: Some(1), clients: Some(2), ..sim::Options::default() };
-    for seed in 1..=std::env::var("PAXOS_SEEDS").map_or(1, |seeds| seeds.parse().unwrap()) {
+    for seed in search::seeds(1..2) {
         let workload = SqlWorkload::<Reminders>::new(|random, _| Some(random.below(9_000)), |_| ());
         assert_eq!(sim::run(seed, &options, &workload).failure, None);
     }

@@ -76,6 +76,7 @@ async fn a_node_can_be_rolled_back_only_until_the_last_one_is_upgraded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outdated_node_that_halts_at_startup_is_not_reported_as_catching_up() {
     let mut cluster = processes::Cluster::new("ledger");
     cluster.release = "2";
@@ -89,6 +90,7 @@ fn an_outdated_node_that_halts_at_startup_is_not_reported_as_catching_up() {
 }
 
 #[tokio::test]
+#[ignore = "needs tools"]
 async fn a_program_with_another_sqlite_runs_only_if_it_is_unaffected_or_after_a_restore() {
     use paxos_server::sql::sqlx::{self, Connection as _};
 

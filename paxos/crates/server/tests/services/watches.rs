@@ -69,6 +69,7 @@ async fn a_slow_watch_skips_to_the_final_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_follower_learns_of_a_change_without_waiting_for_a_heartbeat() {
     let (cluster, follower) = start().await;
     let mut watch = cluster.replica(follower).handle().watch(&"key".into());
@@ -140,6 +141,7 @@ async fn a_client_watches_through_failovers_and_a_restart_of_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_watch_too_many_is_rejected_until_another_is_dropped() {
     let (cluster, node) = start().await;
     let service = cluster.replica(node).handle();
@@ -173,6 +175,7 @@ async fn an_endpoint_that_cannot_wait_is_polled() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_sharded_node_has_more_watches_than_requests_in_flight_and_ends_them_when_it_stops() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::in_memory("coordinator", Coordinator::default()).sharded(2);

@@ -1,10 +1,11 @@
 //! A service with a witness, on real processes.
 
-use kvstore_testkit::has_tool;
+use paxos_testkit::has_tool;
 
 use crate::processes::{Cluster, eventually};
 
 #[test]
+#[ignore = "slow"]
 fn a_witness_is_an_initial_member_carries_writes_over_and_is_replaced_with_an_empty_disk() {
     if !has_tool("curl") {
         return;

@@ -1,5 +1,7 @@
 use alloc::vec;
 
+use paxos_testkit::search;
+
 use super::*;
 
 /// The leader n1 and its two peers, with the default timeouts.
@@ -130,15 +132,16 @@ fn balancing() -> Bench {
 }
 
 #[test]
+#[ignore = "slow"]
 fn noise_that_affects_all_nodes_alike_never_moves_the_leader() {
-    for seed in 0..200 {
+    for seed in search::seeds(0..200) {
         assert_eq!(Bench::new().run_with(120, noise(seed)), None, "seed {seed}");
     }
 }
 
 #[test]
 fn noise_that_affects_all_nodes_alike_does_not_prevent_balance() {
-    for seed in 0..200 {
+    for seed in search::seeds(0..200) {
         let handover = balancing().run_with(20, noise(seed));
         assert!(matches!(handover, Some((_, 2, "balance"))), "seed {seed}: {handover:?}");
     }

@@ -78,6 +78,7 @@ fn the_conformance_suite_detects_every_bug_with_and_without_sessions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_simulator_detects_an_applied_index_that_is_not_committed_with_its_data() {
     let Failure { violation, .. } = first_failure(Bug::IndexBeforeData);
     assert_eq!(violation.oracle, "I8");
@@ -86,6 +87,7 @@ fn the_simulator_detects_an_applied_index_that_is_not_committed_with_its_data() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_simulator_detects_a_checkpoint_that_does_not_sync() {
     assert_eq!(first_failure(Bug::CheckpointWithoutSync).violation.oracle, "I7");
 }

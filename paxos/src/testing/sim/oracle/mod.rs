@@ -40,7 +40,7 @@ impl Violation {
 
 pub(super) type Check = Result<(), Violation>;
 
-/// Whether `.ci/planted` has silenced the other oracles, to see whether the specification alone rejects a bug.
+/// Whether `.ci/helpers/planted` has silenced the other oracles, to see whether the specification alone rejects a bug.
 pub(super) fn is_silenced() -> bool {
     cfg!(paxos_planted) && std::env::var_os("PAXOS_SPECIFICATION_ONLY").is_some()
 }

@@ -58,10 +58,10 @@ pub use self::{
 use super::{Failure, Outcome};
 use crate::{
     storage::{Owner, Storage, StorageError},
-    testing::random::Random,
+    testing::{random::Random, search},
 };
 
-/// How many times the writer is killed, unless `PAXOS_KILL_CYCLES` is set.
+/// How many times the writer is killed by default.
 const KILLS: u64 = 4;
 
 /// Repeatedly kills a process that is writing a store, and checks that every acknowledged batch is intact.
@@ -74,9 +74,8 @@ pub fn kills_lose_nothing<S: Storage>(
 ) -> Result<(), Failure> {
     act_as_writer(&open);
     let directory = new_directory()?;
-    let kills = std::env::var("PAXOS_KILL_CYCLES").ok().and_then(|text| text.parse().ok());
     let mut before = 0;
-    for cycle in 0..kills.unwrap_or(KILLS) {
+    for cycle in 0..search::length("PAXOS_KILL_CYCLES", KILLS) {
         let mut command = writer(Command::new(this_program()?), arguments, directory.path(), None);
         let mut child =
             command.spawn().map_err(|error| Failure(format!("cannot start the writer: {error}")))?;

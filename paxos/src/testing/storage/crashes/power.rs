@@ -127,7 +127,7 @@ fn replay(script: &dyn Script, store: &Path, events: &[Event], notes: &[&str]) -
 
 /// Runs `check` with the arguments that select the test with the path `test`, and panics if it fails.
 pub fn run_as_test(test: &str, check: impl FnOnce(&[&str]) -> Result<Verdict, Failure>) {
-    match check(&[test, "--exact", "--nocapture", "--test-threads=1"]) {
+    match check(&[test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"]) {
         Ok(Verdict::Holds) => {}
         // Not `eprintln!`: the harness captures that and discards it when the test passes.
         Ok(Verdict::Skipped(why)) => _ = write!(std::io::stderr(), "\nSKIPPED {test}: {why}\n"),

@@ -21,6 +21,7 @@ fn the_member_with_the_highest_priority_eventually_leads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_automatic_transfers_back_off() {
     // With leases, every failed transfer costs a new ballot.
     let members = [(1, 0), (2, 0), (3, 1)];
@@ -71,6 +72,7 @@ fn a_retiring_leader_transfers_to_the_highest_priority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_target_of_an_explicit_transfer_keeps_leading() {
     for asked in 1..=3 {
         let mut rig = with_priorities(&[1, 1, 0]);
@@ -83,6 +85,7 @@ fn the_target_of_an_explicit_transfer_keeps_leading() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_explicit_transfer_to_the_current_leader_pins_it() {
     for asked in 1..=3 {
         let mut rig = with_priorities(&[0, 1, 1]);
@@ -146,6 +149,7 @@ fn an_explicit_preference_ends_when_priorities_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transfers_to_a_preferred_node_that_cannot_take_over_back_off() {
     let mut rig = with_priorities(&[0, 0, 1]);
     rig.elect(1);

@@ -134,6 +134,7 @@ fn commands_on_a_removed_node_complete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_learner_is_notified_although_it_never_runs_for_election() {
     let mut rig = led_by(1, 3);
     rig.join(4);

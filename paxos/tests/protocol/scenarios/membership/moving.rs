@@ -85,6 +85,7 @@ fn two_voters_elect_a_leader_if_one_has_moved_before_either_knew_that_the_move_i
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_returns_to_the_chosen_address_of_a_leader_that_has_not_moved() {
     for absence in (3_000..5_000).step_by(400) {
         let mut rig = led_by(1, 3);

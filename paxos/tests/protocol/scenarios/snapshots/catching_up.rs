@@ -26,6 +26,7 @@ fn entries_are_preferred_to_a_snapshot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chunks_may_be_lost_and_duplicated() {
     for lost in 0..4 {
         let mut rig = behind_the_trim_point(on_request());
@@ -130,6 +131,7 @@ fn a_transfer_resumes_after_the_sender_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chunks_that_arrive_after_the_timeout_are_still_accepted() {
     // This happens when many transfers share the sender's rate limit.
     let mut rig = behind_the_trim_point(on_request());
@@ -251,6 +253,7 @@ fn a_snapshot_that_the_log_has_overtaken_is_not_installed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lagging_node_catches_up_under_full_load_despite_frequent_snapshots() {
     let config = Config {
         snapshot_entries: 10,

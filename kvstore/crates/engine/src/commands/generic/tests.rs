@@ -83,6 +83,7 @@ fn patterns_that_may_reach_another_group_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sort_that_exceeds_the_budget_or_the_reply_size_is_rejected() {
     let mut replica = Replica::at(ClusterVersion::V3);
     let many = " x".repeat(50_000);

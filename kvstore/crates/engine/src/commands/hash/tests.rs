@@ -165,6 +165,7 @@ fn reads_that_exceed_the_budget_or_the_reply_size_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_write_after_a_snapshot_copies_little_of_a_large_collection() {
     let mut replica = Replica::new();
     for first in (0..100_000).step_by(1_000) {

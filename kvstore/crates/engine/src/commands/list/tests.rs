@@ -156,10 +156,11 @@ fn expected(model: &mut [VecDeque<String>], step: Step) -> (Operation, Vec<Strin
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(paxos_testkit::search::cases(24))]
 
     /// After any steps, a list matches the model, an empty list has no key, and snapshots are unchanged.
     #[test]
+    #[ignore = "slow"]
     fn a_list_behaves_like_a_deque(steps in prop::collection::vec(step(), 0..60)) {
         let mut store = new_store();
         let mut model = vec![VecDeque::new(); KEYS.len()];

@@ -157,6 +157,7 @@ fn approximate_trimming_removes_multiples_of_a_hundred() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_would_take_too_long_changes_nothing() {
     let mut store = store_before_v4();
     for _ in 0..3 {
@@ -173,6 +174,7 @@ fn a_command_that_would_take_too_long_changes_nothing() {
 
 /// Copying dominates the latency of the first write after a snapshot.
 #[test]
+#[ignore = "slow"]
 fn the_first_write_after_a_snapshot_copies_little_of_a_long_stream() {
     let mut store = store();
     run(&mut store, "XGROUP CREATE s g 0 MKSTREAM");
@@ -360,10 +362,11 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(paxos_testkit::search::cases(64))]
 
     /// A stream and its group match the model after any steps, and snapshots are unchanged.
     #[test]
+    #[ignore = "slow"]
     fn a_stream_and_its_group_behave_like_the_model(steps in prop::collection::vec(step(), 0..60)) {
         let (mut store, mut model) = (store(), Model::default());
         run(&mut store, "XGROUP CREATE s g 0 MKSTREAM");
@@ -386,10 +389,11 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+    #![proptest_config(paxos_testkit::search::cases(8))]
 
     /// One of the replicas starts from a snapshot.
     #[test]
+    #[ignore = "slow"]
     fn replicas_with_streams_keep_the_contract_of_state_machines(
         steps in prop::collection::vec(step(), 1..12),
         group in "[a-c]{0,2}",

@@ -149,6 +149,7 @@ fn before_metering_a_bulk_push_leaves_the_same_leaves_as_in_earlier_releases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removing_much_of_a_sorted_set_reads_each_leaf_about_once() {
     for removal in ["ZREMRANGEBYRANK z 100 1100", "ZREMRANGEBYRANK z 0 5000"] {
         let mut pair = Pair::new(0);
@@ -171,6 +172,7 @@ fn bitop_reads_a_long_flat_string_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hash_commands_hold_one_leaf_at_a_time() {
     let mut pair = Pair::new(0);
     pair.fill("HSET h", |at| format!("{at} {}", item(at)));
@@ -193,6 +195,7 @@ fn hash_commands_hold_one_leaf_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn set_commands_hold_one_leaf_at_a_time() {
     let mut pair = Pair::new(0);
     pair.fill("SADD s", item);
@@ -213,6 +216,7 @@ fn set_commands_hold_one_leaf_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sorted_set_commands_hold_one_leaf_at_a_time() {
     let mut pair = Pair::new(0);
     // These scores are geohashes close to longitude 0 and latitude 0.
@@ -235,6 +239,7 @@ fn sorted_set_commands_hold_one_leaf_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stream_commands_hold_one_leaf_at_a_time() {
     let mut pair = Pair::new(0);
     (1..=ITEMS).for_each(|id| _ = pair.run(&format!("XADD x {id}-0 f {}", item(id))));
@@ -257,6 +262,7 @@ fn stream_commands_hold_one_leaf_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn string_commands_hold_one_chunk_at_a_time() {
     let mut pair = Pair::new(0);
     pair.run(&format!("SET b {}", "x".repeat(4 << 20)));
@@ -273,6 +279,7 @@ fn string_commands_hold_one_chunk_at_a_time() {
 
 /// Cluster version 3 has a limit of 64 MiB.
 #[test]
+#[ignore = "slow"]
 fn a_reply_that_is_too_large_is_rejected_without_holding_its_values() {
     let value = "v".repeat(1 << 20);
     let fields = line("HMGET k", 0..65, |at| at.to_string());

@@ -39,6 +39,7 @@ fn a_short_command_that_processes_a_large_member_repeatedly_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_pays_for_the_large_members_that_it_copies() {
     let mut replica = Replica::at(ClusterVersion::V3);
     for begin in ["HSET h g 1 f", "ZADD z 1"] {
@@ -131,6 +132,8 @@ fn a_backup_may_hold_longer_commands_than_clients_send_and_keys_that_have_just_e
 }
 
 proptest! {
+    #![proptest_config(paxos_testkit::search::cases(256))]
+
     #[test]
     fn nested_savepoints_roll_back_exactly_their_own_writes(steps in prop::collection::vec((0..9, 0..3_u8), 0..80)) {
         let (mut store, mut open) = (Store::default(), Vec::new());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use paxos::Slot;
+use paxos_testkit::search;
 
 use super::workload::Workload;
 use crate::{
@@ -278,6 +279,7 @@ fn execute(store: &mut Store, classes: Classes, entry: &[u8], is_write: bool) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_agree_whatever_their_subscribers_and_snapshots() {
     let (mut one, mut other) = (recording_store(50_000), recording_store(50_000));
     Workload::run(1, 5, 3_000, |entry, is_write| {
@@ -363,10 +365,10 @@ fn expire_some(store: &mut Store, keys: &BTreeSet<(u8, Vec<u8>)>, entry: &[u8], 
     }
 }
 
-/// `KVSTORE_CHANGES_SEEDS` sets the number of runs.
 #[test]
+#[ignore = "slow"]
 fn every_change_of_a_random_workload_is_recorded() {
-    for seed in 0..std::env::var("KVSTORE_CHANGES_SEEDS").map_or(1, |seeds| seeds.parse().unwrap()) {
+    for seed in search::seeds(0..1) {
         let (mut store, mut seen, mut keys) = (recording_store(1 << 30), 0, BTreeSet::new());
         let mut random = fastrand::Rng::with_seed(seed);
         Workload::run(seed, 5, 3_000, |entry, is_write| {

@@ -61,6 +61,7 @@ fn evict(replica: &mut Replica, revision: u64, needs_ttl: &str, victims: &[Candi
 
 /// The counter sees the requested sizes, which an allocator rounds up by as much as a quarter.
 #[test]
+#[ignore = "slow"]
 fn used_memory_agrees_with_the_allocations_for_every_type_and_size() {
     let (short, medium, long) = ("x".repeat(100), "x".repeat(3_000), "x".repeat(100_000));
     let ratios = [

@@ -127,6 +127,7 @@ fn the_memory_of_all_libraries_is_limited() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_work_of_loading_all_libraries_is_limited() {
     // About 90% of the steps that one library may take.
     const WORK: &str =

@@ -42,6 +42,7 @@ pub(super) fn fingerprint_of(
 
 /// If this fails, the change needs a new cluster version. Do not update the values.
 #[test]
+#[ignore = "slow"]
 fn released_cluster_versions_behave_as_recorded() {
     assert_eq!(
         fingerprint(2),
@@ -68,6 +69,7 @@ fn released_cluster_versions_behave_as_recorded() {
 
 /// These values may be updated for a deliberate change until cluster version 6 is released.
 #[test]
+#[ignore = "slow"]
 fn cluster_version_6_behaves_as_recorded() {
     assert_eq!(
         fingerprint(6),

@@ -25,6 +25,7 @@ const FORMS: [Form; 8] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn values_of_all_types_survive_copy_dump_and_snapshot() {
     for (kind, encodings, begin, argument) in FORMS {
         let sizes = [3, 1_000].into_iter().zip(encodings).map(|(count, encoding)| {
@@ -135,10 +136,11 @@ fn command((kind, first, second): (usize, u16, u16)) -> Vec<String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(paxos_testkit::search::cases(48))]
 
     /// After any writes, a replica restored from a snapshot has the same digest and gives the same replies.
     #[test]
+    #[ignore = "slow"]
     fn a_restored_replica_stays_in_step_with_the_original(
         steps in prop::collection::vec((0..40_usize, any::<u16>(), any::<u16>()), 1..80),
         cut in 0..80_usize,
@@ -167,6 +169,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_that_exceeds_the_budget_keeps_the_old_value() {
     let mut replica = Replica::at(ClusterVersion::V3);
     for thousand in 0..41_u32 {

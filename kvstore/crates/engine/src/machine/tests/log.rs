@@ -59,6 +59,7 @@ fn scripts_and_commands_that_combine_keys_may_be_slow_also_in_a_transaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_machine_keeps_the_contract_of_state_machines() {
     let mut commands = Vec::new();
     for round in 0..12 {
@@ -348,7 +349,7 @@ fn a_corrupt_snapshot_is_rejected() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(paxos_testkit::search::cases(32))]
 
     #[test]
     fn replicas_agree_however_the_log_is_split_into_batches(
@@ -389,10 +390,11 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(paxos_testkit::search::cases(32))]
 
     /// Holds for any writes to any databases, with nested savepoints.
     #[test]
+    #[ignore = "slow"]
     fn a_rollback_restores_all_databases(
         steps in prop::collection::vec((0..9_u8, 0..3_u8, "[a-c]", "[a-z]{0,3}"), 0..40),
         outer in 0..20_usize, inner in 0..20_usize,

@@ -32,6 +32,7 @@ fn fill_zset(replica: &mut Replica, key: &str, count: usize, width: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn laravel_moves_ten_thousand_due_jobs() {
     let mut replica = Replica::new();
     fill_zset(&mut replica, "delayed", 10_000, 700);
@@ -48,6 +49,7 @@ fn laravel_moves_ten_thousand_due_jobs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bullmq_removes_twenty_thousand_finished_jobs() {
     let mut replica = Replica::new();
     fill_zset(&mut replica, "completed", 21_000, 0);
@@ -64,6 +66,7 @@ fn bullmq_removes_twenty_thousand_finished_jobs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn half_of_a_large_sorted_set_is_removed_after_the_upgrade() {
     let mut replica = before_upgrade();
     fill_zset(&mut replica, "z", 80_002, 0);
@@ -89,6 +92,7 @@ fn a_script_scans_all_keys_with_the_default_count_after_the_upgrade() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_upgrade_raises_the_limits_on_size() {
     let mut replica = before_upgrade();
     replica.ask(&format!("MSET a {} large {}", "a".repeat(4_100), "x".repeat(1 << 20)));
@@ -142,6 +146,7 @@ const REDIS_NANOS: &[(&str, u64)] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn the_budget_covers_a_second_of_redis_time() {
     let mut replica = Replica::new();
     fill_zset(&mut replica, "z", 2_000, 0);

@@ -161,6 +161,7 @@ fn the_reply_to_a_log_entry_must_fit_the_headroom() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cache_accepts_a_burst_and_all_replicas_evict_the_same_keys() {
     for (policy, ttl) in [(EvictionPolicy::AllKeysLru, ""), (EvictionPolicy::VolatileLru, " EX 99")] {
         let mut replica = limited(16 * MIB, policy);
@@ -181,6 +182,7 @@ fn a_cache_accepts_a_burst_and_all_replicas_evict_the_same_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_random_workload_at_the_limit_has_the_same_results_on_a_replica_that_loads_snapshots() {
     for evictable in ["0", "1", "2"] {
         let (mut replica, mut count, mut rejected) = (Replica::new(), 0, 0);

@@ -64,6 +64,7 @@ fn a_message_is_added_once_until_it_expires_or_its_producer_has_too_many() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn producers_that_come_and_go_leave_nothing_behind() {
     let mut replica = at_time(5_000_000);
     let sizes = [1_000..2_000, 2_000..5_000].map(|producers| {
@@ -104,6 +105,7 @@ fn claim_delivers_released_then_idle_then_new_entries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cost_of_claim_does_not_grow_with_the_pending_entries() {
     let costs = [1_000, 5_000].map(|pending| {
         let mut replica = at_time(5_000_000);

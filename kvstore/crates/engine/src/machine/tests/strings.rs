@@ -53,7 +53,7 @@ fn slice_of(model: &mut Vec<u8>, start: usize, len: usize) -> &mut [u8] {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(paxos_testkit::search::cases(48))]
 
     #[test]
     fn a_string_behaves_like_a_vector_and_its_digest_depends_only_on_its_content(

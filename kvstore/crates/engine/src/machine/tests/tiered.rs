@@ -153,6 +153,7 @@ fn untiered_samples() -> Replica {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unloading_everything_after_each_command_changes_no_reply_cost_digest_or_snapshot() {
     for version in [2, ClusterVersion::NEWEST.0] {
         let cache = ValueCache::new(Arc::new(MemoryBlobs::new()), 0).unwrap();
@@ -190,6 +191,7 @@ fn the_change_stream_survives_a_checkpoint_and_omits_prefetches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_random_workload_survives_restarts_reads_the_disk_only_when_predicted_and_leaks_no_blob() {
     let (mut tiered, mut plain, mut count) = (Some(Tiered::new(0)), Replica::new().machine, 0);
     Workload::run(41, ClusterVersion::NEWEST.0, 2_500, |entry, is_write| {
@@ -247,6 +249,7 @@ impl Database<Machine> for InMemory {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_tiered_machine_keeps_the_contract_of_machines_on_disk() {
     let mut commands = vec![encoded(op::SET, &["first", &value(0)])];
     for round in 0..4 {
@@ -659,6 +662,7 @@ fn a_push_or_pop_leaves_the_event_loop_only_if_its_end_of_the_queue_is_on_disk()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_to_a_large_value_stays_in_the_event_loop_while_all_its_pages_are_cached() {
     let fields = (0..10_000).map(|at| format!("{at} v{at}")).collect::<Vec<_>>().join(" ");
     let cases = [

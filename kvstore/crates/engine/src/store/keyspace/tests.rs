@@ -17,6 +17,7 @@ fn a_snapshot_does_not_see_later_writes() {
 
 /// Keys with the same hash tag share a hash slot, so a client can make one slot arbitrarily large.
 #[test]
+#[ignore = "slow"]
 fn the_first_write_after_a_snapshot_copies_little_of_a_large_hash_slot() {
     let mut space = Keyspace::default();
     for key in 0..100_000 {
@@ -52,10 +53,11 @@ fn large_hash_slots_add_little_overhead_per_record() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(paxos_testkit::search::cases(32))]
 
     /// The incrementally maintained count, size and digest equal those computed from all records.
     #[test]
+    #[ignore = "slow"]
     fn running_totals_match_a_full_recount(
         steps in prop::collection::vec((0_u8..4, "[a-e]", "[a-z]{0,3}"), 0..60)
     ) {

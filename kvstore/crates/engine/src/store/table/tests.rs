@@ -60,6 +60,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Each node on the path takes two allocations: its contents and its reference count.
 #[test]
+#[ignore = "slow"]
 fn the_first_write_after_a_snapshot_allocates_per_level_and_not_per_child() {
     let mut table = Table::default();
     (0..50_000_u32).for_each(|key| _ = table.set(&key.wrapping_mul(0x9e37_79b9).to_be_bytes(), b"value"));
@@ -95,7 +96,7 @@ fn a_long_write_moves_the_leaves_that_it_has_changed_into_blobs() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(paxos_testkit::search::cases(32))]
 
     /// After any sequence of writes, a table matches a model vector, snapshots are unchanged, and the size
     /// and digest are independent of history.
@@ -169,6 +170,7 @@ proptest! {
 
     /// A keyed table matches a model map.
     #[test]
+    #[ignore = "slow"]
     fn an_ordered_table_is_a_map(
         steps in prop::collection::vec((any::<bool>(), 0..700_u32, 0..30_usize), 0..2_000)
     ) {

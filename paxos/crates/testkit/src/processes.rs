@@ -83,7 +83,7 @@ impl Processes {
         status
     }
 
-    pub(crate) fn log_path(&self, node: usize) -> PathBuf {
+    pub fn log_path(&self, node: usize) -> PathBuf {
         self.logs.join(format!("node-{node}.log"))
     }
 

@@ -15,7 +15,7 @@ pub fn has_tool(name: &str) -> bool {
 fn remedy(tool: &str) -> String {
     let package = match tool {
         "redis-server-8" | "valkey-server-9" => {
-            return "run .ci/tools, which installs it from conda-forge".into();
+            return "run .ci/helpers/tools, which installs it from conda-forge".into();
         }
         "prlimit" => "util-linux",
         "promtool" => "prometheus",

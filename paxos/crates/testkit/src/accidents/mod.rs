@@ -2,24 +2,23 @@
 //!
 //! The node must then serve the right data, by itself or after a repair from its peers. Or it must refuse, name the
 //! file, and work again once that is put back. Only a log that is older as a whole is quarantined permanently.
-//! A run tries a sample, which `ACCIDENT_SEED` selects, or everything if
-//! `ACCIDENTS=all`.
+//! A run tries a sample, or everything if `PAXOS_SEARCH` is at least 100.
 
 mod files;
 mod nodes;
 
-use std::{env, fs, path::Path, time::Instant};
+use std::{fs, path::Path, time::Instant};
 
 pub use self::nodes::{Origin, Program};
 use self::{files::Accident, nodes::Nodes};
-use crate::TIMEOUT;
+use crate::{TIMEOUT, search};
 
 const SAMPLE: usize = 5;
 
 /// Searches on each of `backends`, or samples on one.
 pub fn search(program: &Program, origin: Origin, backends: &[&str]) {
-    let is_exhaustive = env::var("ACCIDENTS").is_ok_and(|it| it == "all");
-    let seed = env::var("ACCIDENT_SEED").map_or(0, |seed| seed.parse().expect("a number")) + origin as u64;
+    let is_exhaustive = search::factor() >= 100;
+    let seed = search::seed(0) + origin as u64;
     let mut random = fastrand::Rng::with_seed(seed);
     let sampled = [backends[(seed as usize + 1) % backends.len()]];
     for backend in if is_exhaustive { backends } else { &sampled } {
@@ -31,7 +30,7 @@ pub fn search(program: &Program, origin: Origin, backends: &[&str]) {
         for (kind, accident) in cases {
             // These are quick, and a node without peers is the most likely one to bootstrap again.
             let is_required = is_exhaustive || (origin == Origin::Alone && accident == Accident::OnlyOneLeft);
-            if is_required || outcomes.len() < SAMPLE {
+            if is_required || outcomes.len() < SAMPLE * search::factor() as usize {
                 outcomes.extend(survive(&mut nodes, &kind, accident, &mut random));
             }
         }
