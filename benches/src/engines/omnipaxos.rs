@@ -104,6 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = ".ci/full engines"]
     fn commands_are_answered() {
         let mut cluster = Lockstep::new(4);
         cluster.propose(20, &Bytes::from_static(b"command"));

@@ -95,7 +95,7 @@ fn three_ballots_agree() {
 
 #[test]
 #[ignore = ".ci/full specification"]
-fn a_fourth_node_replaces_a_voter() {
+fn a_voter_is_replaced_by_a_fourth_node() {
     let goal = "exists s b c: chosen(s, c) and basis(s, c) != 0 and b < c and chosen(previous(s), b)";
     let includes = |action: &str, arguments: &[u64]| {
         // Node 3 has no vote in slot 1.
@@ -106,7 +106,7 @@ fn a_fourth_node_replaces_a_voter() {
 
 #[test]
 #[ignore = ".ci/full specification"]
-fn a_new_disk_is_readmitted() {
+fn a_voter_with_a_new_disk_is_readmitted_safely() {
     let goal = "exists s b: chosen(s, b) and not quorum n of log(0): voted(n, 0, s, b)";
     let includes = |action: &str, arguments: &[u64]| match (action, arguments) {
         // Node 0 never hears of ballot 2, so every quorum of that ballot includes node 2.
@@ -130,6 +130,6 @@ fn a_read_index_is_current() {
 
 #[test]
 #[ignore = ".ci/full specification"]
-fn a_lease_outlasts_a_replacement() {
+fn a_replacement_respects_a_lease() {
     LEASE_AFTER_REPLACEMENT.check();
 }
