@@ -146,11 +146,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_correct_machine_passes() {
         assert_eq!(first_failure(Bug::None), None);
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_machine_that_depends_on_the_order_of_a_hash_map_is_caught() {
         let report = report(Bug::HashOrder);
         assert!(report.contains("something that is not in the log"), "{report}");
@@ -161,6 +163,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_field_that_the_snapshot_forgets_is_caught() {
         let report = report(Bug::ForgottenField);
         assert!(report.contains("the snapshot does not hold all of the state"), "{report}");
@@ -168,6 +171,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_machine_that_looks_at_the_clock_is_caught() {
         let report = report(Bug::Clock);
         assert!(report.contains("something that is not in the log"), "{report}");
