@@ -1,4 +1,4 @@
-//! Exactly-once commands: a client retries on other nodes when its node is killed, and no command is applied
+//! Exactly-once commands: a remote `Handle` retries on other nodes when its node is killed, and no command is applied
 //! twice.
 //!
 //! `cargo run -p paxos --example exactly_once`
@@ -6,14 +6,17 @@
 use std::{error::Error, time::Duration};
 
 use paxos::{
-    ClusterId, GroupId, Member, Membership, Node, NodeId, Read,
-    node::Config,
-    sessions::{ClientOptions, Sessions, TypedSessionClient},
+    ClusterId, GroupId, Member, Membership, Node, NodeId,
+    service::{self, Handle, Machine, Origin, Replica},
     storage::Owner,
-    typed::{Typed, TypedGroup, TypedStateMachine},
+    typed::TypedStateMachine,
 };
 use paxos_backends::Memory;
-use paxos_transports::Network;
+use paxos_transports::{
+    Tcp, TcpConfig,
+    client::{self, ClientConfig, ServerConfig},
+};
+use tokio::{task::JoinSet, time::sleep};
 
 /// An account, whose balance reveals both duplicated and lost payments.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -40,47 +43,39 @@ impl TypedStateMachine for Account {
 const GROUP: GroupId = GroupId(1);
 const PAYMENTS: u64 = 2_000;
 
+async fn pay(account: Handle<Account>, payments: u64) -> Result<(), service::Error> {
+    for _ in 0..payments {
+        account.call(&1).await?;
+        sleep(Duration::from_millis(5)).await;
+    }
+    Ok(())
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let network = Network::new();
-    let members = Membership::new([1, 2, 3].map(|id| Member::voter(NodeId(id), "in this process")));
-    let (mut nodes, mut groups) = (Vec::new(), Vec::new());
-    for id in [1, 2, 3].map(NodeId) {
-        let owner = Owner { cluster: ClusterId::from_name("exactly once"), node: id };
-        let node = Node::spawn(Config::default(), Memory::volatile(owner), network.transport(id)).await?;
-        // `Sessions` wraps the account, which needs no session logic of its own.
-        let machine = Sessions::new(Typed::new(Account::default()));
-        groups.push(node.add_group(GROUP, members.clone(), machine).await?);
+    let cluster = ClusterId::from_name("exactly once");
+    let transports =
+        (0..3).map(|_| Tcp::bind(TcpConfig::new("127.0.0.1:0"))).collect::<Result<Vec<_>, _>>()?;
+    let addresses: Vec<_> = transports.iter().map(|tcp| tcp.local_addr().to_string()).collect();
+    let members =
+        Membership::new((1..).zip(&addresses).map(|(id, address)| Member::voter(NodeId(id), address)));
+    let mut nodes = Vec::new();
+    for (id, tcp) in (1..).zip(transports) {
+        let clients = tcp.accept_clients(ServerConfig::default())?;
+        let node = Node::builder(Memory::volatile(Owner { cluster, node: NodeId(id) }), tcp).spawn().await?;
+        let machine = Machine::new(Account::default());
+        clients
+            .serve_replica(&Replica::start(&node, GROUP, Origin::Members(members.clone()), machine).await?);
         nodes.push(node);
     }
-    let mut leader = groups[0].leader();
-    leader.wait_for(Option::is_some).await?;
 
-    let options = ClientOptions { attempt: Duration::from_millis(500), ..ClientOptions::default() };
-    let client = TypedSessionClient::<Account, _>::new(groups.clone(), options);
-    let clients: Vec<_> = (0..20)
-        .map(|_| {
-            let client = client.clone();
-            tokio::spawn(async move {
-                for _ in 0..PAYMENTS / 20 {
-                    client.call(&1).await?;
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-                Ok::<_, paxos::sessions::SessionError>(())
-            })
-        })
-        .collect();
-
-    // Kill the node that the client is using, while it has commands in flight.
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    println!("node 1 is killed with payments in flight");
-    drop(nodes.remove(0));
-    network.isolate(NodeId(1));
-    for client in clients {
-        client.await??;
-    }
-    let group = TypedGroup::<Account>::new(groups.remove(1));
-    let balance = group.query(Read::Linearizable, &()).await?;
+    let account = client::connect::<Account>(ClientConfig::new(cluster, GROUP, addresses)).await?;
+    let payers: JoinSet<_> = (0..20).map(|_| pay(account.clone(), PAYMENTS / 20)).collect();
+    account.wait_for(&(), |balance| *balance >= PAYMENTS / 4).await?;
+    println!("the leader is killed with payments in flight");
+    nodes.retain(|node| !node.group(GROUP).is_some_and(|group| group.is_leader()));
+    payers.join_all().await.into_iter().collect::<Result<(), _>>()?;
+    let balance = account.query(&()).await?;
     println!("{PAYMENTS} payments of 1 were acknowledged; the balance is {balance}");
     assert_eq!(balance, PAYMENTS);
     for node in nodes {

@@ -94,6 +94,16 @@ mod switch {
         "outage_goes_unnoticed",
         "watch_misses_change",
         "watch_resumes_stale",
+        "replicas_ask_their_timer",
+        "timer_does_not_hold_commands",
+        "timer_trusts_idle_log",
+        "overtaken_call_is_retried",
+        "call_in_doubt_is_not_cancelled",
+        "invalid_call_blocks_batch",
+        "overload_is_queued",
+        "interrupted_watch_starts_again",
+        "watches_share_nothing",
+        "shutdown_without_checkpoint",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

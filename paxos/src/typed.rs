@@ -71,9 +71,8 @@ mod codec;
 pub(crate) mod context;
 mod frozen;
 mod group;
+mod profile;
 mod service;
-#[doc(hidden)]
-pub mod timer;
 pub(crate) mod topics;
 
 use std::{
@@ -91,11 +90,12 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub(crate) use self::group::decode_query;
 use self::{
     codec::{Buffer, Fault, SHALLOW},
     frozen::Clones,
+    profile::Profile,
 };
+pub(crate) use self::{group::decode_query, service::IF_DUE};
 pub use self::{
     group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query},
     service::{Dispatcher, Service},
@@ -142,13 +142,13 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
         None
     }
 
-    /// The next command that the service wants to execute by itself, and when. It is executed once, as part of the log,
-    /// unless another command changes the timer first. That needs a [`Replica`](crate::service::Replica).
+    /// The next command that the service wants to execute by itself, and when. It is executed once, as part of the log, and in
+    /// the state for which this has returned it. That needs a [`Replica`](crate::service::Replica).
     ///
     /// Like `apply`, this must be deterministic. It is called often, so keep an index by time. The command must move or
     /// clear the timer; `paxos/book/library/coordination.md` has an example and the limits.
     fn timer(&self) -> Option<(SystemTime, Self::Command)> {
-        timer::undefined()
+        None
     }
 
     /// Applies one command. A rejected command gets a reply too.
@@ -167,9 +167,10 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     ///
     /// The serialized forms have already been compared, so the default returns true. `self == read_back` also
     /// catches skipped fields, and untagged enums that decode as another variant. Runs on another thread while the
-    /// service continues. If you implement it, a snapshot holds two copies of the state instead of one.
+    /// service continues. If you implement it, or the initial state exceeds 1 MiB, a snapshot holds
+    /// two copies of the state instead of one.
     fn is_same(&self, read_back: &Self) -> bool {
-        let _ = (read_back, frozen::is_probed());
+        let _ = read_back;
         true
     }
 
@@ -182,7 +183,7 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
     /// whole state, which is computed from a clone while the service continues. Commands wait for a digest of your
     /// own, so maintain it incrementally. With `None`, the replicas are not compared.
     fn digest(&self) -> Option<u64> {
-        if frozen::is_probed() { Some(0) } else { digest(self) }
+        digest(self)
     }
 
     /// See [`StateMachine::digest_is_stable`]. The default digest changes when the state gains a field, so
@@ -207,6 +208,8 @@ pub struct Typed<M> {
     /// The cached digest of the current state.
     digest: OnceLock<Option<u64>>,
     clones: OnceLock<Clones>,
+    /// Present once the state has changed.
+    profile: Option<Profile<M>>,
 }
 
 impl<M: TypedStateMachine> Typed<M> {
@@ -218,7 +221,19 @@ impl<M: TypedStateMachine> Typed<M> {
             dispatcher: Dispatcher::new(),
             digest: OnceLock::new(),
             clones: OnceLock::new(),
+            profile: None,
         }
+    }
+
+    /// Examines the initial state now, so that no command waits for that.
+    pub(crate) fn profiled(mut self) -> Self {
+        self.before_change();
+        self
+    }
+
+    fn before_change(&mut self) {
+        self.profile.get_or_insert_with(|| Profile::of(&self.state));
+        self.digest = OnceLock::new();
     }
 
     /// Skips commands in these slots that no version of the service can decode, and that would otherwise halt
@@ -253,6 +268,11 @@ pub(crate) fn is_error(reply: &[u8]) -> bool {
         codec::decode(reply),
         Ok(Outcome::<Result<IgnoredAny, IgnoredAny>>::Err(_) | Outcome::Ok(Err(_)))
     )
+}
+
+/// Whether a reply says that the service has not executed the command.
+pub(crate) fn is_undecoded(reply: &[u8]) -> bool {
+    !reply.starts_with(OK) && matches!(codec::decode(reply), Ok(Outcome::<()>::Err(_)))
 }
 
 /// How an encoded [`Outcome::Ok`] begins. It is a level of nesting.
@@ -327,19 +347,16 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         if !chosen.commands.is_empty() {
-            self.digest = OnceLock::new();
+            self.before_change();
         }
         for command in chosen.commands {
-            replies.push(if timer::is_command(&command.payload) {
-                timer::apply(
-                    command,
-                    &mut self.state,
-                    |state| Ok(state.timer()),
-                    |state, due| Ok(state.apply(due)),
-                )?
-            } else {
-                self.dispatcher.apply(command, |command| Ok(self.state.apply(command)))?
-            });
+            let execute = |state: &mut M, command| Ok(state.apply(command));
+            replies.push(self.dispatcher.apply_to(
+                &mut self.state,
+                command,
+                |state| Ok(state.timer()),
+                execute,
+            )?);
         }
         self.applied = chosen.upto;
         Ok(())
@@ -351,25 +368,23 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
-        if query == timer::QUERY {
-            return timer::answer(|| Ok(self.state.timer()));
-        }
         Dispatcher::<M>::query(&query, |query| self.state.try_query(query))
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(Box::new(self.clones.get_or_init(Clones::default).freeze(&self.state)))
+        let initial = self.profile.as_ref().and_then(|profile| profile.initial.clone());
+        Ok(Box::new(self.clones.get_or_init(Clones::default).freeze(&self.state, initial)))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         let restored = frozen::read_state(from)
             .map_err(|error| MachineError(format!("the snapshot is not a state of this service: {error}")))?;
+        self.before_change();
         let replaced = std::mem::replace(&mut self.state, restored);
         // Commands wait for the restore, and freeing a large state takes long. Without a thread, it is freed here.
         if self.applied > Slot::ZERO {
             let _ = std::thread::Builder::new().name("paxos-drop".into()).spawn(move || drop(replaced));
         }
-        self.digest = OnceLock::new();
         self.applied = upto;
         Ok(())
     }
@@ -379,15 +394,13 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
-        if let Some(known) =
-            self.digest.get().copied().or_else(|| frozen::if_overridden(|| self.state.digest()))
-        {
-            return Some(Box::new(known?));
+        if self.digest.get().is_some() || self.profile.as_ref().is_none_or(|profile| profile.has_own_digest) {
+            return Some(Box::new(self.digest()?));
         }
         // Missing one comparison is better than holding another copy.
         let clones =
             Some(self.clones.get_or_init(Clones::default)).filter(|clones| !clones.has_large_one())?;
-        Some(Box::new(clones.freeze(&self.state)))
+        Some(Box::new(clones.freeze(&self.state, None)))
     }
 
     fn digest_is_stable(&self) -> bool {

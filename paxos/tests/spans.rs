@@ -8,10 +8,14 @@ use std::{
 };
 
 use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId, node::Config, storage::Owner};
+use paxos::{
+    service::{Machine, Origin, Replica},
+    typed::TypedStateMachine,
+};
 use paxos_backends::Memory;
 use paxos_transports::Network;
 use tracing::{
-    Subscriber,
+    Instrument as _, Subscriber,
     field::{Field, Visit},
     span::{Attributes, Id, Record},
 };
@@ -81,6 +85,20 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Spans {
     }
 }
 
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct Nothing;
+
+impl TypedStateMachine for Nothing {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_command_is_traced_from_proposal_to_reply() {
     let spans = Spans::default();
@@ -106,4 +124,12 @@ async fn a_command_is_traced_from_proposal_to_reply() {
             "apply ends",
         ]
     );
+
+    let members = Origin::Members(Membership::new([Member::voter(NodeId(1), "")]));
+    let service = Replica::start(&node, GroupId(2), members, Machine::new(Nothing)).await.unwrap().handle();
+    service.call(&()).await.unwrap();
+    spans.take();
+    let calls = (0..640).map(|_| service.call(&()).instrument(tracing::info_span!("request")));
+    calls.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    assert_eq!(spans.take().iter().filter(|line| *line == "propose of 1 in request").count(), 640);
 }

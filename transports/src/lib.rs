@@ -25,7 +25,7 @@
 //! | `tcp` | [`client::Client`] | processes outside the cluster |
 //! | `tls` | [`tcp::Security`] | TCP with mutual TLS |
 //!
-//! `Client` and `TypedClient` are for state machines that are not services.
+//! `Client` is for state machines that are not services.
 //!
 //! Both transports pass `paxos::testing::transport`, the conformance suite of the `Transport` trait.
 

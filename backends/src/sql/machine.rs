@@ -7,13 +7,14 @@ use std::{
     io::{self, Read, Write},
     marker::PhantomData,
     sync::Arc,
+    time::SystemTime,
 };
 
 use bytes::Bytes;
 use paxos::{
     ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
     SnapshotSource, StateMachine,
-    typed::{Dispatcher, Service, timer},
+    typed::{Dispatcher, Service},
 };
 
 use super::{
@@ -38,9 +39,7 @@ pub type Handle<S> = paxos::service::Handle<SqlMachine<S>>;
 /// The state machine of a [`SqlService`]. [`open`](super::open) returns it inside
 /// [`Sessions`](paxos::sessions::Sessions).
 ///
-/// It also implements [`Service`], which supplies the types for sending commands with
-/// [`TypedSessionClient`](paxos::sessions::TypedSessionClient) and queries with
-/// [`TypedGroup`](paxos::typed::TypedGroup).
+/// It also implements [`Service`], which supplies the types of its [`Handle`].
 pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
@@ -69,6 +68,11 @@ impl<S: SqlService> Service for SqlMachine<S> {
 
     fn topic(query: &S::Query) -> Option<String> {
         S::topic(query)
+    }
+
+    fn next_timer(&self) -> Result<Option<(SystemTime, S::Command)>, QueryError> {
+        let timer = self.readers.view().and_then(|mut view| view.run(async |db| S::timer(db).await));
+        timer.map_err(|error| QueryError::new(error.to_string()))
     }
 }
 
@@ -118,18 +122,15 @@ impl<S: SqlService> SqlMachine<S> {
             writer.declare_behavior(Behavior::legacy()).map_err(failure)?;
         }
         command.track(|| writer.check_behavior::<S>().map_err(MachineError::outdated))?;
-        if timer::is_command(&command.payload) {
-            let read = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
-            return timer::apply(command, writer, read, |writer, due| {
-                writer.apply::<S>(due, watch).map_err(failure)
-            });
-        }
         if let Some(migration) = migration {
             paxos::service::changed_all();
             let outcome = command.track(|| writer.migrate::<S>(&migration, watch)).map_err(failure)?;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
         }
-        self.dispatcher.apply(command, |command| writer.apply::<S>(command, watch).map_err(failure))
+        let timer = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
+        self.dispatcher.apply_to(writer, command, timer, |writer, command| {
+            writer.apply::<S>(command, watch).map_err(failure)
+        })
     }
 
     /// Applies the commands in one transaction, and returns its last slot. That is before `chosen.upto` if a command
@@ -348,13 +349,9 @@ impl<S: SqlService> ParallelReader for Reading<S, Arc<Readers>> {
 
 impl<S: SqlService> ReadView for Reading<S, View> {
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
-        let answer = if query == timer::QUERY {
-            timer::answer(|| self.0.run(async |db| S::timer(db).await))
-        } else {
-            Dispatcher::<SqlMachine<S>>::query(&query, |query| {
-                self.0.run(async |db| S::query(db, query).await)
-            })
-        };
+        let answer = Dispatcher::<SqlMachine<S>>::query(&query, |query| {
+            self.0.run(async |db| S::query(db, query).await)
+        });
         answer.map_err(|error| QueryError::new(error.to_string()))
     }
 }

@@ -52,12 +52,13 @@ pub trait SqlService: 'static {
     }
 
     /// See [`TypedStateMachine::timer`](paxos::typed::TypedStateMachine::timer). It runs one `SELECT`, which should use an
-    /// index. If several rows have the same time, it must still choose the same one on every replica.
+    /// index, because commands wait for it.
+    /// If several rows have the same time, it must still choose the same one on every replica.
     fn timer<'c>(
         database: impl SqliteExecutor<'c>,
     ) -> impl Future<Output = sqlx::Result<Option<(SystemTime, Self::Command)>>> {
         let _ = database;
-        async { Ok(paxos::typed::timer::undefined()) }
+        async { Ok(None) }
     }
 
     /// Adds the service's own SQL functions and collations.

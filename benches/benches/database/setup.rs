@@ -1,5 +1,7 @@
 //! One database, both unreplicated and as a cluster of three processes.
 
+#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
+
 use std::{
     env, fs,
     io::{BufRead, BufReader, Lines, Write},

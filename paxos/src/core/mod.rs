@@ -83,6 +83,8 @@
 mod acceptor;
 mod addresses;
 mod alarm;
+#[cfg(feature = "runtime")]
+mod appending;
 mod apply;
 mod audit;
 pub mod batch;
@@ -169,10 +171,10 @@ pub use self::{
     report::{DurableState, HeartbeatState, IncarnationState, LogHash, Reported},
     status::{FetchStatus, PeerStatus, Phase, Standing, Status},
 };
+#[cfg(feature = "runtime")]
+pub(crate) use self::{appending::Append, tail::Tail, tombstone::Tombstone};
 #[cfg(feature = "testing")]
 pub(crate) use self::{extension::Extension, requests::Endorsement};
-#[cfg(feature = "runtime")]
-pub(crate) use self::{tail::Tail, tombstone::Tombstone};
 use crate::types::{Ballot, GroupIdentity, Identity, Incarnation, NodeId, Time};
 
 #[doc(hidden)]

@@ -33,7 +33,7 @@ use super::{
     waiting::{Waiter, Waiting},
 };
 use crate::{
-    core::{Alarm, Input, Message, Output, PersistId, Replica, Start, Tombstone},
+    core::{Alarm, Append, Input, Message, Output, PersistId, Replica, Start, Tombstone},
     fence::Fence,
     identity::{Screen, Verdict},
     metrics::GroupMetrics,
@@ -67,6 +67,8 @@ pub(crate) struct Host<C> {
     gauges: Gauges,
     /// Peers to which the transport has refused a message since the last flush.
     refused: BTreeSet<NodeId>,
+    /// The last slot that the machine gets, after [`Event::StopApplying`].
+    final_slot: Option<Slot>,
 }
 
 struct Parts {
@@ -150,7 +152,7 @@ impl<C> Host<C> {
         let group =
             GroupView { id, identity, settings, metrics, guard, leader: None, membership: status.membership };
         let base = Base { group, replica, machine, waiting: Waiting::default() };
-        Ok(Self { base, parts, gauges: Gauges::default(), refused: BTreeSet::new() })
+        Ok(Self { base, parts, gauges: Gauges::default(), refused: BTreeSet::new(), final_slot: None })
     }
 
     /// When [`Event::Tick`] is due. Valid between cycles.
@@ -240,6 +242,10 @@ impl<C> Host<C> {
             Event::AvoidLeading(is_on) => cx.replica.avoid_leading(is_on),
             Event::NotifyPromptly(nodes) => cx.step(Input::HurryTo(nodes)),
             Event::CompareDigests => parts.audit.request_urgently(now),
+            Event::StopApplying => {
+                cx.step(Input::HoldApply(true));
+                self.final_slot = Some(cx.replica.status(now).applied);
+            }
             Event::Resume => parts.applying.resume(cx),
             Event::AppliedSkipped(Skip { slot, command }) => {
                 log!(
@@ -277,9 +283,19 @@ impl<C> Host<C> {
             }
             Request::SaveSnapshot => {
                 let token = cx.waiting.add(Waiter::of(caller), None);
-                self.parts.snapshots.want(cx, token);
+                self.parts.snapshots.want(cx, token, self.final_slot.unwrap_or_default());
             }
         }
+    }
+
+    /// See [`Replica::hold_commands`].
+    pub(crate) fn hold_commands(&mut self, now: Time, until: Time) -> Option<Slot> {
+        self.base.replica.hold_commands(now, until)
+    }
+
+    /// See [`Replica::append`].
+    pub(crate) fn append(&mut self, now: Time, append: Append) -> bool {
+        self.base.replica.append(now, append)
     }
 
     /// Answers a read between two cycles, if it has nothing to wait for.
@@ -338,7 +354,7 @@ impl<C> Host<C> {
         parts.reads.answer(cx, budget);
         cx.machine.health().map_err(|error| End::Halted(error.to_string()))?;
         // Backpressure: the replica holds back chosen entries, which are on its disk.
-        let holds = cx.machine.is_blocked(cx.group.settings.max_unapplied_bytes);
+        let holds = self.final_slot.is_some() || cx.machine.is_blocked(cx.group.settings.max_unapplied_bytes);
         if cx.replica.would_change_hold(holds) {
             cx.step(Input::HoldApply(holds));
         }

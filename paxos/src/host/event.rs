@@ -63,6 +63,8 @@ pub(crate) enum Event {
     NotifyPromptly(Vec<NodeId>),
     /// A user asks for a comparison of digests.
     CompareDigests,
+    /// The node shuts down. The machine gets no further entries, so that a checkpoint covers all that it has applied.
+    StopApplying,
     /// A paused state machine may be able to continue.
     Resume,
     /// The group has skipped a command that this replica has applied.

@@ -88,11 +88,11 @@ impl Snapshots {
     }
 
     /// Handles a request for a snapshot that includes everything applied so far.
-    pub(super) fn want<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token) {
+    pub(super) fn want<I: Io>(&mut self, cx: &mut Context<'_, I>, token: Token, at_least: Slot) {
         if let Some(error) = self.obstacle(cx) {
             return cx.answer(token, Answer::Saved(Err(error)));
         }
-        self.wanted.push((cx.machine.applied(), token));
+        self.wanted.push((cx.machine.applied().max(at_least), token));
         self.answer_wanted(cx);
     }
 

@@ -7,8 +7,9 @@ use super::{
     request::{Caller, Responder},
 };
 use crate::{
+    core::Append,
     host::{self, GroupStatus, Request},
-    types::Slot,
+    types::{Slot, Time},
 };
 
 pub(super) enum Event {
@@ -20,6 +21,8 @@ pub(super) enum Event {
     Request(Box<(Caller, Request)>),
     Status(Responder<GroupStatus>),
     StatusWithoutDigest(Responder<GroupStatus>),
+    HoldCommands(Time, Responder<Option<Slot>>),
+    Append(Box<Append>, Responder<bool>),
     /// A request that is answered once this slot has been applied.
     Subscriber(Box<(Slot, Wanted)>),
     /// An awaited write is durable, or the node has halted.

@@ -4,7 +4,10 @@ use std::{
     boxed::Box,
     fmt, slice,
     string::String,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
     vec,
     vec::Vec,
@@ -80,7 +83,7 @@ impl Group {
         &self,
         command: Bytes,
     ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + use<> {
-        self.propose_one(command, None)
+        self.propose_one(command, None).0
     }
 
     /// Like [`propose`](Self::propose), with a timeout. When it elapses, the result is
@@ -91,29 +94,37 @@ impl Group {
         command: Bytes,
         timeout: Duration,
     ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + use<> {
-        self.propose_one(command, Some(timeout))
+        self.propose_one(command, Some(timeout)).0
     }
 
     fn propose_one(
         &self,
         command: Bytes,
         timeout: Option<Duration>,
-    ) -> impl Future<Output = Outcome> + Send + use<> {
+    ) -> (impl Future<Output = Outcome> + Send + use<>, usize) {
         let (reply, outcome) = oneshot::channel();
-        self.push_proposal(command, timeout, |trace| Reply::One(reply, trace));
+        let admitted = self.push_proposal(command, timeout, |trace| Reply::One(reply, trace));
         // The channel closes without an outcome if the group's runtime was dropped.
-        async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }
+        (async move { outcome.await.unwrap_or(Err(ProposeError::Unknown)) }, admitted)
     }
 
-    fn push_proposal(&self, command: Bytes, timeout: Option<Duration>, reply: impl FnOnce(Trace) -> Reply) {
+    /// Returns the number of commands that were admitted.
+    fn push_proposal(
+        &self,
+        command: Bytes,
+        timeout: Option<Duration>,
+        reply: impl FnOnce(Trace) -> Reply,
+    ) -> usize {
         let reply = reply(Trace::of(self.id(), self.node(), slice::from_ref(&command)));
         let since = self.0.clock.now();
         let deadline = timeout.map(|timeout| since.plus(timeout));
         let admitted = self.0.admissions.commands.admit(slice::from_ref(&command), timeout);
         if let (_, Some(refusal)) = admitted {
-            return reply.send(Err(self.0.refused(refusal, 1)));
+            reply.send(Err(self.0.refused(refusal, 1)));
+            return 0;
         }
         self.0.submit(UserRequest::Propose { command, reply, since, deadline });
+        1
     }
 
     /// Like [`propose`](Self::propose), but passes the result to a callback. `done` is called exactly once,
@@ -137,24 +148,35 @@ impl Group {
         commands: Vec<Bytes>,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Vec<Result<Bytes, ProposeError>>> + Send + use<> {
+        self.propose_prefix(commands, timeout).0
+    }
+
+    /// Like [`propose_all`](Self::propose_all), and also returns how many of the commands were admitted.
+    pub(crate) fn propose_prefix(
+        &self,
+        commands: Vec<Bytes>,
+        timeout: Option<Duration>,
+    ) -> (impl Future<Output = Vec<Outcome>> + Send + use<>, usize) {
         let asked = match <[Bytes; 1]>::try_from(commands) {
             // Most batches hold one command, from a client that does not pipeline.
             Ok([command]) => Ok(self.propose_one(command, timeout)),
             Err(commands) => Err(self.propose_batch(commands, timeout)),
         };
-        async move {
+        let (Ok((_, admitted)) | Err((_, admitted))) = asked;
+        let outcomes = async move {
             match asked {
-                Ok(one) => vec![one.await],
-                Err(batch) => batch.await,
+                Ok((one, _)) => vec![one.await],
+                Err((batch, _)) => batch.await,
             }
-        }
+        };
+        (outcomes, admitted)
     }
 
     fn propose_batch(
         &self,
         mut commands: Vec<Bytes>,
         timeout: Option<Duration>,
-    ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+    ) -> (impl Future<Output = Vec<Outcome>> + Send + use<>, usize) {
         let count = commands.len();
         let (reply, outcomes) = oneshot::channel();
         let since = self.0.clock.now();
@@ -168,7 +190,7 @@ impl Group {
         if !commands.is_empty() {
             self.0.submit(UserRequest::ProposeAll { commands, batch, since, deadline });
         }
-        async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }
+        (async move { outcomes.await.unwrap_or_else(|_| vec![Err(ProposeError::Unknown); count]) }, admitted)
     }
 
     /// Runs a query on this node's state machine. Fails with [`Expired`](ReadError::Expired) if the query has
@@ -190,7 +212,7 @@ impl Group {
     /// is not protected against an undeclared slow query
     /// (`paxos/book/library/service.md#slow-commands-and-queries`).
     pub fn try_query(&self, read: Read, query: &Bytes) -> Option<Bytes> {
-        if read == Read::Linearizable || self.0.is_suspended.load(Relaxed) {
+        if read == Read::Linearizable || self.0.is_suspended() {
             return None;
         }
         self.1.upgrade()?.try_query(read, query)
@@ -353,7 +375,7 @@ impl Group {
 
     /// Sends the group an administrative request, or returns a retry delay if too many are pending. The
     /// channel closes without an answer if the group has stopped.
-    fn ask_group<T>(
+    pub(super) fn ask_group<T>(
         &self,
         event: impl FnOnce(Responder<T>) -> Event,
     ) -> Result<oneshot::Receiver<T>, Duration> {
@@ -469,6 +491,12 @@ impl Group {
     /// inspections and administration continue. A server does this until a restored group has its voters.
     pub fn suspend_requests(&self, is_suspended: bool) {
         self.0.is_suspended.store(is_suspended, Relaxed);
+    }
+
+    /// [Suspends](Self::suspend_requests) requests whenever `flag` is false. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn admit_requests_while(&self, flag: Arc<AtomicBool>) {
+        let _ = self.0.admits_clients.set(flag);
     }
 
     /// Pauses or resumes log trimming on this node, for example while the log is being copied. The setting

@@ -274,6 +274,10 @@ impl Liveness {
         lock(&self.stalled).get(&peer).is_some_and(|until| tokio::time::Instant::now() < *until)
     }
 
+    pub(crate) fn is_in_maintenance(&self, node: NodeId) -> bool {
+        self.maintenance.remaining().contains_key(&node)
+    }
+
     /// The peers that run a service, as far as is known.
     pub(super) fn peers_with_data(&self) -> Vec<NodeId> {
         let mut peers = self.peers();

@@ -38,6 +38,7 @@ mod deadlines;
 mod discovery;
 mod driver;
 mod durable;
+mod duties;
 mod environment;
 mod error;
 mod event;

@@ -6,20 +6,25 @@ use std::{
     convert::Infallible,
     fmt, format,
     string::String,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
     vec::Vec,
 };
 
 use bytes::Bytes;
 use tokio::{
     sync::{broadcast, oneshot},
-    task::JoinHandle,
+    task::{JoinHandle, JoinSet},
 };
 
 use super::{
     changing::UnfinishedGroups,
     environment::Environment,
     error::NodeError,
+    event::Event,
     group::Group,
     liveness::{Liveness, PeerEvent, PeerHealth},
     router::Router,
@@ -27,6 +32,7 @@ use super::{
 };
 use crate::{
     host::{
+        self,
         poison::{Guard, Poison, PoisonState},
         unwind::lock,
     },
@@ -38,6 +44,9 @@ use crate::{
     types::{GroupId, Identity, Incarnation, NodeId, Slot},
     wire::Outgoing,
 };
+
+/// A disk or a state machine that hangs delays a shutdown by this much.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running node, which hosts groups. The `Node`s of `paxos-server` and of `kvstore` each contain one.
 ///
@@ -60,6 +69,7 @@ pub struct Node {
     /// Groups that are being added or removed.
     pub(super) changes: UnfinishedGroups,
     pub(super) removals: Mutex<BTreeMap<GroupId, Removals>>,
+    pub(crate) admits_clients: OnceLock<Arc<AtomicBool>>,
     pub(super) is_down: bool,
 }
 
@@ -215,6 +225,12 @@ impl Node {
         self.environment.liveness.events.subscribe()
     }
 
+    /// Applies [`Group::admit_requests_while`] to each service's replica that starts from now on.
+    #[doc(hidden)]
+    pub fn admit_requests_while(&self, flag: Arc<AtomicBool>) {
+        let _ = self.admits_clients.set(flag);
+    }
+
     /// The node-wide metrics.
     pub const fn metrics(&self) -> &Arc<NodeMetrics> {
         &self.metrics
@@ -242,6 +258,7 @@ impl Node {
     /// machine's thread.
     pub async fn shutdown(mut self) -> Result<(), NodeError> {
         self.transfer_leaderships().await;
+        self.save_final_checkpoints().await;
         self.stop_tasks();
         let groups = std::mem::take(&mut *lock(&self.groups));
         for Served { handle, ended, .. } in groups.into_values() {
@@ -267,6 +284,28 @@ impl Node {
     fn stop_tasks(&self) {
         self.background.iter().for_each(JoinHandle::abort);
         self.router.close();
+    }
+
+    /// A database that is ahead of its checkpoint does not execute its commands again, which would lose their replies.
+    async fn save_final_checkpoints(&self) {
+        let mut saves = JoinSet::new();
+        for group in self.groups() {
+            if !group.0.needs_final_checkpoint.load(Relaxed) || group.poison().borrow().is_some() {
+                continue;
+            }
+            group.suspend_requests(true);
+            group.0.notify(Event::Host(host::Event::StopApplying));
+            saves.spawn(async move {
+                if let Err(error) = group.save_snapshot().await {
+                    tracing::info!(group = %group.id(), %error, "no checkpoint was saved before the shutdown");
+                }
+            });
+        }
+        if tokio::time::timeout(CHECKPOINT_TIMEOUT, saves.join_all()).await.is_err() {
+            tracing::warn!(
+                "the checkpoints before the shutdown have timed out; the latest replies are lost, as in a crash"
+            );
+        }
     }
 
     /// Avoids the election timeout that a graceful shutdown would otherwise cost.

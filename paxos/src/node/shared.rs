@@ -61,6 +61,10 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<GroupMetrics>,
     /// See [`Group::suspend_requests`](super::Group::suspend_requests).
     pub(super) is_suspended: AtomicBool,
+    /// See [`Group::admit_requests_while`](super::Group::admit_requests_while).
+    pub(super) admits_clients: OnceLock<Arc<AtomicBool>>,
+    /// Whether the machine has state that only a checkpoint keeps through a restart.
+    pub(super) needs_final_checkpoint: AtomicBool,
     pub(super) awaiting: Mutex<Awaiting>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,
@@ -89,6 +93,11 @@ impl Shared {
         if awaiting.nodes() != before {
             self.notify(Event::Host(crate::host::Event::NotifyPromptly(awaiting.nodes())));
         }
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Relaxed)
+            || self.admits_clients.get().is_some_and(|admits| !admits.load(Relaxed))
     }
 
     pub(super) fn leads(&self) -> bool {
@@ -173,9 +182,11 @@ impl Shared {
 
     /// Passes an admitted request to the worker.
     pub(super) fn submit(self: &Arc<Self>, request: UserRequest) {
-        if self.is_suspended.load(Relaxed) && request.is_from_client() {
-            return self
-                .refuse(request, "this node does not serve clients yet; wait until it is ready".into());
+        if self.is_suspended() && request.is_from_client() {
+            return self.refuse(
+                request,
+                "this node does not serve clients yet, or is shutting down; wait until it is ready".into(),
+            );
         }
         let handed_over = self.mailbox.requests.send((self.clone(), request));
         if let Err(mpsc::error::SendError((_, request))) = handed_over {

@@ -246,6 +246,7 @@ impl Node {
             groups: Opaque::new(Mutex::default()),
             changes: UnfinishedGroups::default(),
             removals: Mutex::default(),
+            admits_clients: OnceLock::new(),
             is_down: false,
         })
     }
@@ -687,6 +688,8 @@ impl Node {
             metrics,
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),
+            admits_clients: OnceLock::new(),
+            needs_final_checkpoint: AtomicBool::new(false),
             awaiting: Mutex::default(),
             stopped: OnceLock::new(),
             remains: OnceLock::new(),

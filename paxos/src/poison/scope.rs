@@ -21,7 +21,7 @@ std::thread_local! {
 }
 
 /// Runs `apply` with `value` in `key`, and restores the previous value even after a panic.
-pub(crate) fn with<V, T>(key: &'static LocalKey<RefCell<V>>, value: V, apply: impl FnOnce() -> T) -> T {
+fn with<V, T>(key: &'static LocalKey<RefCell<V>>, value: V, apply: impl FnOnce() -> T) -> T {
     struct Restore<V: 'static>(&'static LocalKey<RefCell<V>>, V);
 
     impl<V> Drop for Restore<V> {

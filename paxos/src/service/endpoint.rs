@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// protocol of your own. Watches and feeds then poll every 100 ms.
 #[async_trait]
 pub trait Endpoint: Send + Sync + 'static {
-    /// Executes a command at most once, retrying through failures.
+    /// Executes a command at most once, retrying through failures. Calls keep their order only if this does.
     async fn call(&self, command: Bytes) -> Result<Bytes, Error>;
 
     /// Answers a query.

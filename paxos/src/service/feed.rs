@@ -4,11 +4,12 @@ use std::{collections::VecDeque, fmt, marker::PhantomData};
 
 use super::{
     error::{Error, rejected},
+    format::Query,
     handle::Handle,
-    history::{Page, Position, QUERY, Record},
+    history::{Page, Position, Record},
     watch::Waiter,
 };
-use crate::typed::{Service, decode_command, decode_reply, encode_query, timer};
+use crate::typed::{Service, decode_command, decode_reply, encode_query, is_undecoded};
 
 /// The commands that one group of the service `S` has executed, in order and once each, with their replies.
 ///
@@ -71,7 +72,7 @@ impl<S: Service> Feed<S> {
             while let Some(Record { position, command, reply }) = self.fetched.pop_front() {
                 self.after = position;
                 self.waiter.forget_answer();
-                if reply.as_ref().is_some_and(|reply| timer::is_absent(reply)) {
+                if reply.as_ref().is_some_and(|reply| is_undecoded(reply)) {
                     continue;
                 }
                 let undecodable = |_| FeedError::Undecodable(position);
@@ -86,8 +87,7 @@ impl<S: Service> Feed<S> {
 
     async fn fetch(&mut self, after: Option<Position>) -> Result<Page, FeedError> {
         Handle::<S>::require_feed()?;
-        let answer =
-            self.waiter.next([QUERY, &encode_query(&after).map_err(rejected)?].concat().into()).await?;
+        let answer = self.waiter.next(Query::Feed(&encode_query(&after).map_err(rejected)?).encode()).await?;
         let is_older = |_| Error::Unavailable("the node runs a release without the feed".into());
         decode_reply::<Option<Page>>(&answer).map_err(is_older)?.ok_or(FeedError::Gap(self.after))
     }

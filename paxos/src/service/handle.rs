@@ -5,7 +5,8 @@ use std::{fmt, marker::PhantomData, sync::Arc};
 use super::{
     endpoint::Endpoint,
     error::{Error, decode_answer, rejected},
-    history::{POSITIONED, Position},
+    format::Query,
+    history::Position,
     watch::Watch,
 };
 use crate::{
@@ -31,8 +32,11 @@ impl<S: Service> Handle<S> {
 
     /// Executes a command exactly once, and returns its reply when it is durable on a majority.
     ///
-    /// The command is retried through elections and crashes, by default for 10 s. Concurrent commands may execute
-    /// in any order. If the future is dropped, the command may still be executed.
+    /// The command is retried through elections and crashes, by default for 10 s. If the future is dropped, the
+    /// command may still be executed.
+    ///
+    /// The future's first poll *submits* the call. The calls of a handle and its clones are applied in that order, also
+    /// those that are dropped or time out. A call that fails does not stop the later ones.
     pub fn call(
         &self,
         command: &S::Command,
@@ -70,7 +74,7 @@ impl<S: Service> Handle<S> {
         let (endpoint, query) = (self.endpoint.clone(), encode_query(query).map_err(rejected));
         async move {
             Self::require_feed()?;
-            let answer = endpoint.query(Read::Linearizable, [POSITIONED, &query?].concat().into()).await?;
+            let answer = endpoint.query(Read::Linearizable, Query::Positioned(&query?).encode()).await?;
             let is_older = || Error::Unavailable("the node runs a release that returns no positions".into());
             let (position, answer) = Position::split_off(&answer).ok_or_else(is_older)?;
             Ok((decode_answer(answer)?, position))

@@ -1,14 +1,4 @@
 //! The recent commands that a replica retains for [feeds](super::Feed), and the query that returns them.
-//!
-//! ```text
-//! query  = 0xFF 'F', then in CBOR the position to continue after, or null for the end
-//! answer = a `Page`, as from a typed service
-//!
-//! query  = 0xFF 'P', a query of the service
-//! answer = 0xFF 'P', slot u64, command u64, its answer        little-endian
-//! ```
-//!
-//! No CBOR value starts with 0xFF, so these queries cannot be mistaken for one of the service's own.
 
 use std::{collections::VecDeque, convert::Infallible, fmt, str::FromStr, sync::Arc, vec::Vec};
 
@@ -16,15 +6,12 @@ use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::error::Error;
+use super::{error::Error, format::POSITIONED};
 use crate::{
-    state_machine::ApplyCommand,
     typed::{Dispatcher, Service},
     types::Slot,
 };
 
-pub(super) const QUERY: &[u8] = b"\xffF";
-pub(super) const POSITIONED: &[u8] = b"\xffP";
 const PAGE_BYTES: usize = 1 << 20;
 /// A larger reply is not retained, so that a page fits a response to a remote handle.
 const MAX_REPLY_BYTES: usize = 4 << 20;
@@ -125,10 +112,16 @@ impl History {
     }
 
     /// `id` must differ between any two commands of a slot.
-    pub(super) fn add(&mut self, command: &ApplyCommand, id: u64, reply: Option<&[u8]>, capacity: usize) {
-        let position = Position { slot: command.slot, command: id.max(1) };
-        let reply = reply.filter(|reply| reply.len() <= MAX_REPLY_BYTES).map(ByteBuf::from);
-        self.push(Record { position, command: ByteBuf::from(&*command.payload), reply }, capacity);
+    pub(super) fn add(
+        &mut self,
+        (slot, id): (Slot, u64),
+        command: &[u8],
+        reply: Option<&Bytes>,
+        capacity: usize,
+    ) {
+        let position = Position { slot, command: id.max(1) };
+        let reply = reply.filter(|reply| reply.len() <= MAX_REPLY_BYTES).map(|reply| ByteBuf::from(&**reply));
+        self.push(Record { position, command: ByteBuf::from(command), reply }, capacity);
     }
 
     fn push(&mut self, record: Record, capacity: usize) {
@@ -150,12 +143,9 @@ impl History {
         Page { start: self.start, records: self.records.into_iter().map(Arc::unwrap_or_clone).collect() }
     }
 
-    /// `None` if the query is the service's own.
-    pub(super) fn query(&self, query: &[u8]) -> Option<Bytes> {
-        let Ok(answer) = Dispatcher::<Self>::query(query.strip_prefix(QUERY)?, |after| {
-            Ok::<_, Infallible>(self.page(after))
-        });
-        Some(answer)
+    pub(super) fn query(&self, after: &[u8]) -> Bytes {
+        let Ok(answer) = Dispatcher::<Self>::query(after, |after| Ok::<_, Infallible>(self.page(after)));
+        answer
     }
 
     fn page(&self, after: Option<Position>) -> Option<Page> {

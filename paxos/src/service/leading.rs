@@ -1,35 +1,53 @@
 //! What the leader does for its service: it records when the group has become available, and runs the timer.
+//!
+//! Only the leader reads the timer. When that is due, it holds back new commands until the earlier ones are applied, reads
+//! the timer again, and appends its command to exactly that state. Every replica executes the entry without a condition, so
+//! it means the same to every release of the service.
 
 use std::{
     convert::Infallible,
     format,
+    pin::pin,
     string::{String, ToString as _},
     sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
-use tokio::time::{sleep, timeout};
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{envelope, gate::Gate};
+use super::{
+    format::{Query, Timer, raise, stamp},
+    gate::Gate,
+};
 use crate::{
+    core::Append,
     error::{ProposeError, ReadError},
-    node::Read,
-    sessions::Command,
-    typed::{TypedError, decode_reply, timer},
+    host::unwind::lock,
+    planted,
+    sessions::{Command, SessionId},
+    typed::IF_DUE,
     types::Slot,
 };
 
 /// Commands cause the timer to be read at most this often.
 const READ_INTERVAL: Duration = Duration::from_millis(10);
+/// Likewise until a timer has been set. Most services never set one.
+const IDLE_READ_INTERVAL: Duration = Duration::from_millis(100);
 /// While a timer is set, the clock is read at least this often.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
-/// A longer gap between two readings of the clock is an outage.
-const MAX_STALL_MS: u64 = 2_000;
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A gap between two readings of the clock is an outage if it exceeds this plus two commits.
+const MAX_STALL: Duration = Duration::from_secs(2);
+/// How long commands may be held back at first. It doubles whenever that was not enough.
+const MIN_HOLD: Duration = Duration::from_millis(250);
+const MAX_WAIT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often a command may leave its timer unchanged before that counts as a failure.
 const MAX_REPEATS: u32 = 10_000;
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// Shorter failures are expected, as while a migration creates the timer's table.
+const ALARM_DELAY: Duration = Duration::from_secs(10);
+const ALARM_INTERVAL: Duration = Duration::from_mins(1);
 /// Lets the operator remove the cause, since the same command is still due.
 const SKIP_DELAY: Duration = Duration::from_mins(10);
 
@@ -38,135 +56,287 @@ pub(super) async fn run(gate: Gate) {
     gate.group.clone().while_leader(move |_| Term::new(gate.clone()).run()).await;
 }
 
+/// Why the timer cannot run.
+enum Obstacle {
+    /// It matters only if the timer is due.
+    Transient(String),
+    Lasting(String),
+}
+
+impl From<ReadError> for Obstacle {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Failed(why) => Self::Lasting(why),
+            error => Self::Transient(format!("it cannot be read: {error}")),
+        }
+    }
+}
+
 struct Term {
     gate: Gate,
+    read_interval: Duration,
+    /// The time of the timer that was read last.
+    due_ms: Option<u64>,
     /// The last reading of the clock, while a timer is set.
     clock_ms: Option<u64>,
-    /// The timer that was proposed last, and how often.
-    last: (timer::Answer, u32),
-    failures: u64,
+    /// An outage has yet to be recorded.
+    has_outage: bool,
+    /// When this task's last command was applied, and how long that took.
+    last_commit: Option<(Instant, Duration)>,
+    hold: Duration,
+    /// The timer that has run last, and how often.
+    last_run: Option<(Timer, u32)>,
+    /// Set while the timer fails.
+    alarm_at: Option<Instant>,
 }
 
 impl Term {
-    const fn new(gate: Gate) -> Self {
-        Self { gate, clock_ms: None, last: (None, 0), failures: 0 }
+    fn new(gate: Gate) -> Self {
+        Self {
+            // Otherwise the first raise records the beginning.
+            has_outage: gate.is_active(1),
+            gate,
+            read_interval: IDLE_READ_INTERVAL,
+            due_ms: None,
+            clock_ms: None,
+            last_commit: None,
+            hold: MIN_HOLD,
+            last_run: None,
+            alarm_at: None,
+        }
     }
 
     async fn run(mut self) -> Result<(), Infallible> {
-        if self.gate.is_active(1) {
-            self.record_availability().await;
-        }
         let _ = self.gate.active_version.wait_for(|version| *version > 0).await;
         loop {
-            let answer =
-                self.gate.group.query(Read::Stale { at_least: Slot::ZERO }, timer::QUERY.into()).await;
-            let outcome = match answer.map(|answer| decode_reply(&answer)) {
-                Ok(Ok(timer)) => self.follow(timer).await,
-                // The service has no timer.
-                Ok(Err(TypedError::Malformed(_))) => return Ok(()),
-                Ok(Err(error)) => Err(format!("its command cannot be encoded: {error}")),
-                Err(ReadError::Failed(why)) => Err(why),
-                Err(_) => {
+            match self.step().await {
+                Ok(()) => {}
+                Err(Obstacle::Transient(why)) => {
+                    self.fail_if_due(&why);
                     sleep(RETRY_DELAY).await;
-                    continue;
                 }
-            };
-            match outcome {
-                Ok(()) => self.failures = 0,
-                Err(why) => self.fail(&why).await,
+                Err(Obstacle::Lasting(why)) => {
+                    self.fail(&why);
+                    sleep(FAILURE_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn step(&mut self) -> Result<(), Obstacle> {
+        let timer = self.read(Slot::ZERO, MAX_WAIT).await;
+        if self.has_outage {
+            return self.record_availability().await;
+        }
+        let Some(timer) = timer? else {
+            self.clock_ms = None;
+            self.last_run = None;
+            self.end_alarm();
+            self.applied().await;
+            return Ok(());
+        };
+        self.read_interval = READ_INTERVAL;
+        if !self.wait_until(timer.at_ms).await? {
+            return Ok(());
+        }
+        if let Err(obstacle) = self.check_version(&timer) {
+            self.hand_over_to_older_voter().await;
+            return Err(obstacle);
+        }
+        if self.gate.published.has_skipped_timer.swap(false, Relaxed) {
+            self.alarm(&format!("its command was skipped, so it is paused for {SKIP_DELAY:?}"));
+            sleep(SKIP_DELAY).await;
+            return Ok(());
+        }
+        // Disks that hang are noticed only by writing, and the record of that outage must precede the command.
+        if self.last_commit.is_none_or(|(at, _)| at.elapsed() > MAX_STALL)
+            && !planted::is("timer_trusts_idle_log")
+        {
+            self.commit(no_op()).await?;
+        }
+        self.fire().await
+    }
+
+    async fn read(&mut self, at_least: Slot, limit: Duration) -> Result<Option<Timer>, Obstacle> {
+        let timer =
+            Timer::decode(self.gate.group.query_urgently(at_least, Query::Timer.encode(), limit).await?);
+        self.due_ms = timer.as_ref().map(|timer| timer.at_ms);
+        Ok(timer)
+    }
+
+    async fn applied(&self) {
+        sleep(self.read_interval).await;
+        self.gate.published.applied.notified().await;
+    }
+
+    /// Reads the group's time, and notices an outage since the last reading.
+    fn clock(&mut self) -> Result<u64, Obstacle> {
+        let unknown = || Obstacle::Transient("the clocks of the other voters are unknown".into());
+        let now_ms = self.gate.time_ms().ok_or_else(unknown)?;
+        let gap = self.clock_ms.replace(now_ms).map_or(0, |before| now_ms.saturating_sub(before));
+        self.has_outage |= Duration::from_millis(gap) > MAX_STALL + 2 * self.latency();
+        Ok(now_ms.max(self.gate.published.state().time_ms))
+    }
+
+    fn latency(&self) -> Duration {
+        self.last_commit.map_or(Duration::ZERO, |(_, took)| took.min(MAX_WAIT))
+    }
+
+    /// Returns false if a command is applied or an outage is noticed before `at_ms`.
+    async fn wait_until(&mut self, at_ms: u64) -> Result<bool, Obstacle> {
+        loop {
+            let left = Duration::from_millis(at_ms.saturating_sub(self.clock()?));
+            if self.has_outage || left.is_zero() {
+                return Ok(!self.has_outage);
+            }
+            self.end_alarm();
+            if timeout(left.min(CLOCK_INTERVAL), self.applied()).await.is_ok() {
+                return Ok(false);
             }
         }
     }
 
     /// Repeats the raise, which has no other effect in any release.
-    async fn record_availability(&self) {
+    async fn record_availability(&mut self) -> Result<(), Obstacle> {
         let version = *self.gate.active_version.borrow();
-        loop {
-            let raise = envelope::raise(version, self.clock().await);
-            if self.gate.group.propose_within(raise, PROPOSAL_TIMEOUT).await.is_ok() {
-                return;
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        let record = raise(version, self.clock()?);
+        self.has_outage = false;
+        self.commit(record).await.inspect_err(|_| self.has_outage = true)
     }
 
-    async fn clock(&self) -> u64 {
-        loop {
-            match self.gate.time_ms() {
-                Some(time_ms) => return time_ms,
-                None => sleep(RETRY_DELAY).await,
-            }
-        }
+    async fn commit(&mut self, command: Bytes) -> Result<(), Obstacle> {
+        let group = self.gate.group.clone();
+        let refused = |error: ProposeError| Obstacle::Transient(error.to_string());
+        self.await_commit(async { group.propose_urgently(command).await.map(drop).map_err(refused) }).await
     }
 
-    /// Proposes the timer's command when it is due, or returns earlier if the timer may have changed.
-    async fn follow(&mut self, timer: timer::Answer) -> Result<(), String> {
-        let gate = self.gate.clone();
-        let is_active =
-            |command: &[u8]| (gate.version_of)(command).is_ok_and(|version| gate.is_active(version));
-        let Some((at_ms, command)) = timer.as_ref().filter(|(_, command)| is_active(command)) else {
-            self.clock_ms = None;
-            self.last = (None, 0);
-            sleep(READ_INTERVAL).await;
-            gate.published.applied.notified().await;
-            return Ok(());
-        };
-        let Some(now_ms) = self.wait_until(*at_ms).await else { return Ok(()) };
-        if gate.published.has_skipped_timer.swap(false, Relaxed) {
-            self.alarm(&format!("its command was skipped, so it is paused for {SKIP_DELAY:?}"));
-            sleep(SKIP_DELAY).await;
-            return Ok(());
+    /// Has no timeout, because a retry would be no faster.
+    async fn await_commit(
+        &mut self,
+        applied: impl Future<Output = Result<(), Obstacle>>,
+    ) -> Result<(), Obstacle> {
+        let began = Instant::now();
+        let mut applied = pin!(applied);
+        while timeout(FAILURE_DELAY, &mut applied).await.ok().transpose()?.is_none() {
+            self.fail_if_due("the group is slow to commit; check the disks and the network");
         }
-        let command = Command::Bare([timer::PREFIX, command].concat().into()).encode();
-        match gate
-            .group
-            .propose_within(envelope::stamp(now_ms, fastrand::u64(..), &command), PROPOSAL_TIMEOUT)
-            .await
-        {
-            Ok(_) if self.last.0 == timer => self.last.1 = self.last.1.saturating_add(1),
-            Ok(_) => self.last = (timer, 1),
-            Err(error @ ProposeError::TooLarge { .. }) => return Err(error.to_string()),
-            Err(_) => sleep(RETRY_DELAY).await,
-        }
-        if self.last.1 >= MAX_REPEATS {
-            return Err(format!("its command has run {MAX_REPEATS} times without moving or clearing it"));
-        }
+        self.clock()?;
+        self.last_commit = Some((Instant::now(), began.elapsed()));
         Ok(())
     }
 
-    /// Returns the time once it is `at_ms`, or `None` if a command is applied first.
-    async fn wait_until(&mut self, at_ms: u64) -> Option<u64> {
-        loop {
-            let now_ms = self.clock().await;
-            if self
-                .clock_ms
-                .replace(now_ms)
-                .is_some_and(|before| now_ms.saturating_sub(before) > MAX_STALL_MS)
-            {
-                self.record_availability().await;
-            }
-            if at_ms <= now_ms.max(self.gate.published.state().time_ms) {
-                return Some(now_ms);
-            }
-            let applied = async {
-                sleep(READ_INTERVAL).await;
-                self.gate.published.applied.notified().await;
-            };
-            timeout(CLOCK_INTERVAL.min(Duration::from_millis(at_ms - now_ms)), applied).await.err()?;
+    fn check_version(&self, timer: &Timer) -> Result<(), Obstacle> {
+        let needed = (self.gate.version_of)(&timer.command).map_err(Obstacle::Lasting)?;
+        if self.gate.is_active(needed) {
+            return Ok(());
+        }
+        Err(Obstacle::Lasting(format!(
+            "its command needs version {needed} of the service, which is not active, and hides any later deadlines; finish \
+             the upgrade, or let `timer` return that command only if `service::version()` permits it"
+        )))
+    }
+
+    /// The timer of an older release returns the deadlines that this one hides.
+    async fn hand_over_to_older_voter(&self) {
+        let Gate { group, liveness, membership, own_version, .. } = &self.gate;
+        let versions = self.gate.versions();
+        let is_fit =
+            |voter: &_| versions.is_older(*voter, *own_version) && !liveness.is_in_maintenance(*voter);
+        let Some(to) = membership.borrow().voters().find(is_fit) else { return };
+        tracing::warn!(group = %group.id(), %to, "the timer needs an inactive version, so a node of the older release must lead");
+        let _ = group.transfer_leadership(to).await;
+    }
+
+    async fn fire(&mut self) -> Result<(), Obstacle> {
+        let group = self.gate.group.clone();
+        let missed = || Obstacle::Transient("other entries keep preceding its command".into());
+        let hold = (self.hold + 2 * self.latency()).min(MAX_WAIT);
+        self.hold = (2 * self.hold).min(MAX_WAIT);
+        let held = if planted::is("timer_does_not_hold_commands") { Duration::ZERO } else { hold };
+        let after = group.hold_commands(held).await.ok_or_else(missed)?;
+        let due = self.due_command(after, hold).await;
+        let Ok(Some((timer, command))) = due else {
+            group.hold_commands(Duration::ZERO).await;
+            return due.map(|_| self.hold = MIN_HOLD);
+        };
+        let substitute = if planted::is("timer_runs_twice") { command.clone() } else { no_op() };
+        if !group.append(Append { after, command, substitute }).await {
+            return Err(missed());
+        }
+        self.hold = (self.hold / 4).max(MIN_HOLD);
+        let applied = group.query_urgently(after.next(), Query::Timer.encode(), MAX_WAIT);
+        self.await_commit(async { Ok(applied.await.map(drop)?) }).await?;
+        let repeats = self
+            .last_run
+            .take()
+            .filter(|(last, _)| *last == timer)
+            .map_or(1, |(_, runs)| runs.saturating_add(1));
+        self.last_run = Some((timer, repeats));
+        if repeats >= MAX_REPEATS {
+            return Err(Obstacle::Lasting(format!(
+                "its command has run {MAX_REPEATS} times without moving or clearing it"
+            )));
+        }
+        self.end_alarm();
+        Ok(())
+    }
+
+    /// The timer at `slot` with its log entry, if it can run now.
+    async fn due_command(&mut self, slot: Slot, limit: Duration) -> Result<Option<(Timer, Bytes)>, Obstacle> {
+        let timer = self.read(slot, limit).await?;
+        let now_ms = self.clock()?;
+        let Some(timer) = timer.filter(|timer| timer.at_ms <= now_ms && !self.has_outage) else {
+            return Ok(None);
+        };
+        self.check_version(&timer)?;
+        let prefix = if planted::is("replicas_ask_their_timer") { IF_DUE } else { &[] };
+        let entry = stamp(
+            now_ms,
+            fastrand::u64(..),
+            &Command::Bare([prefix, &timer.command].concat().into()).encode(),
+        );
+        let max = self.gate.max_command_bytes;
+        if entry.len() > max {
+            return Err(Obstacle::Lasting(ProposeError::TooLarge { bytes: entry.len(), max }.to_string()));
+        }
+        Ok(Some((timer, entry)))
+    }
+
+    fn fail_if_due(&mut self, why: &str) {
+        if self.due_ms.is_some_and(|due_ms| due_ms <= self.gate.query_clock()()) {
+            self.fail(why);
         }
     }
 
-    /// The first failures are expected while a migration creates the timer's table.
-    async fn fail(&mut self, why: &str) {
-        self.failures += 1;
-        if self.failures % 60 == 3 {
+    fn fail(&mut self, why: &str) {
+        let now = Instant::now();
+        if now >= *self.alarm_at.get_or_insert(now + ALARM_DELAY) {
             self.alarm(why);
         }
-        sleep(FAILURE_DELAY).await;
     }
 
-    fn alarm(&self, why: &str) {
+    fn alarm(&mut self, why: &str) {
+        let alarm = format!("the service's timer fails: {why}");
+        self.alarm_at = Some(Instant::now() + ALARM_INTERVAL);
         self.gate.group.metrics().alarms.increment();
-        tracing::error!(group = %self.gate.group.id(), "alarm: the service's timer fails: {why}");
+        tracing::error!(group = %self.gate.group.id(), "alarm: {alarm}");
+        *lock(&self.gate.published.timer_alarm) = Some(alarm);
     }
+
+    fn end_alarm(&mut self) {
+        if self.alarm_at.take().is_some() {
+            *lock(&self.gate.published.timer_alarm) = None;
+        }
+    }
+}
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        self.end_alarm();
+    }
+}
+
+/// No session has this id.
+fn no_op() -> Bytes {
+    Command::Close { session: SessionId(0), stamp_ms: 0 }.encode()
 }

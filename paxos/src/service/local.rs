@@ -11,16 +11,14 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::{
-    sync::{Semaphore, watch},
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     endpoint::{Cursor, Endpoint, hash},
     error::Error,
+    evaluations::{Evaluated, Evaluations, SharedRead},
     published::Published,
+    watchers::Subscription,
 };
 use crate::{
     error::ReadError,
@@ -31,9 +29,6 @@ use crate::{
     types::Slot,
 };
 
-/// Watches that wake together must not crowd out other reads.
-const MAX_RUNNING_QUERIES: usize = 128;
-const MAX_QUEUE_TIME: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STALE: Read = Read::Stale { at_least: Slot::ZERO };
 
@@ -42,7 +37,8 @@ pub(super) struct Local {
     group: Group,
     published: Arc<Published>,
     topic_of: fn(&[u8]) -> Option<Topic>,
-    running: Arc<Semaphore>,
+    barrier: SharedRead<Slot>,
+    evaluations: Evaluations,
 }
 
 impl Local {
@@ -52,17 +48,21 @@ impl Local {
         published: Arc<Published>,
         topic_of: fn(&[u8]) -> Option<Topic>,
     ) -> Self {
-        Self { session, group, published, topic_of, running: Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)) }
+        Self {
+            session,
+            group,
+            published,
+            topic_of,
+            barrier: SharedRead::default(),
+            evaluations: Evaluations::new(),
+        }
     }
 
-    /// Runs in a task, because a caller that stops polling would keep its permit.
-    async fn evaluate(&self, read: Read, query: Bytes) -> Result<Bytes, ReadError> {
-        let (group, running) = (self.group.clone(), self.running.clone());
-        let mut task = JoinSet::from_iter([async move {
-            let _permit = timeout(MAX_QUEUE_TIME, running.acquire()).await.map_err(|_| ReadError::Expired)?;
-            group.query(read, query).await
-        }]);
-        task.join_next().await.and_then(Result::ok).unwrap_or(Err(ReadError::Expired))
+    async fn evaluate(&self, subscription: &Subscription<'_>, query: &Bytes) -> Result<Evaluated, ReadError> {
+        // A replica that has stopped fails the watch at its next step.
+        let progress = subscription.progress().unwrap_or_default();
+        let answer = self.group.query(STALE, query.clone()).await?;
+        Ok(Evaluated { hash: hash(&answer), answer, progress })
     }
 }
 
@@ -83,21 +83,27 @@ impl Endpoint for Local {
         if planted::is("watch_misses_change") && seen_runs.is_some() {
             subscription.changed().await;
         }
+        let share = self.evaluations.share(&query);
         loop {
             let (epoch, runs) = subscription.progress()?;
-            let read = match after {
-                None if !planted::is("watch_resumes_stale") => Read::Linearizable,
+            match after {
+                None if !planted::is("watch_resumes_stale") => {
+                    self.barrier.get(|_| false, || self.group.read_barrier()).await?;
+                }
                 Some(cursor) if cursor.epoch != epoch => {
                     return Err(Error::Unavailable("the watch must start again".into()));
                 }
-                _ => STALE,
-            };
+                _ => {}
+            }
             if seen_runs != Some(runs) {
-                let answer = self.evaluate(read, query.clone()).await?;
-                let hash = hash(&answer);
+                let is_current =
+                    |last: &Evaluated| after.is_some() && last.progress.0 == epoch && last.progress.1 >= runs;
+                let evaluate = || self.evaluations.paced(self.evaluate(&subscription, &query));
+                let Evaluated { answer, hash, progress } = share.read.get(is_current, evaluate).await?;
                 if seen_hash != Some(hash) {
-                    return Ok((answer, Cursor { epoch, seen: Some((runs, hash)) }));
+                    return Ok((answer, Cursor { epoch, seen: Some((progress.1, hash)) }));
                 }
+                share.release_answer();
             }
             subscription.changed().await;
         }

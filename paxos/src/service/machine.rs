@@ -1,11 +1,10 @@
-//! Adds a clock and a version to a state machine with sessions.
+//! Applies a service's log: it parses each entry, gives it a context, deduplicates, executes and records it, and notifies.
+//!
 //! At version 0 the machine is indistinguishable from its sessions. Nodes that run only those can therefore share a
 //! group with it.
 
 use std::{
-    borrow::Cow,
     boxed::Box,
-    convert::Infallible,
     fmt,
     io::{self, Write},
     marker::PhantomData,
@@ -17,8 +16,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{
-    envelope,
-    history::{History, POSITIONED, Page, QUERY},
+    executor::Executor,
+    format::{self, Entry, Query, Timer},
+    history::{History, Page},
     published::Published,
     reader::WithClock,
     state::{State, mix},
@@ -28,10 +28,10 @@ use crate::{
     poison::scope,
     sessions::Sessions,
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+        Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
     },
-    typed::{Service, Typed, TypedStateMachine, context, decode_command, timer, topics},
+    typed::{Service, Typed, TypedStateMachine, context, decode_command},
     types::{ProposalId, Slot},
 };
 
@@ -39,7 +39,7 @@ use crate::{
 ///
 /// It also opens the log and the snapshots of a group that has so far run `S` in [`Sessions`].
 pub struct Machine<S> {
-    sessions: Box<dyn AnySessions>,
+    sessions: Sessions<Box<dyn Executor>>,
     state: State,
     /// Not part of the digest, because replicas may retain different parts of it.
     history: History,
@@ -49,27 +49,10 @@ pub struct Machine<S> {
     service: PhantomData<fn(S)>,
 }
 
-trait AnySessions: StateMachine {
-    fn take_executed(&mut self) -> Vec<(ApplyCommand, Option<Bytes>)>;
-
-    /// [`StateMachine::may_be_slow`] for a log command.
-    fn is_slow(&self, command: &[u8]) -> bool;
-}
-
-impl<M: StateMachine> AnySessions for Sessions<M> {
-    fn take_executed(&mut self) -> Vec<(ApplyCommand, Option<Bytes>)> {
-        self.executed.as_mut().map(core::mem::take).unwrap_or_default()
-    }
-
-    fn is_slow(&self, command: &[u8]) -> bool {
-        envelope::payload(command).is_some_and(|payload| self.machine().may_be_slow(payload))
-    }
-}
-
 impl<S: TypedStateMachine> Machine<S> {
     /// A service in memory with this initial state, which must be the same on every node.
     pub fn new(state: S) -> Self {
-        Self::of(Sessions::new(Typed::new(state)))
+        Self::of(Sessions::new(Typed::new(state).profiled()))
     }
 }
 
@@ -82,14 +65,12 @@ impl<S: Service + StateMachine> From<Sessions<S>> for Machine<S> {
 }
 
 impl<S: Service> Machine<S> {
-    pub(super) fn of(mut sessions: Sessions<impl StateMachine>) -> Self {
-        sessions.executed = (S::FEED_BYTES > 0).then(Vec::new);
-        sessions.envelope_bytes = Some(envelope::stamp_bytes);
+    pub(crate) fn of(sessions: Sessions<impl Executor>) -> Self {
         Self {
             history: History::default(),
             applied: Arc::new(watch::Sender::new(sessions.applied())),
             published: Arc::default(),
-            sessions: Box::new(sessions),
+            sessions: sessions.map(|executor| Box::new(executor) as _),
             state: State::default(),
             version: watch::Sender::new(0),
             service: PhantomData,
@@ -105,17 +86,16 @@ impl<S: Service> Machine<S> {
         Box::new(Frozen(self.state, ((S::FEED_BYTES > 0).then(|| self.history.clone()), sessions)))
     }
 
-    fn record(&mut self, executed: Vec<(ApplyCommand, Option<Bytes>)>) {
-        for (mut command, reply) in executed {
+    /// Adds the run that has just been executed to the feed.
+    fn record(&mut self) {
+        for (command, reply) in self.sessions.executed() {
             // Even if it was no longer due, because a replica that has lost the reply cannot know that.
-            if command.payload.starts_with(timer::PREFIX) {
-                command.payload = command.payload.slice(timer::PREFIX.len()..);
-            }
-            // The others are internal to the machine, like a migration, or were answered with an error and had no effect.
-            if decode_command::<S::Command>(&command.payload).is_ok() {
+            let payload = format::unconditional(&command.payload);
+            // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
+            if decode_command::<S::Command>(payload).is_ok() {
                 let ProposalId { node, incarnation, sequence } = command.id;
                 let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
-                self.history.add(&command, id, reply.as_deref(), S::FEED_BYTES);
+                self.history.add((command.slot, id), payload, reply, S::FEED_BYTES);
             }
         }
     }
@@ -124,16 +104,21 @@ impl<S: Service> Machine<S> {
         Arc::new(WithClock(reader, self.published.clone()))
     }
 
-    /// Answers the queries of the feed, and passes the service's own to `ask`.
-    fn answer<E>(&self, query: Bytes, ask: impl FnOnce(Bytes) -> Result<Bytes, E>) -> Result<Bytes, E> {
-        let ask = |query| context::with_query(self.published.clone(), || ask(query));
-        if S::FEED_BYTES == 0 {
-            return ask(query);
-        }
-        if query.starts_with(POSITIONED) {
-            return Ok(self.history.end().prepend_to(&ask(query.slice(POSITIONED.len()..))?));
-        }
-        self.history.query(&query).map_or_else(|| ask(query), Ok)
+    /// Passes the service's own queries to `ask`.
+    fn answer(
+        &self,
+        query: Bytes,
+        ask: impl FnOnce(Bytes) -> Result<Bytes, QueryError>,
+    ) -> Result<Bytes, QueryError> {
+        let has_feed = S::FEED_BYTES > 0;
+        context::with_query(self.published.clone(), || match Query::parse(&query) {
+            Query::Timer => Ok(self.sessions.machine().timer()?.map(Timer::encode).unwrap_or_default()),
+            Query::Feed(after) if has_feed => Ok(self.history.query(after)),
+            Query::Positioned(own) if has_feed => {
+                Ok(self.history.end().prepend_to(&ask(query.slice_ref(own))?))
+            }
+            _ => ask(query),
+        })
     }
 
     /// Continues from a snapshot or a checkpoint.
@@ -155,37 +140,32 @@ impl<S: Service> Machine<S> {
     }
 }
 
-/// Empties each raise, which the sessions then answer as malformed.
-fn without_raises(commands: &[ApplyCommand]) -> Cow<'_, [ApplyCommand]> {
-    let mut kept = Cow::Borrowed(commands);
-    for (index, _) in commands.iter().enumerate().filter(|(_, command)| envelope::is_raise(&command.payload))
-    {
-        kept.to_mut()[index].payload = Bytes::new();
-    }
-    kept
-}
-
 impl<S: Service> StateMachine for Machine<S> {
     forward_state_machine!(self.sessions, except apply, may_be_slow, snapshot, restore, persistent, digest, freeze_digest, query, try_query, query_may_be_slow, reader, freeze_reader);
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        // The state changes only with the sessions, because a run that has failed may be applied again.
-        let (mut state, mut contexts) = (self.state, Vec::with_capacity(chosen.commands.len()));
-        for command in chosen.commands {
-            let context = state.advance(command, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
-            contexts.extend(context.map(|context| (command.id, context)));
-        }
-        let commands = without_raises(chosen.commands);
-        let run = Chosen { upto: chosen.upto, commands: &commands };
-        let (applied, changed) =
-            topics::collect(|| context::with_run(contexts, || self.sessions.apply(run, replies)));
-        let executed = self.sessions.take_executed();
-        applied?;
-        self.record(executed);
-        if scope::skipped().iter().any(|command| envelope::is_timer(&command.payload)) {
+        let skipped = scope::skipped();
+        if skipped.iter().any(|command| Entry::parse(&command.payload).is_timer()) {
             self.published.has_skipped_timer.store(true, Relaxed);
         }
-        if !commands.is_empty() {
+        self.sessions.begin(chosen.upto, &skipped);
+        let mut state = self.state;
+        let mut contexts = Vec::with_capacity(chosen.commands.len());
+        for command in chosen.commands {
+            let entry = Entry::parse(&command.payload);
+            let context =
+                state.advance(command, &entry, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
+            contexts.extend(context.map(|context| (command.id, context)));
+            self.sessions.admit(command, entry.into_session_command(&command.payload));
+        }
+        let (executed, changed) =
+            context::collect_changes(|| context::with_run(contexts, || self.sessions.execute(chosen.upto)));
+        executed?;
+        if S::FEED_BYTES > 0 {
+            self.record();
+        }
+        self.sessions.finish(chosen.upto, replies);
+        if !chosen.commands.is_empty() {
             self.install(state);
             self.published.watchers.notify(&changed);
         }
@@ -193,8 +173,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn query(&self, query: Bytes) -> Bytes {
-        let Ok(answer) = self.answer(query, |query| Ok::<_, Infallible>(self.sessions.query(query)));
-        answer
+        self.answer(query, |query| Ok(self.sessions.query(query))).unwrap_or_default()
     }
 
     fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
@@ -202,8 +181,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn query_may_be_slow(&self, query: &[u8]) -> bool {
-        !query.starts_with(QUERY)
-            && self.sessions.query_may_be_slow(query.strip_prefix(POSITIONED).unwrap_or(query))
+        matches!(Query::parse(query), Query::Own(own) | Query::Positioned(own) if self.sessions.query_may_be_slow(own))
     }
 
     fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
@@ -215,7 +193,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn may_be_slow(&self, command: &[u8]) -> bool {
-        self.sessions.is_slow(command)
+        format::payload(command).is_some_and(|payload| self.sessions.machine().may_be_slow(payload))
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {

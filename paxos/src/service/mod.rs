@@ -73,7 +73,7 @@
 //! |---|---|
 //! | `StateMachine`, `Group` | commands and queries as bytes, executed at most once per proposal |
 //! | `typed::Typed`, `typed::TypedGroup` | typed commands |
-//! | `sessions::Sessions`, `sessions::SessionClient`, `client::TypedClient` | retries that execute exactly once |
+//! | `sessions::Sessions`, `sessions::SessionClient`, `client::Client` | retries that execute exactly once |
 //!
 //! A proposal waits indefinitely for a leader, unless you use `Group::propose_within`. After an error, retry it
 //! only if `ProposeError::is_definite`, or if the command is idempotent. Put the time and random numbers into the
@@ -86,19 +86,22 @@
 
 mod clock;
 mod endpoint;
-mod envelope;
 mod error;
+mod evaluations;
+mod executor;
 mod feed;
+pub(crate) mod format;
 mod gate;
 mod handle;
 mod history;
+mod intake;
 mod leading;
 mod local;
 mod machine;
 mod published;
 mod reader;
 mod replica;
-mod state;
+pub(crate) mod state;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod versions;
@@ -108,20 +111,19 @@ mod watchers;
 #[doc(hidden)]
 pub use self::{
     endpoint::Cursor,
-    envelope::{raise, stamp, time_of},
+    format::{raise, stamp, time_of},
 };
 pub use self::{
     endpoint::Endpoint,
-    envelope::payload,
     error::Error,
     feed::{Change, Feed, FeedError},
+    format::payload,
     handle::Handle,
     history::Position,
     machine::Machine,
     replica::{Origin, Replica},
     watch::Watch,
 };
-pub use crate::typed::{
-    context::{Context, available_since, fencing_token, now, seed, version},
-    topics::{changed, changed_all},
+pub use crate::typed::context::{
+    Context, available_since, changed, changed_all, fencing_token, now, seed, version,
 };

@@ -1,13 +1,14 @@
-//! What a [`Machine`](super::Machine) publishes for its queries and for the tasks of its replica.
+//! What a [`Machine`](super::Machine), its queries and the tasks of its replica publish for each other.
 
 use std::{
     boxed::Box,
+    string::String,
     sync::{Mutex, OnceLock, atomic::AtomicBool},
 };
 
 use tokio::sync::Notify;
 
-use super::{state::State, watchers::Watchers};
+use super::{state::State, versions::Versions, watchers::Watchers};
 use crate::{
     host::unwind::lock,
     typed::context::{QueryClock, Stamp},
@@ -22,6 +23,10 @@ pub(super) struct Published {
     /// Wakes the timer's task after commands.
     pub(super) applied: Notify,
     pub(super) has_skipped_timer: AtomicBool,
+    /// Why the timer does not run, while this node leads.
+    pub(super) timer_alarm: Mutex<Option<String>>,
+    /// The members' versions, when they had last been unchanged for a while.
+    pub(super) settled_versions: Mutex<Option<Versions>>,
 }
 
 impl Published {

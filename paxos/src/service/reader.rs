@@ -1,10 +1,10 @@
-//! Gives parallel queries their context, and leaves those that need the feed's history to the machine.
+//! Gives parallel queries their context, and leaves those that are not the service's own to the machine.
 
 use std::{boxed::Box, sync::Arc};
 
 use bytes::Bytes;
 
-use super::history::{POSITIONED, QUERY};
+use super::format::Query;
 use crate::{
     state_machine::{ParallelReader, QueryError, ReadView},
     typed::context::{self, QueryClock},
@@ -23,8 +23,7 @@ impl ParallelReader for WithClock<Arc<dyn ParallelReader>> {
     }
 
     fn accepts(&self, queries: &[Bytes]) -> bool {
-        let needs_history = |query: &Bytes| query.starts_with(QUERY) || query.starts_with(POSITIONED);
-        !queries.iter().any(needs_history) && self.0.accepts(queries)
+        queries.iter().all(|query| matches!(Query::parse(query), Query::Own(_))) && self.0.accepts(queries)
     }
 }
 

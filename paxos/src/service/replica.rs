@@ -3,6 +3,7 @@
 use std::{
     boxed::Box,
     fmt, format,
+    future::ready,
     string::String,
     sync::{Arc, Weak},
     time::Duration,
@@ -10,21 +11,28 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{self, Instant},
+};
 
 use super::{
+    format::{Query, Timer},
     gate::Gate,
     handle::Handle,
+    intake::Intake,
     leading,
     local::{self, Local},
     machine::Machine,
     versions,
 };
 use crate::{
-    error::ProposeError,
-    node::{Group, Node, NodeError},
+    error::{ProposeError, ReadError},
+    host::unwind::{caught, lock},
+    node::{Group, Node, NodeError, Read},
     opaque::Opaque,
-    sessions::{Batcher, ClientOptions, Proposer, SessionClient},
+    planted,
+    sessions::{Batcher, ClientOptions, Link, Proposer},
     state_machine::StateMachine,
     typed::{Service, decode_command, decode_query, topics::Topic},
     types::{GroupId, Membership, NodeId, Slot},
@@ -82,15 +90,24 @@ impl<S: Service> Replica<S> {
         node: &Node,
         group: GroupId,
         origin: Origin,
-        machine: Machine<S>,
+        mut machine: Machine<S>,
     ) -> Result<Self, NodeError> {
         Self::announce(node)?;
         let liveness = node.liveness();
         let (active_version, applied) = (machine.version.subscribe(), Arc::new(machine.applied.subscribe()));
         let (published, sender) = (machine.published.clone(), Arc::downgrade(&machine.applied));
+        let is_on_disk = machine.persistent().is_some();
         let group = origin.start(node, group, machine).await?;
+        if is_on_disk && !planted::is("shutdown_without_checkpoint") {
+            group.require_final_checkpoint();
+        }
+        if let Some(flag) = node.admits_clients.get() {
+            group.admit_requests_while(flag.clone());
+        }
         let gate = Gate {
             membership: group.membership(),
+            leader: group.leader(),
+            max_command_bytes: node.replica_config().max_command_bytes,
             group,
             liveness,
             published,
@@ -136,6 +153,24 @@ impl<S: Service> Replica<S> {
         self.gate.published.watchers.close("this node is shutting down".into());
     }
 
+    /// For one client in another process.
+    #[doc(hidden)]
+    pub fn link(&self) -> Arc<dyn Link> {
+        link(&self.gate)
+    }
+
+    /// The time in Unix milliseconds and the encoded command of this replica's timer.
+    #[doc(hidden)]
+    pub async fn timer(&self) -> Result<Option<(u64, Bytes)>, ReadError> {
+        let answer = self.group.query(Read::Linearizable, Query::Timer.encode()).await?;
+        Ok(Timer::decode(answer).map(|timer| (timer.at_ms, timer.command)))
+    }
+
+    /// Why the service's [timer](crate::typed::TypedStateMachine::timer) has not run for a while. Only the leader knows.
+    pub fn timer_alarm(&self) -> Option<String> {
+        lock(&self.gate.published.timer_alarm).clone()
+    }
+
     /// The group, for administration and for [tasks on the leader](Group::while_leader).
     pub const fn group(&self) -> &Group {
         &self.group
@@ -162,16 +197,14 @@ impl<S: Service> Replica<S> {
 /// Accepts the commands of sessions in other processes. It rejects those that this node cannot decode, and those
 /// that need a version that is not active.
 impl<S: Service> Proposer for Replica<S> {
-    fn propose_all(
-        &self,
-        commands: Vec<Bytes>,
-        timeout: Duration,
-    ) -> impl Future<Output = Vec<Result<Bytes, ProposeError>>> + Send {
-        self.gate.propose_all(commands, timeout)
+    async fn propose_all(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<Result<Bytes, ProposeError>> {
+        let began = Instant::now();
+        let _ = time::timeout(timeout, self.gate.wait_until_decided(&commands)).await;
+        self.link().propose(commands, timeout.saturating_sub(began.elapsed())).await
     }
 
     fn node(&self) -> Option<NodeId> {
-        self.gate.node()
+        Some(self.group.node())
     }
 }
 
@@ -202,16 +235,27 @@ fn spawn_tasks(
     let Gate { group, liveness, published, .. } = gate.clone();
     let _ = published.clock.set(Box::new(gate.query_clock()));
     tokio::spawn(gate.clone().raise_version());
+    tokio::spawn(gate.clone().settle_versions());
     tokio::spawn(leading::run(gate.clone()));
     tokio::spawn(local::attend(group.clone(), liveness, published.clone(), sender, applied));
-    let session = Batcher::spawn(SessionClient::new([gate.clone()], ClientOptions::default()));
+    let mut options = ClientOptions::default();
+    // There is no other node to try, and the group itself follows the leader.
+    options.attempt = options.deadline;
+    let link = link(gate);
+    let session = Batcher::spawn(options, move |_| ready(Ok(link.clone())));
     Local::new(session, group, published, topic_of)
 }
 
+fn link(gate: &Gate) -> Arc<dyn Link> {
+    Arc::new(Intake::new(gate.clone()))
+}
+
+/// A panic must not end the task that serves all calls of a client.
 fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {
-    let command = decode_command(command);
-    let command = command.map_err(|error| format!("{error}; this node runs version {}", S::VERSION))?;
-    Ok(S::version_of(&command))
+    let version = caught("checking the command panicked", || {
+        decode_command(command).map(|command| S::version_of(&command))
+    })?;
+    version.map_err(|error| format!("{error}; this node runs version {}", S::VERSION))
 }
 
 fn topic_of<S: Service>(query: &[u8]) -> Option<Topic> {

@@ -17,7 +17,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    envelope::{self, Envelope},
+    format::Entry,
     history::{Page, Position, Record},
 };
 use crate::{
@@ -35,7 +35,7 @@ const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
 /// At version 0 it is the default.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct State {
+pub(crate) struct State {
     pub(super) version: u32,
     /// The time of the latest command.
     pub(super) time_ms: u64,
@@ -64,36 +64,37 @@ struct Extension {
 }
 
 impl State {
-    /// Applies a command's envelope in a program of version `own`, and returns the command's context.
+    /// Applies an entry in a program of version `own`, and returns the command's context.
     #[inline]
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         command: &ApplyCommand,
+        entry: &Entry<'_>,
         own: u32,
     ) -> Result<Option<Stamp>, MachineError> {
         let mut is_interrupted = command.ballot != self.continuity.serving;
-        let (time_ms, seed) = match envelope::decode(&command.payload) {
-            Envelope::Raise { version, time_ms } => {
+        let (time_ms, seed) = match (entry, entry.body().and_then(|body| body.stamp)) {
+            (&Entry::Raise { version, time_ms }, _) => {
                 self.version = self.version.max(supported(version, own)?);
                 self.continuity.serving = command.ballot;
                 is_interrupted = true;
                 (time_ms, 0)
             }
-            Envelope::Stamped { time_ms, seed, .. } if self.version > 0 => (time_ms, seed),
-            Envelope::Stamped { .. } => {
+            (_, Some(stamp)) if self.version > 0 => stamp,
+            (_, Some(_)) => {
                 return Err(MachineError::new(
                     "an older program has saved this node's state, which now lacks the service's version: rebuild \
                      the node from its peers",
                 ));
             }
-            Envelope::Plain if self.version == 0 && Command::decode(&command.payload).is_none() => {
+            (Entry::Other, _) if self.version == 0 && Command::decode(&command.payload).is_none() => {
                 return Err(MachineError(format!(
                     "slot {} holds a command without a session: a `service::Machine` can only take over a group \
                      that has always run in `Sessions`",
                     command.slot
                 )));
             }
-            Envelope::Plain => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
+            _ => (0, mix(mix(command.slot.0) ^ command.id.node.0) ^ mix(command.id.sequence)),
         };
         if self.version == 0 {
             return Ok(None);

@@ -1,4 +1,5 @@
 use std::{
+    boxed::Box,
     time::{Duration, SystemTime, UNIX_EPOCH},
     vec,
     vec::Vec,
@@ -7,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{envelope::stamp, *};
+use super::*;
 use crate::{
     poison::scope,
     sessions::{Answer, Call, Command, Sessions},
@@ -39,6 +40,19 @@ impl<const VERSION: u32> TypedStateMachine for Diary<VERSION> {
     }
 }
 
+struct HandWritten(Box<dyn StateMachine>);
+
+impl StateMachine for HandWritten {
+    crate::forward_state_machine!(self.0);
+}
+
+impl crate::typed::Service for HandWritten {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+}
+
 fn machine<const VERSION: u32>() -> Machine<Diary<VERSION>> {
     Machine::new(Diary::default())
 }
@@ -53,7 +67,7 @@ fn bare() -> Bytes {
 }
 
 fn raise(version: u32) -> Bytes {
-    envelope::raise(version, 5)
+    format::raise(version, 5)
 }
 
 fn command(slot: Slot, sequence: u64, payload: &Bytes) -> ApplyCommand {
@@ -95,7 +109,8 @@ fn it_is_a_state_machine_that_keeps_every_capability_of_the_one_inside() {
     };
     let commands = (0..40).flat_map(|n| [stamp(n * 37 % 101, n, &bare()), bare(), raise(1 + n as u32 / 30)]);
     check(raised, &commands.collect::<Vec<_>>(), &[encode_query(&()).unwrap()]).unwrap();
-    check_wrapper(|inner| Machine::<Diary<1>>::of(Sessions::new(inner)), &bare(), b"query").unwrap();
+    check_wrapper(|inner| Machine::from(Sessions::new(HandWritten(Box::new(inner)))), &bare(), b"query")
+        .unwrap();
 }
 
 #[test]
@@ -204,6 +219,43 @@ fn a_replica_with_a_snapshot_of_0_2_3_has_the_same_tokens_from_the_next_version_
         let next = [super::raise(2, loaded.published.state().time_of_raise(clock_ms))];
         assert_eq!(apply(&mut loaded, &next), apply(&mut replayed, &next));
         assert_eq!(snapshot(&loaded), snapshot(&replayed));
+    }
+}
+
+/// Holds the command that is due, which is also the version that it needs.
+#[derive(Clone, Serialize, Deserialize)]
+struct Alarm(Option<u32>);
+
+impl TypedStateMachine for Alarm {
+    type Command = u32;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn version_of(command: &u32) -> u32 {
+        *command
+    }
+
+    fn timer(&self) -> Option<(SystemTime, u32)> {
+        Some((UNIX_EPOCH, self.0?))
+    }
+
+    fn apply(&mut self, _: u32) {}
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn the_timer_entry_of_0_2_4_is_executed_if_it_is_due_and_halts_a_release_that_cannot_know() {
+    for (due, is_executed) in
+        [(Some(1), Some(true)), (Some(0), Some(false)), (None, Some(false)), (Some(2), None)]
+    {
+        let replies = apply(&mut Machine::new(Alarm(due)), &[raise(1), stamp(9, 0, b"\x03\x82\xf3\x01")]);
+        assert_eq!(
+            replies.ok().map(|replies| decode_reply::<()>(&replies[1][1..]).is_ok()),
+            is_executed,
+            "{due:?}"
+        );
     }
 }
 

@@ -21,7 +21,7 @@ fn announced(metadata: &[u8]) -> Option<u32> {
 }
 
 /// The version of each member that must support a new one. `None` if it has not announced any.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Versions {
     members: BTreeMap<NodeId, Option<u32>>,
     /// All nodes of a sharded cluster, because any of them may receive a replica.
@@ -64,6 +64,11 @@ impl Versions {
     /// Whether a member has announced a version below `needed`.
     pub(super) fn rule_out(&self, needed: u32) -> bool {
         self.all().values().flatten().any(|version| *version < needed)
+    }
+
+    /// Whether `node` is up, and runs a version below `version`.
+    pub(super) fn is_older(&self, node: NodeId, version: u32) -> bool {
+        self.members.get(&node).copied().flatten().is_some_and(|announced| announced < version)
     }
 
     /// Names the members that prevent version `needed`.

@@ -3,16 +3,23 @@
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{Instant, sleep, sleep_until},
+};
+use tracing::Instrument as _;
 
 use super::{
     endpoint::{Cursor, Endpoint, hash},
     error::{Error, decode_answer},
 };
-use crate::typed::Service;
+use crate::{planted, typed::Service};
 
 /// Keeps a caller that retries at once from spinning.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// An answer that its caller has not taken yet is replaced at most this often.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The current answer to a query, and then each later one; see [`Handle::watch`](super::Handle::watch).
 ///
@@ -59,11 +66,12 @@ pub(super) struct Waiter {
     endpoint: Arc<dyn Endpoint>,
     cursor: Option<Cursor>,
     retry_at: Option<Instant>,
+    request: Option<Request>,
 }
 
 impl Waiter {
     pub(super) const fn new(endpoint: Arc<dyn Endpoint>) -> Self {
-        Self { endpoint, cursor: None, retry_at: None }
+        Self { endpoint, cursor: None, retry_at: None, request: None }
     }
 
     /// Lets the next call return at once, as it must for another query.
@@ -79,23 +87,53 @@ impl Waiter {
         self.retry_at = Some(Instant::now() + RETRY_DELAY);
     }
 
+    /// After a call that was cancelled, `query` must be the same.
     pub(super) async fn next(&mut self, query: Bytes) -> Result<Bytes, Error> {
         if let Some(time) = self.retry_at {
             sleep_until(time).await;
             self.retry_at = None;
         }
-        loop {
-            match self.endpoint.watch(query.clone(), self.cursor).await {
-                Ok((answer, cursor)) => {
-                    self.cursor = Some(cursor);
-                    return Ok(answer);
-                }
-                Err(Error::Unavailable(_)) if self.cursor.is_some() => self.cursor = None,
-                Err(error) => {
-                    self.fail();
-                    return Err(error);
+        self.request.take_if(|_| planted::is("interrupted_watch_starts_again"));
+        let request =
+            self.request.get_or_insert_with(|| Request::spawn(self.endpoint.clone(), query, self.cursor));
+        // If the task ends without an outcome, the initial one is right.
+        let _ = request.outcome.changed().await;
+        let outcome = request.outcome.borrow().clone();
+        self.request = None;
+        let (answer, cursor) = outcome.inspect_err(|_| self.fail())?;
+        self.cursor = Some(cursor);
+        Ok(answer)
+    }
+}
+
+/// Runs in a task, so that its timeouts elapse and it holds up nobody while its caller does something else.
+struct Request {
+    task: JoinHandle<()>,
+    outcome: watch::Receiver<Result<(Bytes, Cursor), Error>>,
+}
+
+impl Request {
+    fn spawn(endpoint: Arc<dyn Endpoint>, query: Bytes, mut cursor: Option<Cursor>) -> Self {
+        let (sender, outcome) = watch::channel(Err(Error::Unavailable("the watch's task has ended".into())));
+        let follow = async move {
+            loop {
+                match endpoint.watch(query.clone(), cursor).await {
+                    Ok(answer) => {
+                        cursor = Some(answer.1);
+                        let _ = sender.send(Ok(answer));
+                        sleep(REFRESH_INTERVAL).await;
+                    }
+                    Err(Error::Unavailable(_)) if cursor.is_some() => cursor = None,
+                    Err(error) => return drop(sender.send(Err(error))),
                 }
             }
-        }
+        };
+        Self { task: tokio::spawn(follow.in_current_span()), outcome }
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.task.abort();
     }
 }

@@ -1,7 +1,7 @@
 //! The watches that wait at one replica, by topic.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{BTreeMap, btree_map::Entry},
     format,
     string::String,
     sync::Mutex,
@@ -27,7 +27,7 @@ pub(super) struct Watchers {
 #[derive(Default)]
 struct Table {
     /// The number of watches, and their signal. Those without a topic wake after every command.
-    topics: HashMap<Option<Topic>, (usize, watch::Sender<()>)>,
+    topics: BTreeMap<Option<Topic>, (usize, watch::Sender<()>)>,
     count: usize,
     /// Random. It names a period in which this replica's state has only advanced, and has kept up with the group.
     epoch: Option<u64>,

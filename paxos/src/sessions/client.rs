@@ -26,7 +26,10 @@ use super::{
 use crate::error::ProposeError;
 
 /// Each byte of commands extends an attempt by this much, which allows for 2 Mbit/s.
-const ALLOWANCE_PER_BYTE: Duration = Duration::from_micros(4);
+pub(super) const ALLOWANCE_PER_BYTE: Duration = Duration::from_micros(4);
+
+/// A group enforces a timeout itself. Waiting this much longer lets it report a definite outcome.
+pub(super) const GRACE: Duration = Duration::from_millis(100);
 
 /// The timeouts and limits of a [`SessionClient`].
 #[derive(Clone, Copy, Debug)]
@@ -204,19 +207,6 @@ impl<P: Proposer> SessionClient<P> {
             all.extend(self.0.call_batch(part, deadline).await);
         }
         all
-    }
-
-    /// `commands` must fit into the window.
-    pub(super) fn call_batch(
-        &self,
-        commands: &[Bytes],
-        deadline: Instant,
-    ) -> impl Future<Output = Vec<Result<Bytes, SessionError>>> {
-        self.0.call_batch(commands, deadline)
-    }
-
-    pub(super) fn options(&self) -> ClientOptions {
-        self.0.options
     }
 
     /// Ends the session, so that the group need not keep it until it expires. A later call opens a new one.
@@ -426,10 +416,8 @@ impl<P: Proposer> Inner<P> {
         let proposer = &self.proposers[at % self.proposers.len()];
         let count = commands.len();
         let timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
-        // A group enforces the timeout itself. The grace period lets it report a definite outcome.
-        let grace = Duration::from_millis(100);
         let outcomes =
-            timeout_at(Instant::now() + timeout + grace, proposer.propose_all(commands, timeout)).await;
+            timeout_at(Instant::now() + timeout + GRACE, proposer.propose_all(commands, timeout)).await;
         let mut outcomes = outcomes.unwrap_or_default();
         outcomes.resize(count, Err(ProposeError::Unknown));
         (at, outcomes)
@@ -450,13 +438,17 @@ impl<P: Proposer> Inner<P> {
             let to = hinted.unwrap_or(at + 1);
             let _ = self.cursor.compare_exchange(at, to, Relaxed, Relaxed);
         }
-        let wait = match error {
-            ProposeError::Overloaded { retry_after } => *retry_after,
-            _ => Duration::from_millis(5 << attempt.min(5)),
-        };
-        // A remote node may ask for any duration.
-        sleep_until(Instant::now().checked_add(wait).map_or(deadline, |at| at.min(deadline))).await;
+        back_off(attempt, error, deadline).await;
     }
+}
+
+pub(super) async fn back_off(attempt: u32, error: &ProposeError, deadline: Instant) {
+    let wait = match error {
+        ProposeError::Overloaded { retry_after } => *retry_after,
+        _ => Duration::from_millis(5 << attempt.min(5)),
+    };
+    // A remote node may ask for any duration.
+    sleep_until(Instant::now().checked_add(wait).map_or(deadline, |at| at.min(deadline))).await;
 }
 
 /// Returns either the command, if it must be retried, or its result.
@@ -500,19 +492,19 @@ fn classify(
 }
 
 /// Whether every retry of the command would fail in the same way.
-const fn is_permanent(error: &ProposeError) -> bool {
+pub(super) const fn is_permanent(error: &ProposeError) -> bool {
     matches!(error, ProposeError::TooLarge { .. } | ProposeError::Invalid(_))
 }
 
-fn misfit(answer: &Answer) -> SessionError {
+pub(super) fn misfit(answer: &Answer) -> SessionError {
     SessionError::Misfit(std::format!("unexpected answer {answer:?}"))
 }
 
-fn no_answer() -> SessionError {
+pub(super) fn no_answer() -> SessionError {
     SessionError::Misfit("its reply is not from a state machine with sessions".into())
 }
 
-fn stamp_ms() -> u64 {
+pub(super) fn stamp_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_millis().try_into().unwrap_or(u64::MAX)
 }

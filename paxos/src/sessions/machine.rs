@@ -1,8 +1,8 @@
 //! The state machine that deduplicates commands for an inner one.
 
-use std::{boxed::Box, format, io, vec::Vec};
+use std::{boxed::Box, format, io, ops::Range, vec::Vec};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 
 use super::{
     answers::Answers,
@@ -37,10 +37,8 @@ pub struct Sessions<M> {
     commands: Vec<ApplyCommand>,
     inner_replies: Vec<Bytes>,
     answers: Answers,
-    /// If present, gets the commands that the inner machine executes. One that a database already held has no reply.
-    pub(crate) executed: Option<Vec<(ApplyCommand, Option<Bytes>)>>,
-    /// If present, returns how many bytes at the start of a payload are not meant for the inner machine.
-    pub(crate) envelope_bytes: Option<fn(&[u8]) -> usize>,
+    /// The slot up to which the database already holds the commands of the current run.
+    held: Option<Slot>,
 }
 
 impl<M: StateMachine> Sessions<M> {
@@ -68,8 +66,7 @@ impl<M: StateMachine> Sessions<M> {
             commands: Vec::new(),
             inner_replies: Vec::new(),
             answers: Answers::default(),
-            executed: None,
-            envelope_bytes: None,
+            held: None,
         }
     }
 
@@ -93,9 +90,49 @@ impl<M: StateMachine> Sessions<M> {
         self.replies.bytes()
     }
 
-    /// Decides how to handle a command, and queues its payload if the inner machine must execute it.
-    fn decide(&mut self, command: &ApplyCommand) {
-        let payload = match Command::decode(&command.payload) {
+    /// Replaces the inner machine, between two runs.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn map<N>(self, wrap: impl FnOnce(M) -> N) -> Sessions<N> {
+        let Self {
+            machine,
+            limits,
+            applied,
+            table,
+            replies,
+            hash,
+            steps,
+            commands,
+            inner_replies,
+            answers,
+            held,
+        } = self;
+        Sessions {
+            machine: wrap(machine),
+            limits,
+            applied,
+            table,
+            replies,
+            hash,
+            steps,
+            commands,
+            inner_replies,
+            answers,
+            held,
+        }
+    }
+
+    /// The first of the four steps of a run. The others are [`admit`](Self::admit) for each command,
+    /// [`execute`](Self::execute) and [`finish`](Self::finish).
+    pub(crate) fn begin(&mut self, upto: Slot, skipped: &[ApplyCommand]) {
+        skipped.iter().for_each(|command| self.skip(command));
+        let held = self.machine.reaches().min(upto);
+        self.held = (held > self.applied && self.machine.persistent().is_some()).then_some(held);
+    }
+
+    /// Deduplicates a command, and queues the payload of `decoded` if the inner machine must execute it.
+    #[inline]
+    pub(crate) fn admit(&mut self, command: &ApplyCommand, decoded: Option<Command>) {
+        let payload = match decoded {
             Some(Command::Call(call, payload)) => {
                 self.table.call(&call, &mut self.steps);
                 self.mix(call.session.0.rotate_left(32) ^ call.sequence);
@@ -119,11 +156,15 @@ impl<M: StateMachine> Sessions<M> {
             }
         };
         self.mix(self.table.clock_ms << 8 ^ self.table.len() as u64 ^ u64::from(payload.is_some()) << 63);
-        if let Some(mut payload) = payload {
-            if let Some(envelope_bytes) = self.envelope_bytes {
-                payload.advance(envelope_bytes(&payload));
-            }
-            self.commands.push(ApplyCommand { payload, ..*command });
+        let Some(payload) = payload else { return };
+        self.commands.push(ApplyCommand { payload, ..*command });
+        if Some(command.slot) <= self.held
+            && let Some(step) = self.steps.last_mut()
+        {
+            *step = match *step {
+                Step::Execute { index, sequence, acked } => Step::Repeat { index, sequence, acked },
+                _ => Step::Answer(Answer::ReplyDropped),
+            };
         }
     }
 
@@ -166,52 +207,42 @@ impl<M: StateMachine> Sessions<M> {
         self.hash = (self.hash.rotate_left(23) ^ what).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// Brings the table up to `upto` with commands whose effects the database may already hold.
-    fn replay(
-        &mut self,
-        upto: Slot,
-        commands: &[ApplyCommand],
-        replies: &mut Vec<Bytes>,
-    ) -> Result<(), MachineError> {
-        for command in commands {
-            self.decide(command);
-        }
-        if let Some(executed) = &mut self.executed {
-            executed.extend(self.commands.iter().map(|command| (command.clone(), None)));
-        }
-        // The parts of a `Router` may be at different slots: some still need the commands.
+    /// Passes the queued commands to the inner machine, except those that its database holds.
+    pub(crate) fn execute(&mut self, upto: Slot) -> Result<(), MachineError> {
+        let Some(held) = self.held else { return self.run_machine(upto, 0..self.commands.len()) };
         let applied = self.machine.applied();
-        if applied < upto {
-            self.commands.retain(|command| command.slot > applied);
-            self.run_machine(upto)?;
+        let [needed, new] =
+            [applied, held].map(|slot| self.commands.partition_point(|command| command.slot <= slot));
+        // The parts of a `Router` may be at different slots: some still need the commands.
+        if applied < held {
+            self.run_machine(held, needed..new)?;
             self.inner_replies.clear();
         }
-        for step in &mut self.steps {
-            match *step {
-                Step::Execute { index, sequence, acked } => *step = Step::Repeat { index, sequence, acked },
-                Step::Bare => *step = Step::Answer(Answer::ReplyDropped),
-                _ => {}
-            }
-        }
-        self.finish_run(upto, replies);
-        Ok(())
+        if held < upto { self.run_machine(upto, new..self.commands.len()) } else { Ok(()) }
     }
 
-    fn finish_run(&mut self, upto: Slot, replies: &mut Vec<Bytes>) {
+    /// The commands that [`execute`](Self::execute) has covered. One that the database already held has no reply.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn executed(&self) -> impl Iterator<Item = (&ApplyCommand, Option<&Bytes>)> {
+        let lost = core::iter::repeat_n(None, self.commands.len() - self.inner_replies.len());
+        self.commands.iter().zip(lost.chain(self.inner_replies.iter().map(Some)))
+    }
+
+    pub(crate) fn finish(&mut self, upto: Slot, replies: &mut Vec<Bytes>) {
         self.answer(replies);
         self.steps.clear();
         self.commands.clear();
         self.applied = upto;
     }
 
-    fn run_machine(&mut self, upto: Slot) -> Result<(), MachineError> {
+    fn run_machine(&mut self, upto: Slot, queued: Range<usize>) -> Result<(), MachineError> {
         if self.machine.durable() > Slot::ZERO && self.machine.persistent().is_none() {
             return Err(MachineError::new(
                 "the machine wrapped in Sessions keeps its state on disk, but sessions live in memory: \
                  after a crash, retries would be executed twice. Implement paxos::Persistent for it",
             ));
         }
-        let commands = &self.commands;
+        let commands = &self.commands[queued];
         self.machine.apply(Chosen { upto, commands }, &mut self.inner_replies)?;
         if self.inner_replies.len() != commands.len() || self.machine.applied() != upto {
             return Err(MachineError(format!(
@@ -281,26 +312,12 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     }
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
-        scope::skipped().iter().for_each(|command| self.skip(command));
-        let mut commands = chosen.commands;
-        let held = self.machine.reaches().min(chosen.upto);
-        if held > self.applied && self.machine.persistent().is_some() {
-            let (replayed, rest) =
-                commands.split_at(commands.partition_point(|command| command.slot <= held));
-            self.replay(held, replayed, replies)?;
-            if held == chosen.upto {
-                return Ok(());
-            }
-            commands = rest;
+        self.begin(chosen.upto, &scope::skipped());
+        for command in chosen.commands {
+            self.admit(command, Command::decode(&command.payload));
         }
-        for command in commands {
-            self.decide(command);
-        }
-        self.run_machine(chosen.upto)?;
-        if let Some(executed) = &mut self.executed {
-            executed.extend(self.commands.iter().cloned().zip(self.inner_replies.iter().cloned().map(Some)));
-        }
-        self.finish_run(chosen.upto, replies);
+        self.execute(chosen.upto)?;
+        self.finish(chosen.upto, replies);
         Ok(())
     }
 

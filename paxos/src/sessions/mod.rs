@@ -78,15 +78,17 @@ mod wire;
 
 #[cfg(feature = "runtime")]
 #[doc(hidden)]
-pub use self::batcher::Batcher;
+pub use self::batcher::{Batcher, Link, Outcomes};
 
 #[cfg(feature = "runtime")]
-pub(crate) use self::wire::payload;
+#[allow(deprecated)]
+pub use self::typed::TypedSessionClient;
+#[cfg(feature = "runtime")]
+pub(crate) use self::{batcher::DEFERRED, wire::BARE};
 #[cfg(feature = "runtime")]
 pub use self::{
     client::{ClientOptions, SessionClient, SessionError},
     proposer::Proposer,
-    typed::TypedSessionClient,
 };
 pub use self::{
     limits::Limits,

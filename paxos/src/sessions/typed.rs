@@ -1,5 +1,7 @@
 //! A client of a typed machine with sessions.
 
+#![allow(deprecated)]
+
 use std::marker::PhantomData;
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -15,6 +17,7 @@ use crate::{
 
 /// A [`SessionClient`] of a group that runs the [`Service`] `M` inside [`Sessions`](super::Sessions).
 #[derive(Debug)]
+#[deprecated(since = "0.2.5", note = "use `paxos::service::Handle`, or `SessionClient::call_typed`")]
 pub struct TypedSessionClient<M, P> {
     client: SessionClient<P>,
     machine: PhantomData<fn(M)>,

@@ -107,7 +107,7 @@ pub enum Command {
 const CALL: u8 = 0;
 const OPEN: u8 = 1;
 const CLOSE: u8 = 2;
-const BARE: u8 = 3;
+pub(crate) const BARE: u8 = 3;
 
 impl Command {
     /// The bytes to propose.
@@ -156,7 +156,7 @@ impl Command {
 /// The payload of an encoded command, if it has one. Unlike [`Command::decode`], this does not validate the
 /// header. It is inlined so that it costs nothing if the caller ignores the result.
 #[inline]
-pub(crate) fn payload(command: &[u8]) -> Option<&[u8]> {
+pub(super) fn payload(command: &[u8]) -> Option<&[u8]> {
     let skip_varint = |bytes: &[u8]| bytes.iter().position(|byte| byte & 0x80 == 0).map(|last| last + 1);
     match command.split_first()? {
         (&CALL, rest) => {

@@ -1,4 +1,5 @@
-//! Gives the commands and queries of a test their context, as a [`Machine`](crate::service::Machine) would.
+//! A context for the commands and queries of a machine that is tested without a [`Machine`](crate::service::Machine), as in
+//! the conformance suite.
 
 use core::time::Duration;
 use std::{sync::Arc, vec::Vec};

@@ -1,15 +1,16 @@
-//! What a command or a query knows besides the state, such as the time.
+//! What a command or a query knows besides the state, such as the time, and what a command says that it has changed.
 //!
 //! It is thread-local, because it has to reach the service through wrappers and traits that know nothing about it.
 
-use core::cell::RefCell;
+use core::{cell::RefCell, fmt::Display, mem};
 use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
     vec::Vec,
 };
 
-use crate::{poison::scope::with, types::ProposalId};
+use super::topics::{Changed, Topic};
+use crate::types::ProposalId;
 
 /// Keeps fencing tokens exact in JSON until the year 2109.
 pub(crate) const TOKENS_PER_MILLISECOND: u64 = 1 << 11;
@@ -64,17 +65,34 @@ enum Current {
     Given(Context),
 }
 
-/// The contexts of a run's commands, in order.
-struct Run {
-    contexts: Vec<(ProposalId, Stamp)>,
+struct Scope {
+    /// The contexts of a run's commands, in order.
+    run: Vec<(ProposalId, Stamp)>,
     /// Where the next command probably is. A machine may skip duplicates, or start the run again.
     next: usize,
+    command: Option<Current>,
+    query: Option<Arc<dyn QueryClock>>,
+    changed: Changed,
 }
 
 std::thread_local! {
-    static RUN: RefCell<Run> = const { RefCell::new(Run { contexts: Vec::new(), next: 0 }) };
-    static QUERY: RefCell<Option<Arc<dyn QueryClock>>> = const { RefCell::new(None) };
-    static CURRENT: RefCell<Option<Current>> = const { RefCell::new(None) };
+    static SCOPE: RefCell<Scope> =
+        const { RefCell::new(Scope { run: Vec::new(), next: 0, command: None, query: None, changed: Changed::All }) };
+}
+
+/// Runs `call` with `value` in a field of the scope, and restores the field even after a panic.
+#[inline]
+fn with<V, T>(field: impl Fn(&mut Scope) -> &mut V, value: V, call: impl FnOnce() -> T) -> T {
+    struct Restore<V, F: Fn(&mut Scope) -> &mut V>(V, F);
+
+    impl<V, F: Fn(&mut Scope) -> &mut V> Drop for Restore<V, F> {
+        fn drop(&mut self) {
+            SCOPE.with_borrow_mut(|scope| mem::swap(self.1(scope), &mut self.0));
+        }
+    }
+
+    let _restore = Restore(SCOPE.with_borrow_mut(|scope| mem::replace(field(scope), value)), field);
+    call()
 }
 
 impl Context {
@@ -85,7 +103,7 @@ impl Context {
 
     /// The context of the command that this thread is applying, if it has one.
     pub fn current() -> Option<Self> {
-        Some(match CURRENT.with_borrow(|current| *current)? {
+        Some(match SCOPE.with_borrow(|scope| scope.command)? {
             Current::Logged(stamp) => stamp.context(),
             Current::Given(context) => context,
         })
@@ -93,7 +111,7 @@ impl Context {
 
     /// Runs `test` with this context, so that it can call a service's `apply` without a [`Machine`](crate::service::Machine).
     pub fn scope<T>(self, test: impl FnOnce() -> T) -> T {
-        with(&CURRENT, Some(Current::Given(self)), test)
+        with(|scope| &mut scope.command, Some(Current::Given(self)), test)
     }
 }
 
@@ -115,8 +133,8 @@ pub fn now() -> SystemTime {
 /// The time since which the group has been available without interruption. Nobody may have been able to renew a lease
 /// before it, so count a lease from this time if it is later than the last renewal.
 ///
-/// Every change of the leader counts as an interruption, as do an upgrade and a restore. So does a stall of the leader
-/// for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
+/// Every change of the leader counts as an interruption, as do an upgrade and a restore. So does a stall of the leader or
+/// its log for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
 ///
 /// # Panics
 ///
@@ -158,6 +176,23 @@ pub fn seed() -> u64 {
     required().seed
 }
 
+/// Called by `apply`: says that the answers to the queries with this [topic](crate::typed::Service::topic) may have
+/// changed. Their [watches](crate::service::Watch) then run them again. Anywhere else it does nothing.
+pub fn changed(topic: impl Display) {
+    let topic = Topic::of(topic);
+    SCOPE.with_borrow_mut(|scope| scope.changed.add(topic));
+}
+
+/// Like [`changed`], for every topic.
+pub fn changed_all() {
+    SCOPE.with_borrow_mut(|scope| scope.changed = Changed::All);
+}
+
+pub(crate) fn collect_changes<T>(apply: impl FnOnce() -> T) -> (T, Changed) {
+    let collect = || (apply(), SCOPE.with_borrow_mut(|scope| mem::take(&mut scope.changed)));
+    with(|scope| &mut scope.changed, Changed::Only(Vec::new()), collect)
+}
+
 fn required() -> Context {
     Context::current().expect(
         "this is available only in the `apply` of a `paxos::service::Machine`; in a unit test, use \
@@ -166,30 +201,31 @@ fn required() -> Context {
 }
 
 fn of_command_or_query() -> Context {
-    let of_query = || QUERY.with_borrow(|clock| Some(clock.as_ref()?.read().context()));
+    let of_query = || SCOPE.with_borrow(|scope| Some(scope.query.as_ref()?.read().context()));
     Context::current().or_else(of_query).unwrap_or_else(required)
 }
 
 pub(crate) fn with_query<T>(clock: Arc<dyn QueryClock>, answer: impl FnOnce() -> T) -> T {
-    with(&QUERY, Some(clock), answer)
+    with(|scope| &mut scope.query, Some(clock), answer)
 }
 
 /// Runs `apply` for a run whose commands have these contexts.
 pub(crate) fn with_run<T>(contexts: Vec<(ProposalId, Stamp)>, apply: impl FnOnce() -> T) -> T {
-    with(&RUN, Run { contexts, next: 0 }, apply)
+    SCOPE.with_borrow_mut(|scope| scope.next = 0);
+    with(|scope| &mut scope.run, contexts, apply)
 }
 
 /// Runs `execute` in the context of a command of the current run, if it has one.
 pub(crate) fn with_command<T>(id: ProposalId, execute: impl FnOnce() -> T) -> T {
-    let context = RUN.with_borrow_mut(|Run { contexts, next }| {
-        let indexed = contexts.iter().enumerate();
+    let context = SCOPE.with_borrow_mut(|Scope { run, next, .. }| {
+        let indexed = run.iter().enumerate();
         let mut from_next = indexed.clone().skip(*next).chain(indexed);
         let (index, (_, context)) = from_next.find(|(_, (other, _))| *other == id)?;
         *next = index + 1;
         Some(*context)
     });
     match context {
-        Some(stamp) => with(&CURRENT, Some(Current::Logged(stamp)), execute),
+        Some(stamp) => with(|scope| &mut scope.command, Some(Current::Logged(stamp)), execute),
         None => execute(),
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     boxed::Box,
-    cell::Cell,
     collections::VecDeque,
     format,
     io::{self, BufReader, BufWriter, Read, Write},
@@ -30,35 +29,12 @@ use crate::{
 const SLOW_CLONE: Duration = Duration::from_millis(50);
 const CHUNK_BYTES: usize = 256 << 10;
 
-std::thread_local! {
-    /// While it is set, whether a default method has been called.
-    static PROBE: Cell<Option<bool>> = const { Cell::new(None) };
-}
-
-/// The result of a method of the service, or `None` if that is the default, which is then not computed.
-pub(super) fn if_overridden<T>(method: impl FnOnce() -> T) -> Option<T> {
-    struct End;
-    impl Drop for End {
-        fn drop(&mut self) {
-            PROBE.set(None);
-        }
-    }
-    let _end = End;
-    PROBE.set(Some(false));
-    Some(method()).filter(|_| PROBE.get() == Some(false))
-}
-
-/// Called by a default method. Returns whether its result will be ignored.
-pub(super) fn is_probed() -> bool {
-    PROBE.replace(PROBE.get().map(|_| true)).is_some()
-}
-
 /// Whether cloning the state has been slow. Each clone that exists holds a reference.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clones(Arc<AtomicBool>);
 
 impl Clones {
-    pub(super) fn freeze<M: Clone>(&self, state: &M) -> Frozen<M> {
+    pub(super) fn freeze<M: Clone>(&self, state: &M, initial: Option<Box<M>>) -> Frozen<M> {
         let began = Instant::now();
         let (state, took) = (state.clone(), began.elapsed());
         if took >= SLOW_CLONE {
@@ -69,7 +45,7 @@ impl Clones {
             );
         }
         self.0.store(took >= SLOW_CLONE, Relaxed);
-        Frozen { state, counted: self.clone() }
+        Frozen { state, initial, counted: self.clone() }
     }
 
     /// Whether a deep copy of a large state exists, or its snapshot is being checked.
@@ -80,6 +56,8 @@ impl Clones {
 
 pub(super) struct Frozen<M> {
     state: M,
+    /// See `Profile::initial`.
+    initial: Option<Box<M>>,
     counted: Clones,
 }
 
@@ -93,11 +71,11 @@ impl<M: TypedStateMachine> DigestSource for Frozen<M> {
 
 impl<M: TypedStateMachine> SnapshotSource for Frozen<M> {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        let Self { state, counted: _counted } = *self;
+        let Self { state, initial, counted: _counted } = *self;
         let (sender, chunks) = mpsc::channel();
         scope(|scope| {
             let writing = on_deep_stack(scope, move || {
-                write_and_check(state, Spool { chunks: VecDeque::new(), sender })
+                write_and_check(state, initial, Spool { chunks: VecDeque::new(), sender })
             })?;
             // After an error, the closed channel ends the thread.
             let stored = chunks.into_iter().try_for_each(|chunk| to.write_all(&chunk));
@@ -106,12 +84,16 @@ impl<M: TypedStateMachine> SnapshotSource for Frozen<M> {
     }
 }
 
-/// The clone is dropped before the state is read back, so that the two copies never exist at the same time.
-fn write_and_check<M: TypedStateMachine>(state: M, mut spool: Spool) -> io::Result<()> {
+/// If `initial` can stand in for it, the clone is dropped before the state is read back.
+fn write_and_check<M: TypedStateMachine>(
+    state: M,
+    initial: Option<Box<M>>,
+    mut spool: Spool,
+) -> io::Result<()> {
     let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut spool);
     let written = (discriminant(&state), codec::write_with_digest(&state, &mut buffered, MAX_LEVELS)?);
     buffered.into_inner().map_err(io::IntoInnerError::into_error)?;
-    let original = if_overridden(|| state.is_same(&state)).and(Some(state));
+    let original = initial.filter(|initial| state.is_same(initial)).map_or(state, |initial| *initial);
 
     let failed =
         |why: &dyn std::fmt::Display| io::Error::other(format!("the snapshot cannot be read back: {why}"));
@@ -122,7 +104,7 @@ fn write_and_check<M: TypedStateMachine>(state: M, mut spool: Spool) -> io::Resu
               equals the skipped value",
         ));
     }
-    if original.is_some_and(|state| !state.is_same(&read_back)) {
+    if !original.is_same(&read_back) {
         return Err(failed(
             &"the state changes in a round trip, according to `is_same`; check for skipped fields and untagged enums",
         ));

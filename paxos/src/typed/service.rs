@@ -5,19 +5,22 @@ use std::{
     fmt, format,
     marker::PhantomData,
     string::{String, ToString},
+    time::SystemTime,
 };
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Outcome, TypedStateMachine, codec, context, read_command};
+use super::{Outcome, TypedStateMachine, codec, context, digest, read_command};
 use crate::{
-    state_machine::{ApplyCommand, MachineError},
+    state_machine::{ApplyCommand, MachineError, QueryError},
     types::Slot,
 };
 
-/// The types that a service and its callers exchange: all that [`TypedGroup`](super::TypedGroup) and
-/// [`TypedSessionClient`](crate::sessions::TypedSessionClient) need to know.
+/// Precedes the command of a timer that release 0.2.4 has logged. No service can decode this CBOR array.
+pub(crate) const IF_DUE: &[u8] = b"\x82\xf3";
+
+/// The types that a service and its callers exchange: all that a [`Handle`](crate::service::Handle) needs to know.
 ///
 /// Every [`TypedStateMachine`] is a `Service`. For state that is not `Clone + Serialize`, such as a database,
 /// implement this trait and [`StateMachine`](crate::StateMachine), and let a [`Dispatcher`] decode and
@@ -61,6 +64,11 @@ pub trait Service: 'static {
         let _ = query;
         None
     }
+
+    /// [`TypedStateMachine::timer`] for state that may fail to be read. An error that lasts raises an alarm.
+    fn next_timer(&self) -> Result<Option<(SystemTime, Self::Command)>, QueryError> {
+        Ok(None)
+    }
 }
 
 #[diagnostic::do_not_recommend]
@@ -79,6 +87,10 @@ impl<M: TypedStateMachine> Service for M {
 
     fn topic(query: &Self::Query) -> Option<String> {
         <M as TypedStateMachine>::topic(query)
+    }
+
+    fn next_timer(&self) -> Result<Option<(SystemTime, Self::Command)>, QueryError> {
+        Ok(self.timer())
     }
 }
 
@@ -146,6 +158,42 @@ impl<S: Service> Dispatcher<S> {
         command.track(|| context::with_command(command.id, || self.dispatch(command, execute)))
     }
 
+    /// [`apply`](Self::apply) for the kinds of state that had timers in release 0.2.4. Its leaders logged a command that
+    /// is executed only if the `timer` of each replica still returns it.
+    #[doc(hidden)]
+    pub fn apply_to<T>(
+        &self,
+        state: &mut T,
+        logged: &ApplyCommand,
+        timer: impl FnOnce(&mut T) -> Result<Option<(SystemTime, S::Command)>, MachineError>,
+        execute: impl FnOnce(&mut T, S::Command) -> Result<S::Reply, MachineError>,
+    ) -> Result<Bytes, MachineError> {
+        let Some(proposed) = logged.payload.strip_prefix(IF_DUE) else {
+            return self.apply(logged, |command| execute(state, command));
+        };
+        let run = || {
+            let unknown = |_| {
+                MachineError::outdated(
+                    "the log has the command of a timer that this release of the service lacks",
+                )
+            };
+            let command: S::Command = read_command(proposed).map_err(unknown)?;
+            let outcome = match timer(state)?.filter(|(at, _)| *at <= context::now()) {
+                Some((_, due)) if digest(&due) == digest(&command) => Outcome::Ok(execute(state, command)?),
+                // A guess could differ from what the other replicas have done.
+                Some((_, due)) if S::version_of(&due) > context::version() => {
+                    return Err(MachineError::outdated(
+                        "a node of release 0.2.4 has logged a timer's command, which this program cannot check, because its \
+                         `timer` returns a command of an inactive version without asking `service::version()`",
+                    ));
+                }
+                _ => Outcome::Err("no such timer".into()),
+            };
+            Ok(outcome.encode())
+        };
+        logged.track(|| context::with_command(logged.id, run))
+    }
+
     fn dispatch(
         &self,
         command: &ApplyCommand,
@@ -167,8 +215,7 @@ impl<S: Service> Dispatcher<S> {
             Err(why) => {
                 return Err(MachineError(format!(
                     "slot {slot} holds a command that this version of the service cannot read ({why}): \
-                     start a version that can; if none exists, skip it on all nodes with \
-                     `Typed::skip_slots([Slot({slot})])`, or with the `skip_slots` of a service on disk",
+                     start a version that can; if none exists, skip it with the subcommand `skip`, or `Group::skip`",
                     slot = command.slot
                 )));
             }

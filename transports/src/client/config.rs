@@ -1,8 +1,13 @@
 //! Settings of clients and of the nodes that serve them.
 
-use std::sync::OnceLock;
+use std::{
+    fmt, io,
+    panic::AssertUnwindSafe,
+    sync::{Arc, OnceLock},
+};
 
 use paxos::{ClusterId, GroupId, sessions::ClientOptions};
+use tokio::io::DuplexStream;
 
 use crate::tls::MutualTls;
 #[cfg(feature = "tls")]
@@ -24,6 +29,17 @@ pub struct ClientConfig {
     pub(super) group: GroupId,
     pub(super) seeds: Vec<String>,
     pub(super) tls: Option<MutualTls>,
+    pub(super) pipes: Option<Arc<Pipes>>,
+}
+
+type OpenPipe = dyn Fn(&str) -> io::Result<DuplexStream> + Send + Sync;
+
+pub(super) struct Pipes(pub(super) AssertUnwindSafe<Box<OpenPipe>>);
+
+impl fmt::Debug for Pipes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Pipes")
+    }
 }
 
 impl ClientConfig {
@@ -35,7 +51,22 @@ impl ClientConfig {
         seeds: impl IntoIterator<Item = impl Into<String>>,
     ) -> Self {
         let seeds = seeds.into_iter().map(Into::into).collect();
-        Self { options: ClientOptions::default(), cluster, reached: OnceLock::new(), group, seeds, tls: None }
+        Self {
+            options: ClientOptions::default(),
+            cluster,
+            reached: OnceLock::new(),
+            group,
+            seeds,
+            tls: None,
+            pipes: None,
+        }
+    }
+
+    /// Replaces TCP, for tests in virtual time. `open` passes the other end to [`serve_pipe`](super::Server::serve_pipe).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_pipes(self, open: impl Fn(&str) -> io::Result<DuplexStream> + Send + Sync + 'static) -> Self {
+        Self { pipes: Some(Arc::new(Pipes(AssertUnwindSafe(Box::new(open))))), ..self }
     }
 
     /// Connects with mutual TLS, and never falls back to plaintext. `credentials` hold the client's

@@ -1,7 +1,7 @@
 //! A client's connection to one node, shared by all requests.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{BTreeMap, btree_map::Entry},
     convert::Infallible,
     io,
     sync::{
@@ -12,7 +12,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use paxos::{NodeId, service::Cursor};
 use serde_bytes::ByteBuf;
 use tokio::{
@@ -23,7 +22,7 @@ use tokio::{
 
 use super::{
     ClientConfig,
-    framing::{Reader, Writer, framed},
+    framing::{self, Reader, Writer, framed},
     protocol::{
         COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, MAX_WATCH_BYTES, Operation, Packed,
         Request, Response, VERSION, View, Welcome,
@@ -55,21 +54,58 @@ pub(super) struct Connection {
     max_request_bytes: usize,
     /// 0 if the node takes no batches.
     max_batch_commands: usize,
-    /// Enforces the node's limit on requests in flight.
-    slots: Arc<Semaphore>,
+    pub(super) keeps_order: bool,
     pub(super) takes_watches: bool,
     watches: Arc<Waiting>,
     next_id: AtomicU64,
-    queue: mpsc::Sender<Queued>,
+    outbox: Outbox,
+    /// The session's window bounds them.
+    proposals: mpsc::UnboundedSender<Unsent>,
     /// Why new requests should go to another node.
     failure: watch::Sender<Option<String>>,
 }
 
+type Responses = oneshot::Receiver<Vec<Outcome>>;
+type Queued = (Unsent, OwnedSemaphorePermit);
+
 #[derive(Debug)]
-struct Queued {
+struct Unsent {
     id: u64,
     request: Request,
-    pending: Pending,
+    count: usize,
+    responder: oneshot::Sender<Vec<Outcome>>,
+}
+
+impl Unsent {
+    fn fail(self) {
+        let failure = Failure::Unreachable("the connection broke before the request was sent".into());
+        let _ = self.responder.send(vec![Err(failure); self.count]);
+    }
+}
+
+/// The way to the connection's task.
+#[derive(Clone, Debug)]
+struct Outbox {
+    /// Enforces the node's limit on requests in flight.
+    slots: Arc<Semaphore>,
+    queue: mpsc::Sender<Queued>,
+}
+
+impl Outbox {
+    async fn send(&self, unsent: Unsent) {
+        let slots = self.slots.clone().acquire_many_owned(unsent.count.div_ceil(COMMANDS_PER_REQUEST) as u32);
+        tokio::select! {
+            biased;
+            Ok(slots) = slots => self.queue.send((unsent, slots)).await.unwrap_or_else(|returned| returned.0.0.fail()),
+            () = self.queue.closed() => unsent.fail(),
+        }
+    }
+
+    async fn send_in_order(self, mut proposals: mpsc::UnboundedReceiver<Unsent>) {
+        while let Some(unsent) = proposals.recv().await {
+            self.send(unsent).await;
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -106,6 +142,9 @@ impl Connection {
         };
         tokio::spawn(task.run(reader, writer, queued));
         let slots = welcome.max_requests_in_flight.min(Semaphore::MAX_PERMITS);
+        let outbox = Outbox { slots: Arc::new(Semaphore::new(slots)), queue };
+        let (proposals, unsent) = mpsc::unbounded_channel();
+        tokio::spawn(outbox.clone().send_in_order(unsent));
         Ok(Self {
             address,
             node,
@@ -116,22 +155,21 @@ impl Connection {
             } else {
                 0
             },
-            slots: Arc::new(Semaphore::new(slots)),
+            keeps_order: welcome.keeps_order,
             takes_watches: welcome.takes_watches,
             watches,
             next_id: AtomicU64::new(0),
-            queue,
+            outbox,
+            proposals,
             failure,
         })
     }
 
-    /// Sends a request and waits for its response, or for the connection to break.
-    pub(super) async fn execute(&self, operation: Operation, payload: Bytes) -> Result<Bytes, Failure> {
-        if payload.len() > self.max_request_bytes {
-            return Err(Failure::TooLarge { bytes: payload.len(), max: self.max_request_bytes });
-        }
-        let request = |id| Request::Execute { id, operation, payload: ByteBuf::from(payload) };
-        self.send(1, request).await?.pop().unwrap_or(Err(Failure::Unknown))
+    /// Sends a read and waits for its response, or for the connection to break.
+    pub(super) async fn execute(&self, operation: Operation, payload: Bytes) -> Outcome {
+        let (unsent, response) = self.single(operation, payload)?;
+        self.outbox.send(unsent).await;
+        response.await.ok().and_then(|mut outcomes| outcomes.pop()).unwrap_or(Err(Failure::Unknown))
     }
 
     /// See `Endpoint::watch`. The node must take watches.
@@ -152,37 +190,59 @@ impl Connection {
         }
     }
 
-    /// Proposes commands in one request if the node permits that, and otherwise each in its own.
-    pub(super) async fn propose_all(&self, commands: Vec<Bytes>, timeout: Duration) -> Vec<Outcome> {
-        let count = commands.len();
-        if (2..=self.max_batch_commands).contains(&count) {
-            let mut packed = Packed::default();
+    /// Queues commands at once: in one request if the node permits that, and otherwise each in its own.
+    pub(super) fn propose_all(
+        &self,
+        commands: Vec<Bytes>,
+        timeout: Duration,
+    ) -> impl Future<Output = Vec<Outcome>> + use<> {
+        let submit = |(unsent, response): (Unsent, Responses)| {
+            let count = unsent.count;
+            self.proposals.send(unsent).unwrap_or_else(|returned| returned.0.fail());
+            (count, response)
+        };
+        let mut packed = Packed::default();
+        if (2..=self.max_batch_commands).contains(&commands.len()) {
             commands.iter().for_each(|command| packed.push(command));
-            if packed.bytes() <= self.max_request_bytes {
-                let outcomes =
-                    self.send(count, |id| Request::ProposeAll { id, timeout, commands: packed }).await;
-                return outcomes.unwrap_or_else(|failure| vec![Err(failure); count]);
-            }
         }
-        join_all(commands.into_iter().map(|command| self.execute(Operation::Propose { timeout }, command)))
-            .await
+        let requests = if (1..=self.max_request_bytes).contains(&packed.bytes()) {
+            vec![Ok(submit(self.request(commands.len(), |id| Request::ProposeAll {
+                id,
+                timeout,
+                commands: packed,
+            })))]
+        } else {
+            commands
+                .into_iter()
+                .map(|command| self.single(Operation::Propose { timeout }, command).map(submit))
+                .collect()
+        };
+        async move {
+            let mut outcomes = Vec::new();
+            for request in requests {
+                match request {
+                    Ok((count, response)) => {
+                        outcomes
+                            .extend(response.await.unwrap_or_else(|_| vec![Err(Failure::Unknown); count]));
+                    }
+                    Err(failure) => outcomes.push(Err(failure)),
+                }
+            }
+            outcomes
+        }
     }
 
-    async fn send(
-        &self,
-        count: usize,
-        request: impl FnOnce(u64) -> Request,
-    ) -> Result<Vec<Outcome>, Failure> {
-        let slots = self.slots.clone().acquire_many_owned(count.div_ceil(COMMANDS_PER_REQUEST) as u32).await;
-        let (id, (responder, response)) = (self.next_id.fetch_add(1, Relaxed), oneshot::channel());
-        let pending = Pending {
-            count,
-            outcomes: Vec::with_capacity(count),
-            responder,
-            _slots: slots.map_err(|_| unsent())?,
-        };
-        self.queue.send(Queued { id, request: request(id), pending }).await.map_err(|_| unsent())?;
-        response.await.map_err(|_| Failure::Unknown)
+    fn single(&self, operation: Operation, payload: Bytes) -> Result<(Unsent, Responses), Failure> {
+        if payload.len() > self.max_request_bytes {
+            return Err(Failure::TooLarge { bytes: payload.len(), max: self.max_request_bytes });
+        }
+        Ok(self.request(1, |id| Request::Execute { id, operation, payload: ByteBuf::from(payload) }))
+    }
+
+    fn request(&self, count: usize, request: impl FnOnce(u64) -> Request) -> (Unsent, Responses) {
+        let id = self.next_id.fetch_add(1, Relaxed);
+        let (responder, response) = oneshot::channel();
+        (Unsent { id, request: request(id), count, responder }, response)
     }
 
     /// Directs new requests to another node. Requests in flight continue.
@@ -201,10 +261,10 @@ impl Connection {
     }
 }
 
-async fn handshake_with(
-    config: &ClientConfig,
-    address: &str,
-) -> Result<(Reader, Writer, Welcome), HandshakeError> {
+async fn dial(config: &ClientConfig, address: &str) -> Result<framing::Stream, HandshakeError> {
+    if let Some(pipes) = &config.pipes {
+        return Ok(Box::new((*pipes.0)(address)?));
+    }
     let mut socket = socket::connect(address).await?;
     socket.write_all(&[&MAGIC[..], &[VERSION, u8::from(config.tls.is_some())]].concat()).await?;
     verdict::expect("the node", &mut socket, verdict::WELCOME).await?;
@@ -212,7 +272,14 @@ async fn handshake_with(
         Some(tls) => tls.connect(socket, address).await?,
         None => Stream::from(socket),
     };
-    let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
+    Ok(Box::new(stream))
+}
+
+async fn handshake_with(
+    config: &ClientConfig,
+    address: &str,
+) -> Result<(Reader, Writer, Welcome), HandshakeError> {
+    let (mut reader, mut writer) = framed(dial(config, address).await?, STALL_TIMEOUT);
     writer.send(&Hello { cluster: config.cluster, group: config.group }).await?;
     match reader.receive::<Result<Welcome, String>>(0).await? {
         Ok(Welcome { cluster: Some(id), .. }) if *config.reached.get_or_init(|| id) != id => {
@@ -226,14 +293,10 @@ async fn handshake_with(
     }
 }
 
-fn unsent() -> Failure {
-    Failure::Unreachable("the connection broke before the request was sent".into())
-}
-
 /// Performs the I/O of a [`Connection`].
 struct Task {
     watches: Arc<Waiting>,
-    in_flight: Mutex<HashMap<u64, Pending>>,
+    in_flight: Mutex<BTreeMap<u64, Pending>>,
     max_response_bytes: usize,
     view: watch::Sender<View>,
     failure: watch::Sender<Option<String>>,
@@ -253,8 +316,8 @@ impl Task {
         // outcome for those that were sent.
         queue.close();
         locked(&self.in_flight).clear();
-        while let Some(Queued { pending, .. }) = queue.recv().await {
-            let _ = pending.responder.send(vec![Err(unsent()); pending.count]);
+        while let Some((unsent, _)) = queue.recv().await {
+            unsent.fail();
         }
     }
 
@@ -310,8 +373,10 @@ impl Task {
                 }
             };
             match next {
-                Ok(Some(queued)) if queued.pending.responder.is_closed() => {}
-                Ok(Some(Queued { id, request, pending })) => {
+                Ok(Some((unsent, _))) if unsent.responder.is_closed() => {}
+                Ok(Some((Unsent { id, request, count, responder }, slots))) => {
+                    let pending =
+                        Pending { count, outcomes: Vec::with_capacity(count), responder, _slots: slots };
                     locked(&self.in_flight).insert(id, pending);
                     writer.queue(&request).await?;
                 }

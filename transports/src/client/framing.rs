@@ -9,17 +9,23 @@ use std::{io, time::Duration};
 use bytes::{Buf, BytesMut};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split},
     time::timeout,
 };
 
 use super::protocol::MAX_OVERHEAD_BYTES;
-use crate::socket::Stream;
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 const MIN_READ_BYTES: usize = 4 << 10;
 /// Writes are batched up to this size, and buffers that outgrow it are released after use.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// A socket, or a pipe in a test.
+pub(super) type Stream = Box<dyn Duplex>;
+
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
 /// Splits `stream`. Either half fails after `stall_timeout` without progress.
 pub(super) fn framed(stream: Stream, stall_timeout: Duration) -> (Reader, Writer) {

@@ -1,13 +1,13 @@
-//! The untyped client: a [`SessionClient`] that proposes over the current connection.
+//! The untyped client: a session that proposes over the current connection.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, future::ready, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use paxos::{
     NodeId, ProposeError, Read, ReadError,
     service::{self, Cursor, Endpoint, Handle},
-    sessions::{Batcher, Proposer, SessionClient, SessionError},
+    sessions::{Batcher, Link, Outcomes, SessionError},
     transport::Peer,
     typed::Service,
 };
@@ -24,7 +24,7 @@ use super::{
 };
 
 /// How long to wait beyond a proposal's timeout for the node to report the outcome. It must be shorter than
-/// the grace period of [`SessionClient`], which would otherwise cancel the proposal before this client
+/// the grace period of the `Batcher`, which would otherwise cancel the proposal before this client
 /// abandons a silent node.
 const RESPONSE_GRACE: Duration = Duration::from_millis(50);
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -50,10 +50,9 @@ pub async fn connect<S: Service>(config: ClientConfig) -> Result<Handle<S>, Conn
 /// A client of one group, for commands and queries as bytes. See the [module documentation](super).
 ///
 /// Clones share one connection and one session, and any number of requests may run concurrently. Concurrent
-/// commands may be applied in any order.
+/// commands keep [their order](Handle::call) only if the group is a service.
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(super) session: SessionClient<Remote>,
     batcher: Batcher,
     remote: Remote,
     deadline: Duration,
@@ -66,11 +65,19 @@ impl Client {
         if config.seeds.is_empty() {
             return Err(ConnectError("no seed address was given".into()));
         }
+        let client = Self::spawn(config);
+        client.remote.connection(client.deadline).await.map_err(ConnectError)?;
+        Ok(client)
+    }
+
+    /// Like [`connect`](Self::connect), but lets the requests wait for the connection.
+    #[doc(hidden)]
+    pub fn spawn(config: ClientConfig) -> Self {
         let options = config.options;
         let remote = Remote(routing::spawn(config));
-        remote.connection(options.deadline).await.map_err(ConnectError)?;
-        let session = SessionClient::new([remote.clone()], options);
-        Ok(Self { batcher: Batcher::spawn(session.clone()), session, remote, deadline: options.deadline })
+        let linked = remote.clone();
+        let batcher = Batcher::spawn(options, move |limit| linked.clone().link(limit));
+        Self { batcher, remote, deadline: options.deadline }
     }
 
     /// Replicates a command and returns the state machine's reply. The command is retried across failures
@@ -128,7 +135,7 @@ impl Client {
 
     /// Ends the session, which the group otherwise keeps until it expires. A later call opens a new one.
     pub async fn close(&self) -> Result<(), SessionError> {
-        self.session.close().await
+        self.batcher.close().await
     }
 
     /// The node that currently receives this client's requests, usually the leader.
@@ -173,9 +180,9 @@ impl Endpoint for Client {
     }
 }
 
-/// The whole group as a single [`Proposer`]. Each attempt goes to the node that the routing task has chosen.
+/// The whole group. Each attempt goes to the node that the routing task has chosen.
 #[derive(Clone, Debug)]
-pub(super) struct Remote(watch::Receiver<Route>);
+struct Remote(watch::Receiver<Route>);
 
 impl Remote {
     /// Runs `attempt` once, without a timeout, and fails when the client moves to another node.
@@ -185,12 +192,15 @@ impl Remote {
     {
         let mut route = self.0.clone();
         let connection = route.borrow().connection.clone().map_err(ReadError::Unreachable)?;
-        let has_moved =
-            |route: &Route| !route.usable().is_some_and(|current| Arc::ptr_eq(current, &connection));
         tokio::select! {
             outcome = attempt(connection.clone()) => Ok(outcome?),
-            _ = route.wait_for(has_moved) => Err(ReadError::Unreachable("the client has moved to another node".into())),
+            _ = route.wait_for(|route| !route.uses(&connection)) => Err(ReadError::Unreachable("the client has moved to another node".into())),
         }
+    }
+
+    async fn link(self, limit: Duration) -> Result<Arc<dyn Link>, ProposeError> {
+        let connection = self.connection(limit).await.map_err(ProposeError::Unreachable)?;
+        Ok(Arc::new(Routed { connection, remote: self }))
     }
 
     /// Waits up to `limit` for a usable connection.
@@ -201,25 +211,36 @@ impl Remote {
     }
 }
 
-impl Proposer for Remote {
-    async fn propose_all(&self, commands: Vec<Bytes>, limit: Duration) -> Vec<Result<Bytes, ProposeError>> {
-        let (start, count) = (Instant::now(), commands.len());
-        let connection = match self.connection(limit).await {
-            Ok(connection) => connection,
-            Err(why) => return vec![Err(ProposeError::Unreachable(why)); count],
-        };
-        let limit = limit.saturating_sub(start.elapsed());
+/// A connection that the routing task has chosen.
+struct Routed {
+    connection: Arc<Connection>,
+    remote: Remote,
+}
+
+impl Link for Routed {
+    fn propose(&self, commands: Vec<Bytes>, limit: Duration) -> Outcomes {
+        let count = commands.len();
         if limit.is_zero() {
-            return vec![Err(ProposeError::Expired); count];
+            return Box::pin(ready(vec![Err(ProposeError::Expired); count]));
         }
-        let outcomes =
-            timeout(limit.saturating_add(RESPONSE_GRACE), connection.propose_all(commands, limit)).await;
-        let outcomes = outcomes.unwrap_or_else(|_| vec![Err(Failure::Unknown); count]);
-        if let Some(failure) =
-            outcomes.iter().filter_map(|it| it.as_ref().err()).find(|it| it.calls_for_failover())
-        {
-            connection.abandon(ProposeError::from(failure.clone()).to_string());
-        }
-        outcomes.into_iter().map(|outcome| Ok(outcome?)).collect()
+        let connection = self.connection.clone();
+        let outcomes = timeout(limit.saturating_add(RESPONSE_GRACE), connection.propose_all(commands, limit));
+        Box::pin(async move {
+            let outcomes = outcomes.await.unwrap_or_else(|_| vec![Err(Failure::Unknown); count]);
+            if let Some(failure) =
+                outcomes.iter().filter_map(|it| it.as_ref().err()).find(|it| it.calls_for_failover())
+            {
+                connection.abandon(ProposeError::from(failure.clone()).to_string());
+            }
+            outcomes.into_iter().map(|outcome| Ok(outcome?)).collect()
+        })
+    }
+
+    fn is_steady(&self) -> bool {
+        self.remote.0.borrow().uses(&self.connection) && self.connection.view.borrow().leader.is_some()
+    }
+
+    fn keeps_order(&self) -> bool {
+        self.connection.keeps_order
     }
 }

@@ -3,8 +3,8 @@
 //! The client connects to the nodes' ordinary [`Tcp`](crate::Tcp) addresses. It finds the leader, follows
 //! membership changes, and retries through failovers. Every command takes effect exactly once.
 //!
-//! [`connect`] returns the usual [`Handle`](paxos::service::Handle) of a service. [`Client`] and [`TypedClient`]
-//! are the lower level, for any group that runs a machine with [sessions](paxos::sessions).
+//! [`connect`] returns the usual [`Handle`](paxos::service::Handle) of a service. [`Client`]
+//! is the lower level, for any group that runs a machine with [sessions](paxos::sessions).
 //!
 //! ```
 //! use paxos::{ClusterId, GroupId, Member, Membership, Node, NodeId};
@@ -63,9 +63,10 @@ mod watches;
 #[cfg(fuzzing)]
 pub use self::protocol::fuzz;
 pub(crate) use self::server::{Accepted, is_client};
+#[allow(deprecated)]
+pub use self::typed::TypedClient;
 pub use self::{
     config::{ClientConfig, ServerConfig},
     handle::{Client, ConnectError, connect},
     server::Server,
-    typed::TypedClient,
 };

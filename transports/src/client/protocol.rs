@@ -53,6 +53,9 @@ pub(super) struct Welcome {
     /// Whether the node accepts [`Request::Watch`], as it does for a `Replica` from release 0.2.4 on.
     #[serde(default)]
     pub(super) takes_watches: bool,
+    /// See `Link::keeps_order`. True for a `Replica` from release 0.2.5 on.
+    #[serde(default)]
+    pub(super) keeps_order: bool,
 }
 
 /// Bounds the memory of the watches that wait at a node.

@@ -36,6 +36,10 @@ impl Route {
     pub(super) fn usable(&self) -> Option<&Arc<Connection>> {
         self.connection.as_ref().ok().filter(|connection| connection.is_usable())
     }
+
+    pub(super) fn uses(&self, connection: &Arc<Connection>) -> bool {
+        self.usable().is_some_and(|current| Arc::ptr_eq(current, connection))
+    }
 }
 
 /// Starts the routing task. It ends when the last receiver is dropped.

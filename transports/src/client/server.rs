@@ -11,19 +11,19 @@ use std::{
 use bytes::Bytes;
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, join_all},
+    future::{BoxFuture, Either, join_all},
 };
 use paxos::{
     ClusterId, Group, GroupId, NodeId, ProposeError, Read,
     placement::{Map, Placement},
     service::{Endpoint, Replica},
-    sessions::{Answer, Command, Proposer},
+    sessions::{Answer, Command, Outcomes},
     typed::{self, TypedError, decode_command},
 };
 use serde::de::DeserializeOwned;
 
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
     net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::JoinSet,
@@ -32,7 +32,7 @@ use tokio::{
 
 use super::{
     ServerConfig,
-    framing::{Reader, Writer, framed},
+    framing::{self, Reader, Writer, framed},
     protocol::{
         COMMANDS_PER_REQUEST, Failure, HEARTBEAT_INTERVAL, Hello, MAGIC, Operation, Request, Response,
         VERSION, View, Welcome,
@@ -68,9 +68,8 @@ struct Inner {
     placement: Mutex<Option<(NodeId, watch::Receiver<Arc<Map>>)>>,
 }
 
-/// Checks a client's commands, and proposes them within a timeout.
-type Propose =
-    dyn Fn(Vec<Bytes>, Duration) -> BoxFuture<'static, Vec<Result<Bytes, ProposeError>>> + Send + Sync;
+/// Checks one client's commands, and proposes them before it returns.
+type Propose = Box<dyn Fn(Vec<Bytes>, Duration) -> Outcomes + Send + Sync>;
 
 /// The responses to a request, which is in flight until they are written.
 type Responses = (Vec<Response>, OwnedSemaphorePermit);
@@ -78,7 +77,7 @@ type Responses = (Vec<Response>, OwnedSemaphorePermit);
 #[derive(Clone)]
 struct Service {
     group: Group,
-    propose: Arc<Propose>,
+    proposer: Arc<dyn Fn() -> Propose + Send + Sync>,
     /// Serves watches.
     endpoint: Option<Arc<dyn Endpoint>>,
 }
@@ -93,12 +92,13 @@ impl Server {
     /// Offers a service to the handles of other processes; see [`connect`](super::connect).
     pub fn serve_replica<S: typed::Service>(&self, replica: &Replica<S>) {
         let endpoint = Some(replica.handle().endpoint());
-        let (group, replica) = (replica.group().clone(), Arc::new(replica.clone()));
-        let propose = move |commands, timeout| {
-            let replica = replica.clone();
-            async move { replica.propose_all(commands, timeout).await }.boxed()
+        let group = replica.group().clone();
+        let replica = replica.clone();
+        let proposer = move || -> Propose {
+            let link = replica.link();
+            Box::new(move |commands, timeout| link.propose(commands, timeout))
         };
-        self.add(Service { group, propose: Arc::new(propose), endpoint });
+        self.add(Service { group, proposer: Arc::new(proposer), endpoint });
     }
 
     /// Offers a group that runs a typed machine with sessions, whose command type is `C`.
@@ -124,6 +124,22 @@ impl Server {
     /// The number of connected clients.
     pub fn connections(&self) -> usize {
         self.0.config.max_connections - self.0.connection_slots.available_permits()
+    }
+
+    /// A server without a port; see [`ClientConfig::with_pipes`](super::ClientConfig::with_pipes).
+    #[doc(hidden)]
+    pub fn for_pipes(config: ServerConfig) -> Result<Self, String> {
+        Self::new(config, None)
+    }
+
+    /// Serves one client until either side closes the pipe.
+    #[doc(hidden)]
+    pub fn serve_pipe(self, cluster: ClusterId, pipe: DuplexStream) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if let Ok(Some(client)) = Accepted::welcome(&self, Box::new(pipe), cluster).await {
+                client.run().await;
+            }
+        })
     }
 
     pub(crate) fn new(config: ServerConfig, peers: Option<&MutualTls>) -> Result<Self, String> {
@@ -232,10 +248,18 @@ impl Accepted {
             Some(tls) => tls.accept(socket).await?,
             None => Stream::from(socket),
         };
+        Self::welcome(server, Box::new(stream), cluster).await
+    }
+
+    async fn welcome(
+        server: &Server,
+        stream: framing::Stream,
+        cluster: ClusterId,
+    ) -> Result<Option<Self>, HandshakeError> {
         let (mut reader, mut writer) = framed(stream, STALL_TIMEOUT);
         let ServerConfig { max_request_bytes, max_response_bytes, max_requests_in_flight, .. } =
             server.0.config;
-        let welcome = |view, takes_watches| {
+        let welcome = |view, is_service| {
             let cluster = Some(cluster);
             Ok::<_, String>(Welcome {
                 max_request_bytes,
@@ -244,7 +268,9 @@ impl Accepted {
                 view,
                 cluster,
                 takes_batches: true,
-                takes_watches,
+                takes_watches: is_service,
+                // A shorter limit could cut off the reply to a cancellation.
+                keeps_order: is_service && max_response_bytes >= 256,
             })
         };
         match server.admit(&reader.receive(0).await?, cluster) {
@@ -291,7 +317,7 @@ impl Service {
             };
             join_all(commands.into_iter().map(one)).boxed()
         };
-        Self { group, propose: Arc::new(propose), endpoint: None }
+        Self { group, proposer: Arc::new(move || Box::new(propose.clone())), endpoint: None }
     }
 
     async fn read_requests(
@@ -304,6 +330,7 @@ impl Service {
         // Bounds the sum of requests in flight and responses that the client has not read yet.
         let slots = Arc::new(Semaphore::new(max_requests_in_flight));
         let acquire = |count| slots.clone().acquire_many_owned(count).map(|it| it.map_err(io::Error::other));
+        let propose = (self.proposer)();
         let mut running = JoinSet::new();
         let mut watches = Served::new(self.endpoint.clone(), max_response_bytes, max_requests_in_flight);
         loop {
@@ -342,10 +369,10 @@ impl Service {
                 }
             };
             while running.try_join_next().is_some() {}
-            let (service, responses) = (self.clone(), responses.clone());
+            let outcomes = self.execute(&propose, operation, payloads, max_response_bytes);
+            let responses = responses.clone();
             running.spawn(async move {
-                let outcomes = service.execute(operation, payloads, max_response_bytes).await;
-                let _ = responses.send((Response::all(id, outcomes, max_response_bytes), slot));
+                let _ = responses.send((Response::all(id, outcomes.await, max_response_bytes), slot));
             });
         }
     }
@@ -375,29 +402,34 @@ impl Service {
         }
     }
 
-    /// A read has one payload.
-    async fn execute(
+    /// Submits a request before it returns, so that commands keep their order. A read has one payload.
+    fn execute(
         &self,
+        propose: &Propose,
         operation: Operation,
         mut payloads: Vec<Bytes>,
         max: usize,
-    ) -> Vec<Result<Bytes, Failure>> {
+    ) -> impl Future<Output = Vec<Result<Bytes, Failure>>> + use<> {
         let read = match operation {
             Operation::Propose { timeout } => {
-                let outcomes = (self.propose)(payloads, timeout.min(MAX_PROPOSAL_TIMEOUT)).await;
+                let outcomes = propose(payloads, timeout.min(MAX_PROPOSAL_TIMEOUT));
                 // The command was executed, so an oversized reply must not be reported as a failure.
                 let limited =
-                    |reply: Bytes| if reply.len() > max { Answer::ReplyDropped.encode() } else { reply };
-                return outcomes.into_iter().map(|outcome| Ok(limited(outcome?))).collect();
+                    move |reply: Bytes| if reply.len() > max { Answer::ReplyDropped.encode() } else { reply };
+                return Either::Left(async move {
+                    outcomes.await.into_iter().map(|outcome| Ok(limited(outcome?))).collect()
+                });
             }
             Operation::LinearizableRead => Read::Linearizable,
             Operation::LeaseRead => Read::Lease,
             Operation::StaleRead { at_least } => Read::Stale { at_least },
         };
-        vec![match self.group.query(read, payloads.pop().unwrap_or_default()).await {
-            Ok(answer) if answer.len() > max => Err(Failure::TooLarge { bytes: answer.len(), max }),
-            answer => answer.map_err(Failure::from),
-        }]
+        Either::Right(self.group.query(read, payloads.pop().unwrap_or_default()).map(move |answer| {
+            match answer {
+                Ok(answer) if answer.len() > max => vec![Err(Failure::TooLarge { bytes: answer.len(), max })],
+                answer => vec![answer.map_err(Failure::from)],
+            }
+        }))
     }
 
     fn is_member(&self) -> bool {

@@ -1,11 +1,13 @@
 //! The client of a service with typed commands.
 
+#![allow(deprecated)]
+
 use std::{fmt, marker::PhantomData};
 
 use paxos::{
     ProposeError, Read,
     sessions::SessionError,
-    typed::{TypedError, decode_reply, encode_query},
+    typed::{TypedError, decode_reply, encode_command, encode_query},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -15,6 +17,7 @@ use super::{Client, ClientConfig, ConnectError};
 /// `A`.
 ///
 /// It names only the message types, so a client program does not depend on the state machine or its database.
+#[deprecated(since = "0.2.5", note = "use `connect`, with any type that implements `paxos::typed::Service`")]
 pub struct TypedClient<C, R, Q, A> {
     client: Client,
     commands: PhantomData<fn(C) -> R>,
@@ -43,7 +46,12 @@ impl<C, R, Q, A> TypedClient<C, R, Q, A> {
         C: Serialize + DeserializeOwned,
         R: DeserializeOwned,
     {
-        self.client.session.call_typed(command).await
+        let misfit = |error: TypedError| SessionError::Misfit(error.to_string());
+        let command = encode_command(command).map_err(misfit)?;
+        decode_reply(&self.client.call(command).await?).map_err(|error| match error {
+            TypedError::Propose(ProposeError::ReplyLost(_)) => SessionError::ReplyDropped,
+            error => misfit(error),
+        })
     }
 
     /// See [`Client::query`].

@@ -1,7 +1,7 @@
 //! The watches of one connection, on the client's side and on the node's.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
 };
 
@@ -27,9 +27,9 @@ pub(super) struct Waiting {
 
 #[derive(Debug, Default)]
 struct Table {
-    responders: HashMap<u64, oneshot::Sender<Outcome>>,
-    unsent: HashMap<u64, Request>,
-    cancelled: HashSet<u64>,
+    responders: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    unsent: BTreeMap<u64, Request>,
+    cancelled: BTreeSet<u64>,
 }
 
 impl Waiting {
@@ -83,7 +83,7 @@ pub(super) struct Served {
     /// Bounds the answers that the client has not read yet.
     unread: Arc<Semaphore>,
     tasks: JoinSet<u64>,
-    running: HashMap<u64, AbortHandle>,
+    running: BTreeMap<u64, AbortHandle>,
 }
 
 impl Served {
@@ -93,7 +93,7 @@ impl Served {
         max_unread: usize,
     ) -> Self {
         let unread = Arc::new(Semaphore::new(max_unread));
-        Self { endpoint, max_response_bytes, unread, tasks: JoinSet::new(), running: HashMap::new() }
+        Self { endpoint, max_response_bytes, unread, tasks: JoinSet::new(), running: BTreeMap::new() }
     }
 
     /// `None` if the client has broken the protocol.

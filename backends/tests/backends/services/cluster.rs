@@ -1,5 +1,7 @@
 //! Runs both on-disk state machines (SQLite and LevelDB) in a single-process cluster, through the same API.
 
+#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
+
 use std::{collections::BTreeMap, fs, marker::PhantomData, path::Path, time::Duration};
 
 use paxos::{

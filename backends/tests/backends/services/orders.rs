@@ -3,6 +3,8 @@
 //! `PAXOS_SEARCH` sets how many times each fault is injected (default 1). `PAXOS_SEED` determines
 //! the order of the faults and the nodes that they hit.
 
+#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
+
 use std::{
     fs,
     path::PathBuf,

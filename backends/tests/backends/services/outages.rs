@@ -1,5 +1,7 @@
 //! Commands that fail on every replica at once, in a cluster of three processes that run [`Shell`].
 
+#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
+
 use std::{
     io::{self, BufRead},
     path::Path,

@@ -1,6 +1,10 @@
 //! Routes requests to the shards of a service.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,11 +15,7 @@ use paxos::{
     typed::Service,
 };
 use paxos_transports::client::{Client, ClientConfig};
-use tokio::{
-    sync::{OnceCell, mpsc},
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
 use crate::{
     draining::Draining,
@@ -39,14 +39,7 @@ pub struct Shards<S>(Arc<[Handle<S>]>);
 impl<S: Service> Shards<S> {
     /// `configs` must not be empty.
     pub(crate) fn new(configs: Vec<ClientConfig>, draining: Option<&Draining>) -> Self {
-        Self(
-            configs
-                .into_iter()
-                .map(|config| {
-                    Handle::new(Lazy { config, client: OnceCell::new(), draining: draining.cloned() })
-                })
-                .collect(),
-        )
+        Self(configs.into_iter().map(|config| Handle::new(Lazy::new(config, draining.cloned()))).collect())
     }
 
     /// `handles` must not be empty.
@@ -73,7 +66,6 @@ impl<S: Service> Shards<S> {
         S::Command: Send,
         S::Reply: Send,
     {
-        // Tasks, because a future that is not polled while it connects would hold up the shard's other users.
         let ((sender, changes), mut tasks) = (mpsc::channel(self.0.len()), JoinSet::new());
         for (index, handle) in self.0.iter().enumerate() {
             let (mut feed, sender) = (Feed::new(handle, after(index)), sender.clone());
@@ -148,33 +140,32 @@ impl Dialer<'_> {
     }
 }
 
-/// A shard without a majority must not delay the start of a node, or the use of other shards.
-struct Lazy {
+/// Connects on first use, because a process may never use most shards.
+pub(crate) struct Lazy {
     config: ClientConfig,
-    client: OnceCell<Client>,
+    client: OnceLock<Client>,
     /// That of the node in which this runs, if any.
     draining: Option<Draining>,
 }
 
 impl Lazy {
-    async fn client(&self) -> Result<&Client, Error> {
-        let (connect, limit) = (|| Client::connect(self.config.clone()), self.config.options);
-        // Attempts run one after another, so only this timeout bounds the wait of later requests.
-        match timeout(limit.deadline + limit.attempt, self.client.get_or_try_init(connect)).await {
-            Ok(connected) => connected.map_err(|error| Error::Unavailable(error.to_string())),
-            Err(_) => Err(Error::Unavailable("no node that serves this shard answers".into())),
-        }
+    pub(crate) const fn new(config: ClientConfig, draining: Option<Draining>) -> Self {
+        Self { config, client: OnceLock::new(), draining }
+    }
+
+    fn client(&self) -> &Client {
+        self.client.get_or_init(|| Client::spawn(self.config.clone()))
     }
 }
 
 #[async_trait]
 impl Endpoint for Lazy {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        Endpoint::call(self.client().await?, command).await
+        Endpoint::call(self.client(), command).await
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {
-        Endpoint::query(self.client().await?, read, query).await
+        Endpoint::query(self.client(), read, query).await
     }
 
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), Error> {
@@ -183,7 +174,7 @@ impl Endpoint for Lazy {
             Some(()) = OptionFuture::from(self.draining.clone().map(Draining::wait)) => {
                 Err(Error::Unavailable("this node is shutting down".into()))
             }
-            outcome = async { self.client().await?.watch(query, after).await } => outcome,
+            outcome = self.client().watch(query, after) => outcome,
         }
     }
 }

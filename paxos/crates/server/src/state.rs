@@ -1,6 +1,9 @@
 //! The state of a node. Admission, archiving and the probes are pure functions of it.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use paxos::NodeId;
 use tokio::sync::watch;
@@ -90,12 +93,12 @@ impl NodeState {
 pub(crate) struct State {
     current: watch::Sender<NodeState>,
     /// A copy that every request can read without a lock.
-    admits_clients: AtomicBool,
+    admits_clients: Arc<AtomicBool>,
 }
 
 impl State {
     fn new(state: NodeState) -> Self {
-        Self { current: watch::Sender::new(state), admits_clients: state.admits_clients().into() }
+        Self { current: watch::Sender::new(state), admits_clients: Arc::new(state.admits_clients().into()) }
     }
 
     pub(crate) fn starting(restore: Phase) -> Self {
@@ -119,6 +122,11 @@ impl State {
 
     pub(crate) fn admits_clients(&self) -> bool {
         self.admits_clients.load(Relaxed)
+    }
+
+    /// [`admits_clients`](Self::admits_clients), for the groups.
+    pub(crate) fn admission(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.admits_clients)
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<NodeState> {

@@ -11,7 +11,7 @@ use crate::core::{
     message::Message,
 };
 use crate::snapshot::Origins;
-use crate::types::{Entry, Membership, ProposalId, Slot};
+use crate::types::{Entry, Membership, ProposalId, Slot, Time};
 
 /// The queue of forwarded commands. Local commands are queued in [`requests`](crate::core::requests).
 #[derive(Clone, Debug, Default, Hash)]
@@ -23,6 +23,8 @@ pub(super) struct Intake {
     forwarded_bytes: usize,
     /// Whether local commands go before forwarded ones in a batch. Alternates, so that neither kind starves.
     own_first: bool,
+    /// Commands stay queued until then; see `core::appending`.
+    held_until: Option<Time>,
 }
 
 impl Intake {
@@ -55,6 +57,9 @@ impl Leader {
             let next = origins.next(base.identity.node, base.incarnation);
             base.requests.proposals.propose_from(next);
         }
+        if self.intake.held_until.is_some_and(|until| base.now < until) {
+            return;
+        }
         let before = self.next;
         while (!self.intake.is_empty() || base.requests.proposals.has_unproposed())
             && self.next.since(base.log.chosen()) <= base.config.max_window_entries as u64
@@ -67,6 +72,29 @@ impl Leader {
         if self.next > before {
             base.acknowledge();
         }
+    }
+
+    /// Returns the last slot that is assigned.
+    #[cfg(feature = "runtime")]
+    pub(crate) const fn hold_commands(&mut self, until: Time) -> Slot {
+        self.intake.held_until = Some(until);
+        self.next.previous()
+    }
+
+    /// Proposes `command` for the slot after `after`, if that is the next one and all earlier ones are chosen.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn append(&mut self, base: &mut Base, after: Slot, command: Bytes, substitute: Bytes) -> bool {
+        let may_propose =
+            !self.transfer.commands_wait() && self.has_adopted() && self.intake.origins.is_some();
+        let is_next = self.next == after.next() && base.log.chosen() == after;
+        if !may_propose || !is_next || base.requests.is_draining() {
+            return false;
+        }
+        let Some(sequence) = base.requests.proposals.number_substitute(substitute) else { return false };
+        let id = ProposalId { node: base.identity.node, incarnation: base.incarnation, sequence };
+        self.assign(base, batch::encode(self.ballot, &[Command { id, payload: command }]));
+        base.acknowledge();
+        true
     }
 
     /// Overwrites the entries that voters hold from earlier leaders, if no commands do. A voter whose record of such

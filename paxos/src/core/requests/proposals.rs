@@ -100,6 +100,19 @@ impl Proposals {
         self.numbered.extend(self.waiting.pop_front());
     }
 
+    /// Numbers a command that has no client and counts as proposed, unless others are in flight.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn number_substitute(&mut self, command: Bytes) -> Option<u64> {
+        if self.has_numbered() {
+            return None;
+        }
+        self.bytes += command.len();
+        // The host's tokens begin at 1, so `numbered` stays sorted.
+        self.numbered.push_back(Proposal { token: Token(0), command, cancelled: true });
+        self.propose_next = self.end();
+        Some(self.first)
+    }
+
     /// Resumes proposing at sequence number `next` after this node becomes leader. This node's commands with
     /// lower numbers are already in the log.
     pub(crate) fn propose_from(&mut self, next: u64) {

@@ -62,6 +62,8 @@ impl Driver {
             Event::Request(request) => self.host.request(now, io, request.0, request.1),
             Event::Status(reply) => reply.answer(self.host.status(now)),
             Event::StatusWithoutDigest(reply) => reply.answer(self.host.status_without_digest(now)),
+            Event::HoldCommands(until, reply) => reply.answer(self.host.hold_commands(now, until)),
+            Event::Append(append, reply) => reply.answer(self.host.append(now, *append)),
             Event::Subscriber(request) => self.executor.subscribers.add(request.0, request.1),
             Event::Wake => {}
             Event::Stop(why) => return Err(End::Stopped(why.into())),

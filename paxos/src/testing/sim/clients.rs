@@ -9,6 +9,7 @@ use super::{
     faults::Fault,
     history::Request,
     machine::Script,
+    service::Duties,
     timers::Timers,
 };
 use crate::{core::Token, types::NodeId};
@@ -30,6 +31,8 @@ enum Timer {
 
 pub(super) struct Clients {
     all: Vec<Client>,
+    /// For each group, if the workload is a service.
+    duties: Vec<Option<Duties>>,
     timers: Timers<Timer>,
     are_enabled: bool,
     /// Clients are mostly idle until this time.
@@ -44,7 +47,8 @@ impl Clients {
             scripts: (0..world.plan.groups).map_while(|_| world.workload.script()).collect(),
         };
         let all = (0..world.plan.clients).map(client).collect();
-        Self { all, timers: Timers::default(), are_enabled: false, lull_until: 0 }
+        let duties = std::vec![Duties::of(&world.workload.setup()); world.plan.groups];
+        Self { all, duties, timers: Timers::default(), are_enabled: false, lull_until: 0 }
     }
 
     pub(super) fn start(&mut self, world: &mut World<'_>) {
@@ -87,6 +91,9 @@ impl Clients {
         if cluster.nodes[node].instance(group).is_none() {
             return self.think(&mut cluster.world, client);
         }
+        if let Some(command) = self.duty(cluster, node, group) {
+            cluster.request(node, group, Request::Write(command));
+        }
         if cluster.world.has(Fault::Overload) && cluster.world.random.chance(50) {
             cluster.world.expose(Exposure::Burst { group });
             for _ in 0..cluster.world.random.between(10, 100) {
@@ -116,6 +123,14 @@ impl Clients {
             client.waits_for = Some((token, written));
             self.timers.push(cluster.world.now + cluster.world.plan.client_timeout, Timer::Timeout(token));
         }
+    }
+
+    fn duty(&mut self, cluster: &mut Cluster<'_>, node: usize, group: usize) -> Option<Bytes> {
+        let duties = self.duties[group].as_mut()?;
+        let unique = cluster.unique();
+        let instance = cluster.nodes[node].instance_mut(group)?;
+        let leader = instance.status().leader.filter(|ballot| index_of(ballot.node) == node)?;
+        duties.next(leader, instance.machine()?, &mut cluster.world.random, unique)
     }
 
     /// Occasionally makes all clients nearly idle for a while. Returns until when this one stays idle.

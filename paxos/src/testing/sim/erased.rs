@@ -14,8 +14,10 @@ use super::{
     Random,
     machine::{Auditor, PayloadKind, Script, Workload},
     oracle::Violation,
+    service::{InContext, START_MS, Stamping, own_reply, stamp},
 };
 use crate::{
+    service::{self, state::State},
     state_machine::{MachineError, SnapshotSource, StateMachine},
     testing::{database::Database, storage::Place},
     types::NodeId,
@@ -38,7 +40,10 @@ pub(super) trait AnyWorkload {
 
 impl<W: Workload> AnyWorkload for W {
     fn machine(&self) -> Machine {
-        Box::new(W::machine(self))
+        match self.as_service() {
+            Some((_, wrap)) => wrap(W::machine(self)),
+            None => Box::new(W::machine(self)),
+        }
     }
 
     fn database(&self) -> Option<Box<dyn AnyDatabase>> {
@@ -46,7 +51,8 @@ impl<W: Workload> AnyWorkload for W {
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
-        W::command(self, random, unique)
+        let command = W::command(self, random, unique);
+        if self.as_service().is_some() { stamp(START_MS, random, unique, command) } else { command }
     }
 
     fn query(&self, random: &mut Random) -> Bytes {
@@ -54,7 +60,11 @@ impl<W: Workload> AnyWorkload for W {
     }
 
     fn setup(&self) -> Vec<Bytes> {
-        W::setup(self)
+        self.as_service()
+            .map(|(version, _)| service::raise(version, START_MS))
+            .into_iter()
+            .chain(W::setup(self))
+            .collect()
     }
 
     fn is_failure(&self, reply: &Bytes) -> bool {
@@ -62,11 +72,17 @@ impl<W: Workload> AnyWorkload for W {
     }
 
     fn script(&self) -> Option<Box<dyn Script>> {
-        W::script(self)
+        let script = W::script(self)?;
+        Some(if self.as_service().is_some() { Box::new(Stamping(script)) } else { script })
     }
 
     fn auditor(&self) -> Option<Box<dyn Auditor>> {
-        W::auditor(self)
+        let auditor = W::auditor(self)?;
+        Some(if self.as_service().is_some() {
+            Box::new(InContext(auditor, State::default()))
+        } else {
+            auditor
+        })
     }
 
     fn place(&self) -> Option<Box<dyn Place>> {
@@ -74,7 +90,14 @@ impl<W: Workload> AnyWorkload for W {
     }
 
     fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
-        W::show(self, kind, bytes)
+        let own = match (self.as_service(), kind) {
+            (Some(_), PayloadKind::Command) => {
+                service::payload(bytes).map(|command| bytes.slice_ref(command))
+            }
+            (Some(_), PayloadKind::Reply) => own_reply(bytes),
+            _ => Some(bytes.clone()),
+        };
+        own.map_or_else(|| "(the library's own)".into(), |own| W::show(self, kind, &own))
     }
 }
 

@@ -104,8 +104,7 @@ impl Search<'_> {
             }
             let [one, other] = &mut machines;
             let pair = [apply(one, command, slot)?, apply(other, command, slot)?];
-            let audited =
-                auditor.as_mut().and_then(|auditor| auditor.applied(&command.payload, &pair[1]).err());
+            let audited = auditor.as_mut().and_then(|auditor| auditor.applied_entry(command, &pair[1]).err());
             let fault = if pair[0] != pair[1] {
                 Some(Fault::Replies)
             } else if one.digest() != other.digest() {

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::Random;
 use crate::{
     sessions::Answer,
-    state_machine::{Chosen, MachineError, SnapshotSource, StateMachine},
+    state_machine::{ApplyCommand, Chosen, MachineError, SnapshotSource, StateMachine},
     testing::{database::Database, storage::Place},
     typed::is_error,
     types::Slot,
@@ -76,7 +76,15 @@ pub trait Workload: Sync {
         let _ = kind;
         readable(bytes)
     }
+
+    /// Makes the simulator run the machine inside a [`Machine`](crate::service::Machine), at this version.
+    #[doc(hidden)]
+    fn as_service(&self) -> Option<(u32, IntoService<Self::Machine>)> {
+        None
+    }
 }
+
+pub(super) type IntoService<M> = fn(M) -> Box<dyn StateMachine>;
 
 /// The kind of payload that [`Workload::show`] is asked to format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +132,11 @@ pub trait Auditor {
     /// Called once for each applied command, in log order. An error fails the run. The calls end early if a
     /// crash loses the replies to commands that a database already holds.
     fn applied(&mut self, command: &Bytes, reply: &Bytes) -> Result<(), String>;
+
+    #[doc(hidden)]
+    fn applied_entry(&mut self, entry: &ApplyCommand, reply: &Bytes) -> Result<(), String> {
+        self.applied(&entry.payload, reply)
+    }
 }
 
 /// Runs the [default workload](Checking) on your storage. The function returns a new, empty [`Place`], as for

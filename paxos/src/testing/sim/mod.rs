@@ -155,6 +155,7 @@ mod phases;
 mod plan;
 mod report;
 mod rig;
+mod service;
 mod sessions;
 mod shrink;
 mod simulation;

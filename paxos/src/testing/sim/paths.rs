@@ -53,7 +53,7 @@ paths! {
     WriteOp { HardState Accept Trim RemoveGroup }
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
-        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost
+        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }
@@ -77,7 +77,8 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         "Message::RolledBack" => false,
         // Simulated nodes scrub only their logs, and never create a group again.
         path if ["Event::SnapshotLost", "Notice::Tombstone"].contains(&path) => false,
-        _ => true,
+        // The simulation of services covers the graceful shutdown.
+        path => path != "Event::StopApplying",
     }
 }
 

@@ -12,19 +12,19 @@ use bytes::Bytes;
 
 use super::{
     Random,
-    machine::{Auditor, PayloadKind, Script, Workload, readable},
+    machine::{Auditor, IntoService, PayloadKind, Script, Workload, readable},
 };
 use crate::{
-    state_machine::StateMachine as _,
+    service::Machine,
+    sessions::Sessions,
     typed::{
-        Typed, TypedStateMachine, decode_command, decode_query, decode_reply, digest, encode_command,
-        encode_query, timer,
-        topics::{self, Changed, Topic},
+        Typed, TypedStateMachine,
+        context::collect_changes,
+        decode_command, decode_query, decode_reply, digest, encode_command, encode_query, is_undecoded,
+        topics::{Changed, Topic},
     },
 };
 
-/// The share of requests that run the timer, if it is due.
-const TIMER_PERMILLE: u64 = 200;
 /// How many queries are drawn to check their topics.
 const WATCHES: usize = 32;
 
@@ -40,8 +40,8 @@ pub type TypedScript<S> = Box<
 >;
 
 /// Generates the requests of a [`TypedStateMachine`]'s clients. Wrap it in [`OfTyped`] to run it.
-/// The service's time advances by one second per slot, whatever the simulator's clock shows, and it sees an outage every 64
-/// slots. Its timer runs some time after it is due. A command that changes the answer to a query without naming that
+/// It runs in a [`Machine`], whose time advances by a second or two per request, whatever the simulator's clock shows.
+/// Its timer runs some time after it is due. A command that changes the answer to a query without naming that
 /// query's topic fails the run.
 ///
 /// Failure reports format commands and replies with `Debug`.
@@ -74,15 +74,6 @@ pub trait TypedWorkload: Sync {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OfTyped<W>(pub W);
 
-impl<W: TypedWorkload> OfTyped<W> {
-    fn has_timer(&self) -> bool {
-        let machine = self.machine();
-        let answer =
-            crate::testing::contexts::query(machine.applied(), || machine.try_query(timer::QUERY.into()));
-        answer.is_ok_and(|answer| !timer::is_absent(&answer))
-    }
-}
-
 impl<W: TypedWorkload> Workload for OfTyped<W> {
     type Machine = Typed<W::Service>;
 
@@ -90,13 +81,16 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
         Typed::new(self.0.service())
     }
 
+    fn as_service(&self) -> Option<(u32, IntoService<Self::Machine>)> {
+        Some((W::Service::VERSION, |typed| Box::new(Machine::<W::Service>::of(Sessions::new(typed)))))
+    }
+
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
-        request(self.has_timer(), random, |random| self.0.command(random, unique))
+        encode(&self.0.command(random, unique))
     }
 
     fn script(&self) -> Option<Box<dyn Script>> {
-        let (script, has_timer) = (self.0.script()?, self.has_timer());
-        Some(Box::new(Client::<W::Service> { script, has_timer, is_waiting: false, reply: None }))
+        Some(Box::new(Client::<W::Service> { script: self.0.script()?, reply: None }))
     }
 
     fn auditor(&self) -> Option<Box<dyn Auditor>> {
@@ -116,7 +110,6 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
 
     fn show(&self, kind: PayloadKind, bytes: &Bytes) -> String {
         match kind {
-            PayloadKind::Command if bytes == timer::ANY => "the timer's command".into(),
             PayloadKind::Command => show::<<W::Service as TypedStateMachine>::Command>(bytes),
             PayloadKind::Query => show::<<W::Service as TypedStateMachine>::Query>(bytes),
             PayloadKind::Reply => show_response::<<W::Service as TypedStateMachine>::Reply>(bytes),
@@ -125,37 +118,22 @@ impl<W: TypedWorkload> Workload for OfTyped<W> {
     }
 }
 
-fn request<C: serde::Serialize + serde::de::DeserializeOwned>(
-    has_timer: bool,
-    random: &mut Random,
-    command: impl FnOnce(&mut Random) -> C,
-) -> Bytes {
-    if has_timer && random.chance(TIMER_PERMILLE) {
-        return timer::ANY.into();
-    }
-    encode_command(&command(random)).expect("the workload's commands survive serialization")
+fn encode<C: serde::Serialize + serde::de::DeserializeOwned>(command: &C) -> Bytes {
+    encode_command(command).expect("the workload's commands survive serialization")
 }
 
 struct Client<S: TypedStateMachine> {
     script: TypedScript<S>,
-    has_timer: bool,
-    /// The command in flight is the script's own.
-    is_waiting: bool,
     reply: Option<S::Reply>,
 }
 
 impl<S: TypedStateMachine> Script for Client<S> {
     fn command(&mut self, random: &mut Random, unique: u64) -> Bytes {
-        let command =
-            request(self.has_timer, random, |random| (self.script)(random, unique, self.reply.take()));
-        self.is_waiting = command != timer::ANY;
-        command
+        encode(&(self.script)(random, unique, self.reply.take()))
     }
 
     fn ended(&mut self, _: &mut Random, reply: Option<&Bytes>) {
-        if self.is_waiting {
-            self.reply = reply.and_then(|reply| decode_reply(reply).ok());
-        }
+        self.reply = reply.and_then(|reply| decode_reply(reply).ok());
     }
 }
 
@@ -179,13 +157,12 @@ impl<S: TypedStateMachine> Auditor for Audit<S> {
     }
 
     fn applied(&mut self, logged: &Bytes, reply: &Bytes) -> Result<(), String> {
-        let command =
-            || if logged == timer::ANY { Some(self.state.timer()?.1) } else { decode_command(logged).ok() };
-        let (Some(command), Some(copy), false) = (command(), command(), timer::is_absent(reply)) else {
+        let command = || decode_command(logged).ok();
+        let (Some(command), Some(copy), false) = (command(), command(), is_undecoded(reply)) else {
             return Ok(());
         };
         let before = self.answers();
-        if let (_, Changed::Only(named)) = topics::collect(|| self.state.apply(copy)) {
+        if let (_, Changed::Only(named)) = collect_changes(|| self.state.apply(copy)) {
             for (((topic, _), before), after) in self.watches.iter().zip(before).zip(self.answers()) {
                 if before != after && !named.contains(&Topic::of(topic)) {
                     return Err(format!(

@@ -1,5 +1,7 @@
 //! The remote client against real nodes on real sockets.
 
+#![expect(deprecated, reason = "programs of earlier releases use the typed clients")]
+
 use std::{collections::BTreeMap, time::Duration};
 
 use paxos::{

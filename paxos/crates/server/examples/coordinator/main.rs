@@ -2,6 +2,7 @@
 //!
 //! Run `cargo run -p paxos-server --example coordinator -- demo`. `paxos/book/library/coordination.md` shows its use.
 
+mod lock;
 mod state;
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
@@ -52,16 +53,12 @@ async fn read(service: Service, Path(path): Path<String>) -> Reply<BTreeMap<Stri
     Ok(Json(service.query(&path).await?))
 }
 
-/// With a lease, this waits until the lock is free.
+/// With a lease, this waits for the lock.
 async fn write(service: Service, Path(Target { key, lease }): Path<Target>, value: String) -> Reply {
-    let command = Command::Put { key: key.clone(), value, lease };
-    loop {
-        match service.call(&command).await? {
-            Err(Refusal::Locked) if lease.is_some() => {}
-            reply => return respond(reply),
-        }
-        service.wait_for(&key, |found| found.get(&key).is_none_or(|entry| entry.lease.is_none())).await?;
-    }
+    respond(match lease {
+        Some(lease) => lock::acquire(&service, key, value, lease).await?,
+        None => service.call(&Command::Put { key, value, lease }).await?,
+    })
 }
 
 async fn delete(service: Service, Path(Target { key, lease }): Path<Target>) -> Reply {

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 const MAX_TTL: Duration = Duration::from_hours(24);
 /// Keeps one command short. The timer runs again at once if more are due.
 const EXPIRIES_PER_COMMAND: usize = 2_000;
+/// Naming each folder of a key takes quadratic time.
+const MAX_NOTIFIED_FOLDERS: usize = 64;
 
 /// The fencing token of the command that granted the lease, so no id is used again after a restore.
 pub(crate) type LeaseId = u64;
@@ -77,12 +79,16 @@ impl TypedStateMachine for Coordinator {
         let token = service::fencing_token();
         match command {
             Command::Put { key, value, lease } => {
-                self.claim(&key, lease)?.map(|lease| lease.keys.insert(key.clone()));
+                if let Some(lease) = self.claim(&key, lease)? {
+                    lease.keys.insert(key.clone());
+                }
                 notify(&key);
                 self.keys.insert(key, Entry { value, lease, token });
             }
             Command::Delete { key, lease } => {
-                self.claim(&key, lease)?.map(|lease| lease.keys.remove(&key));
+                if let Some(lease) = self.claim(&key, lease)? {
+                    lease.keys.remove(&key);
+                }
                 notify(&key);
                 self.keys.remove(&key);
             }
@@ -155,6 +161,9 @@ impl Coordinator {
 
 /// Wakes the watches of `key` and of its folders.
 fn notify(key: &str) {
+    if key.matches('/').count() > MAX_NOTIFIED_FOLDERS {
+        return service::changed_all();
+    }
     service::changed(key);
     key.match_indices('/').for_each(|(end, _)| service::changed(&key[..=end]));
 }

@@ -22,7 +22,8 @@ const MAX_DRIFT_PERMILLE: u32 = 10;
 /// How long the other nodes and their clients get to learn of a new leader.
 const REDIRECT_DELAY: Duration = Duration::from_millis(200);
 /// How long handing over leadership and closing the store may take.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Includes the final checkpoints.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A snapshot is taken at the latest when the log has grown by the disk's size divided by this.
 const SNAPSHOT_DIVISOR: u64 = 8;
 /// The log that is retained after a snapshot is limited to the disk's size divided by this.

@@ -103,7 +103,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
             };
             let started = opened.expect("`open` precedes `start`").start(&starting.node, GROUP, origin).await;
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
-            serving.group().suspend_requests(starting.local.is_restoring());
+            serving.group().admit_requests_while(starting.local.0.state.admission());
             end_watches_when(draining, &serving);
             (replica, Replicas::Single(serving))
         };

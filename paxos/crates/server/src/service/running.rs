@@ -134,7 +134,6 @@ impl Running for RunningService {
         node.startup.begin("catching up with a leader, and running any migrations", 0);
         match &self.replicas {
             Replicas::Single(replica) => {
-                replica.group().suspend_requests(false);
                 replica.prepare().await?;
                 self.clients.iter().for_each(|clients| replica.offer(clients));
             }
@@ -148,9 +147,10 @@ impl Running for RunningService {
 
     fn amend(&self, FullReport { report, .. }: &mut FullReport) {
         let ((active, own), serving) = (self.versions(), self.serving());
-        report.alarms.extend(
-            serving.iter().filter_map(|it| Some(format!("group {}: {}", it.group().id(), it.alarm()?))),
-        );
+        for replica in serving {
+            let alarms = replica.alarm().into_iter().chain(replica.timer_alarm());
+            report.alarms.extend(alarms.map(|alarm| format!("group {}: {alarm}", replica.group().id())));
+        }
         report.level = active.try_into().unwrap_or(u16::MAX);
         report.level_obstacle =
             (active < own && own > 1 && self.local.0.state.get().stage != Stage::Starting).then(|| {

@@ -103,6 +103,11 @@ pub(crate) trait Serving: Send + Sync {
         None
     }
 
+    /// Unlike [`alarm`](Self::alarm), it does not prevent a backup.
+    fn timer_alarm(&self) -> Option<String> {
+        None
+    }
+
     /// Names, descriptions and values, which are summed over a node's shards.
     fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         Vec::new()
@@ -184,6 +189,10 @@ impl<S: Service> Serving for Replica<S> {
 
     fn end_watches(&self) {
         Self::end_watches(self);
+    }
+
+    fn timer_alarm(&self) -> Option<String> {
+        Self::timer_alarm(self)
     }
 
     fn versions(&self) -> (u32, u32) {

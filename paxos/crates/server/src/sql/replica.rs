@@ -197,6 +197,10 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
         self.sql.versions()
     }
 
+    fn timer_alarm(&self) -> Option<String> {
+        self.sql.timer_alarm()
+    }
+
     fn has_incremental_digest(&self) -> bool {
         true
     }

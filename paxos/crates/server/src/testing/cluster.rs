@@ -11,7 +11,7 @@ use std::{
 };
 
 use paxos::{
-    GroupId, Member, Membership, Node, NodeId, SnapshotError, StorageError, TransportError,
+    Member, Membership, Node, NodeId, SnapshotError, StorageError, TransportError,
     node::Config,
     plugins::Plugins,
     service::{Handle, Machine, Origin, Replica},
@@ -24,10 +24,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{
-    failover::{Failover, Target, Targets},
-    hardware::Hardware,
-};
+use super::{hardware::Hardware, ports::Ports};
+use crate::shards::{GROUP, Lazy};
 
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
 
@@ -44,7 +42,8 @@ pub struct Cluster<S> {
     open: Arc<Open<S>>,
     tasks: Vec<Box<Task<S>>>,
     processes: BTreeMap<u64, Process>,
-    targets: watch::Sender<BTreeMap<u64, Target>>,
+    ports: Ports,
+    config: Config,
     hardware: Hardware,
     pub(super) clock: Clock,
     #[cfg(feature = "sql")]
@@ -134,11 +133,18 @@ impl<S: Service> Cluster<S> {
         plugins: Plugins,
         open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static,
     ) -> Self {
+        Self::start_configured(plugins, Arc::new(open), frequent_snapshots()).await
+    }
+
+    pub(super) async fn start_configured(plugins: Plugins, open: Arc<Open<S>>, mut config: Config) -> Self {
+        // With threads, a paused clock would advance while they work.
+        config.storage_thread = false;
         let mut cluster = Self {
-            open: Arc::new(open),
+            open,
             tasks: Vec::new(),
             processes: BTreeMap::new(),
-            targets: watch::Sender::default(),
+            ports: Ports::default(),
+            config,
             hardware: Hardware::new(plugins, NODES),
             clock: Clock(watch::Sender::new((SystemTime::now(), Instant::now()))),
             #[cfg(feature = "sql")]
@@ -155,9 +161,12 @@ impl<S: Service> Cluster<S> {
         cluster
     }
 
-    /// A client outside the cluster. It reaches every running node, also across a partition.
+    /// A new remote handle, as in another process. It reaches every running node, also across a partition.
     pub fn handle(&self) -> Handle<S> {
-        Handle::new(Failover::new(Targets(self.targets.subscribe())))
+        let leader = self.current_leader();
+        let mut nodes = NODES;
+        nodes.sort_by_key(|node| Some(*node) != leader);
+        Handle::new(Lazy::new(self.ports.client(nodes.map(|node| self.hardware.address(node))), None))
     }
 
     /// What the routes and tasks of a [sharded](crate::Server::sharded) service receive, with each of `clusters` as one
@@ -176,13 +185,28 @@ impl<S: Service> Cluster<S> {
 
     /// Waits until a node leads, and returns it. A leader that was cut off counts until it notices that.
     pub async fn leader(&self) -> u64 {
-        let leader = timeout(TIMEOUT, Targets(self.targets.subscribe()).wait_for_leader()).await;
-        leader.expect("the cluster elects a leader").group.node().0
+        let elected = async {
+            loop {
+                match self.current_leader() {
+                    Some(node) => return node,
+                    None => sleep(Duration::from_millis(10)).await,
+                }
+            }
+        };
+        timeout(TIMEOUT, elected).await.expect("the cluster elects a leader")
+    }
+
+    fn current_leader(&self) -> Option<u64> {
+        let leaders = self.groups().into_iter().filter(|(_, group)| group.is_leader());
+        leaders.max_by_key(|(_, group)| *group.leader().borrow()).map(|(node, _)| node)
     }
 
     /// Those of the running nodes, whichever version they run.
     pub(super) fn groups(&self) -> BTreeMap<u64, paxos::Group> {
-        self.targets.borrow().iter().map(|(node, target)| (*node, target.group.clone())).collect()
+        self.processes
+            .iter()
+            .filter_map(|(node, process)| Some((*node, process.node.group(GROUP)?)))
+            .collect()
     }
 
     /// Runs `task` in every node, as a program's `main` would: now and after each restart, until the node is killed.
@@ -204,9 +228,8 @@ impl<S: Service> Cluster<S> {
 
     /// Stops a node abruptly, if it is running. A log in memory loses the writes that were not synced.
     pub async fn kill(&mut self, node: u64) {
-        self.hardware.address(node);
+        self.ports.close(self.hardware.address(node));
         let Some(Process { mut tasks, node: process, .. }) = self.processes.remove(&node) else { return };
-        self.targets.send_modify(|targets| drop(targets.remove(&node)));
         tasks.abort_all();
         let groups = process.groups();
         drop(process);
@@ -247,12 +270,13 @@ impl<S: Service> Cluster<S> {
             released(|| hardware.bind(node), |it| matches!(it, TransportError::Listen { .. })).await;
         let clock = self.clock.clone();
         let builder = Node::builder(log, transport).wall_clock(move || clock.now());
-        let process = builder.config(config()).snapshots(snapshots).spawn().await.expect("the node starts");
+        let process =
+            builder.config(self.config.clone()).snapshots(snapshots).spawn().await.expect("the node starts");
         let members =
             Membership::new(NODES.map(|node| Member::voter(NodeId(node), self.hardware.address(node))));
-        let replica = Replica::start(&process, GroupId(1), Origin::Members(members), machine).await;
+        let replica = Replica::start(&process, GROUP, Origin::Members(members), machine).await;
         let replica = replica.unwrap_or_else(|error| panic!("node {node} does not start: {error}"));
-        self.targets.send_modify(|targets| drop(targets.insert(node, Target::new(replica.clone()))));
+        self.ports.open(self.hardware.address(node), &replica);
         let process = Process { tasks: JoinSet::new(), node: process, replica: Box::new(replica.clone()) };
         self.processes.insert(node, process);
         replica
@@ -296,7 +320,7 @@ async fn released<T, E: fmt::Display>(open: impl Fn() -> Result<T, E>, is_busy: 
     }
 }
 
-fn config() -> Config {
+fn frequent_snapshots() -> Config {
     let mut config = Config::default();
     config.replica.snapshot_entries = 16;
     config.replica.keep_entries = 4;
@@ -305,8 +329,6 @@ fn config() -> Config {
     config.replica.max_batch_commands = 4;
     // The cache would supply the entries that were trimmed.
     config.replica.max_cache_bytes = 1;
-    // With threads, a paused clock would advance while they work.
-    config.storage_thread = false;
     config
 }
 

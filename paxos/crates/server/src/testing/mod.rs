@@ -32,8 +32,8 @@
 //! nodes on plug-ins instead.
 
 mod cluster;
-mod failover;
 mod hardware;
+mod ports;
 #[cfg(feature = "sql")]
 mod sql_workload;
 mod upgrade;

@@ -3,19 +3,18 @@
 use std::{
     fmt,
     path::Path,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Mutex, PoisonError},
 };
 
 use bytes::Bytes;
 use paxos::{
-    StateMachine as _,
     service::{self, Machine},
     sessions::{Answer, Command},
     testing::{
         database::{Database, InDirectory},
         sim::{PayloadKind, Random, Workload},
     },
-    typed::{encode_command, encode_query, timer},
+    typed::{encode_command, encode_query},
 };
 use paxos_backends::sql::{self, SqlMachine, SqlService};
 use tempfile::TempDir;
@@ -34,7 +33,6 @@ pub struct SqlWorkload<S: SqlService> {
     query: fn(&mut Random) -> S::Query,
     /// Those of the machines that explain a failure.
     directories: Mutex<Vec<TempDir>>,
-    has_timer: OnceLock<bool>,
 }
 
 impl<S: SqlService> SqlWorkload<S> {
@@ -43,7 +41,7 @@ impl<S: SqlService> SqlWorkload<S> {
         command: fn(&mut Random, u64) -> S::Command,
         query: fn(&mut Random) -> S::Query,
     ) -> Self {
-        Self { command, query, directories: Mutex::new(Vec::new()), has_timer: OnceLock::new() }
+        Self { command, query, directories: Mutex::new(Vec::new()) }
     }
 }
 
@@ -73,13 +71,8 @@ impl<S: SqlService> Workload for SqlWorkload<S> {
     }
 
     fn command(&self, random: &mut Random, unique: u64) -> Bytes {
-        let has_timer =
-            || !self.machine().try_query(timer::QUERY.into()).is_ok_and(|answer| timer::is_absent(&answer));
-        let command = if *self.has_timer.get_or_init(has_timer) && random.chance(200) {
-            timer::ANY.into()
-        } else {
-            encode_command(&(self.command)(random, unique)).expect("the command survives serialization")
-        };
+        let command =
+            encode_command(&(self.command)(random, unique)).expect("the command survives serialization");
         let time_ms = EPOCH_MS.cast_unsigned() + 1_000 * unique;
         service::stamp(time_ms, random.below(u64::MAX), &Command::Bare(command).encode())
     }

@@ -12,9 +12,10 @@ use std::{
 use futures_util::{FutureExt as _, future::BoxFuture};
 use paxos::{
     Group, NodeId,
-    node::Read,
+    node::Config,
+    plugins::Plugins,
     service::{Error, Handle, Machine, Replica},
-    typed::{Service, TypedStateMachine, decode_command, decode_reply, timer},
+    typed::{Service, TypedStateMachine, decode_command},
 };
 
 use tokio::time::{Instant, sleep};
@@ -101,6 +102,12 @@ impl<S: Service> Release<S> {
         self
     }
 
+    async fn restart(&self, cluster: &mut Cluster<impl Service>, node: u64) -> Checked<Replica<S>> {
+        let started = AssertUnwindSafe(cluster.restart_with(node, &*self.open)).catch_unwind().await;
+        let replica = started.map_err(|panic| panic.downcast_ref::<String>().cloned().unwrap_or_default())?;
+        compare(cluster).await.map(|()| replica)
+    }
+
     /// Restarts `node` with this release, from a snapshot of its own. Then it leads, and sends the commands that need at most
     /// `version`.
     async fn start(
@@ -110,9 +117,7 @@ impl<S: Service> Release<S> {
         version: u32,
     ) -> Checked<Replica<S>> {
         save_snapshots(cluster).await?;
-        let started = AssertUnwindSafe(cluster.restart_with(node, &*self.open)).catch_unwind().await;
-        let replica = started.map_err(|panic| panic.downcast_ref::<String>().cloned().unwrap_or_default())?;
-        compare(cluster).await?;
+        let replica = self.restart(cluster, node).await?;
         (self.prepare)(replica.group().clone()).await?;
         let lead = async || replica.group().transfer_leadership(NodeId(node)).await.is_ok().then_some(());
         eventually(cluster, "the leadership is not transferred", lead).await?;
@@ -164,7 +169,8 @@ impl<S: Service> fmt::Debug for Release<S> {
     }
 }
 
-/// Takes three nodes from `old` to `new`, with a snapshot in each direction and a rollback on the way.
+/// Takes three nodes from `old` to `new`, with a snapshot in each direction and a rollback on the way. Deadlines pass in
+/// each mixed state. Finally, `new` replays a log of `old` from its start.
 ///
 /// The error names the step at which a node has halted or not started, a command has failed, or the replicas' states have
 /// differed. Both releases need at least one command. The check waits up to two minutes for timers, so pause the clock or use
@@ -181,46 +187,81 @@ pub async fn check_upgrade<Old: Service, New: Service>(
     let cluster = &mut Cluster::start_with(move |directory| open(directory)).await;
     let [first, second, third] = NODES;
     old.start(cluster, first, Old::VERSION).await.map_err(step("before the upgrade"))?;
-    let upgraded = new
+    let timers = Timers { real_deadline: std::time::Instant::now() + 2 * TIMER_WAIT };
+    let replica = new
         .start_behind(cluster, first, &old)
         .await
         .map_err(step("with the first new node, and a snapshot from an old one"))?;
-    run_timer(cluster, upgraded).await.map_err(step("when a new node runs the timer"))?;
-    new.start(cluster, second, Old::VERSION).await.map_err(step("with the second new node"))?;
-    old.start_behind(cluster, third, &old).await.map_err(step("with a new node's snapshot on an old one"))?;
-    let rolled_back = old.start(cluster, second, Old::VERSION).await.map_err(step("after a rollback"))?;
-    run_timer(cluster, rolled_back).await.map_err(step("when an old node runs the timer"))?;
+    timers.run(cluster, replica).await.map_err(step("when a new node runs the timer"))?;
+    let replica = new.start(cluster, second, Old::VERSION).await.map_err(step("with the second new node"))?;
+    timers.run(cluster, replica).await.map_err(step("when the second new node runs the timer"))?;
+    let replica = old
+        .start_behind(cluster, third, &old)
+        .await
+        .map_err(step("with a new node's snapshot on an old one"))?;
+    timers.run(cluster, replica).await.map_err(step("when an old node runs the timer"))?;
+    let replica = old.start(cluster, second, Old::VERSION).await.map_err(step("after a rollback"))?;
+    timers.run(cluster, replica).await.map_err(step("when the timer runs after a rollback"))?;
     new.start(cluster, second, Old::VERSION).await.map_err(step("when the upgrade is repeated"))?;
     new.start(cluster, third, u32::MAX).await.map_err(step("after the upgrade"))?;
     new.start(cluster, first, u32::MAX).await.map_err(step("after the upgrade and a restart"))?;
     old.send(cluster, &cluster.handle(), Old::VERSION)
         .await
-        .map_err(step("with an old client after the upgrade"))
+        .map_err(step("with an old client after the upgrade"))?;
+    Box::pin(replay(&old, &new, timers))
+        .await
+        .map_err(step("when a new node replays the old log without a snapshot"))
 }
 
-/// Lets time pass until `replica` has no timer that may run before the upgrade is complete.
-async fn run_timer<Old: Service, S: Service>(cluster: &Cluster<Old>, replica: Replica<S>) -> Checked {
-    let wait_until = Instant::now() + TIMER_WAIT;
-    for _ in 0..TIMER_RUNS {
-        let read = async || replica.group().query(Read::Linearizable, timer::QUERY.into()).await.ok();
-        let answer = eventually(cluster, "the timer cannot be read", read).await?;
-        let Ok(Some((at_ms, ciborium::Value::Bytes(command)))) = decode_reply(&answer) else { break };
-        if decode_command(&command).is_ok_and(|command| S::version_of(&command) > Old::VERSION) {
-            break;
-        }
-        let left = (UNIX_EPOCH + Duration::from_millis(at_ms))
-            .duration_since(cluster.clock.now())
-            .unwrap_or_default();
-        if left < wait_until.duration_since(Instant::now()) {
-            sleep(left).await;
-        } else {
-            cluster.clock.jump(left);
-        }
-        let has_run = async || read().await.filter(|later| *later != answer);
-        eventually(cluster, "the timer's command does not move or clear it", has_run).await?;
-        compare(cluster).await?;
+/// The node misses all commands, so that even one with a database executes them with the new release.
+async fn replay<Old: Service, New: Service>(
+    old: &Release<Old>,
+    new: &Release<New>,
+    timers: Timers,
+) -> Checked {
+    let cluster =
+        &mut Cluster::start_configured(Plugins::default(), Arc::clone(&old.open), Config::default()).await;
+    let [first, _, last] = NODES;
+    (old.prepare)(cluster.replica(last).group().clone()).await?;
+    cluster.kill(first).await;
+    for _ in 0..2 {
+        old.send(cluster, &cluster.handle(), Old::VERSION).await?;
+        timers.run(cluster, cluster.replica(last)).await?;
     }
-    compare(cluster).await
+    new.restart(cluster, first).await.map(drop)
+}
+
+#[derive(Clone, Copy)]
+struct Timers {
+    /// Limits all waits together, unless the clock is paused.
+    real_deadline: std::time::Instant,
+}
+
+impl Timers {
+    /// Lets the deadlines of `replica` pass, up to the first whose command must wait for the end of the upgrade.
+    async fn run<Old: Service, S: Service>(self, cluster: &Cluster<Old>, replica: Replica<S>) -> Checked {
+        let wait_until = Instant::now() + TIMER_WAIT.min(self.real_deadline - std::time::Instant::now());
+        let read = async || replica.timer().await.ok();
+        for _ in 0..TIMER_RUNS {
+            let timer = eventually(cluster, "the timer cannot be read", read).await?;
+            let Some((at_ms, command)) = &timer else { break };
+            let left = (UNIX_EPOCH + Duration::from_millis(*at_ms))
+                .duration_since(cluster.clock.now())
+                .unwrap_or_default();
+            if left < wait_until - Instant::now() {
+                sleep(left).await;
+            } else {
+                cluster.clock.jump(left);
+            }
+            if decode_command(command).is_ok_and(|command| S::version_of(&command) > Old::VERSION) {
+                break;
+            }
+            let has_run = async || read().await.filter(|later| *later != timer);
+            eventually(cluster, "the timer's command does not move or clear it", has_run).await?;
+            compare(cluster).await?;
+        }
+        compare(cluster).await
+    }
 }
 
 async fn save_snapshots(cluster: &Cluster<impl Service>) -> Checked {

@@ -151,6 +151,34 @@ fn the_simulator_finds_a_missing_topic_and_an_early_timer() {
     assert!(first_failure::<EARLY_TIMER>().unwrap().contains("the lock has two holders"));
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn waiters_on_all_nodes_get_the_lock_in_their_order_with_few_commands() {
+    const WAITERS: u64 = 60;
+    let (cluster, _) = crate::watches::start().await;
+    let client = cluster.handle();
+    let holder = client.call(&Command::Grant(MINUTE)).await.unwrap().unwrap();
+    client.call(&acquire(holder)).await.unwrap().unwrap();
+    let group = cluster.replica(1).group().clone();
+    let before = group.read_barrier().await.unwrap();
+    let mut waiters = Vec::new();
+    for waiter in 0..WAITERS {
+        let service = cluster.replica(waiter % 3 + 1).handle();
+        waiters.push(tokio::spawn(async move {
+            let ttl = if waiter == 7 { MINUTE / 2 } else { 10 * MINUTE };
+            let lease = service.call(&Command::Grant(ttl)).await.unwrap()?;
+            let token = crate::lock::acquire(&service, LOCK.into(), String::new(), lease).await.unwrap()?;
+            service.call(&Command::Revoke(lease)).await.unwrap().map(|_| token)
+        }));
+        sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(waiters.remove(7).await.unwrap(), Err(Refusal::NoSuchLease));
+    waiters.remove(3).abort();
+    let tokens = timeout(MINUTE, futures_util::future::join_all(waiters)).await.unwrap();
+    assert!(tokens.into_iter().map(|token| token.unwrap().unwrap()).is_sorted());
+    assert!(group.read_barrier().await.unwrap().since(before) <= 6 * WAITERS);
+}
+
 /// Forwards the connections to a node, except while `deaf` names it.
 async fn proxy(listener: TcpListener, (node, target): (usize, String), deaf: watch::Receiver<usize>) {
     while let Ok((mut from, _)) = listener.accept().await {

@@ -12,7 +12,10 @@ mod failover;
 mod failures;
 mod feeds;
 mod front_pages;
+mod last_release;
 mod leader_tasks;
+#[path = "../../examples/coordinator/lock.rs"]
+mod lock;
 mod manual;
 mod operations;
 mod other_protocols;
@@ -30,3 +33,6 @@ mod timers;
 mod upgrades;
 mod watches;
 mod witness;
+
+// Its name in the example.
+use self::coordinator as state;

@@ -39,13 +39,13 @@ async fn time_until_free(service: &Handle<Coordinator>) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_expires_on_time_with_one_command() {
+async fn a_lease_expires_on_time_with_one_command_after_a_no_op() {
     let (cluster, node) = start().await;
     lock(&cluster.handle(), MINUTE).await;
     let before = cluster.replica(node).group().read_barrier().await.unwrap();
     assert!(time_until_free(&cluster.handle()).await.abs_diff(MINUTE) < Duration::from_millis(5));
     sleep(MINUTE).await;
-    assert_eq!(cluster.replica(node).group().read_barrier().await, Ok(before.next()));
+    assert_eq!(cluster.replica(node).group().read_barrier().await, Ok(before.plus(2)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -168,6 +168,7 @@ async fn a_timer_that_never_moves_is_slowed_and_raises_an_alarm() {
     sleep(MINUTE).await;
     assert!((10_000..10_100).contains(&cluster.handle().query(&()).await.unwrap().0));
     assert_eq!(cluster.replica(cluster.leader().await).group().metrics().alarms.get(), 1);
+    assert!(cluster.replica(cluster.leader().await).timer_alarm().unwrap().contains("without moving"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,6 +184,37 @@ async fn a_query_has_the_time_and_a_position_from_which_a_feed_waits() {
     let before = reads(follower.group());
     assert_eq!(Feed::new(&bell, position).next().await.unwrap().command, Action::Ring(1));
     assert_eq!(reads(follower.group()) - before, 1);
+}
+
+/// The bell, next to a part that keeps the default timer.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Tower(Bell, crate::tally::Tally);
+
+impl TypedStateMachine for Tower {
+    type Command = Action;
+    type Reply = ();
+    type Query = ();
+    type Answer = u32;
+
+    fn apply(&mut self, action: Action) {
+        self.0.apply(action);
+    }
+
+    fn query(&self, (): ()) -> u32 {
+        self.0.rings
+    }
+
+    fn timer(&self) -> Option<(SystemTime, Action)> {
+        self.0.timer().filter(|_| self.1.timer().is_none())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_timer_of_a_service_with_parts_runs() {
+    let cluster = Cluster::start(Tower::default()).await;
+    cluster.handle().call(&Action::Start(SECOND)).await.unwrap();
+    sleep(SECOND * 5 / 2).await;
+    assert_eq!(cluster.handle().query(&()).await, Ok(2));
 }
 
 /// A command adds a reminder that is due after some milliseconds, or delivers the first one.

@@ -1,6 +1,10 @@
 //! Watches, and feeds that wait.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, future::join_all};
 use paxos::{
@@ -150,6 +154,46 @@ async fn one_watch_too_many_is_rejected_until_another_is_dropped() {
     assert!(matches!(&error, Err(Error::Rejected(why)) if why.contains("100000 watches")), "{error:?}");
     waiting.shutdown().await;
     assert_eq!(service.watch(&"key".into()).next().await, Ok(BTreeMap::new()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_watches_leave_the_replica_to_other_requests() {
+    static SLOW_QUERIES: AtomicU32 = AtomicU32::new(0);
+
+    /// Returns the number of slow queries so far.
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Reports;
+
+    impl paxos::typed::TypedStateMachine for Reports {
+        type Command = ();
+        type Reply = ();
+        type Query = Option<u32>;
+        type Answer = u32;
+
+        fn apply(&mut self, (): ()) {}
+
+        fn query(&self, report: Option<u32>) -> u32 {
+            std::thread::sleep(Duration::from_millis(report.map_or(0, |_| 25)));
+            SLOW_QUERIES.fetch_add(report.is_some().into(), Relaxed)
+        }
+
+        fn may_block(&self) -> bool {
+            true
+        }
+    }
+
+    let directory = tempfile::tempdir().unwrap();
+    let node = embedding::start(
+        Server::in_memory("reports", Reports),
+        embedding::alone(directory.path(), &embedding::address()),
+    )
+    .await;
+    let reports = node.replica().handle();
+    let mut watches: JoinSet<_> = (0..300).map(|report| reports.wait_for(&Some(report), |_| true)).collect();
+    watches.join_next().await.unwrap().unwrap().unwrap();
+    let before = SLOW_QUERIES.load(Relaxed);
+    assert!(reports.query(&None).await.unwrap() - before < 100, "the read has waited for the watches");
+    reports.call(&()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

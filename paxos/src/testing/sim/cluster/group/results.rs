@@ -6,6 +6,7 @@ use std::{boxed::Box, format, string::String, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
+    service::format::Entry,
     sessions::Answer,
     state_machine::{ApplyCommand, StateMachine},
     testing::contexts,
@@ -68,7 +69,10 @@ impl Results {
 
     fn note_outcomes(&mut self, workload: &dyn AnyWorkload, commands: &[ApplyCommand], replies: &[Bytes]) {
         for (ApplyCommand { payload, .. }, reply) in commands.iter().zip(replies) {
-            if self.has_success || self.setup.contains(payload) {
+            if self.has_success
+                || self.setup.contains(payload)
+                || matches!(Entry::parse(payload), Entry::Raise { .. })
+            {
                 continue;
             }
             self.has_success = !workload.is_failure(reply);
@@ -152,8 +156,12 @@ impl Results {
         };
         self.audited = slot;
         let violation = contexts::with_commands(commands, || {
-            commands.iter().zip(replies).find_map(|(ApplyCommand { id, payload, .. }, reply)| {
-                Some((payload, reply, with_command(*id, || auditor.applied(payload, reply)).err()?))
+            commands.iter().zip(replies).find_map(|(entry, reply)| {
+                Some((
+                    &entry.payload,
+                    reply,
+                    with_command(entry.id, || auditor.applied_entry(entry, reply)).err()?,
+                ))
             })
         });
         if let Some((payload, reply, detail)) = violation {

@@ -86,7 +86,7 @@ impl Instance {
         self.outputs.monitor.incarnation
     }
 
-    pub(super) const fn status(&self) -> &Status {
+    pub(crate) const fn status(&self) -> &Status {
         &self.outputs.monitor.status
     }
 
@@ -280,6 +280,12 @@ impl Instance {
             let _ = write!(violation.detail, "\n    {id} was at slot {}, applying {shown}", command.slot);
         }
         Err(Stop::Machine(violation))
+    }
+
+    /// The workload's machine, unless a job has it.
+    pub(crate) fn machine(&mut self) -> Option<&mut crate::testing::sim::erased::Machine> {
+        let probed: &mut Probed = (self.host.machine_mut()? as &mut dyn Any).downcast_mut()?;
+        Some(&mut probed.machine)
     }
 
     /// Occasionally replaces the machine with a copy restored from its snapshot, which must be

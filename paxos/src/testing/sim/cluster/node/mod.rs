@@ -60,6 +60,10 @@ impl Node {
     }
 
     /// `None` if the node is down, or the group has halted or was removed on it.
+    pub(crate) fn instance_mut(&mut self, group: usize) -> Option<&mut Instance> {
+        self.process.as_mut()?.instances[group].as_mut()
+    }
+
     pub(crate) fn instance(&self, group: usize) -> Option<&Instance> {
         self.process.as_ref()?.instances[group].as_ref()
     }

@@ -1,0 +1,104 @@
+//! Nodes and clients of the last release of the library, through an upgrade and a rollback.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use paxos::{ClusterId, service::Error};
+use paxos_server::GROUP;
+use paxos_testkit::{has_tool, missing};
+use paxos_transports::client::{self, ClientConfig};
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::{
+    coordinator::{Command, Coordinator},
+    processes::{Cluster, eventually},
+    sharding::await_shares,
+    watches::{MINUTE, put},
+};
+
+/// A cluster of the last release's build of an example, and the program to start on each node in turn.
+fn released(name: &str) -> Option<(Cluster, Vec<(usize, PathBuf)>)> {
+    let Some(directory) = std::env::var_os("KVSTORE_RELEASED") else {
+        missing("the binary of an earlier release", "set KVSTORE_RELEASED=$(.ci/helpers/releases)");
+        return None;
+    };
+    let mut cluster = Cluster::new(name);
+    let old = Path::new(&directory).join(format!("{name}-458d6b5e"));
+    let new = std::mem::replace(&mut cluster.program, old.clone());
+    Some((
+        cluster,
+        [new, old].iter().flat_map(|program| (1..=3).map(|node| (node, program.clone()))).collect(),
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools"]
+async fn timers_watches_and_a_new_client_work_while_either_release_leads() {
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
+    cluster.bootstrap("");
+    let config =
+        ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
+    let service = client::connect::<Coordinator>(config).await.unwrap();
+    let (is_running, running) = oneshot::channel::<()>();
+    let writer = service.clone();
+    let writes = tokio::spawn(async move {
+        while !is_running.is_closed() {
+            let write = Command::Put { key: "key".into(), value: String::new(), lease: None };
+            for outcome in join_all((0..4).map(|_| writer.call(&write))).await {
+                assert!(outcome.as_ref().err().is_none_or(Error::is_safe_to_retry), "{outcome:?}");
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    for (node, program) in steps {
+        cluster.kill(node);
+        cluster.program = program;
+        cluster.start(node, "");
+        cluster.wait_until_healthy();
+        for leader in [node, node % 3 + 1] {
+            eventually("(0, ", || {
+                format!("{:?}", cluster.run(&cluster.remote(&format!("leader transfer {leader}"))))
+            });
+            let lease = service.call(&Command::Grant(Duration::from_millis(200))).await.unwrap().ok();
+            let _ = service
+                .call(&Command::Put { key: "lock".into(), value: String::new(), lease })
+                .await
+                .unwrap();
+            timeout(MINUTE, service.wait_for(&"lock".into(), BTreeMap::is_empty)).await.unwrap().unwrap();
+        }
+    }
+    drop(running);
+    writes.await.unwrap();
+    let token = put(&service, "key", 0).await;
+    for node in (1..=3).filter(|_| has_tool("curl")) {
+        eventually(&format!("\"token\":{token}"), || cluster.get(node, "/keys/key"));
+        assert_eq!(cluster.get(node, "/keys/lock"), "{} 200");
+    }
+}
+
+/// The nodes of a sharded service are each other's remote clients.
+#[test]
+#[ignore = "needs tools"]
+fn the_clients_of_either_release_reach_the_shards_of_a_sqlite_service() {
+    let Some((mut cluster, steps)) = released("ledger").filter(|_| has_tool("curl")) else { return };
+    cluster.release = "sharded 1";
+    cluster.bootstrap("");
+    await_shares(&cluster, &[1, 2, 3], 6);
+    let mut total = 0;
+    for (node, program) in steps {
+        cluster.stop(node);
+        cluster.program = program;
+        cluster.start(node, "");
+        for client in 1..=3 {
+            eventually(" 200", || cluster.curl(&cluster.http(client), "/readyz", &[]));
+            total += 1;
+            (0..6).for_each(|shard| {
+                assert_eq!(cluster.get(client, &format!("/{shard}/add")), format!("{total} 200"));
+            });
+        }
+    }
+}

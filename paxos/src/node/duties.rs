@@ -1,0 +1,68 @@
+//! The requests that a service's replica makes by itself. They bypass admission control, so that overload does not stop
+//! timers. Each of a replica's tasks has one of them open at a time.
+
+use std::{boxed::Box, slice, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::{
+    admission::Weight,
+    event::Event,
+    group::Group,
+    request::{Outcome, ReadReply, ReadRequest, Reply, UserRequest},
+    trace::Trace,
+};
+use crate::{
+    core::Append,
+    error::{ProposeError, ReadError},
+    host::{Query, Read},
+    types::Slot,
+};
+
+impl Group {
+    pub(crate) async fn propose_urgently(&self, command: Bytes) -> Outcome {
+        let (reply, outcome) = oneshot::channel();
+        let reply = Reply::One(reply, Trace::default());
+        self.0.admissions.commands.resumed(Weight::of(slice::from_ref(&command)));
+        self.0.submit(UserRequest::Propose { command, reply, since: self.0.clock.now(), deadline: None });
+        outcome.await.unwrap_or(Err(ProposeError::Unknown))
+    }
+
+    /// A stale read that waits up to `timeout` for the slot `at_least`.
+    pub(crate) async fn query_urgently(
+        &self,
+        at_least: Slot,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, ReadError> {
+        let (reply, answer) = oneshot::channel();
+        let since = self.0.clock.now();
+        self.0.admissions.reads.resumed(Weight::of(slice::from_ref(&query)));
+        self.0.submit(UserRequest::Read(ReadRequest {
+            read: Read::Stale { at_least },
+            query: Query::One(query),
+            reply: ReadReply::One(reply),
+            since,
+            deadline: since.plus(timeout),
+        }));
+        answer.await.unwrap_or(Err(ReadError::Expired))
+    }
+
+    /// See [`Replica::hold_commands`](crate::core::Replica::hold_commands).
+    pub(crate) async fn hold_commands(&self, duration: Duration) -> Option<Slot> {
+        let until = self.0.clock.now().plus(duration);
+        self.ask_group(|reply| Event::HoldCommands(until, reply)).ok()?.await.ok()?
+    }
+
+    /// See [`Replica::append`](crate::core::Replica::append).
+    pub(crate) async fn append(&self, append: Append) -> bool {
+        let Ok(answer) = self.ask_group(|reply| Event::Append(Box::new(append), reply)) else { return false };
+        answer.await == Ok(true)
+    }
+
+    /// Makes a graceful shutdown end with a checkpoint.
+    pub(crate) fn require_final_checkpoint(&self) {
+        self.0.needs_final_checkpoint.store(true, Relaxed);
+    }
+}

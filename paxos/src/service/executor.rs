@@ -1,0 +1,35 @@
+//! What a [`Machine`](super::Machine) needs from a service's state, wherever that is.
+
+use std::{format, time::UNIX_EPOCH};
+
+use super::format::Timer;
+use crate::{
+    state_machine::{QueryError, StateMachine},
+    typed::{Service, Typed, TypedStateMachine, encode_command},
+};
+
+/// It receives each command once, without its session header and stamp. It gets a whole run at a time, because a database
+/// commits that in one transaction. Its [`Dispatcher`](crate::typed::Dispatcher) enters each command's context.
+pub(crate) trait Executor: StateMachine {
+    fn timer(&self) -> Result<Option<Timer>, QueryError>;
+}
+
+impl<S: TypedStateMachine> Executor for Typed<S> {
+    fn timer(&self) -> Result<Option<Timer>, QueryError> {
+        timer_of(self.state())
+    }
+}
+
+impl<S: Service + StateMachine> Executor for S {
+    fn timer(&self) -> Result<Option<Timer>, QueryError> {
+        timer_of(self)
+    }
+}
+
+fn timer_of(service: &impl Service) -> Result<Option<Timer>, QueryError> {
+    let Some((at, command)) = service.next_timer()? else { return Ok(None) };
+    let millis = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().div_ceil(1_000_000);
+    let command = encode_command(&command)
+        .map_err(|error| QueryError::new(format!("its command cannot be encoded: {error}")))?;
+    Ok(Some(Timer { at_ms: millis.try_into().unwrap_or(u64::MAX), command }))
+}

@@ -1,0 +1,199 @@
+//! The log entries and the queries of a [`Machine`](super::Machine).
+//!
+//! ```text
+//! entry   = call header, [stamp], payload                a client's command; see `sessions`
+//!         | 3, [stamp], payload                          a timer's command, or an executor's own
+//!         | 3, 0x83 0xF1 0x1A version u32 0x1B time u64  a raise
+//!         | the opening or closing of a session
+//! stamp   = 0x84 0xF2 0x1B time u64 0x1B seed u64
+//! payload = a command of the service, in CBOR
+//!         | nothing                                      cancels a call
+//!         | 0x82 0xF3, a command                         executed if it is due; logged by release 0.2.4
+//!         | 0xFF, ...                                    an executor's own, such as a migration
+//! ```
+//!
+//! Numbers are big-endian, and times are milliseconds since the Unix epoch. A stamp and a raise each begin a CBOR array that
+//! no service can decode, so a node that runs only the sessions halts at them. No CBOR value begins with 0xFF.
+
+use bytes::{Buf as _, Bytes, BytesMut};
+
+use crate::{
+    sessions::{BARE, Call, Command},
+    typed::IF_DUE,
+};
+
+const STAMP: &[u8] = b"\x84\xf2";
+pub(super) const STAMP_BYTES: usize = 20;
+const RAISE: &[u8] = b"\x83\xf1\x1a";
+/// Precedes a `u64` in CBOR.
+const WORD: u8 = 0x1b;
+const FEED: &[u8] = b"\xffF";
+pub(super) const POSITIONED: &[u8] = b"\xffP";
+const TIMER: &[u8] = b"\xffT";
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Entry<'a> {
+    Call(Call, Body<'a>),
+    /// A command without a session.
+    Bare(Body<'a>),
+    /// Activates a version. Each leader repeats it to record the end of an outage.
+    Raise {
+        version: u32,
+        time_ms: u64,
+    },
+    /// Opens or closes a session, unless it is malformed.
+    Other,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Body<'a> {
+    /// The time and the seed.
+    pub(super) stamp: Option<(u64, u64)>,
+    payload: &'a [u8],
+}
+
+impl<'a> Body<'a> {
+    #[inline]
+    fn parse(bytes: &'a [u8]) -> Self {
+        let stamped = || {
+            let (time_ms, rest) = word(bytes.strip_prefix(STAMP)?)?;
+            let (seed, payload) = word(rest)?;
+            Some(Self { stamp: Some((time_ms, seed)), payload })
+        };
+        stamped().unwrap_or(Self { stamp: None, payload: bytes })
+    }
+}
+
+impl<'a> Entry<'a> {
+    #[inline]
+    pub(crate) fn parse(entry: &'a [u8]) -> Self {
+        if let Some((header, body)) = Call::split(entry) {
+            return Self::Call(header, Body::parse(body));
+        }
+        let Some(body) = entry.strip_prefix(&[BARE]) else { return Self::Other };
+        let raise = || {
+            let (version, rest) = body.strip_prefix(RAISE)?.split_first_chunk()?;
+            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms: word(rest)?.0 })
+        };
+        raise().unwrap_or_else(|| Self::Bare(Body::parse(body)))
+    }
+
+    pub(super) const fn body(&self) -> Option<Body<'a>> {
+        if let Self::Call(_, body) | Self::Bare(body) = self { Some(*body) } else { None }
+    }
+
+    pub(super) const fn is_timer(&self) -> bool {
+        matches!(self, Self::Bare(Body { stamp: Some(_), .. }))
+    }
+
+    /// What the session table makes of `entry`, from which this was parsed. It counts a raise like a malformed command.
+    #[inline]
+    pub(super) fn into_session_command(self, entry: &Bytes) -> Option<Command> {
+        let payload = |body: Body<'_>| entry.slice(entry.len() - body.payload.len()..);
+        match self {
+            Self::Call(header, body) => Some(Command::Call(header, payload(body))),
+            Self::Bare(body) => Some(Command::Bare(payload(body))),
+            Self::Raise { .. } => None,
+            Self::Other => Command::decode(entry),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Query<'a> {
+    /// A query of the service, in CBOR.
+    Own(&'a [u8]),
+    /// Likewise. The answer begins with the same prefix, and the feed's position.
+    Positioned(&'a [u8]),
+    /// In CBOR, the position to continue after, or null for the end. The answer is a `Page`.
+    Feed(&'a [u8]),
+    /// The answer is a [`Timer`].
+    Timer,
+}
+
+impl<'a> Query<'a> {
+    pub(super) fn parse(query: &'a [u8]) -> Self {
+        match query.split_at_checked(2) {
+            Some((POSITIONED, own)) => Self::Positioned(own),
+            Some((FEED, after)) => Self::Feed(after),
+            Some((TIMER, [])) => Self::Timer,
+            _ => Self::Own(query),
+        }
+    }
+
+    pub(crate) fn encode(self) -> Bytes {
+        match self {
+            Self::Own(own) => Bytes::copy_from_slice(own),
+            Self::Positioned(own) => [POSITIONED, own].concat().into(),
+            Self::Feed(after) => [FEED, after].concat().into(),
+            Self::Timer => TIMER.into(),
+        }
+    }
+}
+
+/// A service's next command and its time. Without one, the answer is empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Timer {
+    pub(crate) at_ms: u64,
+    pub(crate) command: Bytes,
+}
+
+impl Timer {
+    pub(super) fn encode(self) -> Bytes {
+        [&self.at_ms.to_be_bytes(), &*self.command].concat().into()
+    }
+
+    pub(crate) fn decode(mut answer: Bytes) -> Option<Self> {
+        Some(Self { at_ms: answer.try_get_u64().ok()?, command: answer })
+    }
+}
+
+/// Adds a time and a seed to a session command that has a payload.
+pub fn stamp(time_ms: u64, seed: u64, command: &[u8]) -> Bytes {
+    let payload = Entry::parse(command).body().map_or(0, |body| body.payload.len());
+    stamp_in(&mut BytesMut::new(), time_ms, seed, command.split_at(command.len() - payload))
+}
+
+/// Like [`stamp`], with the capacity of the empty `buffer`.
+pub(super) fn stamp_in(
+    buffer: &mut BytesMut,
+    time_ms: u64,
+    seed: u64,
+    (header, payload): (&[u8], &[u8]),
+) -> Bytes {
+    let mut stamp = [WORD; STAMP_BYTES];
+    stamp[..2].copy_from_slice(STAMP);
+    stamp[3..11].copy_from_slice(&time_ms.to_be_bytes());
+    stamp[12..].copy_from_slice(&seed.to_be_bytes());
+    for part in [header, &stamp, payload] {
+        buffer.extend_from_slice(part);
+    }
+    buffer.split().freeze()
+}
+
+/// The command that activates a version.
+pub fn raise(version: u32, time_ms: u64) -> Bytes {
+    [&[BARE], RAISE, &version.to_be_bytes(), &[WORD], &time_ms.to_be_bytes()].concat().into()
+}
+
+/// The service's own command within a log command, if it has one.
+pub fn payload(command: &[u8]) -> Option<&[u8]> {
+    Some(unconditional(Entry::parse(command).body()?.payload)).filter(|payload| !payload.is_empty())
+}
+
+pub(super) fn unconditional(payload: &[u8]) -> &[u8] {
+    payload.strip_prefix(IF_DUE).unwrap_or(payload)
+}
+
+/// The time that a node has given a log command, in Unix milliseconds.
+pub fn time_of(command: &[u8]) -> Option<u64> {
+    match Entry::parse(command) {
+        Entry::Raise { time_ms, .. } => Some(time_ms),
+        entry => Some(entry.body()?.stamp?.0),
+    }
+}
+
+fn word(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (word, rest) = bytes.strip_prefix(&[WORD])?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*word), rest))
+}

@@ -1,0 +1,130 @@
+//! Checks, stamps and proposes the commands of one client. It never waits, so it cannot reorder them.
+
+use std::{boxed::Box, future::ready, sync::Mutex, time::Duration, vec::Vec};
+
+use bytes::{Bytes, BytesMut};
+
+use super::{
+    format::{STAMP_BYTES, stamp_in},
+    gate::Gate,
+};
+use crate::{
+    error::ProposeError,
+    host::unwind::lock,
+    planted,
+    sessions::{Call, Command, DEFERRED, Link, Outcomes},
+};
+
+/// For the calls behind one that the group has not admitted.
+const OVERLOADED: ProposeError = ProposeError::Overloaded { retry_after: Duration::from_millis(10) };
+
+pub(super) struct Intake {
+    gate: Gate,
+    /// A call that its client will retry. The later ones are refused too, because it would fail if they overtook it.
+    refused: Mutex<Option<(Call, ProposeError)>>,
+}
+
+/// What the commands of a batch share.
+struct Batch<'a> {
+    gate: &'a Gate,
+    refused: &'a mut Option<(Call, ProposeError)>,
+    active_version: u32,
+    time_ms: Option<u64>,
+    seeds: fastrand::Rng,
+    buffer: BytesMut,
+}
+
+impl Intake {
+    pub(super) fn new(gate: Gate) -> Self {
+        Self { gate, refused: Mutex::default() }
+    }
+}
+
+impl Batch<'_> {
+    /// The log entry for a session's command.
+    fn admit(&mut self, command: &Bytes) -> Result<Bytes, ProposeError> {
+        let Some((call, payload)) = Call::split(command) else {
+            return match Command::decode(command) {
+                Some(Command::Open { .. } | Command::Close { .. }) => Ok(command.clone()),
+                _ => Err(ProposeError::Invalid("the command belongs to no session".into())),
+            };
+        };
+        // A cancellation.
+        if payload.is_empty() {
+            return Ok(command.clone());
+        }
+        if let Some((earlier, error)) = self.refused {
+            if earlier.session == call.session && (call.acked..call.sequence).contains(&earlier.sequence) {
+                return Err(error.clone());
+            }
+            *self.refused = None;
+        }
+        let needed = (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?;
+        let error = match self.time_ms {
+            _ if needed > self.active_version => match self.gate.refuse_version(needed) {
+                error if planted::is("invalid_call_blocks_batch") => error,
+                error @ ProposeError::Invalid(_) => return Err(error),
+                // In a new group, all commands wait for the first version.
+                error if error == DEFERRED && self.active_version == 0 => OVERLOADED,
+                error if error == DEFERRED => return Err(error),
+                error => error,
+            },
+            _ if self.active_version == 0 => return Ok(command.clone()),
+            Some(time_ms) => {
+                let parts = command.split_at(command.len() - payload.len());
+                return Ok(stamp_in(&mut self.buffer, time_ms, self.seeds.u64(..), parts));
+            }
+            None => self.gate.cut_off(),
+        };
+        *self.refused = Some((call, error.clone()));
+        Err(error)
+    }
+}
+
+impl Link for Intake {
+    fn propose(&self, commands: Vec<Bytes>, timeout: Duration) -> Outcomes {
+        let mut refused = lock(&self.refused);
+        let active_version = *self.gate.active_version.borrow();
+        let mut batch = Batch {
+            gate: &self.gate,
+            refused: &mut refused,
+            active_version,
+            time_ms: self.gate.time_ms(),
+            seeds: fastrand::Rng::new(),
+            buffer: BytesMut::with_capacity(commands.iter().map(|command| command.len() + STAMP_BYTES).sum()),
+        };
+        let mut entries = Vec::with_capacity(commands.len());
+        let mut errors = Vec::new();
+        for (index, command) in commands.iter().enumerate() {
+            match batch.admit(command) {
+                Ok(entry) => entries.push(entry),
+                Err(error) => errors.push((index, error)),
+            }
+        }
+        if entries.is_empty() {
+            return Box::pin(ready(errors.into_iter().map(|(_, error)| Err(error)).collect()));
+        }
+        let (outcomes, admitted) = self.gate.group.propose_prefix(entries, Some(timeout));
+        let first_refused =
+            errors.iter().fold(admitted, |position, (index, _)| position + usize::from(*index <= position));
+        if let Some((call, _)) = commands.get(first_refused).and_then(|command| Call::split(command)) {
+            *refused = Some((call, OVERLOADED));
+        }
+        Box::pin(async move {
+            let mut outcomes = outcomes.await;
+            // The indexes ascend, so all earlier outcomes are in place.
+            for (index, error) in errors {
+                outcomes.insert(index, Err(error));
+            }
+            outcomes
+        })
+    }
+
+    fn is_steady(&self) -> bool {
+        self.gate.has_leader()
+    }
+
+    fn keeps_order(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,60 @@
+//! The callers' side of a batcher.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::{sync::oneshot, time::Instant};
+use tracing::{Level, Span};
+
+use super::{
+    dispatcher::Dispatcher,
+    link::Link,
+    queue::{Call, Queue},
+};
+use crate::{
+    error::ProposeError,
+    sessions::client::{ClientOptions, SessionError},
+};
+
+/// A session for many concurrent calls. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Batcher(Arc<Owner>);
+
+#[derive(Debug)]
+struct Owner(Arc<Queue>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Batcher {
+    /// Runs on the current tokio runtime, until all clones are dropped. `connect` returns the best link within a timeout.
+    pub fn spawn<F>(options: ClientOptions, connect: impl Fn(Duration) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<Arc<dyn Link>, ProposeError>> + Send + 'static,
+    {
+        let queue = Arc::<Queue>::default();
+        tokio::spawn(Dispatcher::new(queue.clone(), options).run(connect));
+        Self(Arc::new(Owner(queue)))
+    }
+
+    /// Like [`SessionClient::call`](crate::sessions::SessionClient::call). The first poll submits the command.
+    pub async fn call(&self, command: Bytes) -> Result<Bytes, SessionError> {
+        self.submit(Some(command)).await.unwrap_or(Err(SessionError::Unknown))
+    }
+
+    /// Ends the session after the earlier calls. A later call opens a new one.
+    pub async fn close(&self) -> Result<(), SessionError> {
+        self.submit(None).await.unwrap_or(Err(SessionError::Unknown)).map(drop)
+    }
+
+    fn submit(&self, command: Option<Bytes>) -> oneshot::Receiver<Result<Bytes, SessionError>> {
+        let (reply, outcome) = oneshot::channel();
+        let span =
+            tracing::span_enabled!(target: "paxos::command", Level::DEBUG).then(|| Span::current().into());
+        self.0.0.push(Call { command, began: Instant::now(), span, reply });
+        outcome
+    }
+}

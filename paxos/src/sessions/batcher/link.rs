@@ -1,0 +1,27 @@
+//! The way from a batcher to one node.
+
+use std::{boxed::Box, pin::Pin, time::Duration, vec::Vec};
+
+use bytes::Bytes;
+
+use crate::error::ProposeError;
+
+/// Refuses a command whose version may be about to become active. Later commands do not wait for it. Clients of any release
+/// retry this error on the same node, and a group never asks for so short a delay.
+pub(crate) const DEFERRED: ProposeError = ProposeError::Overloaded { retry_after: Duration::from_millis(4) };
+
+/// One outcome per command.
+pub type Outcomes = Pin<Box<dyn Future<Output = Vec<Result<Bytes, ProposeError>>> + Send>>;
+
+/// Takes the session commands of one client to one node.
+pub trait Link: Send + Sync + 'static {
+    /// Like [`Proposer::propose_all`](crate::sessions::Proposer::propose_all), but submits the commands before it returns.
+    fn propose(&self, commands: Vec<Bytes>, timeout: Duration) -> Outcomes;
+
+    /// Whether more batches may follow those in flight. Without a leader, an earlier one could expire and be overtaken.
+    fn is_steady(&self) -> bool;
+
+    /// Whether the node proposes in the order of submission, and takes cancellations. Otherwise commands are retried as they
+    /// are, in any order.
+    fn keeps_order(&self) -> bool;
+}

@@ -1,0 +1,85 @@
+//! Decides how much may be in flight and how much may wait, from how fast the calls are answered.
+//!
+//! A call in flight that misses its deadline has an unknown outcome, but one that waits can be refused safely. So only a
+//! tenth of the deadline's work is in flight, and three tenths may wait. Sizes are those of `Call::bytes`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+const INITIAL_WINDOW: usize = 64 << 10;
+const MAX_WINDOW: usize = 32 << 20;
+/// A slow disk or link has a high latency under any load, and a smaller window would only waste its capacity.
+const SMALL_WINDOW: usize = 16 << 10;
+
+pub(super) struct Pace {
+    deadline: Duration,
+    /// A batch is sent while less than this is in flight.
+    pub(super) window: usize,
+    /// The node has refused a call of the current backlog.
+    was_refused: bool,
+    /// Present while calls wait for the window.
+    backlog: Option<Backlog>,
+}
+
+struct Backlog {
+    since: Instant,
+    answered: usize,
+    /// What could wait at the rate of each of the last two intervals. One slow interval may have had an election.
+    capacities: [Option<usize>; 2],
+}
+
+/// What is done in `time`, if `bytes` took `took`.
+fn scaled(bytes: usize, took: Duration, time: Duration) -> usize {
+    (bytes as f64 * time.div_duration_f64(took)) as usize
+}
+
+impl Pace {
+    pub(super) const fn new(deadline: Duration) -> Self {
+        Self { deadline, window: INITIAL_WINDOW, was_refused: false, backlog: None }
+    }
+
+    /// A batch of `bytes` was answered after `took`. When it was sent, `load` was in flight, including itself.
+    pub(super) fn on_answer(&mut self, now: Instant, bytes: usize, load: usize, took: Duration) {
+        let target = self.deadline / 10;
+        let sustainable =
+            scaled(load, took, target).max(scaled(load, took, self.deadline / 2).min(SMALL_WINDOW));
+        let most = if self.was_refused { self.window + bytes / 8 } else { MAX_WINDOW };
+        let least = if took > target { 1 } else { self.window };
+        self.window = sustainable.min(most).max(least).min(MAX_WINDOW);
+
+        let Some(backlog) = &mut self.backlog else {
+            self.backlog = Some(Backlog { since: now, answered: 0, capacities: [None; 2] });
+            return;
+        };
+        backlog.answered += bytes;
+        if now - backlog.since >= target {
+            let capacity = scaled(backlog.answered, now - backlog.since, 3 * target);
+            *backlog =
+                Backlog { since: now, answered: 0, capacities: [backlog.capacities[1], Some(capacity)] };
+        }
+    }
+
+    /// The node has refused a call while `load` was in flight.
+    pub(super) fn on_refusal(&mut self, load: usize) {
+        self.window = self.window.min((load * 3 / 4).max(SMALL_WINDOW));
+        self.was_refused = true;
+    }
+
+    /// Every call has been sent, and the window has space for more.
+    pub(super) const fn on_caught_up(&mut self) {
+        self.was_refused = false;
+        self.backlog = None;
+    }
+
+    /// How much may wait, if the overload has lasted.
+    pub(super) fn queue_limit(&self) -> Option<usize> {
+        let [earlier, later] = self.backlog.as_ref()?.capacities;
+        Some(earlier?.max(later?)).filter(|_| !crate::planted::is("overload_is_queued"))
+    }
+
+    /// How long a call may wait before it is sent. Under overload, it needs the rest of its time for the answer.
+    pub(super) fn max_wait(&self) -> Duration {
+        if self.was_refused || self.queue_limit().is_some() { self.deadline * 3 / 5 } else { self.deadline }
+    }
+}

@@ -1,0 +1,318 @@
+//! Starts and stops the nodes: three with one group, or four with two shards that placement moves.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use paxos::{
+    ClusterId, Group, GroupId, Member, Membership, Node, NodeId,
+    node::Config,
+    placement::{self, HostError, Placement},
+    service::{Handle, Machine, Origin, Replica},
+    sessions::Sessions,
+    storage::Owner,
+    typed::Service,
+};
+use paxos_backends::Memory;
+use paxos_transports::{
+    Network,
+    client::{self, ClientConfig, Server, ServerConfig},
+    in_process::Faults,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    MILLISECOND, MINUTE, SECOND,
+    clients::Caller,
+    hardware::{Disk, Hardware, Speed},
+    journal::{Journal, Query},
+    on_disk::OnDisk,
+    oracle,
+};
+
+const CLUSTER: ClusterId = ClusterId(1);
+const START: Duration = Duration::from_hours(500_000);
+
+pub(crate) struct Cluster {
+    is_on_disk: bool,
+    config: Config,
+    pub(crate) shards: Vec<GroupId>,
+    pub(crate) network: Network,
+    pub(crate) hardware: BTreeMap<u64, Arc<Hardware>>,
+    /// The release of the service with which each node starts.
+    pub(crate) releases: Mutex<BTreeMap<u64, u32>>,
+    processes: Mutex<BTreeMap<u64, Process>>,
+}
+
+struct Process {
+    node: Arc<Node>,
+    host: Host,
+    placement: Option<Placement>,
+    connections: JoinSet<()>,
+}
+
+impl Cluster {
+    pub(crate) async fn start(seed: u64) -> Arc<Self> {
+        let is_sharded = seed & 2 > 0;
+        let nodes = 1..=3 + u64::from(is_sharded);
+        let mut config = Config { storage_thread: false, ..Config::default() };
+        if fastrand::bool() {
+            config.replica.snapshot_entries = 100;
+            config.replica.keep_entries = 10;
+            config.replica.max_laggard_entries = 0;
+            config.replica.max_cache_bytes = 1;
+        }
+        if fastrand::bool() {
+            config.replica.max_pending_commands = 200;
+        }
+        let cluster = Arc::new(Self {
+            is_on_disk: seed & 1 > 0,
+            config,
+            shards: (1..=1 + u32::from(is_sharded)).map(GroupId).collect(),
+            network: Network::with_seed(seed),
+            hardware: nodes.clone().map(|node| (node, Arc::default())).collect(),
+            releases: Mutex::new(nodes.clone().map(|node| (node, 1)).collect()),
+            processes: Mutex::default(),
+        });
+        for node in nodes {
+            cluster.start_node(node).await;
+        }
+        if let Some(placement) = cluster.placement() {
+            placement.create_groups(cluster.shards.clone()).await.unwrap();
+        }
+        cluster.recover().await;
+        cluster
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<u64> {
+        self.hardware.keys().copied().collect()
+    }
+
+    pub(crate) async fn start_node(&self, id: u64) {
+        if self.processes.lock().unwrap().contains_key(&id) {
+            return;
+        }
+        let hardware = self.hardware[&id].clone();
+        hardware.speed.send_replace(Speed::Normal);
+        let open = async || Memory::open(&hardware.log, Owner { cluster: CLUSTER, node: NodeId(id) }).ok();
+        let disk = Disk(eventually("the log is released", open).await, hardware.speed.subscribe());
+        let mut config = self.config.clone();
+        config.seed = Some(fastrand::u64(..));
+        let builder = Node::builder(disk, self.network.transport(NodeId(id)))
+            .config(config)
+            .wall_clock(|| UNIX_EPOCH + START + oracle::BEGAN.with(Instant::elapsed))
+            .snapshots(hardware.snapshots.clone());
+        let node = Arc::new(builder.spawn().await.unwrap());
+        let release = self.releases.lock().unwrap()[&id];
+        oracle::note(format_args!("node {id} starts with release {release}"));
+        let server = Server::for_pipes(ServerConfig::default()).unwrap();
+        let host = Host { release, is_on_disk: self.is_on_disk, hardware, server, callers: Arc::default() };
+        let members = self.nodes().into_iter().map(|id| Member::voter(NodeId(id), id.to_string()));
+        let origin = Origin::Members(Membership::new(members));
+        let placement = if let [group] = self.shards[..] {
+            placement::Host::open(&host, &node, group, origin).await.unwrap();
+            None
+        } else {
+            let announce =
+                if release == 1 { Replica::<Journal<1>>::announce } else { Replica::<Journal<2>>::announce };
+            announce(&node).unwrap();
+            let placement =
+                Placement::start(&node, origin, placement::Config::default(), host.clone()).await.unwrap();
+            host.server.redirect_with(&placement);
+            Some(placement)
+        };
+        self.processes
+            .lock()
+            .unwrap()
+            .insert(id, Process { node, host, placement, connections: JoinSet::new() });
+    }
+
+    async fn take(&self, id: u64) -> Option<(Node, JoinSet<()>)> {
+        let process = self.processes.lock().unwrap().remove(&id)?;
+        if let Some(placement) = process.placement {
+            placement.stop().await;
+        }
+        Some((Arc::into_inner(process.node).expect("placement has released the node"), process.connections))
+    }
+
+    pub(crate) async fn kill(&self, id: u64) {
+        let Some((node, connections)) = self.take(id).await else { return };
+        let groups = node.groups();
+        drop((node, connections));
+        self.hardware[&id].log.crash(0);
+        for group in groups {
+            group.wait_halted().await;
+        }
+    }
+
+    pub(crate) async fn shut_down(&self, id: u64) {
+        self.hardware[&id].speed.send_replace(Speed::Normal);
+        if let Some((node, _connections)) = self.take(id).await {
+            node.shutdown().await.unwrap();
+        }
+    }
+
+    pub(crate) fn break_connections(&self, id: u64) {
+        if let Some(process) = self.processes.lock().unwrap().get_mut(&id) {
+            process.connections.abort_all();
+        }
+    }
+
+    pub(crate) fn set_disks(&self, speed: Speed) {
+        self.hardware.values().for_each(|hardware| _ = hardware.speed.send_replace(speed));
+    }
+
+    pub(crate) async fn end_faults(&self) {
+        self.network.heal();
+        self.network.set_faults(Faults::default());
+        self.set_disks(Speed::Normal);
+        for (node, hardware) in &self.hardware {
+            hardware.stalls.iter().for_each(|stall| _ = stall.send_replace(false));
+            self.start_node(*node).await;
+        }
+    }
+
+    /// Ends all faults, and waits until each shard has had the same three replicas, which all serve, for a while.
+    pub(crate) async fn recover(&self) {
+        self.end_faults().await;
+        let serving = async || {
+            let mut replicas = Vec::new();
+            for shard in &self.shards {
+                for (node, caller) in self.locals(*shard) {
+                    caller.handle.query(&Query::Executed).await.ok()?;
+                    replicas.push((node, self.leader(*shard)?));
+                }
+            }
+            (replicas.len() == 3 * self.shards.len()).then_some(replicas)
+        };
+        let is_stable = async || {
+            let before = serving().await?;
+            sleep(5 * SECOND).await;
+            (serving().await? == before).then_some(())
+        };
+        eventually("the cluster recovers", is_stable).await;
+    }
+
+    pub(crate) fn placement(&self) -> Option<Placement> {
+        self.processes.lock().unwrap().values().next()?.placement.clone()
+    }
+
+    pub(crate) fn groups(&self, shard: GroupId) -> Vec<Group> {
+        self.processes.lock().unwrap().values().filter_map(|process| process.node.group(shard)).collect()
+    }
+
+    pub(crate) fn leader(&self, shard: GroupId) -> Option<u64> {
+        self.groups(shard).iter().find(|group| group.is_leader()).map(|group| group.node().0)
+    }
+
+    /// The handles of the nodes that have a replica of `shard`.
+    pub(crate) fn locals(&self, shard: GroupId) -> BTreeMap<u64, Caller> {
+        let caller = |process: &Process| process.host.callers.lock().unwrap().get(&shard).cloned();
+        self.processes
+            .lock()
+            .unwrap()
+            .iter()
+            .filter_map(|(node, process)| Some((*node, caller(process)?)))
+            .collect()
+    }
+
+    pub(crate) async fn remote(self: &Arc<Self>, shard: GroupId) -> Caller {
+        let cluster = self.clone();
+        let open = move |address: &str| {
+            let node = address.parse().unwrap();
+            let mut processes = cluster.processes.lock().unwrap();
+            let process = processes.get_mut(&node).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (client, pipe) = process.host.hardware.connect();
+            process.connections.spawn(process.host.server.clone().serve_pipe(CLUSTER, pipe));
+            Ok(client)
+        };
+        let config =
+            ClientConfig::new(CLUSTER, shard, self.nodes().iter().map(u64::to_string)).with_pipes(open);
+        let handle: Handle<Journal<2>> = client::connect(config).await.unwrap();
+        Caller::new(shard, &handle)
+    }
+
+    pub(crate) async fn any_caller(self: &Arc<Self>, shard: GroupId) -> Caller {
+        let local = fastrand::choice(self.locals(shard).into_values()).unwrap();
+        if fastrand::bool() { local } else { self.remote(shard).await }
+    }
+}
+
+pub(crate) async fn eventually<T>(what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(outcome) = attempt().await {
+            return outcome;
+        }
+        oracle::check();
+        assert!(began.elapsed() < 3 * MINUTE, "timed out waiting until {what}");
+        sleep(100 * MILLISECOND).await;
+    }
+}
+
+/// The replicas of one process.
+#[derive(Clone)]
+struct Host {
+    release: u32,
+    is_on_disk: bool,
+    hardware: Arc<Hardware>,
+    server: Server,
+    callers: Arc<Mutex<BTreeMap<GroupId, Caller>>>,
+}
+
+impl Host {
+    async fn open_release<const RELEASE: u32>(
+        &self,
+        node: &Node,
+        group: GroupId,
+        origin: Origin,
+    ) -> Result<(), HostError> {
+        if self.is_on_disk {
+            let database = self.hardware.databases.lock().unwrap().entry(group).or_default().clone();
+            let machine = Machine::from(Sessions::new(OnDisk::<RELEASE>::open(group.0, database)));
+            self.offer(&Replica::start(node, group, origin, machine).await?);
+        } else {
+            self.offer(
+                &Replica::start(node, group, origin, Machine::new(Journal::<RELEASE>::new(group.0))).await?,
+            );
+        }
+        Ok(())
+    }
+
+    fn offer(&self, replica: &Replica<impl Service>) {
+        let shard = replica.group().id();
+        self.server.serve_replica(replica);
+        self.callers.lock().unwrap().insert(shard, Caller::new(shard, &replica.handle()));
+    }
+}
+
+#[async_trait]
+impl placement::Host for Host {
+    async fn open(&self, node: &Node, group: GroupId, origin: Origin) -> Result<(), HostError> {
+        match self.release {
+            1 => self.open_release::<1>(node, group, origin).await,
+            _ => self.open_release::<2>(node, group, origin).await,
+        }
+    }
+
+    async fn close(&self, group: GroupId) -> Result<(), HostError> {
+        self.callers.lock().unwrap().remove(&group);
+        Ok(())
+    }
+
+    async fn delete(&self, group: GroupId) -> Result<(), HostError> {
+        self.hardware.databases.lock().unwrap().remove(&group);
+        Ok(())
+    }
+
+    async fn bytes(&self, _: GroupId) -> u64 {
+        1
+    }
+}

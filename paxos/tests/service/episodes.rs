@@ -1,0 +1,376 @@
+//! The faults, each with the promise that must hold under it. An episode begins in a cluster that has recovered.
+
+use std::{sync::Arc, time::Duration};
+
+use paxos::{
+    GroupId, NodeId,
+    service::{Error, Feed},
+};
+use paxos_transports::in_process::Faults;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    MILLISECOND, SECOND,
+    clients::Caller,
+    cluster::{Cluster, eventually},
+    hardware::Speed,
+    journal::{Command, Query, TTL},
+    oracle,
+};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Episode {
+    Faults,
+    Upgrade,
+    InvalidCalls,
+    /// By this factor.
+    Overload(u32),
+    CutOff,
+    Crowd,
+    SteadyWrites,
+    SlowDisks,
+    HungDisks,
+    RollingRestart,
+}
+
+impl Episode {
+    pub(crate) fn draw(random: &mut fastrand::Rng) -> Self {
+        match random.u8(..20) {
+            0 => Self::Upgrade,
+            1 => Self::InvalidCalls,
+            2 => Self::Overload(random.u32(2..=10)),
+            3 => Self::CutOff,
+            4 => Self::Crowd,
+            5 => Self::SteadyWrites,
+            6 => Self::SlowDisks,
+            7 => Self::HungDisks,
+            8 => Self::RollingRestart,
+            _ => Self::Faults,
+        }
+    }
+
+    pub(crate) async fn run(self, cluster: &Arc<Cluster>) {
+        let shard = *fastrand::choice(&cluster.shards).unwrap();
+        match self {
+            Self::Faults => faults(cluster, shard).await,
+            Self::Upgrade => upgrade(cluster, shard).await,
+            Self::InvalidCalls => invalid_calls(cluster, shard).await,
+            Self::Overload(factor) => overload(cluster, shard, factor).await,
+            Self::CutOff => cut_off(cluster, shard).await,
+            Self::Crowd => crowd(cluster, shard).await,
+            Self::SteadyWrites => steady_writes(cluster, shard).await,
+            Self::SlowDisks => slow_disks(cluster, shard).await,
+            Self::HungDisks => hung_disks(cluster, shard).await,
+            Self::RollingRestart => rolling_restart(cluster, shard).await,
+        }
+    }
+}
+
+/// A watch and a feed for each of some handles.
+struct Observers {
+    _tasks: JoinSet<()>,
+    shown: Vec<watch::Receiver<Option<u64>>>,
+}
+
+impl Observers {
+    fn new(callers: impl IntoIterator<Item = Caller>) -> Self {
+        let mut tasks = JoinSet::new();
+        let mut shown = Vec::new();
+        for caller in callers {
+            let (watched, answer) = watch::channel(None);
+            let (followed, position) = watch::channel(None);
+            tasks.spawn(caller.clone().watch(watched));
+            tasks.spawn(caller.follow(followed));
+            shown.extend([answer, position]);
+        }
+        Self { _tasks: tasks, shown }
+    }
+
+    async fn see_a_call_of(&self, caller: &Caller) {
+        let index = eventually("a call succeeds", async || caller.clone().append(0).await.ok()).await;
+        let have_seen = async || self.shown.iter().all(|shown| *shown.borrow() > Some(index)).then_some(());
+        eventually("all watches and feeds have the last command", have_seen).await;
+    }
+}
+
+/// Overlapping faults of all kinds. The oracle checks the order and the outcomes of the calls.
+async fn faults(cluster: &Arc<Cluster>, shard: GroupId) {
+    let remote = cluster.remote(shard).await;
+    let observers = Observers::new([remote.clone()]);
+    let _local_observers = Observers::new(fastrand::choice(cluster.locals(shard).into_values()));
+    let work = async {
+        loop {
+            remote.burst();
+            fastrand::choice(cluster.locals(shard).values()).inspect(|local| local.burst());
+            sleep((1 << fastrand::u32(..10)) * MILLISECOND).await;
+        }
+    };
+    let disturb = async {
+        for _ in 0..12 {
+            sleep(fastrand::u32(..2_500) * MILLISECOND).await;
+            inject(cluster, shard).await;
+        }
+        cluster.end_faults().await;
+        sleep(2 * SECOND).await;
+    };
+    tokio::select! {
+        () = work => {}
+        () = disturb => {}
+    }
+    observers.see_a_call_of(&remote).await;
+}
+
+async fn inject(cluster: &Cluster, shard: GroupId) {
+    let any = fastrand::choice(cluster.nodes()).unwrap();
+    let node = cluster.leader(shard).filter(|_| fastrand::bool()).unwrap_or(any);
+    let hardware = &cluster.hardware[&node];
+    let fault = fastrand::u8(..16);
+    oracle::note(format_args!("fault {fault} at node {node}"));
+    match fault {
+        0 => cluster.kill(node).await,
+        1 => cluster.shut_down(node).await,
+        2 => cluster.network.isolate(NodeId(node)),
+        3 => cluster.network.cut_one_way(NodeId(node), NodeId(any)),
+        4 => {
+            let delay = Duration::ZERO..fastrand::u32(1..200) * MILLISECOND;
+            cluster.network.set_faults(Faults { drop_rate: 0.05, duplicate_rate: 0.05, delay });
+        }
+        5 => _ = hardware.speed.send_replace(Speed::Hung),
+        6 => cluster.set_disks(Speed::PerSync((1 << fastrand::u32(4..12)) * MILLISECOND)),
+        7 | 8 => _ = hardware.stalls[fastrand::usize(..2)].send_replace(true),
+        9 => cluster.break_connections(node),
+        10 => elect(cluster, shard, any).await,
+        11 => {
+            if let Some(placement) = cluster.placement() {
+                tokio::spawn(async move { placement.pin(shard, [NodeId(any)].into()).await });
+            }
+        }
+        // Node 1 keeps the old release, so the others can be rolled back.
+        12 if node > 1 && cluster.releases.lock().unwrap()[&1] == 1 => {
+            restart(cluster, node, fastrand::u32(1..3)).await;
+        }
+        _ => cluster.end_faults().await,
+    }
+}
+
+async fn restart(cluster: &Cluster, node: u64, release: u32) {
+    cluster.shut_down(node).await;
+    cluster.releases.lock().unwrap().insert(node, release);
+    cluster.start_node(node).await;
+}
+
+async fn elect(cluster: &Cluster, shard: GroupId, node: u64) {
+    if let Some(group) = cluster.groups(shard).first() {
+        let _ = group.transfer_leadership(NodeId(node)).await;
+    }
+}
+
+fn alarms(cluster: &Cluster, shard: GroupId) -> u64 {
+    cluster.groups(shard).iter().map(|group| group.metrics().alarms.get()).sum()
+}
+
+/// Whether only nodes whose timer hides its deadlines behind an inactive command can lead.
+fn is_timer_hidden(cluster: &Cluster, shard: GroupId) -> bool {
+    let releases = cluster.releases.lock().unwrap().clone();
+    releases[&1] == 1 && cluster.locals(shard).keys().all(|node| releases[node] == 2)
+}
+
+/// Waits until the timer has made the answer to `query` satisfy `has_run`, or has a reason for its alarm.
+async fn expect_timer(
+    cluster: &Cluster,
+    shard: GroupId,
+    caller: &Caller,
+    query: Query,
+    has_run: impl Fn(u64) -> bool,
+) {
+    let before = alarms(cluster, shard);
+    let is_done = async || {
+        let is_excused = is_timer_hidden(cluster, shard) && alarms(cluster, shard) > before;
+        (is_excused || has_run(caller.handle.query(&query).await.ok()?)).then_some(())
+    };
+    eventually("the timer runs", is_done).await;
+}
+
+async fn renew(caller: &Caller) {
+    eventually("the lease is renewed", async || caller.handle.call(&Command::Renew).await.ok()).await;
+}
+
+/// Each upgraded node replays the log, leads, and lets a lease expire.
+async fn upgrade(cluster: &Arc<Cluster>, shard: GroupId) {
+    let caller = cluster.remote(shard).await;
+    let expire = async || {
+        renew(&caller).await;
+        expect_timer(cluster, shard, &caller, Query::Leases, |leases| leases == 0).await;
+    };
+    for node in cluster.nodes().into_iter().rev() {
+        expire().await;
+        cluster.shut_down(node).await;
+        expire().await;
+        restart(cluster, node, 2).await;
+        cluster.recover().await;
+        elect(cluster, shard, node).await;
+    }
+    expire().await;
+    caller.handle.call(&Command::Needs { version: 2 }).await.unwrap();
+}
+
+async fn invalid_calls(cluster: &Arc<Cluster>, shard: GroupId) {
+    for node in cluster.nodes().into_iter().skip(1) {
+        restart(cluster, node, 2).await;
+    }
+    cluster.recover().await;
+    cluster.shut_down(1).await;
+    sleep(5 * SECOND).await;
+    let caller = cluster.any_caller(shard).await;
+    caller.clone().append(0).await.unwrap();
+    let began = Instant::now();
+    let mut valid = JoinSet::new();
+    for version in [2, 3].repeat(12) {
+        tokio::spawn(caller.handle.call(&Command::Needs { version }));
+        valid.spawn(caller.clone().append(0));
+    }
+    let outcomes = valid.join_all().await;
+    assert!(outcomes.iter().all(Result::is_ok), "valid calls fail: {outcomes:?}");
+    assert!(began.elapsed() < SECOND / 2, "valid calls take {:?}", began.elapsed());
+}
+
+async fn overload(cluster: &Arc<Cluster>, shard: GroupId, factor: u32) {
+    const BYTES: u32 = 2_000;
+    /// What the log adds to a command.
+    const OVERHEAD: u32 = 100;
+    const MEASURED_SECONDS: u32 = 15;
+
+    let capacity = fastrand::u32(2..8) * 10;
+    let mut callers = Vec::new();
+    for _ in 0..fastrand::u8(1..4) {
+        callers.push(cluster.any_caller(shard).await);
+    }
+    cluster.set_disks(Speed::PerByte(SECOND / capacity / (BYTES + OVERHEAD)));
+    let offer = async |seconds: u32| {
+        let mut calls = JoinSet::new();
+        for _ in 0..10 * seconds {
+            for _ in 0..factor * capacity / 10 {
+                let call = fastrand::choice(&callers).unwrap().clone().append(BYTES as usize);
+                let began = Instant::now();
+                calls.spawn(async move { (call.await, began.elapsed()) });
+            }
+            sleep(SECOND / 10).await;
+        }
+        calls
+    };
+    let _before = offer(15).await;
+    let measured = offer(MEASURED_SECONDS).await;
+    let _after = offer(5).await;
+    let (answered, refused): (Vec<_>, Vec<_>) =
+        measured.join_all().await.into_iter().partition(|(outcome, _)| outcome.is_ok());
+    let share = answered.len() as f64 / f64::from(capacity * MEASURED_SECONDS);
+    let unknown =
+        refused.iter().filter(|(outcome, _)| !matches!(outcome, Err(Error::Unavailable(_)))).count();
+    let late = refused.iter().filter(|(_, took)| *took > SECOND).count();
+    let summary = format!(
+        "{} handles get {share:.2} of {capacity}/s; of {} errors, {unknown} are unsafe and {late} late",
+        callers.len(),
+        refused.len()
+    );
+    oracle::note(format_args!("{summary}"));
+    assert!(share >= 0.8 && unknown == 0 && late < refused.len() / 2, "{summary}");
+}
+
+async fn cut_off(cluster: &Arc<Cluster>, shard: GroupId) {
+    let remote = cluster.remote(shard).await;
+    let observers = Observers::new(cluster.locals(shard).into_values().chain([remote.clone()]));
+    observers.see_a_call_of(&remote).await;
+    cluster.nodes().into_iter().for_each(|node| cluster.network.isolate(NodeId(node)));
+    sleep(15 * SECOND).await;
+    let shown: Vec<_> = observers.shown.iter().map(|shown| *shown.borrow()).collect();
+    assert!(shown.iter().all(Option::is_none), "watches and feeds that are cut off show {shown:?}");
+    cluster.end_faults().await;
+    observers.see_a_call_of(&remote).await;
+}
+
+async fn crowd(cluster: &Arc<Cluster>, shard: GroupId) {
+    let caller = cluster.any_caller(shard).await;
+    // No timer is left to run.
+    sleep(3 * TTL).await;
+    let before = caller.handle.query(&Query::Executed).await.unwrap();
+    let wait = |_| caller.handle.wait_for(&Query::Executed, move |executed| *executed > before);
+    let watchers: JoinSet<_> = (0..300).map(wait).collect();
+    sleep(SECOND).await;
+    oracle::QUERIES.set(0);
+    caller.clone().append(0).await.unwrap();
+    assert!(watchers.join_all().await.iter().all(Result::is_ok));
+    // If the leader changes just now, the watches start again.
+    assert!(oracle::QUERIES.get() <= 3, "the query has run {} times", oracle::QUERIES.get());
+}
+
+/// Some write is always in flight, and each changes the timer's command.
+async fn steady_writes(cluster: &Arc<Cluster>, shard: GroupId) {
+    let caller = cluster.any_caller(shard).await;
+    let first = caller.clone().append(0).await.unwrap();
+    cluster.set_disks(Speed::PerSync(100 * MILLISECOND));
+    let write = async {
+        loop {
+            tokio::spawn(caller.clone().append(0));
+            sleep(30 * MILLISECOND).await;
+        }
+    };
+    tokio::select! {
+        () = write => {}
+        () = expect_timer(cluster, shard, &caller, Query::Sealed, |sealed| sealed > first + 50) => {}
+    }
+}
+
+async fn slow_disks(cluster: &Arc<Cluster>, shard: GroupId) {
+    let caller = cluster.any_caller(shard).await;
+    renew(&caller).await;
+    let before = alarms(cluster, shard);
+    cluster.set_disks(Speed::PerSync(2_200 * MILLISECOND));
+    let is_done = async || {
+        (caller.handle.query(&Query::Leases).await == Ok(0) || alarms(cluster, shard) > before).then_some(())
+    };
+    eventually("the lease expires or an alarm is raised", is_done).await;
+    renew(&caller).await;
+    eventually("the next lease expires or an alarm is raised", is_done).await;
+}
+
+async fn hung_disks(cluster: &Arc<Cluster>, shard: GroupId) {
+    let caller = cluster.any_caller(shard).await;
+    renew(&caller).await;
+    sleep(fastrand::u32(..3_000) * MILLISECOND).await;
+    cluster.set_disks(Speed::Hung);
+    sleep(3 * TTL).await;
+    cluster.set_disks(Speed::Normal);
+    let resumed = Instant::now();
+    expect_timer(cluster, shard, &caller, Query::Leases, |leases| leases == 0).await;
+    assert!(resumed.elapsed() >= TTL, "the lease ends {:?} after the outage", resumed.elapsed());
+}
+
+async fn rolling_restart(cluster: &Arc<Cluster>, shard: GroupId) {
+    let caller = cluster.remote(shard).await;
+    let start = Feed::from_end(&caller.handle).await.unwrap().position();
+    let releases = cluster.releases.lock().unwrap().clone();
+    let mut last = 0;
+    for (node, release) in releases {
+        let write = async {
+            for _ in 0..10 {
+                last = caller.clone().append(0).await.unwrap();
+            }
+        };
+        let restart = async {
+            sleep(fastrand::u32(..30) * MILLISECOND).await;
+            restart(cluster, node, release).await;
+        };
+        tokio::join!(write, restart);
+        cluster.recover().await;
+    }
+    for (node, local) in cluster.locals(shard) {
+        let mut feed = Feed::new(&local.handle, start);
+        while feed.next().await.unwrap().reply.unwrap_or_else(|| panic!("node {node} has lost a reply"))
+            < last
+        {}
+    }
+}

@@ -1,0 +1,126 @@
+//! The simulated service. It numbers its commands, and has a lease and a seal that its timer drives.
+
+use std::time::{Duration, SystemTime};
+
+use paxos::{service, typed::TypedStateMachine};
+use serde::{Deserialize, Serialize};
+
+use crate::{SECOND, oracle};
+
+pub(crate) const TTL: Duration = Duration::from_secs(6);
+
+/// Release 2 adds `Purge` to the timer without asking for the active version, so it hides the other deadlines.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Journal<const RELEASE: u32> {
+    shard: u32,
+    executed: u64,
+    lease: Option<SystemTime>,
+    sealed: u64,
+    seal_at: Option<SystemTime>,
+    purge_at: Option<SystemTime>,
+}
+
+/// A handle, and the number of a call in the order of submission.
+pub(crate) type CallId = (u32, u64);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// The text only makes the command larger.
+    Append(CallId, String),
+    Renew,
+    Expire,
+    /// Every command changes this one.
+    Seal {
+        upto: u64,
+    },
+    Purge,
+    Needs {
+        version: u32,
+    },
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Query {
+    Executed,
+    Leases,
+    Sealed,
+}
+
+impl<const RELEASE: u32> Journal<RELEASE> {
+    pub(crate) fn new(shard: u32) -> Self {
+        Self { shard, ..Self::default() }
+    }
+
+    fn is_due(&self, command: &Command) -> bool {
+        let deadline = match command {
+            Command::Expire => self.lease,
+            Command::Seal { upto } => self.seal_at.filter(|_| *upto == self.executed),
+            Command::Purge => self.purge_at,
+            _ => return true,
+        };
+        deadline.is_some_and(|at| at <= service::now())
+    }
+}
+
+impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
+    type Command = Command;
+    /// The number of earlier commands.
+    type Reply = u64;
+    type Query = Query;
+    type Answer = u64;
+
+    const VERSION: u32 = RELEASE;
+    const FEED_BYTES: usize = 16 << 10;
+
+    fn version_of(command: &Command) -> u32 {
+        match command {
+            Command::Purge => 2,
+            Command::Needs { version } => *version,
+            _ => 1,
+        }
+    }
+
+    fn apply(&mut self, command: Command) -> u64 {
+        let now = service::now();
+        if !self.is_due(&command) || Self::version_of(&command) > service::version() {
+            oracle::violation(format!("{command:?} is executed although it is not due"));
+        }
+        oracle::executed(self.shard, self.executed, &command);
+        match command {
+            Command::Append(..) => _ = self.seal_at.get_or_insert(now + SECOND / 2),
+            Command::Renew => {
+                self.lease = Some(now + TTL);
+                self.purge_at.get_or_insert(now + 2 * TTL);
+            }
+            Command::Expire => {
+                self.lease = Some(service::available_since() + TTL).filter(|until| now < *until);
+            }
+            Command::Seal { upto } => {
+                self.sealed = upto;
+                self.seal_at = None;
+            }
+            Command::Purge => self.purge_at = None,
+            Command::Needs { .. } => {}
+        }
+        self.executed += 1;
+        self.executed - 1
+    }
+
+    fn query(&self, query: Query) -> u64 {
+        oracle::QUERIES.set(oracle::QUERIES.get() + 1);
+        match query {
+            Query::Executed => self.executed,
+            Query::Leases => self.lease.is_some().into(),
+            Query::Sealed => self.sealed,
+        }
+    }
+
+    fn timer(&self) -> Option<(SystemTime, Command)> {
+        let timers = [
+            self.lease.zip(Some(Command::Expire)),
+            self.seal_at.zip(Some(Command::Seal { upto: self.executed })),
+            self.purge_at.zip((RELEASE >= 2).then_some(Command::Purge)),
+        ];
+        timers.into_iter().flatten().min_by_key(|(at, _)| *at)
+    }
+}

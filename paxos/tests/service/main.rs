@@ -1,0 +1,140 @@
+//! The simulation of services. It runs the production `Handle`, client protocol, `Replica`, `Machine` and placement on one
+//! thread and in virtual time. Only disks and sockets are replaced.
+//!
+//! | module | job |
+//! |---|---|
+//! | `journal`, `on_disk` | two releases of a service, in memory and as a hand-written machine |
+//! | `hardware`, `cluster` | disks, links and nodes |
+//! | `clients` | calls, watches and feeds, which are dropped and interrupted at random |
+//! | `oracle` | what the replicas have executed, and what the callers were told |
+//! | `episodes` | the faults, each with the promise that must hold under it |
+//!
+//! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
+//! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds.
+
+mod clients;
+mod cluster;
+mod episodes;
+mod hardware;
+mod journal;
+mod on_disk;
+mod oracle;
+
+use std::{thread, time::Duration};
+
+use paxos_testkit::search;
+use tokio::time::timeout;
+
+use self::{cluster::Cluster, episodes::Episode};
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// Returns a hash of what was executed and when. Each run has a new thread, because the oracle is thread-local.
+fn run(seed: u64, episodes: Vec<Episode>) -> u64 {
+    #[cfg(paxos_planted)]
+    paxos::planted::plant_by_environment();
+    let simulate = move || {
+        fastrand::seed(seed);
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        #[cfg(tokio_unstable)]
+        runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+        runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+            let cluster = Cluster::start(seed).await;
+            for episode in episodes {
+                oracle::note(format_args!("{episode:?}"));
+                timeout(60 * MINUTE, Box::pin(episode.run(&cluster))).await.expect("the episode ends");
+                cluster.recover().await;
+                oracle::check();
+            }
+            oracle::fingerprint()
+        })
+    };
+    let thread = thread::Builder::new().name(format!("seed {seed}")).spawn(simulate).unwrap();
+    thread.join().unwrap_or_else(|_| panic!("seed {seed} has failed"))
+}
+
+/// Four consecutive seeds cover each kind of state, sharded or not.
+fn search_with(episodes: &[Episode]) {
+    for seed in search::seeds(0..4) {
+        run(seed, episodes.into());
+    }
+}
+
+#[test]
+fn a_service_survives_one_episode_of_faults() {
+    run(search::seed(0), vec![Episode::Faults]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn random_episodes_keep_every_promise() {
+    for seed in search::seeds(0..4) {
+        let mut random = fastrand::Rng::with_seed(!seed);
+        run(seed, (0..8).map(|_| Episode::draw(&mut random)).collect());
+    }
+}
+
+#[cfg(tokio_unstable)]
+#[test]
+#[ignore = "slow"]
+fn a_seed_determines_the_run_of_a_service() {
+    for seed in search::seeds(1..3) {
+        assert_eq!(run(seed, vec![Episode::Faults; 2]), run(seed, vec![Episode::Faults; 2]));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_log_means_the_same_to_every_release() {
+    search_with(&[Episode::Upgrade]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_calls_of_a_handle_are_applied_in_order() {
+    search_with(&[Episode::Faults; 4]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_call_fails_or_waits_because_of_another() {
+    search_with(&[Episode::InvalidCalls]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn overload_is_refused_early() {
+    search_with(&[Episode::Overload(2), Episode::Overload(10)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_interrupted_watch_or_feed_learns_that_it_is_cut_off() {
+    search_with(&[Episode::CutOff]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn equal_queries_of_watches_are_evaluated_once() {
+    search_with(&[Episode::Crowd]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_due_timer_runs_or_raises_an_alarm() {
+    search_with(&[Episode::SteadyWrites, Episode::SlowDisks]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lease_outlasts_disks_that_hang() {
+    search_with(&[Episode::HungDisks]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_clean_restart_loses_no_reply() {
+    search_with(&[Episode::RollingRestart]);
+}

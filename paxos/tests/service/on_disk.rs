@@ -1,0 +1,127 @@
+//! The journal as a hand-written machine, whose state outlasts its process.
+
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Mutex},
+    time::SystemTime,
+};
+
+use bytes::Bytes;
+use paxos::{
+    Chosen, MachineError, Persistent, Provenance, QueryError, Slot, SnapshotSource, StateMachine,
+    typed::{self, Dispatcher, Service, TypedStateMachine},
+};
+
+use crate::journal::{Command, Journal, Query};
+
+#[derive(Default)]
+pub(crate) struct Database {
+    applied: Slot,
+    state: Vec<u8>,
+    provenance: Option<Provenance>,
+}
+
+pub(crate) struct OnDisk<const RELEASE: u32> {
+    journal: Journal<RELEASE>,
+    database: Arc<Mutex<Database>>,
+}
+
+impl<const RELEASE: u32> OnDisk<RELEASE> {
+    pub(crate) fn open(shard: u32, database: Arc<Mutex<Database>>) -> Self {
+        let stored = database.lock().unwrap().state.clone();
+        let journal =
+            if stored.is_empty() { Journal::new(shard) } else { ciborium::from_reader(&*stored).unwrap() };
+        Self { journal, database }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&self.journal, &mut bytes).unwrap();
+        bytes
+    }
+
+    fn commit(&self, upto: Slot) {
+        let mut database = self.database.lock().unwrap();
+        database.applied = upto;
+        database.state = self.encode();
+    }
+}
+
+impl<const RELEASE: u32> Service for OnDisk<RELEASE> {
+    type Command = Command;
+    type Reply = u64;
+    type Query = Query;
+    type Answer = u64;
+
+    const VERSION: u32 = RELEASE;
+    const FEED_BYTES: usize = <Journal<RELEASE> as Service>::FEED_BYTES;
+
+    fn version_of(command: &Command) -> u32 {
+        <Journal<RELEASE> as Service>::version_of(command)
+    }
+
+    fn next_timer(&self) -> Result<Option<(SystemTime, Command)>, QueryError> {
+        Ok(self.journal.timer())
+    }
+}
+
+impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
+    fn applied(&self) -> Slot {
+        self.database.lock().unwrap().applied
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        for command in chosen.commands {
+            replies
+                .push(Dispatcher::<Self>::new().apply(command, |command| Ok(self.journal.apply(command)))?);
+        }
+        self.commit(chosen.upto);
+        Ok(())
+    }
+
+    fn query(&self, query: Bytes) -> Bytes {
+        Dispatcher::<Self>::query(&query, |query| Ok::<_, Infallible>(self.journal.query(query))).unwrap()
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(Frozen(self.encode())))
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        self.journal = ciborium::from_reader(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.commit(upto);
+        Ok(())
+    }
+
+    fn digest(&self) -> Option<u64> {
+        typed::digest(&self.journal)
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        Some(self)
+    }
+}
+
+impl<const RELEASE: u32> Persistent for OnDisk<RELEASE> {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.database.lock().unwrap().provenance
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.database.lock().unwrap().provenance = Some(provenance);
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(Frozen(Vec::new())))
+    }
+}
+
+struct Frozen(Vec<u8>);
+
+impl SnapshotSource for Frozen {
+    fn write_to(self: Box<Self>, to: &mut dyn io::Write) -> io::Result<()> {
+        to.write_all(&self.0)
+    }
+}
