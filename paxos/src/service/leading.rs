@@ -53,7 +53,23 @@ const SKIP_DELAY: Duration = Duration::from_mins(10);
 
 /// Returns when the group has stopped.
 pub(super) async fn run(gate: Gate) {
-    gate.group.clone().while_leader(move |_| Term::new(gate.clone()).run()).await;
+    tokio::select! {
+        _ = gate.group.while_leader(|_| Term::new(gate.clone()).run()) => {}
+        () = alarm_without_leader(&gate) => {}
+    }
+}
+
+/// Only a leader runs the timer, so each replica that lacks one raises the alarm.
+async fn alarm_without_leader(gate: &Gate) {
+    let mut leader = gate.leader.clone();
+    while leader.wait_for(Option::is_none).await.is_ok() {
+        let mut term = Term::new(gate.clone());
+        while timeout(FAILURE_DELAY, leader.wait_for(Option::is_some)).await.is_err() {
+            if gate.is_active(1) && term.read(Slot::ZERO, FAILURE_DELAY).await.is_ok() {
+                term.fail_if_due("this node knows no leader");
+            }
+        }
+    }
 }
 
 /// Why the timer cannot run.
@@ -72,6 +88,7 @@ impl From<ReadError> for Obstacle {
     }
 }
 
+/// A period in which this node leads, or knows no leader.
 struct Term {
     gate: Gate,
     read_interval: Duration,

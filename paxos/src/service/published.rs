@@ -23,7 +23,7 @@ pub(super) struct Published {
     /// Wakes the timer's task after commands.
     pub(super) applied: Notify,
     pub(super) has_skipped_timer: AtomicBool,
-    /// Why the timer does not run, while this node leads.
+    /// Why the timer does not run.
     pub(super) timer_alarm: Mutex<Option<String>>,
     /// The members' versions, when they had last been unchanged for a while.
     pub(super) settled_versions: Mutex<Option<Versions>>,

@@ -166,7 +166,7 @@ impl<S: Service> Replica<S> {
         Ok(Timer::decode(answer).map(|timer| (timer.at_ms, timer.command)))
     }
 
-    /// Why the service's [timer](crate::typed::TypedStateMachine::timer) has not run for a while. Only the leader knows.
+    /// Why the service's [timer](crate::typed::TypedStateMachine::timer) has not run for a while. A follower does not know.
     pub fn timer_alarm(&self) -> Option<String> {
         lock(&self.gate.published.timer_alarm).clone()
     }

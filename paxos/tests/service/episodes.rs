@@ -333,7 +333,8 @@ async fn slow_disks(cluster: &Arc<Cluster>, shard: GroupId) {
         (caller.handle.query(&Query::Leases).await == Ok(0) || alarms(cluster, shard) > before).then_some(())
     };
     eventually("the lease expires or an alarm is raised", is_done).await;
-    renew(&caller).await;
+    // These disks are too slow for an election, so a call fails if the leader is lost.
+    let _ = caller.handle.call(&Command::Renew).await;
     eventually("the next lease expires or an alarm is raised", is_done).await;
 }
 

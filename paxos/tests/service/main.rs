@@ -10,7 +10,8 @@
 //! | `episodes` | the faults, each with the promise that must hold under it |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
-//! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds.
+//! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds, and a failure
+//! then shows the nodes' logs.
 
 mod clients;
 mod cluster;
@@ -37,6 +38,14 @@ fn run(seed: u64, episodes: Vec<Episode>) -> u64 {
     paxos::planted::plant_by_environment();
     let simulate = move || {
         fastrand::seed(seed);
+        let logger = || {
+            tracing_subscriber::fmt()
+                .with_timer(oracle::VirtualTime)
+                .with_ansi(false)
+                .with_test_writer()
+                .finish()
+        };
+        let _logging = search::given_seed().map(|_| tracing::subscriber::set_default(logger()));
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         #[cfg(tokio_unstable)]
         runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));

@@ -3,12 +3,13 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    fmt::Arguments,
+    fmt::{self, Arguments},
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
 };
 
 use paxos::service::{self, Error};
 use tokio::time::Instant;
+use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 
 use crate::journal::{CallId, Command};
 
@@ -31,6 +32,14 @@ thread_local! {
 /// A failed test shows these lines.
 pub(crate) fn note(event: Arguments<'_>) {
     println!("{:9.3} {event}", BEGAN.with(Instant::elapsed).as_secs_f64());
+}
+
+pub(crate) struct VirtualTime;
+
+impl FormatTime for VirtualTime {
+    fn format_time(&self, to: &mut Writer<'_>) -> fmt::Result {
+        write!(to, "{:9.3}", BEGAN.with(Instant::elapsed).as_secs_f64())
+    }
 }
 
 /// For code in which the node or tokio would catch a panic.

@@ -290,9 +290,10 @@ impl Dispatcher {
         let max_calls =
             (self.options.window - (self.next_sequence - acked)).min(MAX_BATCH_COMMANDS as u64) as usize;
         let waiting = self.queue.len();
+        let age = || self.flights.front().map_or(Duration::ZERO, |flight| flight.attempt.began.elapsed());
         // Filling every small gap in the window would fragment the batches.
-        let is_full =
-            max_calls < waiting.clamp(1, MAX_BATCH_COMMANDS) || self.bytes_in_flight >= self.pace.window;
+        let is_full = max_calls < waiting.clamp(1, MAX_BATCH_COMMANDS)
+            || !self.pace.has_space(self.bytes_in_flight, age);
         if is_full && !self.flights.is_empty() {
             return false;
         }
@@ -371,10 +372,13 @@ impl Dispatcher {
         }
         if answered > 0 {
             let limit = self.pace.queue_limit();
-            self.pace.on_answer(now, answered, flight.bytes_ahead + answered, took);
+            self.pace.on_latency(answered, flight.bytes_ahead + answered, took);
+            self.pace.on_answer(now, answered);
             if self.pace.queue_limit() != limit {
                 self.queue.set_limit(self.pace.queue_limit());
             }
+        } else if is_first_failure && took >= flight.attempt.timeout {
+            self.pace.on_latency(0, flight.bytes, took);
         }
         if !is_first_failure {
             return;

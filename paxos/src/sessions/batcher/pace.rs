@@ -16,6 +16,8 @@ pub(super) struct Pace {
     deadline: Duration,
     /// A batch is sent while less than this is in flight.
     pub(super) window: usize,
+    /// How long the last batch took.
+    latency: Duration,
     /// The node has refused a call of the current backlog.
     was_refused: bool,
     /// Present while calls wait for the window.
@@ -36,18 +38,32 @@ fn scaled(bytes: usize, took: Duration, time: Duration) -> usize {
 
 impl Pace {
     pub(super) const fn new(deadline: Duration) -> Self {
-        Self { deadline, window: INITIAL_WINDOW, was_refused: false, backlog: None }
+        Self { deadline, window: INITIAL_WINDOW, latency: Duration::ZERO, was_refused: false, backlog: None }
     }
 
-    /// A batch of `bytes` was answered after `took`. When it was sent, `load` was in flight, including itself.
-    pub(super) fn on_answer(&mut self, now: Instant, bytes: usize, load: usize, took: Duration) {
+    /// Whether a batch may follow `load`, whose oldest batch has this `age`. A node that is late gains nothing from more.
+    pub(super) fn has_space(&self, load: usize, age: impl FnOnce() -> Duration) -> bool {
+        load < self.window && (load < SMALL_WINDOW || age() <= self.deadline / 100 + 2 * self.latency)
+    }
+
+    /// A batch of `bytes` was answered or has timed out after `took`. When it was sent, `load` was in flight, including itself.
+    pub(super) fn on_latency(&mut self, bytes: usize, load: usize, took: Duration) {
         let target = self.deadline / 10;
         let sustainable =
             scaled(load, took, target).max(scaled(load, took, self.deadline / 2).min(SMALL_WINDOW));
         let most = if self.was_refused { self.window + bytes / 8 } else { MAX_WINDOW };
-        let least = if took > target { 1 } else { self.window };
+        // A quick answer to a small load is no evidence against a large window.
+        let least = match took {
+            _ if took > target => 1,
+            _ if took > target / 10 => self.window.min(INITIAL_WINDOW),
+            _ => self.window,
+        };
         self.window = sustainable.min(most).max(least).min(MAX_WINDOW);
+        self.latency = took;
+    }
 
+    pub(super) fn on_answer(&mut self, now: Instant, bytes: usize) {
+        let target = self.deadline / 10;
         let Some(backlog) = &mut self.backlog else {
             self.backlog = Some(Backlog { since: now, answered: 0, capacities: [None; 2] });
             return;
