@@ -22,7 +22,8 @@ use crate::{error::ReadError, host::unwind::lock, planted};
 const MAX_RUNNING: u32 = 32;
 /// Fewer queries run at a time if they take longer than this together.
 const TARGET_LATENCY: Duration = Duration::from_millis(20);
-const MAX_QUEUE_TIME: Duration = Duration::from_secs(10);
+/// Shorter than the deadline of a remote handle, which would take this node for dead.
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(8);
 
 /// A read whose callers share its results. They must keep polling, because they wait for each other.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::{boxed::Box, future::ready, sync::Mutex, time::Duration, vec::Vec};
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    format::{STAMP_BYTES, stamp_in},
+    format::{STAMP_BYTES, stamp, stamp_in},
     gate::Gate,
 };
 use crate::{
@@ -49,9 +49,9 @@ impl Batch<'_> {
                 _ => Err(ProposeError::Invalid("the command belongs to no session".into())),
             };
         };
-        // A cancellation.
+        // A cancellation needs no clock, but the archive expects a stamp on every call.
         if payload.is_empty() {
-            return Ok(command.clone());
+            return Ok(if self.active_version == 0 { command.clone() } else { stamp(0, 0, command) });
         }
         if let Some((earlier, error)) = self.refused {
             if earlier.session == call.session && (call.acked..call.sequence).contains(&earlier.sequence) {

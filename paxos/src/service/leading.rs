@@ -48,6 +48,8 @@ const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Shorter failures are expected, as while a migration creates the timer's table.
 const ALARM_DELAY: Duration = Duration::from_secs(10);
 const ALARM_INTERVAL: Duration = Duration::from_mins(1);
+/// The previous leader may have handed over in order to be upgraded.
+const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 /// Lets the operator remove the cause, since the same command is still due.
 const SKIP_DELAY: Duration = Duration::from_mins(10);
 
@@ -91,6 +93,7 @@ impl From<ReadError> for Obstacle {
 /// A period in which this node leads, or knows no leader.
 struct Term {
     gate: Gate,
+    began: Instant,
     read_interval: Duration,
     /// The time of the timer that was read last.
     due_ms: Option<u64>,
@@ -113,6 +116,7 @@ impl Term {
             // Otherwise the first raise records the beginning.
             has_outage: gate.is_active(1),
             gate,
+            began: Instant::now(),
             read_interval: IDLE_READ_INTERVAL,
             due_ms: None,
             clock_ms: None,
@@ -153,11 +157,15 @@ impl Term {
             return Ok(());
         };
         self.read_interval = READ_INTERVAL;
+        // A stall may have followed the command that has set the timer.
+        self.clock_ms.get_or_insert_with(|| self.gate.published.state().time_ms);
         if !self.wait_until(timer.at_ms).await? {
             return Ok(());
         }
         if let Err(obstacle) = self.check_version(&timer) {
-            self.hand_over_to_older_voter().await;
+            if self.began.elapsed() >= HANDOVER_DELAY {
+                self.hand_over_to_older_voter().await;
+            }
             return Err(obstacle);
         }
         if self.gate.published.has_skipped_timer.swap(false, Relaxed) {
@@ -169,7 +177,7 @@ impl Term {
         if self.last_commit.is_none_or(|(at, _)| at.elapsed() > MAX_STALL)
             && !planted::is("timer_trusts_idle_log")
         {
-            self.commit(no_op()).await?;
+            self.commit(self.no_op()).await?;
         }
         self.fire().await
     }
@@ -276,7 +284,7 @@ impl Term {
             group.hold_commands(Duration::ZERO).await;
             return due.map(|_| self.hold = MIN_HOLD);
         };
-        let substitute = if planted::is("timer_runs_twice") { command.clone() } else { no_op() };
+        let substitute = if planted::is("timer_runs_twice") { command.clone() } else { self.no_op() };
         if !group.append(Append { after, command, substitute }).await {
             return Err(missed());
         }
@@ -319,6 +327,11 @@ impl Term {
         Ok(Some((timer, entry)))
     }
 
+    /// No session has this id. The archive recognizes a session's command by its plausible time.
+    fn no_op(&self) -> Bytes {
+        Command::Close { session: SessionId(0), stamp_ms: self.clock_ms.unwrap_or_default() }.encode()
+    }
+
     fn fail_if_due(&mut self, why: &str) {
         if self.due_ms.is_some_and(|due_ms| due_ms <= self.gate.query_clock()()) {
             self.fail(why);
@@ -351,9 +364,4 @@ impl Drop for Term {
     fn drop(&mut self) {
         self.end_alarm();
     }
-}
-
-/// No session has this id.
-fn no_op() -> Bytes {
-    Command::Close { session: SessionId(0), stamp_ms: 0 }.encode()
 }

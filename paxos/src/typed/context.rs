@@ -133,8 +133,8 @@ pub fn now() -> SystemTime {
 /// The time since which the group has been available without interruption. Nobody may have been able to renew a lease
 /// before it, so count a lease from this time if it is later than the last renewal.
 ///
-/// Every change of the leader counts as an interruption, as do an upgrade and a restore. So does a stall of the leader or
-/// its log for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
+/// Every change of the leader counts as an interruption, as do an upgrade and a restore. So does a stall of the leader
+/// for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
 ///
 /// # Panics
 ///

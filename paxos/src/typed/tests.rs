@@ -291,6 +291,48 @@ fn a_snapshot_holds_one_copy_at_a_time_and_a_digest_is_computed_from_one() {
 }
 
 #[test]
+fn is_same_counts_although_it_asks_a_part_that_keeps_the_default() {
+    #[derive(Clone, Serialize, serde::Deserialize)]
+    struct Whole<const IS_PART: bool> {
+        #[serde(skip)]
+        forgotten: bool,
+    }
+
+    impl TypedStateMachine for Whole<true> {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn query(&self, (): ()) {}
+    }
+
+    impl TypedStateMachine for Whole<false> {
+        type Command = ();
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn query(&self, (): ()) {}
+
+        fn is_same(&self, read_back: &Self) -> bool {
+            let part = Whole::<true> { forgotten: false };
+            part.is_same(&part) && self.forgotten == read_back.forgotten
+        }
+    }
+
+    for (initial, later) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut machine = Typed::new(Whole::<false> { forgotten: initial }).profiled();
+        machine.state.forgotten = later;
+        assert_eq!(machine.snapshot().unwrap().write_to(&mut Vec::new()).is_err(), later);
+    }
+}
+
+#[test]
 fn replies_of_any_size_have_the_encoding_of_their_outcome() {
     for length in 0..300 {
         let outcome = Outcome::Ok(std::vec!["x".repeat(length); 2]);

@@ -242,11 +242,11 @@ async fn overload(cluster: &Arc<Cluster>, shard: GroupId, factor: u32) {
     const BYTES: u32 = 2_000;
     /// What the log adds to a command.
     const OVERHEAD: u32 = 100;
-    const MEASURED_SECONDS: u32 = 15;
+    const MEASURED_SECONDS: u32 = 20;
 
-    let capacity = fastrand::u32(2..8) * 10;
+    let capacity = fastrand::u32(1..8) * 10;
     let mut callers = Vec::new();
-    for _ in 0..fastrand::u8(1..4) {
+    for _ in 0..fastrand::u8(1..6) {
         callers.push(cluster.any_caller(shard).await);
     }
     cluster.set_disks(Speed::PerByte(SECOND / capacity / (BYTES + OVERHEAD)));
@@ -262,7 +262,7 @@ async fn overload(cluster: &Arc<Cluster>, shard: GroupId, factor: u32) {
         }
         calls
     };
-    let _before = offer(15).await;
+    let _before = offer(25).await;
     let measured = offer(MEASURED_SECONDS).await;
     let _after = offer(5).await;
     let (answered, refused): (Vec<_>, Vec<_>) =

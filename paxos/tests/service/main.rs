@@ -6,7 +6,7 @@
 //! | `journal`, `on_disk` | two releases of a service, in memory and as a hand-written machine |
 //! | `hardware`, `cluster` | disks, links and nodes |
 //! | `clients` | calls, watches and feeds, which are dropped and interrupted at random |
-//! | `oracle` | what the replicas have executed, and what the callers were told |
+//! | `oracle` | what the replicas have executed, and what the calls have returned |
 //! | `episodes` | the faults, each with the promise that must hold under it |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can

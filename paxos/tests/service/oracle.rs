@@ -1,4 +1,4 @@
-//! Compares what the replicas execute with each other, and with what the callers are told.
+//! Compares what the replicas execute with each other, and with what the calls return.
 
 use std::{
     cell::{Cell, RefCell},

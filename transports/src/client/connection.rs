@@ -247,7 +247,8 @@ impl Connection {
 
     /// Directs new requests to another node. Requests in flight continue.
     pub(super) fn abandon(&self, why: String) {
-        self.failure.send_replace(Some(why));
+        // A later reason would only quote the first.
+        self.failure.send_modify(|failure| _ = failure.get_or_insert(why));
     }
 
     pub(super) fn is_usable(&self) -> bool {

@@ -162,10 +162,13 @@ impl Endpoint for Client {
     async fn watch(&self, query: Bytes, after: Option<Cursor>) -> Result<(Bytes, Cursor), service::Error> {
         let query = &query;
         let attempt = |connection: Arc<Connection>| async move {
-            if connection.takes_watches {
-                connection.watch(query.clone(), after).await.map(Some)
-            } else {
-                Ok(None)
+            if !connection.takes_watches {
+                return Ok(None);
+            }
+            match connection.watch(query.clone(), after).await {
+                // The watch has waited for most of the deadline, so a retry could only time out.
+                Err(failure @ Failure::Overloaded { .. }) => Ok(Some(Err(ReadError::from(failure)))),
+                outcome => outcome.map(|answer| Some(Ok(answer))),
             }
         };
         let answer = if after.is_some() {
@@ -174,7 +177,7 @@ impl Endpoint for Client {
             self.read(attempt).await?
         };
         match answer {
-            Some(answer) => Ok(answer),
+            Some(answer) => Ok(answer?),
             None => Cursor::poll(self, query.clone(), after).await,
         }
     }
@@ -230,7 +233,11 @@ impl Link for Routed {
             if let Some(failure) =
                 outcomes.iter().filter_map(|it| it.as_ref().err()).find(|it| it.calls_for_failover())
             {
-                connection.abandon(ProposeError::from(failure.clone()).to_string());
+                // The reason appears in the errors of other calls, which were never sent.
+                connection.abandon(match failure {
+                    Failure::Unknown => "it has not answered in time".into(),
+                    failure => ProposeError::from(failure.clone()).to_string(),
+                });
             }
             outcomes.into_iter().map(|outcome| Ok(outcome?)).collect()
         })

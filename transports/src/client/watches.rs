@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -119,6 +120,10 @@ impl Served {
                     }
                     Ok((answer, cursor)) => Ok((ByteBuf::from(answer), cursor)),
                     Err(Error::Rejected(why)) => Err(Failure::Rejected(why)),
+                    // `Error` keeps only the text. Overload is no reason to try another node.
+                    Err(Error::Unavailable(why)) if why.starts_with("overloaded") => {
+                        Err(Failure::Overloaded { retry_after: Duration::from_secs(1) })
+                    }
                     Err(Error::Unavailable(why)) => Err(Failure::Stopped(why)),
                     Err(_) => Err(Failure::Unknown),
                 };

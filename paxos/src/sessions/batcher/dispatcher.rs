@@ -34,6 +34,8 @@ const MAX_BATCH_BYTES: usize = (64 << 10) + MAX_BATCH_COMMANDS * CALL_BYTES;
 /// A batch has the deadline of its first call, which costs the others at most this fraction of their time.
 const DEADLINE_DIVISOR: u32 = 100;
 
+const INACTIVE: &str = "the command needs a version that is not active yet; retry once all nodes run it";
+
 pub(super) struct Dispatcher {
     queue: Arc<Queue>,
     options: ClientOptions,
@@ -137,7 +139,7 @@ impl Dispatcher {
             match (connect(self.options.attempt.min(deadline - now)).await, self.session) {
                 (Err(error), _) => self.fail(error),
                 (Ok(link), Some(session)) if !self.unsettled.is_empty() => {
-                    self.settle(&*link, session, deadline).await;
+                    self.settle(&*link, session).await;
                 }
                 (Ok(link), _) if is_close => self.close(&*link, deadline).await,
                 (Ok(link), Some(session)) => self.stream(&*link, session).await,
@@ -167,7 +169,7 @@ impl Dispatcher {
     fn give_up(&self, Sent { call, status, .. }: Sent) {
         match status {
             Status::NotExecuted => call.refuse(self.obstacle()),
-            Status::Deferred => call.refuse(ProposeError::Invalid("the command needs a version of the service that is not active yet; try again once all nodes run it".into())),
+            Status::Deferred => call.refuse(ProposeError::Invalid(INACTIVE.into())),
             Status::InDoubt | Status::MaybeCancelled => call.answer(Err(SessionError::Unknown)),
         }
     }
@@ -179,6 +181,9 @@ impl Dispatcher {
             .unsettled
             .pop_front_if(|sent| now >= sent.call.began + deadline || sent.call.reply.is_closed())
         {
+            if sent.status.is_in_doubt() && !sent.call.reply.is_closed() {
+                self.pace.on_missed_deadline();
+            }
             self.give_up(sent);
         }
         let max_wait = self.pace.max_wait();
@@ -290,7 +295,7 @@ impl Dispatcher {
         let max_calls =
             (self.options.window - (self.next_sequence - acked)).min(MAX_BATCH_COMMANDS as u64) as usize;
         let waiting = self.queue.len();
-        let age = || self.flights.front().map_or(Duration::ZERO, |flight| flight.attempt.began.elapsed());
+        let age = self.flights.front().map_or(Duration::ZERO, |flight| flight.attempt.began.elapsed());
         // Filling every small gap in the window would fragment the batches.
         let is_full = max_calls < waiting.clamp(1, MAX_BATCH_COMMANDS)
             || !self.pace.has_space(self.bytes_in_flight, age);
@@ -398,7 +403,7 @@ impl Dispatcher {
     }
 
     /// One attempt to learn the fate of the calls that are in doubt.
-    async fn settle(&mut self, link: &dyn Link, session: SessionId, deadline: Instant) {
+    async fn settle(&mut self, link: &dyn Link, session: SessionId) {
         let is_cancelling = link.keeps_order();
         let in_doubt = self.unsettled.iter().filter(|sent| sent.status.is_in_doubt());
         let Some(acked) = in_doubt.clone().next().map(|sent| sent.sequence) else { return };
@@ -407,15 +412,26 @@ impl Dispatcher {
             acked,
             in_doubt.map(|sent| (sent.sequence, if is_cancelling { &[] } else { sent.call.payload() })),
         );
-        let mut attempt = self.attempt(link, commands, deadline);
-        let outcomes = attempt.outcomes().await;
+        // The first call's deadline would send all the others again whenever one expires.
+        let mut attempt = self.attempt(link, commands, Instant::now() + self.options.deadline);
+        let outcomes = loop {
+            let Some(expiry) = self.unsettled.front().map(|sent| sent.call.began + self.options.deadline)
+            else {
+                return;
+            };
+            match timeout_at(expiry, attempt.outcomes()).await {
+                Ok(outcomes) => break outcomes,
+                Err(_) => self.expire(Instant::now()),
+            }
+        };
         if let Some(error) = retried_error(&outcomes) {
             self.note_duration(attempt.began.elapsed());
             self.fail(error);
         } else {
             self.failure = None;
         }
-        let mut outcomes = outcomes.into_iter();
+        let expired = outcomes.len() - self.unsettled.iter().filter(|sent| sent.status.is_in_doubt()).count();
+        let mut outcomes = outcomes.into_iter().skip(expired);
         for sent in mem::take(&mut self.unsettled) {
             if sent.status.is_in_doubt() {
                 self.resolve(link, sent, outcomes.next().unwrap_or(Err(ProposeError::Unknown)));

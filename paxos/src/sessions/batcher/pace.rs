@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-const INITIAL_WINDOW: usize = 64 << 10;
+/// The commands may be slow. If they are not, the first answer opens the window.
+const INITIAL_WINDOW: usize = 4 << 10;
+/// What a distant node keeps under a light load.
+const MEDIUM_WINDOW: usize = 64 << 10;
 const MAX_WINDOW: usize = 32 << 20;
 /// A slow disk or link has a high latency under any load, and a smaller window would only waste its capacity.
 const SMALL_WINDOW: usize = 16 << 10;
@@ -20,6 +23,8 @@ pub(super) struct Pace {
     latency: Duration,
     /// The node has refused a call of the current backlog.
     was_refused: bool,
+    /// A call of the current backlog has missed its deadline in flight.
+    was_late: bool,
     /// Present while calls wait for the window.
     backlog: Option<Backlog>,
 }
@@ -38,24 +43,31 @@ fn scaled(bytes: usize, took: Duration, time: Duration) -> usize {
 
 impl Pace {
     pub(super) const fn new(deadline: Duration) -> Self {
-        Self { deadline, window: INITIAL_WINDOW, latency: Duration::ZERO, was_refused: false, backlog: None }
+        Self {
+            deadline,
+            window: INITIAL_WINDOW,
+            latency: Duration::ZERO,
+            was_refused: false,
+            was_late: false,
+            backlog: None,
+        }
     }
 
     /// Whether a batch may follow `load`, whose oldest batch has this `age`. A node that is late gains nothing from more.
-    pub(super) fn has_space(&self, load: usize, age: impl FnOnce() -> Duration) -> bool {
-        load < self.window && (load < SMALL_WINDOW || age() <= self.deadline / 100 + 2 * self.latency)
+    pub(super) fn has_space(&self, load: usize, age: Duration) -> bool {
+        let is_on_time = age <= self.deadline / 100 + 2 * self.latency;
+        load < self.window && age <= self.deadline / 10 && (is_on_time || load < SMALL_WINDOW)
     }
 
     /// A batch of `bytes` was answered or has timed out after `took`. When it was sent, `load` was in flight, including itself.
     pub(super) fn on_latency(&mut self, bytes: usize, load: usize, took: Duration) {
         let target = self.deadline / 10;
-        let sustainable =
-            scaled(load, took, target).max(scaled(load, took, self.deadline / 2).min(SMALL_WINDOW));
+        let sustainable = scaled(load, took, target).max(scaled(load, took, 3 * target).min(SMALL_WINDOW));
         let most = if self.was_refused { self.window + bytes / 8 } else { MAX_WINDOW };
         // A quick answer to a small load is no evidence against a large window.
         let least = match took {
             _ if took > target => 1,
-            _ if took > target / 10 => self.window.min(INITIAL_WINDOW),
+            _ if took > target / 10 => self.window.min(MEDIUM_WINDOW),
             _ => self.window,
         };
         self.window = sustainable.min(most).max(least).min(MAX_WINDOW);
@@ -82,9 +94,14 @@ impl Pace {
         self.was_refused = true;
     }
 
+    pub(super) const fn on_missed_deadline(&mut self) {
+        self.was_late = true;
+    }
+
     /// Every call has been sent, and the window has space for more.
     pub(super) const fn on_caught_up(&mut self) {
         self.was_refused = false;
+        self.was_late = false;
         self.backlog = None;
     }
 
@@ -96,6 +113,9 @@ impl Pace {
 
     /// How long a call may wait before it is sent. Under overload, it needs the rest of its time for the answer.
     pub(super) fn max_wait(&self) -> Duration {
-        if self.was_refused || self.queue_limit().is_some() { self.deadline * 3 / 5 } else { self.deadline }
+        if !self.was_refused && !self.was_late && self.queue_limit().is_none() {
+            return self.deadline;
+        }
+        self.deadline.saturating_sub((2 * self.latency).clamp(self.deadline / 5, self.deadline * 3 / 5))
     }
 }

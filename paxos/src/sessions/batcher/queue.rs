@@ -109,12 +109,14 @@ impl Queue {
         lock(&self.state).calls.len()
     }
 
-    /// Refuses the calls that have more than `limit` bytes ahead of them, now and from now on.
+    /// Refuses new calls that would have more than `limit` bytes ahead of them. Those that already wait may be a burst that
+    /// has ended, so they may have twice as much.
     pub(super) fn set_limit(&self, limit: Option<usize>) {
         let state = &mut *lock(&self.state);
         state.limit = limit.map(|limit| limit.min(MAX_QUEUED_BYTES));
-        while let Some(call) =
-            state.calls.pop_back_if(|call| limit.is_some_and(|limit| state.bytes - call.bytes() > limit))
+        while let Some(call) = state
+            .calls
+            .pop_back_if(|call| limit.is_some_and(|limit| (state.bytes - call.bytes()) / 2 > limit))
         {
             state.bytes -= call.bytes();
             call.refuse(OVERLOADED);

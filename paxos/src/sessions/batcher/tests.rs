@@ -147,7 +147,7 @@ async fn calls_beyond_the_window_are_batched_and_answered_in_their_order() {
     for (number, call) in (0..).zip(calls) {
         let (outcome, took) = call.await.unwrap();
         assert_eq!(outcome, Ok(number));
-        assert!(took <= ROUND_TRIP * (number / 512 + 3), "call {number} took {took:?}");
+        assert!(took <= ROUND_TRIP * (number / 512 + 4), "call {number} took {took:?}");
     }
     assert!(node.lock().unwrap().batches <= 50);
 }

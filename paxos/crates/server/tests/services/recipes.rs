@@ -202,7 +202,7 @@ async fn a_timer_is_added_with_a_new_command() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_that_is_added_with_an_old_command_is_found() {
+async fn an_old_node_executes_the_old_command_of_a_new_timer() {
     release! {
         version 2, new None,
         state { items: Vec<u64> }
@@ -212,10 +212,18 @@ async fn a_timer_that_is_added_with_an_old_command_is_found() {
             (!self.items.contains(&0)).then_some((SystemTime::UNIX_EPOCH, Command::Push { item: 0 }))
         }
     }
-    assert_fails(
-        upgrade::<State>(vec![Command::Push { item: 1 }]).await,
-        "a timer that this release of the service lacks",
-    );
+    assert_eq!(upgrade::<State>(vec![Command::Push { item: 1 }]).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_shows_only_at_the_start_of_the_log_is_found() {
+    release! {
+        version 2, new None,
+        state { items: Vec<u64> }
+        commands { Push { item: u64 } }
+        apply(state) { Command::Push { item } => state.items.push(item + u64::from(state.items.is_empty())) }
+    }
+    assert_fails(upgrade::<State>(vec![Command::Push { item: 1 }]).await, "replays the old log");
 }
 
 /// A lease that ends by its timer or with its token, and then counts `STEP`.
