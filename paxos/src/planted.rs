@@ -97,7 +97,7 @@ mod switch {
         "replicas_ask_their_timer",
         "timer_does_not_hold_commands",
         "timer_trusts_idle_log",
-        "overtaken_call_is_retried",
+        "retry_loses_its_place",
         "call_in_doubt_is_not_cancelled",
         "invalid_call_blocks_batch",
         "overload_is_queued",

@@ -161,7 +161,7 @@ impl Dispatcher {
     fn obstacle(&self) -> ProposeError {
         match &self.failure {
             Some((error, _)) if error.is_definite() => error.clone(),
-            None if self.pace.queue_limit().is_some() => OVERLOADED,
+            None if self.pace.is_overloaded() => OVERLOADED,
             _ => ProposeError::Expired,
         }
     }
@@ -303,7 +303,7 @@ impl Dispatcher {
             return false;
         }
         if waiting == 0 {
-            if self.failure.is_none() {
+            if self.failure.is_none() && self.pace.is_quick() {
                 self.caught_up();
             }
             return false;
@@ -494,11 +494,11 @@ impl Dispatcher {
             return;
         }
         while let Some(sent) = self.unsettled.pop_back() {
-            let is_overtaken =
-                sent.sequence < self.last_executed && !planted::is("overtaken_call_is_retried");
-            if is_overtaken || sent.status.is_in_doubt() {
+            if sent.sequence < self.last_executed || sent.status.is_in_doubt() {
                 self.last_executed = self.last_executed.max(sent.sequence);
                 self.give_up(sent);
+            } else if planted::is("retry_loses_its_place") {
+                self.queue.push(sent.call);
             } else {
                 self.queue.push_front(sent.call);
             }

@@ -62,7 +62,8 @@ impl Pace {
     /// A batch of `bytes` was answered or has timed out after `took`. When it was sent, `load` was in flight, including itself.
     pub(super) fn on_latency(&mut self, bytes: usize, load: usize, took: Duration) {
         let target = self.deadline / 10;
-        let sustainable = scaled(load, took, target).max(scaled(load, took, 3 * target).min(SMALL_WINDOW));
+        let sustainable =
+            scaled(load, took, target).max(scaled(load, took, target * 5 / 2).min(SMALL_WINDOW));
         let most = if self.was_refused { self.window + bytes / 8 } else { MAX_WINDOW };
         // A quick answer to a small load is no evidence against a large window.
         let least = match took {
@@ -111,9 +112,18 @@ impl Pace {
         Some(earlier?.max(later?)).filter(|_| !crate::planted::is("overload_is_queued"))
     }
 
+    /// Otherwise the queue may be empty only because its calls were refused.
+    pub(super) fn is_quick(&self) -> bool {
+        self.latency <= self.deadline / 10
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.was_refused || self.was_late || self.queue_limit().is_some()
+    }
+
     /// How long a call may wait before it is sent. Under overload, it needs the rest of its time for the answer.
     pub(super) fn max_wait(&self) -> Duration {
-        if !self.was_refused && !self.was_late && self.queue_limit().is_none() {
+        if !self.is_overloaded() {
             return self.deadline;
         }
         self.deadline.saturating_sub((2 * self.latency).clamp(self.deadline / 5, self.deadline * 3 / 5))
