@@ -155,7 +155,7 @@ async fn a_command_of_a_newer_version_halts_the_group_with_the_reason() {
     assert_eq!(typed.propose(&5).await, Ok(5), "a command that no version can decode changes nothing");
     group.propose(encode_command(&String::from("times 3")).unwrap()).await.unwrap_err();
     let why = group.halted().unwrap();
-    assert!(why.contains("this version of the service cannot read") && why.contains("skip_slots"), "{why}");
+    assert!(why.contains("this version of the service cannot read") && why.contains("Group::skip"), "{why}");
 }
 
 #[tokio::test(start_paused = true)]
