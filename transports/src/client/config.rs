@@ -105,6 +105,7 @@ pub struct ServerConfig {
     /// A client stays with the cluster that it reaches first, because its session means nothing in another.
     pub aliases: Vec<ClusterId>,
     pub(super) tls: Option<MutualTls>,
+    pub(super) max_watch_bytes: usize,
 }
 
 impl Default for ServerConfig {
@@ -115,6 +116,7 @@ impl Default for ServerConfig {
             max_response_bytes: 16 << 20,
             max_requests_in_flight: 256,
             aliases: Vec::new(),
+            max_watch_bytes: super::protocol::MAX_WATCH_BYTES,
             tls: None,
         }
     }

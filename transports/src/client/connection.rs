@@ -52,6 +52,7 @@ pub(super) struct Connection {
     pub(super) node: NodeId,
     pub(super) view: watch::Receiver<View>,
     max_request_bytes: usize,
+    max_watch_bytes: usize,
     /// 0 if the node takes no batches.
     max_batch_commands: usize,
     pub(super) keeps_order: bool,
@@ -92,12 +93,14 @@ struct Outbox {
 }
 
 impl Outbox {
-    async fn send(&self, unsent: Unsent) {
+    async fn send(&self, mut unsent: Unsent) {
         let slots = self.slots.clone().acquire_many_owned(unsent.count.div_ceil(COMMANDS_PER_REQUEST) as u32);
         tokio::select! {
             biased;
             Ok(slots) = slots => self.queue.send((unsent, slots)).await.unwrap_or_else(|returned| returned.0.0.fail()),
             () = self.queue.closed() => unsent.fail(),
+            // Otherwise a node that answers nothing would keep an abandoned connection open.
+            () = unsent.responder.closed() => {}
         }
     }
 
@@ -150,6 +153,7 @@ impl Connection {
             node,
             view,
             max_request_bytes: welcome.max_request_bytes,
+            max_watch_bytes: if config.pipes.is_some() { usize::MAX } else { MAX_WATCH_BYTES },
             max_batch_commands: if welcome.takes_batches {
                 slots.saturating_mul(COMMANDS_PER_REQUEST)
             } else {
@@ -178,7 +182,7 @@ impl Connection {
         query: Bytes,
         after: Option<Cursor>,
     ) -> Result<(Bytes, Cursor), Failure> {
-        let max = self.max_request_bytes.min(MAX_WATCH_BYTES);
+        let max = self.max_request_bytes.min(self.max_watch_bytes);
         if query.len() > max {
             return Err(Failure::TooLarge { bytes: query.len(), max });
         }

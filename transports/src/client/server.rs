@@ -128,7 +128,9 @@ impl Server {
 
     /// A server without a port; see [`ClientConfig::with_pipes`](super::ClientConfig::with_pipes).
     #[doc(hidden)]
-    pub fn for_pipes(config: ServerConfig) -> Result<Self, String> {
+    pub fn for_pipes(mut config: ServerConfig) -> Result<Self, String> {
+        // Pipes also stand in for local handles.
+        config.max_watch_bytes = config.max_request_bytes;
         Self::new(config, None)
     }
 
@@ -332,7 +334,12 @@ impl Service {
         let acquire = |count| slots.clone().acquire_many_owned(count).map(|it| it.map_err(io::Error::other));
         let propose = (self.proposer)();
         let mut running = JoinSet::new();
-        let mut watches = Served::new(self.endpoint.clone(), max_response_bytes, max_requests_in_flight);
+        let mut watches = Served::new(
+            self.endpoint.clone(),
+            config.max_watch_bytes,
+            max_response_bytes,
+            max_requests_in_flight,
+        );
         loop {
             let mut slot = acquire(1).await?;
             let (id, operation, payloads) = match reader.receive(max_request_bytes).await? {

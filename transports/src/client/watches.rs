@@ -80,6 +80,7 @@ const MAX_SERVED: usize = 1 << 18;
 /// The node's side. Dropping it ends the watches.
 pub(super) struct Served {
     endpoint: Option<Arc<dyn Endpoint>>,
+    max_query_bytes: usize,
     max_response_bytes: usize,
     /// Bounds the answers that the client has not read yet.
     unread: Arc<Semaphore>,
@@ -90,11 +91,19 @@ pub(super) struct Served {
 impl Served {
     pub(super) fn new(
         endpoint: Option<Arc<dyn Endpoint>>,
+        max_query_bytes: usize,
         max_response_bytes: usize,
         max_unread: usize,
     ) -> Self {
         let unread = Arc::new(Semaphore::new(max_unread));
-        Self { endpoint, max_response_bytes, unread, tasks: JoinSet::new(), running: BTreeMap::new() }
+        Self {
+            endpoint,
+            max_query_bytes,
+            max_response_bytes,
+            unread,
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+        }
     }
 
     /// `None` if the client has broken the protocol.
@@ -109,7 +118,7 @@ impl Served {
             let _ = ended.map(|id| self.running.remove(&id));
         }
         let is_within_limits =
-            query.len() <= MAX_WATCH_BYTES && self.tasks.len().max(self.running.len()) < MAX_SERVED;
+            query.len() <= self.max_query_bytes && self.tasks.len().max(self.running.len()) < MAX_SERVED;
         let endpoint = self.endpoint.clone().filter(|_| is_within_limits)?;
         let (unread, max) = (self.unread.clone(), self.max_response_bytes);
         let task = self.tasks.spawn(async move {

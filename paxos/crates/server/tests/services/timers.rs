@@ -289,3 +289,46 @@ fn a_sqlite_timer_runs_in_the_simulator() {
         assert_eq!(sim::run(seed, &options, &workload).failure, None);
     }
 }
+
+/// Its timer returns as many bytes as the last command has said. `version_of` panics at the empty command.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Faulty(Option<usize>);
+
+impl TypedStateMachine for Faulty {
+    type Command = String;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn version_of(command: &String) -> u32 {
+        assert!(!command.is_empty());
+        1
+    }
+
+    fn apply(&mut self, bytes: String) {
+        self.0 = bytes.parse().ok();
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn timer(&self) -> Option<(SystemTime, String)> {
+        Some((SystemTime::UNIX_EPOCH, "x".repeat(self.0?)))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_timer_whose_command_cannot_be_logged_raises_an_alarm_and_blocks_no_call() {
+    let cluster = Cluster::start(Faulty::default()).await;
+    assert!(matches!(cluster.handle().call(&String::new()).await, Err(service::Error::Rejected(_))));
+    let too_large = paxos::node::Config::default().replica.max_command_bytes;
+    for (bytes, why) in [(0, "panicked"), (too_large, "bytes")] {
+        cluster.handle().call(&bytes.to_string()).await.unwrap();
+        sleep(12 * SECOND).await;
+        let leader = cluster.replica(cluster.leader().await);
+        assert!(leader.timer_alarm().unwrap().contains(why));
+        cluster.handle().call(&"none".into()).await.unwrap();
+        sleep(2 * SECOND).await;
+        assert_eq!(leader.timer_alarm(), None);
+    }
+}

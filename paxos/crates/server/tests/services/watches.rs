@@ -237,3 +237,11 @@ async fn a_sharded_node_has_more_watches_than_requests_in_flight_and_ends_them_w
     node.shutdown().await;
     assert_eq!(waiting.join_all().await, [Err(Error::Unavailable("this node is shutting down".into()))]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_in_a_test_may_be_as_large_as_a_local_one() {
+    let (cluster, _) = start().await;
+    let key = "k".repeat(100_000);
+    put(&cluster.handle(), &key, 1).await;
+    assert_eq!(cluster.handle().watch(&key).next().await.unwrap().len(), 1);
+}
