@@ -302,3 +302,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} trimmed log entries before it could archive them"
           action: "`kvstore archive list` shows the gap. Raise --archive-log-bytes to bridge longer outages."
+      - alert: KvstoreClockWrong
+        expr: abs(paxos_clock_offset_seconds{job=~"kvstore.*"}) >= 0.5
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from the majority's"
+          action: "Synchronize it with NTP."
+      - alert: KvstoreClusterTimeOff
+        expr: abs(paxos_cluster_time_offset_seconds{job=~"kvstore.*"}) >= 0.5
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "Cluster time on {{ $labels.instance }} is {{ $value | humanizeDuration }} from the clocks of most nodes"
+          action: "Check the clocks of all nodes. If they are right, `kvstore status` says what follows."

@@ -279,3 +279,16 @@ tests:
             exp_annotations:
               summary: "a1 trimmed log entries before it could archive them"
               action: "`kvstore archive list` shows the gap. Raise --archive-log-bytes to bridge longer outages."
+
+  - name: one clock is behind, and cluster time is ahead
+    interval: 1m
+    input_series:
+      - { series: 'paxos_clock_offset_seconds{job="kvstore", instance="a1"}', values: "-5x5" }
+      - { series: 'paxos_clock_offset_seconds{job="kvstore", instance="a2"}', values: "0.1x5" }
+      - { series: 'paxos_cluster_time_offset_seconds{job="kvstore", instance="a2"}', values: "7200x5" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", instance!=""})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvstoreClockWrong", instance="a1"}', value: 1 }
+          - { labels: '{alertname="KvstoreClusterTimeOff", instance="a2"}', value: 1 }

@@ -103,6 +103,8 @@ extern crate alloc;
 extern crate std;
 
 pub mod address_book;
+#[cfg(feature = "runtime")]
+mod clock;
 pub mod core;
 #[cfg(feature = "std")]
 #[doc(hidden)]

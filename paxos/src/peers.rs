@@ -274,12 +274,10 @@ impl Peers {
         self.watched.iter().filter_map(announced).collect()
     }
 
-    /// Only the clocks of the [`announcements`](Self::announcements).
+    /// The round-trip time that `beat` completes, which bounds its own age.
     #[cfg(feature = "runtime")]
-    pub(crate) fn clocks(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
-        self.watched.iter().filter_map(move |(node, peer)| {
-            Some((*node, Duration::from_millis(peer.announced.as_ref()?.1.millis(now))))
-        })
+    pub(crate) fn round_trip(&self, beat: Beat, now: Time) -> Option<Duration> {
+        round_trip(beat, self.incarnation, now)
     }
 
     /// Bounds on each peer's wall clock at `now`, since the Unix epoch, for the peers with which a round trip

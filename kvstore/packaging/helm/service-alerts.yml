@@ -96,3 +96,17 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within two weeks"
           action: "Replace the files. The node reloads them by itself."
+      - alert: ServiceClockWrong
+        expr: abs(paxos_clock_offset_seconds{job="SERVICE"}) >= 0.5
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from the majority's"
+          action: "Synchronize it with NTP."
+      - alert: ServiceClusterTimeOff
+        expr: abs(paxos_cluster_time_offset_seconds{job="SERVICE"}) >= 0.5
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "Cluster time on {{ $labels.instance }} is {{ $value | humanizeDuration }} from the clocks of most nodes"
+          action: "Check the clocks of all nodes. If they are right, `status` says what follows."

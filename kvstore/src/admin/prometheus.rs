@@ -102,7 +102,7 @@ pub(crate) async fn expose(cluster: &Cluster, services: &Services, to: &mut Expo
         Kind::Gauge,
         "How far this machine's clock is ahead of the majority",
     );
-    to.value(&[], cluster.clock.ahead() as f64 / 1000.0);
+    to.value(&[], cluster.clock_skew() as f64 / 1000.0);
 
     let per_group = || totals.iter().copied();
     to.family("kvstore_keys", Kind::Gauge, "Keys in this node's replica of the group");

@@ -43,7 +43,7 @@ pub(crate) fn amend(cluster: &Cluster, services: &Services, listener: ListenerKi
         report.stopping = is_stopping(cluster, services);
         report.ready &= !report.stopping;
     }
-    report.alarms.extend(cluster.clock.alarm().into_iter().chain(services.auth.warning()));
+    report.alarms.extend(services.auth.warning());
     report.level = cluster.version.active().0;
     report.level_obstacle = cluster.version.blocker();
     report.resp = cluster.directory.own_addresses(listener).resp;

@@ -59,6 +59,7 @@ pub(crate) fn replay_states(
     }
     if groups.len() != shards.groups()
         || selection.omits_ttls
+        || selection.max_clock.is_some()
         || groups.iter().any(|(_, old)| old.version() < ClusterVersion::V5)
     {
         return through_backup(groups, cache, shards, selection, startup);

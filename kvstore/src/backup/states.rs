@@ -49,6 +49,8 @@ pub(crate) struct Selection {
     /// The only group whose keys are needed, in a sharded cluster.
     pub(crate) only: Option<usize>,
     pub(crate) omits_ttls: bool,
+    /// A later clock is set back to this time, together with all expiry times.
+    pub(crate) max_clock: Option<u64>,
 }
 
 /// Reads and verifies a whole backup, and distributes its keys over the groups of `shards`.
@@ -65,10 +67,11 @@ pub(crate) fn read_states_through(
 ) -> io::Result<Result<Vec<Store>, FileError>> {
     let groups = &backup.header().groups;
     let clock = groups.iter().map(|group| group.clock).max().unwrap_or_default();
+    let setback = selection.max_clock.map_or(0, |max| clock.saturating_sub(max));
     // Keys keep their revisions and may change groups, so every group starts at the highest revision.
     let revision = groups.iter().map(|group| group.revision).max().unwrap_or_default();
     let mut states: Vec<Store> =
-        (0..shards.groups()).map(|_| Store::for_restore(shards, clock, revision)).collect();
+        (0..shards.groups()).map(|_| Store::for_restore(shards, clock - setback, revision)).collect();
     if let Some(first) = states.first_mut() {
         first.restore_users(backup.header().users.clone());
         first.restore_settings(backup.settings().clone());
@@ -76,15 +79,17 @@ pub(crate) fn read_states_through(
     if let Some(cache) = cache {
         states.iter_mut().zip(0..).try_for_each(|(state, group)| state.spill_to(cache, group))?;
     }
-    read_records(backup, shards, selection, states)
+    read_records(backup, shards, selection, setback, states)
 }
 
 fn read_records(
     mut backup: Reader<impl Read>,
     shards: Shards,
-    Selection { only, omits_ttls }: Selection,
+    Selection { only, omits_ttls, .. }: Selection,
+    setback: u64,
     mut states: Vec<Store>,
 ) -> io::Result<Result<Vec<Store>, FileError>> {
+    let adjust = |time: u64| (!omits_ttls).then(|| time.saturating_sub(setback));
     loop {
         let record = match backup.record() {
             Ok(Some(record)) => record,
@@ -100,8 +105,10 @@ fn read_records(
         }
         let state = &mut states[group];
         let Record { kind, database, revision, deadline, key, value, is_more } = record;
-        let fields = (omits_ttls && kind == Kind::Hash).then(|| without_field_ttls(value)).flatten();
-        let (value, deadline) = (fields.as_deref().unwrap_or(value), deadline.filter(|_| !omits_ttls));
+        let fields = ((omits_ttls || setback > 0) && kind == Kind::Hash)
+            .then(|| with_field_ttls(value, adjust))
+            .flatten();
+        let (value, deadline) = (fields.as_deref().unwrap_or(value), deadline.and_then(adjust));
         let record = BackupRecord {
             kind,
             is_continuation: is_more,
@@ -124,13 +131,22 @@ pub(super) fn hidden_database(database: u8) -> io::Error {
     ))
 }
 
-/// The commands that build a hash, except for the expiry times. `None` if they are malformed.
-fn without_field_ttls(commands: &[u8]) -> Option<BytesMut> {
+/// The commands that build a hash, with other expiry times or without them. `None` if they are malformed.
+fn with_field_ttls(commands: &[u8], adjust: impl Fn(u64) -> Option<u64>) -> Option<BytesMut> {
     let (mut buffer, mut parser, mut kept) = (commands.to_vec(), Parser::new(Limits::NONE), BytesMut::new());
     parser.parse(&mut buffer).ok()?;
     for args in (0..parser.len()).map(|index| parser.command(index, &buffer)) {
-        if !is(args.get(0), "HPEXPIREAT") {
-            resp::write::command(&mut kept, &args.from(0).collect::<Vec<_>>());
+        let words: Vec<_> = args.from(0).collect();
+        match &words[..] {
+            [name, key, time, fields @ ..] if is(name, "HPEXPIREAT") => {
+                if let Some(time) = adjust(str::from_utf8(time).ok()?.parse().ok()?) {
+                    resp::write::command(
+                        &mut kept,
+                        &[&[name, key, time.to_string().as_bytes()], fields].concat(),
+                    );
+                }
+            }
+            words => resp::write::command(&mut kept, words),
         }
     }
     Some(kept)

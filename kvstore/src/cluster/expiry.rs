@@ -1,13 +1,12 @@
-//! Active expiry: the leader of a group proposes the removal of expired keys.
+//! Active expiry: the leader of a group proposes the removal of expired keys, and logs how far its clock is ahead.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvstore_engine::{ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header, op};
-use paxos::{NodeId, metrics::Counter};
+use paxos::{metrics::Counter, node::ClusterClock};
 
 use super::{
-    clock::ClusterClock,
     peers::Peers,
     replica::{LOCAL, Replica},
     replicas::Replicas,
@@ -15,9 +14,11 @@ use super::{
     writer::Proposal,
 };
 
-/// How often the clock is synchronized and groups are checked for expired keys.
+/// How often groups are checked for expired keys.
 const INTERVAL: Duration = Duration::from_millis(20);
 const GROUPS_PER_CHECK: usize = 16;
+/// A smaller lead of cluster time is not logged, nor a smaller change of it.
+const LEAD_TOLERANCE_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
@@ -26,15 +27,8 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    /// Keeps `clock` synchronized, and removes expired keys. Never returns.
-    pub(crate) async fn run(
-        &self,
-        own: NodeId,
-        replicas: &Replicas,
-        clock: &ClusterClock,
-        peers: &Peers,
-        version: &VersionGate,
-    ) {
+    /// Never returns.
+    pub(crate) async fn run(&self, replicas: &Replicas, peers: &Peers, version: &VersionGate) {
         let mut rotation = (0..replicas.groups()).cycle();
         let mut has_backlog = false;
         loop {
@@ -43,39 +37,45 @@ impl Expiry {
                 tokio::time::sleep(INTERVAL).await;
             }
             // Cluster version 1 has no TTLs.
-            if version.active() <= ClusterVersion::FIRST {
+            let Some(clock) = peers.clock().filter(|_| version.active() > ClusterVersion::FIRST) else {
                 continue;
-            }
-            // Followers stamp commands too, so they also consult the log while two clocks disagree.
-            let needs_log = clock.needs_log();
-            let checked = rotation
-                .by_ref()
-                .take(replicas.groups().min(GROUPS_PER_CHECK))
-                .filter_map(|group| replicas.get(group));
-            let checked: Vec<_> = checked.filter(|replica| needs_log || replica.is_leader()).collect();
-            let times = checked.iter().map(|replica| {
-                replica.inspect(LOCAL, |machine| (machine.store().next_expiry(), machine.store().clock()))
-            });
-            let times: Vec<_> = join_all(times).await.into_iter().map(Result::unwrap_or_default).collect();
-            if let (Some(node), Some(first)) = (peers.node(), replicas.first()) {
-                let logged = times.iter().map(|(_, logged)| *logged).max().unwrap_or_default();
-                clock.synchronize(&node, own, &first.voters(), logged);
-                // A sharded group serves without the first group's majority, so its own voters set the time.
-                if clock.now().is_none() && first.leader().is_none() {
-                    let serving = replicas.local().into_iter().filter(|replica| replica.leader().is_some());
-                    if let Some(voters) = serving.map(|replica| replica.voters()).max_by_key(Vec::len) {
-                        clock.synchronize(&node, own, &voters, logged);
-                    }
-                }
-            }
-            let Some(now) = clock.now() else { continue };
-            let due = checked.iter().zip(times);
-            let due =
-                due.filter(|(replica, (next, _))| replica.is_leader() && next.is_some_and(|next| next < now));
-            let removed = join_all(due.map(|(replica, _)| tick(replica, now))).await;
+            };
+            let checked = rotation.by_ref().take(replicas.groups().min(GROUPS_PER_CHECK));
+            let led: Vec<_> = checked
+                .filter_map(|group| replicas.get(group))
+                .filter(|replica| replica.is_leader())
+                .collect();
+            let removed = join_all(led.iter().map(|replica| check(replica, clock))).await;
             self.removed.add(removed.iter().sum());
             has_backlog = removed.iter().any(|keys| *keys >= MAX_EXPIRED_PER_TICK as u64);
         }
+    }
+}
+
+/// Returns the number of removed keys.
+async fn check(replica: &Replica, clock: &ClusterClock) -> u64 {
+    let times = replica.inspect(LOCAL, |machine| {
+        let store = machine.store();
+        (
+            store.next_expiry(),
+            store.clock(),
+            (store.version() >= op::SET_CLOCK_LEAD.since).then(|| store.clock_lead()),
+        )
+    });
+    let Ok((next_expiry, logged, logged_lead)) = times.await else { return 0 };
+    clock.advance_to(logged);
+    let significant = |lead| u64::try_from(lead).ok().filter(|lead| *lead >= LEAD_TOLERANCE_MS).unwrap_or(0);
+    if let Some(lead) = clock.lead_ms().map(significant)
+        && logged_lead.is_some_and(|logged| logged.abs_diff(lead) >= LEAD_TOLERANCE_MS)
+    {
+        let proposal =
+            Proposal::encode(Header::default(), op::SET_CLOCK_LEAD.code, [lead.to_string().as_bytes()]);
+        // The next check repeats it.
+        let _ = replica.write(proposal).await;
+    }
+    match clock.now_ms().zip(next_expiry) {
+        Some((now, next)) if next < now => tick(replica, now).await,
+        _ => 0,
     }
 }
 

@@ -7,7 +7,6 @@ mod announcement;
 mod availability;
 mod calls;
 mod chosen;
-mod clock;
 mod copies;
 mod directory;
 mod expiry;

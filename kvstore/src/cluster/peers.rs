@@ -7,7 +7,7 @@ use std::{
 };
 
 use kvstore_engine::ClusterVersion;
-use paxos::{Node, NodeId};
+use paxos::{Node, NodeId, node::ClusterClock};
 use tokio::time::sleep;
 
 use super::{announcement::Announcement, load::Load, replicas::Replicas, view::View};
@@ -19,17 +19,23 @@ pub(crate) struct Peers {
     own: NodeId,
     /// Weak, because the node's owner can only shut it down when it holds the last reference.
     node: OnceLock<Weak<Node>>,
+    clock: OnceLock<ClusterClock>,
     /// The announcements of this node and of the peers with data that are alive.
     announced: RwLock<BTreeMap<NodeId, Announcement>>,
 }
 
 impl Peers {
     pub(crate) fn new(own: NodeId) -> Self {
-        Self { own, node: OnceLock::new(), announced: RwLock::default() }
+        Self { own, node: OnceLock::new(), clock: OnceLock::new(), announced: RwLock::default() }
     }
 
     pub(crate) fn attach(&self, node: Weak<Node>) {
+        let _ = node.upgrade().map(|node| self.clock.set(node.clock()));
         let _ = self.node.set(node);
+    }
+
+    pub(super) fn clock(&self) -> Option<&ClusterClock> {
+        self.clock.get()
     }
 
     pub(crate) fn weak_node(&self) -> Weak<Node> {

@@ -17,7 +17,6 @@ use super::{
     announcement::{Announcement, GroupSet},
     availability::AvailabilityMonitor,
     calls::Calls,
-    clock::ClusterClock,
     copies::Copies,
     directory::Directory,
     expiry::Expiry,
@@ -60,7 +59,6 @@ pub(crate) struct Cluster {
     pub(crate) view: View,
     pub(crate) availability: AvailabilityMonitor,
     pub(crate) version: VersionGate,
-    pub(crate) clock: ClusterClock,
     pub(crate) expiry: Expiry,
     value_store: OnceLock<Arc<ValueStore>>,
     /// Unset if the program has assembled the node itself.
@@ -97,13 +95,22 @@ impl Cluster {
             directory: Directory::new(settings.node, settings.addresses.clone()),
             availability: AvailabilityMonitor::default(),
             version: VersionGate::default(),
-            clock: ClusterClock::new(Arc::clone(&platform)),
             expiry: Expiry::default(),
             value_store: OnceLock::new(),
             node: OnceLock::new(),
             settings,
             platform,
         }
+    }
+
+    /// Cluster time in Unix milliseconds, once it is known.
+    pub(crate) fn now(&self) -> Option<u64> {
+        self.peers.clock()?.now_ms()
+    }
+
+    /// How many milliseconds this machine's clock is ahead of the majority's.
+    pub(crate) fn clock_skew(&self) -> i64 {
+        self.peers.clock().and_then(paxos::node::ClusterClock::skew_ms).unwrap_or_default()
     }
 
     /// Called before clients are served, if the replicas keep values on disk.
@@ -197,7 +204,7 @@ impl Cluster {
             self.peers.run(&self.replicas, &self.view, announcement),
             self.version.run(&self.replicas, &self.sharding, &self.peers),
             repair_functions(self.settings.node, &self.replicas, &self.view, &self.calls),
-            self.expiry.run(self.settings.node, &self.replicas, &self.clock, &self.peers, &self.version),
+            self.expiry.run(&self.replicas, &self.peers, &self.version),
         );
     }
 

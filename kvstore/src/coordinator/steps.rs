@@ -54,12 +54,12 @@ impl Coordinator {
     /// command needs are available. Above the memory limit, a command that may add data also waits for
     /// eviction, unless that is up to the leaders on other nodes.
     pub(crate) async fn wait_until_ready(&self, operation: &Operation, operands: usize) {
-        let Cluster { version, clock, settings, .. } = &*self.cluster;
+        let Cluster { version, settings, .. } = &*self.cluster;
         version.wait_for(required_version(operation, operands), settings.request_timeout).await;
         if operation.needs_time(operands) {
             let deadline = Instant::now() + settings.request_timeout;
             while version.active() > ClusterVersion::FIRST
-                && clock.now().is_none()
+                && self.cluster.now().is_none()
                 && Instant::now() < deadline
             {
                 sleep(Duration::from_millis(5)).await;
@@ -93,7 +93,7 @@ impl Coordinator {
     pub(crate) fn admit(&self, operation: &Operation, operands: usize) -> Result<(), RequestError> {
         self.check_version(operation.command.name, required_version(operation, operands))?;
         // Reject now: without a timestamp the command would fail while the rest of its transaction commits.
-        if operation.is_write() && operation.needs_time(operands) && self.cluster.clock.now().is_none() {
+        if operation.is_write() && operation.needs_time(operands) && self.cluster.now().is_none() {
             return Err(RequestError::Loading("the nodes have not agreed on the time yet".into()));
         }
         if operation.command.flags.has(Flags::DENYOOM) { self.quota.admit() } else { Ok(()) }
@@ -174,8 +174,7 @@ impl Coordinator {
         operation: &Operation,
         operands: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Request {
-        let time =
-            if operation.needs_time(operands.clone().count()) { self.cluster.clock.now() } else { None };
+        let time = if operation.needs_time(operands.clone().count()) { self.cluster.now() } else { None };
         let header = Header { time, database: caller.database, client: None };
         if !operation.is_write() {
             let is_exempt = caller.no_touch && operation.code != op::TOUCH_V4.code;

@@ -52,6 +52,8 @@ pub struct Config {
     pub restore_to: paxos_server::RestorePoint,
     /// Which of its histories is restored, if it has several.
     pub restore_history: Option<String>,
+    /// Whether a restored cluster time that is ahead of this machine's clock is set back.
+    pub restore_reset_time: bool,
     /// Whether the restored keys and hash fields lose their TTLs.
     pub restore_without_ttls: bool,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
@@ -152,6 +154,7 @@ impl Config {
             restore: node.restore,
             restore_to: node.restore_to,
             restore_history: node.restore_history,
+            restore_reset_time: node.restore_reset_time,
             restore_without_ttls: false,
             cluster_name: node.cluster_name,
             groups: None,
@@ -199,6 +202,7 @@ impl Config {
         node.restore.clone_from(&self.restore);
         node.restore_to.clone_from(&self.restore_to);
         node.restore_history.clone_from(&self.restore_history);
+        node.restore_reset_time = self.restore_reset_time;
         node.cluster_name.clone_from(&self.cluster_name);
         node.peer.clone_from(&self.peer);
         node.advertise_peer.clone_from(&self.advertise_peer);

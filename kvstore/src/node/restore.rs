@@ -78,7 +78,8 @@ fn with_states(
     startup: &Startup,
     keep: impl FnOnce(Vec<Store>) -> Result<()>,
 ) -> Result<()> {
-    let selection = Selection { only, omits_ttls: config.restore_without_ttls };
+    let max_clock = config.restore_reset_time.then(|| config.platform.unix_time().as_millis() as u64);
+    let selection = Selection { only, max_clock, omits_ttls: config.restore_without_ttls };
     let read = |cache: Option<&ValueCache>| match source {
         Source::Archive(archive) => backup::replay_states(&archive, cache, shards, selection, startup),
         Source::Backup(from) => {

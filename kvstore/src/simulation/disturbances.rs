@@ -12,7 +12,7 @@ use super::{cluster::Cluster, plan::Disturbance, world::pause};
 /// Alternates between a disturbance and calm, and leaves none behind at `end`.
 pub(super) async fn disturb(cluster: &Cluster, end: Instant) {
     let world = &cluster.world;
-    // Cluster time needs a majority of correct clocks.
+    // All nodes may restart, and then take the time from most clocks. `clocks` steps all of them.
     let unreliable_clock = cluster.any_member();
     while let Some(disturbance) = fastrand::choice(&world.plan.disturbances)
         && timeout_at(end, pause(200..2_500)).await.is_ok()

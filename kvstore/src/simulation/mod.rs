@@ -50,6 +50,7 @@
 
 mod archive;
 mod changes;
+mod clocks;
 mod cluster;
 mod disturbances;
 mod feature;

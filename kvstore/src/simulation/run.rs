@@ -22,6 +22,7 @@ use tracing_subscriber::{
 use super::{
     archive::Archive,
     changes::Consumers,
+    clocks,
     cluster::{Cluster, MAX_MEMORY, Urls},
     disturbances::disturb,
     feature::Feature,
@@ -167,6 +168,9 @@ async fn inject_faults(cluster: &Cluster, archive: &Archive) -> Result<(), Strin
     tokio::join!(biased; Box::pin(cause_incidents(cluster, archive, end)), disturb(cluster, end)).0?;
     cluster.wait_until_ready().await?;
     world.event(format_args!("all nodes are ready"));
+    if world.plan.disturbances.contains(&Disturbance::WrongClock) {
+        Box::pin(clocks::step_all(cluster)).await?;
+    }
     sleep(QUIET_PERIOD).await;
     for summary in join_all(checks).await {
         world.event(format_args!("{}", summary?));

@@ -22,6 +22,9 @@ type Filter = fn(&Plan) -> bool;
 
 /// What the default runs must get to, and the plans in which it may happen.
 const SITUATIONS: &[(&str, Filter)] = &[
+    ("all clocks are wrong", |plan| {
+        plan.disturbances.contains(&Disturbance::WrongClock) && !plan.has(Sharding)
+    }),
     ("all nodes are down", |plan| plan.incidents.contains(&Incident::Outage)),
     ("the network is partitioned", |plan| plan.disturbances.contains(&Disturbance::Partition)),
     ("a node is rebuilt", |plan| plan.incidents.contains(&Incident::WipedDisks)),

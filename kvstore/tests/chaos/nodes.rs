@@ -3,24 +3,16 @@
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
-    sync::Once,
     time::{Duration, Instant},
 };
 
 use kvstore::{admin::Report, net::Client};
-use kvstore_testkit::{HOST, Processes, free_ports, kvstore, missing, signal};
+use kvstore_testkit::{HOST, Processes, clock, free_ports, kvstore, signal};
 
 use crate::links::Links;
 
 /// A node that does not report its status within this time counts as unavailable.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The usual paths of libfaketime (Debian package `faketime`).
-const FAKE_TIME: [&str; 3] = [
-    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/faketime/libfaketime.so.1",
-];
 
 #[derive(Debug)]
 pub(crate) struct Nodes {
@@ -135,23 +127,11 @@ impl Nodes {
             .args(["--data-dir", &data_dir, "--exit-with-stdin"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
-        let clock = self.clock(node);
-        if !clock.exists() {
-            std::fs::write(&clock, "+0s\n").expect("a file for the clock");
+        let file = self.clock(node);
+        if !file.exists() && clock::can_be_set() {
+            clock::set(&file, 0);
         }
-        if let Some(library) = FAKE_TIME.iter().find(|library| Path::new(library).exists()) {
-            command
-                .env("LD_PRELOAD", library)
-                .env("FAKETIME_TIMESTAMP_FILE", clock)
-                .env("FAKETIME_CACHE_DURATION", "1")
-                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        } else {
-            static REPORT: Once = Once::new();
-            REPORT.call_once(|| {
-                missing("faketime", "install the Debian package faketime; chaos ran without clock jumps");
-            });
-        }
-        self.running.start(node, &mut command);
+        self.running.start(node, clock::follow(&mut command, &file));
     }
 
     /// Offsets the wall clock of `node` by `seconds` and resets all others, so that a majority of the clocks
@@ -159,7 +139,7 @@ impl Nodes {
     pub(crate) fn set_clock(&self, node: usize, seconds: i32) {
         for each in self.ids() {
             let seconds = if each == node { seconds } else { 0 };
-            let _ = std::fs::write(self.clock(each), format!("{seconds:+}s\n"));
+            clock::set(&self.clock(each), seconds);
         }
     }
 

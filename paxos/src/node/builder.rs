@@ -3,8 +3,8 @@
 use std::{fmt, sync::Arc, time::SystemTime};
 
 use super::{
-    config::Config, discovery::Discovery, error::NodeError, liveness::WallClock, running::Node,
-    throttle::Throttled,
+    config::Config, discovery::Discovery, error::NodeError, running::Node, throttle::Throttled,
+    timekeeper::WallClock,
 };
 use crate::{snapshot::SnapshotStore, storage::Storage, transport::Transport};
 
@@ -119,7 +119,7 @@ impl<S: Storage, T: Transport> NodeBuilder<S, T> {
         self
     }
 
-    /// Sets the wall clock that the node reports to its peers, which see it in
+    /// Sets the wall clock that steers [cluster time](super::ClusterClock), and that peers see in
     /// [`PeerHealth::wall_clock`](super::PeerHealth::wall_clock). The default is [`SystemTime::now`]. Consensus
     /// never depends on it. A simulation uses this to give each node a virtual clock.
     pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {

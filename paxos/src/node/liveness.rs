@@ -5,7 +5,7 @@ use std::{
     ops::RangeInclusive,
     string::String,
     sync::{Arc, Mutex},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
     vec::Vec,
 };
 
@@ -22,8 +22,10 @@ use super::{
     relaying::SharedRelays,
     schedule::Schedule,
     shared::{Routes, Shared},
+    timekeeper::Timekeeper,
 };
 use crate::{
+    clock,
     host::{self, unwind::lock},
     identity::{Contacts, Sighting, Stranger},
     peers::{self, Announcement, Beat, Change, Peers},
@@ -87,11 +89,9 @@ pub struct PeerHealth {
     pub wall_clock_bounds: Option<RangeInclusive<Duration>>,
 }
 
-pub(super) type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
-
 pub(crate) struct Liveness {
     clock: Clock,
-    wall_clock: WallClock,
+    pub(super) time: Timekeeper,
     routes: Arc<Routes>,
     /// Held while notifying groups of liveness and connection changes, so that every group sees them in
     /// order.
@@ -117,7 +117,7 @@ impl Liveness {
     pub(super) fn new(
         config: &Config,
         clock: Clock,
-        wall_clock: WallClock,
+        time: Timekeeper,
         incarnation: Incarnation,
         routes: Arc<Routes>,
         relays: Arc<SharedRelays>,
@@ -125,7 +125,7 @@ impl Liveness {
         let (interval, silence) = (config.replica.heartbeat_interval, config.replica.election_timeout);
         Self {
             clock,
-            wall_clock,
+            time,
             routes,
             peers: Mutex::new(Peers::new(incarnation, interval, silence, clock.now())),
             contacts: Mutex::new(Contacts::new(&config.replica, incarnation)),
@@ -192,6 +192,21 @@ impl Liveness {
         }
         self.notify(changes);
         Ok(heard.echo)
+    }
+
+    pub(super) fn heard_time(&self, frame: Frame<'_>) -> Result<(), WireError> {
+        let Prefix { from, storage, .. } = frame.prefix();
+        let (report, beat) = frame.time()?;
+        let now = self.clock.now();
+        let round_trip = lock(&self.peers).round_trip(beat, now);
+        if let Some(round_trip) = round_trip.filter(|_| self.is_peer((from, storage))) {
+            self.time.receive(from, report, round_trip, clock::micros(now.since_origin()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn synchronize_time(&self) {
+        self.time.synchronize(&lock(&self.peers), &self.routes);
     }
 
     /// Handles a frame that is on its way through a relay.
@@ -322,7 +337,11 @@ impl Liveness {
             };
             Some((peer, frame.ok()?))
         };
-        beats.into_iter().filter_map(encode).collect()
+        let report = self.time.read(clock::Clock::report);
+        let times = beats.iter().filter(|(peer, _)| peers.takes_announcements(*peer));
+        let times = times
+            .filter_map(|(peer, beat)| Some((*peer, Outgoing::encode_time(identity, report, *beat).ok()?)));
+        beats.iter().copied().filter_map(encode).chain(times).collect()
     }
 
     /// What this node announces.
@@ -330,14 +349,8 @@ impl Liveness {
         lock(&self.metadata).clone()
     }
 
-    /// The time since the Unix epoch. A clock before that is wrong anyway, and reads as zero.
     pub(crate) fn wall_clock(&self) -> Duration {
-        (self.wall_clock)().duration_since(UNIX_EPOCH).unwrap_or_default()
-    }
-
-    /// Each known [`PeerHealth::wall_clock`].
-    pub(crate) fn peer_clocks(&self) -> Vec<(NodeId, Duration)> {
-        lock(&self.peers).clocks(self.clock.now()).collect()
+        self.time.wall_clock()
     }
 
     pub(crate) fn health(&self) -> Vec<PeerHealth> {
@@ -386,6 +399,7 @@ pub(super) async fn monitor(
             let mut peers = lock(&liveness.peers);
             let (beats, changes) = peers.tick(liveness.clock.now());
             liveness.notify(changes);
+            liveness.time.synchronize(&peers, &liveness.routes);
             let mut frames = liveness.encode(identity, &peers, beats);
             frames.extend(liveness.update_relays(identity.node, &peers));
             frames

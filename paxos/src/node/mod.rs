@@ -33,6 +33,7 @@ mod awaiting;
 mod builder;
 mod changing;
 mod clock;
+mod cluster_clock;
 mod config;
 mod deadlines;
 mod discovery;
@@ -69,14 +70,15 @@ mod starting;
 mod storage;
 mod subscription;
 mod throttle;
+mod timekeeper;
 mod tombstones;
 mod trace;
 mod watchdog;
 mod worker;
 
-pub(crate) use self::liveness::Liveness;
 pub use self::{
     builder::NodeBuilder,
+    cluster_clock::ClusterClock,
     config::Config,
     discovery::Discovery,
     error::NodeError,
@@ -88,6 +90,7 @@ pub use self::{
     skipping::SkipError,
     subscription::{AppliedEntry, Position, Subscription},
 };
+pub(crate) use self::{cluster_clock::Moment, liveness::Liveness};
 pub use crate::host::{
     DigestComparison, GroupStatus, InSync, Obstacle, Read,
     poison::{Poison, PoisonState},

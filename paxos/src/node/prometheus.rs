@@ -19,7 +19,27 @@ impl Node {
         let mut to = Exposition::default();
         expose(&mut to, &self.metrics, &groups);
         self.expose_peers(&mut to);
+        self.expose_clocks(&mut to);
         to.into_text()
+    }
+
+    fn expose_clocks(&self, to: &mut Exposition) {
+        let clock = self.clock();
+        for (name, help, millis) in [
+            (
+                "paxos_clock_offset_seconds",
+                "How far this machine's clock is ahead of most voters' clocks",
+                clock.skew_ms(),
+            ),
+            (
+                "paxos_cluster_time_offset_seconds",
+                "How far cluster time is ahead of most voters' clocks",
+                clock.lead_ms(),
+            ),
+        ] {
+            to.family(name, Kind::Gauge, help);
+            to.value(&[], millis.unwrap_or_default() as f64 / 1_000.0);
+        }
     }
 
     fn expose_peers(&self, to: &mut Exposition) {

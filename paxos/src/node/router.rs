@@ -94,6 +94,8 @@ impl Router {
                 host::Event::Audit { from, storage: prefix.storage, message },
                 reserved,
             ));
+        } else if frame.is_time() {
+            self.well_formed(self.liveness.heard_time(frame));
         } else if frame.is_gossip() {
             gossip::receive(&self.liveness, &self.routes, from, self.well_formed(frame.gossip())?);
         } else if frame.is_skip() {

@@ -51,6 +51,7 @@ use super::{
     skipping,
     storage::{self, Job},
     throttle::Throttle,
+    timekeeper::Timekeeper,
     tombstones,
     worker::Workers,
 };
@@ -161,7 +162,7 @@ impl Node {
         let liveness = Arc::new(Liveness::new(
             &config,
             clock,
-            wall_clock,
+            Timekeeper::new(identity.node, clock, wall_clock),
             recovered.incarnation,
             routes.clone(),
             relays,

@@ -3,8 +3,10 @@
 //! ```text
 //! entry   = call header, [stamp], payload                a client's command; see `sessions`
 //!         | 3, [stamp], payload                          a timer's command, or an executor's own
-//!         | 3, 0x83 0xF1 0x1A version u32 0x1B time u64  a raise
+//!         | 3, raise, [uptime]
 //!         | the opening or closing of a session
+//! raise   = 0x83 0xF1 0x1A version u32 0x1B time u64
+//! uptime  = is_exact u8, 0x1B uptime u64                 ignored before 0.2.5
 //! stamp   = 0x84 0xF2 0x1B time u64 0x1B seed u64
 //! payload = a command of the service, in CBOR
 //!         | nothing                                      cancels a call
@@ -40,9 +42,30 @@ pub(crate) enum Entry<'a> {
     Raise {
         version: u32,
         time_ms: u64,
+        uptime: Uptime,
     },
     /// Opens or closes a session, unless it is malformed.
     Other,
+}
+
+/// The group's uptime when an outage began; see `outages`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Uptime {
+    /// Or that of the previous command, if it is greater.
+    AtLeast(u64),
+    /// Later commands were only queued.
+    Exactly(u64),
+}
+
+impl Uptime {
+    pub(super) const UNKNOWN: Self = Self::AtLeast(0);
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let (is_exact, rest) = bytes.split_first()?;
+        word(rest).map(
+            |(uptime_ms, _)| if *is_exact == 0 { Self::AtLeast(uptime_ms) } else { Self::Exactly(uptime_ms) },
+        )
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +96,9 @@ impl<'a> Entry<'a> {
         let Some(body) = entry.strip_prefix(&[BARE]) else { return Self::Other };
         let raise = || {
             let (version, rest) = body.strip_prefix(RAISE)?.split_first_chunk()?;
-            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms: word(rest)?.0 })
+            let (time_ms, rest) = word(rest)?;
+            let uptime = Uptime::parse(rest).unwrap_or(Uptime::UNKNOWN);
+            Some(Self::Raise { version: u32::from_be_bytes(*version), time_ms, uptime })
         };
         raise().unwrap_or_else(|| Self::Bare(Body::parse(body)))
     }
@@ -174,6 +199,12 @@ pub(super) fn stamp_in(
 /// The command that activates a version.
 pub fn raise(version: u32, time_ms: u64) -> Bytes {
     [&[BARE], RAISE, &version.to_be_bytes(), &[WORD], &time_ms.to_be_bytes()].concat().into()
+}
+
+pub(super) fn raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
+    let (Uptime::AtLeast(uptime_ms) | Uptime::Exactly(uptime_ms)) = uptime;
+    let is_exact = matches!(uptime, Uptime::Exactly(_));
+    [&*raise(version, time_ms), &[is_exact.into(), WORD], &uptime_ms.to_be_bytes()].concat().into()
 }
 
 /// The service's own command within a log command, if it has one.

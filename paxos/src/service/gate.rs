@@ -1,17 +1,26 @@
 //! What a replica must know to admit a command: the versions and the time. It also raises the active version.
 
-use std::{format, string::String, sync::Arc, time::Duration};
+use std::{
+    format,
+    string::String,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::{sync::watch, time::sleep};
 
-use super::{clock, format::raise, published::Published, versions::Versions};
+use super::{
+    format::{Uptime, raise_after},
+    published::Published,
+    versions::Versions,
+};
 use crate::{
     error::ProposeError,
     host::unwind::lock,
-    node::{Group, Liveness},
+    node::{ClusterClock, Group, Liveness, Moment},
     sessions::{Call, DEFERRED},
-    types::{Ballot, Membership, NodeId},
+    types::{Ballot, Membership},
 };
 
 /// How often the peers' announcements are checked while something waits for them.
@@ -24,6 +33,7 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Gate {
     pub(super) group: Group,
     pub(super) liveness: Arc<Liveness>,
+    pub(super) clock: ClusterClock,
     pub(super) active_version: watch::Receiver<u32>,
     pub(super) membership: watch::Receiver<Membership>,
     pub(super) published: Arc<Published>,
@@ -46,8 +56,10 @@ impl Gate {
                 && self.group.read_barrier().await.is_ok()
                 && let version = self.versions().common()
                 && !self.is_active(version)
-                && let Some(time_ms) = self.time_ms().map(|clock| self.published.state().time_of_raise(clock))
-                && self.group.propose_urgently(raise(version, time_ms)).await.is_ok()
+                && let Some(now_ms) = self.time_ms()
+                && let uptime = Uptime::Exactly(self.uptime_ms(now_ms))
+                && let time_ms = self.published.state().time_of_raise(now_ms)
+                && self.group.propose_urgently(raise_after(uptime, version, time_ms)).await.is_ok()
             {
                 let group = self.group.id();
                 tracing::info!(%group, version, "raised the service's version: older nodes can no longer join");
@@ -81,18 +93,22 @@ impl Gate {
         }
     }
 
-    pub(super) fn time_ms(&self) -> Option<u64> {
-        agreed_ms(self.group.node(), &self.liveness, &self.membership)
+    pub(super) fn moment(&self) -> Option<Moment> {
+        self.clock.moment_after(self.published.state().time_ms)
     }
 
-    /// The clock of queries. It falls back on the node's own, so that a stale read needs no peer.
-    pub(super) fn query_clock(&self) -> impl Fn() -> u64 + use<> {
-        let (node, liveness, membership) =
-            (self.group.node(), self.liveness.clone(), self.membership.clone());
-        move || {
-            agreed_ms(node, &liveness, &membership)
-                .unwrap_or_else(|| liveness.wall_clock().as_millis() as u64)
+    /// The time for a command.
+    pub(super) fn time_ms(&self) -> Option<u64> {
+        self.published.time_ms(&self.published.state())
+    }
+
+    /// The uptime at `time_ms` if this node has served until then, and otherwise the greatest that is known.
+    pub(super) fn uptime_ms(&self, time_ms: u64) -> u64 {
+        let state = self.published.state();
+        if state.is_served_by(*self.leader.borrow()) {
+            return state.uptime_at(time_ms.max(state.time_ms));
         }
+        state.uptime_at(state.time_ms).max(self.published.known_uptime_ms.load(Relaxed))
     }
 
     /// Why a command cannot be admitted that needs a version which is not active.
@@ -112,7 +128,7 @@ impl Gate {
         if self.has_leader() { DEFERRED } else { self.cut_off() }
     }
 
-    /// The error of a node that lacks a leader, or the clocks of its peers.
+    /// The error of a node that lacks a leader, or the time.
     pub(super) fn cut_off(&self) -> ProposeError {
         self.group.halted().map_or(ProposeError::Expired, ProposeError::Stopped)
     }
@@ -135,9 +151,4 @@ impl Gate {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-fn agreed_ms(node: NodeId, liveness: &Liveness, membership: &watch::Receiver<Membership>) -> Option<u64> {
-    let (own, peers) = ((node, liveness.wall_clock()), liveness.peer_clocks());
-    clock::agreed(own, &membership.borrow(), &peers)?.as_millis().try_into().ok()
 }

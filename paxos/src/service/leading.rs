@@ -17,8 +17,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    format::{Query, Timer, raise, stamp},
+    format::{Query, Timer, Uptime, raise_after, stamp},
     gate::Gate,
+    outages,
 };
 use crate::{
     core::Append,
@@ -56,6 +57,8 @@ const SKIP_DELAY: Duration = Duration::from_mins(10);
 /// Returns when the group has stopped.
 pub(super) async fn run(gate: Gate) {
     tokio::select! {
+        () = outages::note_lost_leaders(&gate) => {}
+        () = outages::record_steps(&gate) => {}
         _ = gate.group.while_leader(|_| Term::new(gate.clone()).run()) => {}
         () = alarm_without_leader(&gate) => {}
     }
@@ -81,6 +84,12 @@ enum Obstacle {
     Lasting(String),
 }
 
+impl Obstacle {
+    fn unknown_time() -> Self {
+        Self::Transient("the nodes have not agreed on the time".into())
+    }
+}
+
 impl From<ReadError> for Obstacle {
     fn from(error: ReadError) -> Self {
         match error {
@@ -99,8 +108,10 @@ struct Term {
     due_ms: Option<u64>,
     /// The last reading of the clock, while a timer is set.
     clock_ms: Option<u64>,
-    /// An outage has yet to be recorded.
-    has_outage: bool,
+    /// The uptime of the last command that was applied before that reading.
+    uptime: Uptime,
+    /// The beginning of an outage that has yet to be recorded.
+    outage: Option<Uptime>,
     /// When this task's last command was applied, and how long that took.
     last_commit: Option<(Instant, Duration)>,
     hold: Duration,
@@ -114,7 +125,8 @@ impl Term {
     fn new(gate: Gate) -> Self {
         Self {
             // Otherwise the first raise records the beginning.
-            has_outage: gate.is_active(1),
+            outage: gate.is_active(1).then(|| Uptime::AtLeast(gate.published.known_uptime_ms.load(Relaxed))),
+            uptime: Uptime::UNKNOWN,
             gate,
             began: Instant::now(),
             read_interval: IDLE_READ_INTERVAL,
@@ -146,11 +158,12 @@ impl Term {
 
     async fn step(&mut self) -> Result<(), Obstacle> {
         let timer = self.read(Slot::ZERO, MAX_WAIT).await;
-        if self.has_outage {
-            return self.record_availability().await;
+        if let Some(uptime) = self.outage {
+            return self.record_availability(uptime).await;
         }
         let Some(timer) = timer? else {
             self.clock_ms = None;
+            self.uptime = Uptime::UNKNOWN;
             self.last_run = None;
             self.end_alarm();
             self.applied().await;
@@ -196,11 +209,19 @@ impl Term {
 
     /// Reads the group's time, and notices an outage since the last reading.
     fn clock(&mut self) -> Result<u64, Obstacle> {
-        let unknown = || Obstacle::Transient("the clocks of the other voters are unknown".into());
-        let now_ms = self.gate.time_ms().ok_or_else(unknown)?;
-        let gap = self.clock_ms.replace(now_ms).map_or(0, |before| now_ms.saturating_sub(before));
-        self.has_outage |= Duration::from_millis(gap) > MAX_STALL + 2 * self.latency();
-        Ok(now_ms.max(self.gate.published.state().time_ms))
+        let now_ms = self.gate.time_ms().ok_or_else(Obstacle::unknown_time)?;
+        let state = self.gate.published.state();
+        let recorded_ms = state.stamp(0).since_ms;
+        let gap =
+            self.clock_ms.replace(now_ms).map_or(0, |before| now_ms.saturating_sub(before.max(recorded_ms)));
+        if Duration::from_millis(gap) > MAX_STALL + 2 * self.latency() {
+            self.outage.get_or_insert(self.uptime);
+        }
+        // Until then, the downtime lacks the outage before this term.
+        if state.is_served_by(*self.gate.leader.borrow()) {
+            self.uptime = Uptime::Exactly(state.uptime_at(state.time_ms));
+        }
+        Ok(now_ms.max(state.time_ms))
     }
 
     fn latency(&self) -> Duration {
@@ -211,8 +232,8 @@ impl Term {
     async fn wait_until(&mut self, at_ms: u64) -> Result<bool, Obstacle> {
         loop {
             let left = Duration::from_millis(at_ms.saturating_sub(self.clock()?));
-            if self.has_outage || left.is_zero() {
-                return Ok(!self.has_outage);
+            if self.outage.is_some() || left.is_zero() {
+                return Ok(self.outage.is_none());
             }
             self.end_alarm();
             if timeout(left.min(CLOCK_INTERVAL), self.applied()).await.is_ok() {
@@ -222,11 +243,12 @@ impl Term {
     }
 
     /// Repeats the raise, which has no other effect in any release.
-    async fn record_availability(&mut self) -> Result<(), Obstacle> {
+    async fn record_availability(&mut self, uptime: Uptime) -> Result<(), Obstacle> {
         let version = *self.gate.active_version.borrow();
-        let record = raise(version, self.clock()?);
-        self.has_outage = false;
-        self.commit(record).await.inspect_err(|_| self.has_outage = true)
+        let now_ms = self.gate.moment().ok_or_else(Obstacle::unknown_time)?.now_ms;
+        self.clock_ms = Some(now_ms);
+        self.outage = None;
+        self.commit(raise_after(uptime, version, now_ms)).await.inspect_err(|_| self.outage = Some(uptime))
     }
 
     async fn commit(&mut self, command: Bytes) -> Result<(), Obstacle> {
@@ -310,7 +332,7 @@ impl Term {
     async fn due_command(&mut self, slot: Slot, limit: Duration) -> Result<Option<(Timer, Bytes)>, Obstacle> {
         let timer = self.read(slot, limit).await?;
         let now_ms = self.clock()?;
-        let Some(timer) = timer.filter(|timer| timer.at_ms <= now_ms && !self.has_outage) else {
+        let Some(timer) = timer.filter(|timer| timer.at_ms <= now_ms && self.outage.is_none()) else {
             return Ok(None);
         };
         self.check_version(&timer)?;
@@ -333,7 +355,9 @@ impl Term {
     }
 
     fn fail_if_due(&mut self, why: &str) {
-        if self.due_ms.is_some_and(|due_ms| due_ms <= self.gate.query_clock()()) {
+        let now_ms =
+            || self.gate.clock.now_ms().unwrap_or_else(|| self.gate.liveness.wall_clock().as_millis() as u64);
+        if self.due_ms.is_some_and(|due_ms| due_ms <= now_ms()) {
             self.fail(why);
         }
     }

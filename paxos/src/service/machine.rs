@@ -77,6 +77,13 @@ impl<S: Service> Machine<S> {
         }
     }
 
+    /// For a restored state that is about to bootstrap a new cluster.
+    #[doc(hidden)]
+    pub fn set_time_back_to(&mut self, time_ms: u64) {
+        self.state.set_back_to(time_ms);
+        self.install(self.state);
+    }
+
     #[cfg(all(test, feature = "testing"))]
     pub(super) const fn assume_version(&mut self, version: u32) {
         self.state.version = version;

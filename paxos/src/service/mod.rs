@@ -84,7 +84,6 @@
 //! releases: the first can apply it, and the second proposes it. A command that no version can decode is a poison
 //! command.
 
-mod clock;
 mod endpoint;
 mod error;
 mod evaluations;
@@ -98,6 +97,7 @@ mod intake;
 mod leading;
 mod local;
 mod machine;
+mod outages;
 mod published;
 mod reader;
 mod replica;
@@ -125,5 +125,5 @@ pub use self::{
     watch::Watch,
 };
 pub use crate::typed::context::{
-    Context, available_since, changed, changed_all, fencing_token, now, seed, version,
+    Context, available_since, changed, changed_all, downtime, fencing_token, now, seed, version,
 };

@@ -1,9 +1,11 @@
 //! What a [`Machine`](super::Machine), its queries and the tasks of its replica publish for each other.
 
 use std::{
-    boxed::Box,
     string::String,
-    sync::{Mutex, OnceLock, atomic::AtomicBool},
+    sync::{
+        Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use tokio::sync::Notify;
@@ -11,18 +13,24 @@ use tokio::sync::Notify;
 use super::{state::State, versions::Versions, watchers::Watchers};
 use crate::{
     host::unwind::lock,
+    node::{ClusterClock, Moment},
     typed::context::{QueryClock, Stamp},
 };
+
+/// How long commands wait for the leader to record a step of cluster time. Release 0.2.4 records none.
+const STEP_TIMEOUT_MS: u64 = 5_000;
 
 #[derive(Default)]
 pub(super) struct Published {
     state: Mutex<State>,
-    /// The node's time in Unix milliseconds. Without a replica, queries get that of the last command.
-    pub(super) clock: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
+    /// Set by the replica.
+    pub(super) clock: OnceLock<ClusterClock>,
     pub(super) watchers: Watchers,
     /// Wakes the timer's task after commands.
     pub(super) applied: Notify,
     pub(super) has_skipped_timer: AtomicBool,
+    /// The group is known to have reached this uptime; see `outages`.
+    pub(super) known_uptime_ms: AtomicU64,
     /// Why the timer does not run.
     pub(super) timer_alarm: Mutex<Option<String>>,
     /// The members' versions, when they had last been unchanged for a while.
@@ -34,6 +42,13 @@ impl Published {
         *lock(&self.state)
     }
 
+    /// `None` until the node knows cluster time, and between a step and its record.
+    pub(super) fn time_ms(&self, state: &State) -> Option<u64> {
+        let Moment { now_ms, stepped_to_ms, .. } = self.clock.get()?.moment_after(state.time_ms)?;
+        (state.version == 0 || stepped_to_ms <= state.time_ms || stepped_to_ms + STEP_TIMEOUT_MS <= now_ms)
+            .then_some(now_ms)
+    }
+
     pub(super) fn set_state(&self, state: State) {
         *lock(&self.state) = state;
         self.applied.notify_one();
@@ -42,6 +57,7 @@ impl Published {
 
 impl QueryClock for Published {
     fn read(&self) -> Stamp {
-        self.state().stamp(self.clock.get().map_or(0, |clock| clock()))
+        let state = self.state();
+        state.stamp(self.time_ms(&state).unwrap_or_default())
     }
 }

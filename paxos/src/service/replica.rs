@@ -1,7 +1,6 @@
 //! A service on one node.
 
 use std::{
-    boxed::Box,
     fmt, format,
     future::ready,
     string::String,
@@ -107,6 +106,7 @@ impl<S: Service> Replica<S> {
         let gate = Gate {
             membership: group.membership(),
             leader: group.leader(),
+            clock: node.clock(),
             max_command_bytes: node.replica_config().max_command_bytes,
             group,
             liveness,
@@ -233,7 +233,7 @@ fn spawn_tasks(
     topic_of: fn(&[u8]) -> Option<Topic>,
 ) -> Local {
     let Gate { group, liveness, published, .. } = gate.clone();
-    let _ = published.clock.set(Box::new(gate.query_clock()));
+    let _ = published.clock.set(gate.clock.clone());
     tokio::spawn(gate.clone().raise_version());
     tokio::spawn(gate.clone().settle_versions());
     tokio::spawn(leading::run(gate.clone()));

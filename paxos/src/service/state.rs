@@ -17,7 +17,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    format::Entry,
+    format::{Entry, Uptime},
     history::{Page, Position, Record},
 };
 use crate::{
@@ -42,13 +42,16 @@ pub(crate) struct State {
     continuity: Continuity,
 }
 
-/// A snapshot of 0.2.3 lacks this, so it is not part of the digest. The next new version makes it equal on all replicas,
+/// A snapshot of 0.2.3 lacks this, and one of 0.2.4 the downtime, so it is not part of the digest. The next new version makes it equal on all replicas,
 /// and a service can begin to use it only with a new version.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Continuity {
     /// That of the latest command.
     token: u64,
     since_ms: u64,
+    /// At most the time.
+    #[serde(default)]
+    downtime_ms: u64,
     /// The ballot of the last raise. Each leader repeats the raise to record when it began to serve. Commands that precede
     /// that may have been stamped during the outage.
     serving: Ballot,
@@ -72,12 +75,13 @@ impl State {
         entry: &Entry<'_>,
         own: u32,
     ) -> Result<Option<Stamp>, MachineError> {
-        let mut is_interrupted = command.ballot != self.continuity.serving;
+        let mut outage = (command.ballot != self.continuity.serving).then_some(Uptime::UNKNOWN);
+        let before = *self;
         let (time_ms, seed) = match (entry, entry.body().and_then(|body| body.stamp)) {
-            (&Entry::Raise { version, time_ms }, _) => {
+            (&Entry::Raise { version, time_ms, uptime }, _) => {
                 self.version = self.version.max(supported(version, own)?);
                 self.continuity.serving = command.ballot;
-                is_interrupted = true;
+                outage = Some(uptime);
                 (time_ms, 0)
             }
             (_, Some(stamp)) if self.version > 0 => stamp,
@@ -102,23 +106,55 @@ impl State {
         self.time_ms = self.time_ms.max(time_ms.min(MAX_TIME_MS));
         self.continuity.token =
             self.continuity.token.saturating_add(1).max(self.time_ms * TOKENS_PER_MILLISECOND);
-        if is_interrupted && !planted::is("outage_goes_unnoticed") {
-            self.continuity.since_ms = self.time_ms;
+        if let Some(uptime) = outage.filter(|_| !planted::is("outage_goes_unnoticed")) {
+            self.end_outage(uptime, &before);
         }
         Ok(Some(Stamp { seed, ..self.stamp(0) }))
     }
 
+    fn end_outage(&mut self, uptime: Uptime, before: &Self) {
+        let uptime_ms = match uptime {
+            _ if before.version == 0 => self.time_ms,
+            Uptime::AtLeast(uptime_ms) => uptime_ms.max(before.uptime_at(before.time_ms)),
+            Uptime::Exactly(uptime_ms) => uptime_ms,
+        };
+        // A new version makes the replicas equal, so it must not depend on what each has counted.
+        let counted_ms = if self.version > before.version { 0 } else { before.continuity.downtime_ms };
+        self.continuity.downtime_ms = self.time_ms.saturating_sub(uptime_ms).max(counted_ms);
+        self.continuity.since_ms = self.time_ms;
+    }
+
+    /// Assumes that there is no further outage until `time_ms`.
+    pub(super) const fn uptime_at(&self, time_ms: u64) -> u64 {
+        time_ms.saturating_sub(self.continuity.downtime_ms)
+    }
+
+    /// Whether `leader` has recorded the outage that preceded its term.
+    pub(super) fn is_served_by(&self, leader: Option<Ballot>) -> bool {
+        leader == Some(self.continuity.serving)
+    }
+
+    /// The tokens keep rising.
+    pub(super) fn set_back_to(&mut self, time_ms: u64) {
+        let by = self.time_ms.saturating_sub(time_ms);
+        self.time_ms -= by;
+        self.continuity.since_ms = self.continuity.since_ms.min(self.time_ms);
+        self.continuity.downtime_ms = self.continuity.downtime_ms.saturating_sub(by);
+    }
+
     /// The context at `clock_ms`, or at the latest command if that is later.
     pub(super) fn stamp(&self, clock_ms: u64) -> Stamp {
-        let Continuity { token, since_ms, .. } = self.continuity;
+        let Continuity { token, since_ms, downtime_ms, .. } = self.continuity;
         let time_ms = self.time_ms.max(clock_ms.min(MAX_TIME_MS));
-        Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), version: self.version }
+        Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), downtime_ms, version: self.version }
     }
 
     /// The time of a new version. It overtakes the tokens, so that those of all replicas continue from it.
     pub(super) const fn time_of_raise(&self, clock_ms: u64) -> u64 {
         let reached = self.continuity.token / TOKENS_PER_MILLISECOND;
-        if reached < clock_ms { clock_ms } else { reached + 100 }
+        // Such tokens come from one snapshot, so they are equal already.
+        let was_set_back = reached > self.time_ms + 1_000;
+        if reached < clock_ms || was_set_back { clock_ms } else { reached + 100 }
     }
 
     /// Zero for the default.

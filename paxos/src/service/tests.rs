@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::*;
+use super::{format::Uptime, *};
 use crate::{
     poison::scope,
     sessions::{Answer, Call, Command, Sessions},
@@ -220,6 +220,48 @@ fn a_replica_with_a_snapshot_of_0_2_3_has_the_same_tokens_from_the_next_version_
         assert_eq!(apply(&mut loaded, &next), apply(&mut replayed, &next));
         assert_eq!(snapshot(&loaded), snapshot(&replayed));
     }
+}
+
+#[test]
+fn an_outage_counts_once_and_from_when_it_began() {
+    let mut machine = machine::<1>();
+    let record = |uptime, time_ms| format::raise_after(uptime, 1, time_ms);
+    for (entry, downtime_ms) in [
+        (format::raise(1, 100), 0),
+        (record(Uptime::AtLeast(190), 200), 10),
+        (record(Uptime::AtLeast(190), 200), 10),
+        (stamp(300, 0, &bare()), 10),
+        (format::raise(1, 320), 30),
+        (stamp(400, 0, &bare()), 30),
+        (record(Uptime::Exactly(300), 400), 100),
+        (record(Uptime::Exactly(u64::MAX), 500), 100),
+    ] {
+        apply(&mut machine, &[entry]).unwrap();
+        machine.restore(machine.applied(), &mut &snapshot(&machine)[..]).unwrap();
+        assert_eq!(machine.published.state().stamp(0).downtime_ms, downtime_ms);
+    }
+}
+
+#[test]
+fn a_new_version_gives_all_replicas_the_same_downtime() {
+    for counted_from in [5, 100] {
+        let mut machine = machine::<2>();
+        let outage = format::raise_after(Uptime::AtLeast(counted_from), 1, 100);
+        apply(&mut machine, &[raise(1), outage, format::raise_after(Uptime::Exactly(150), 2, 200)]).unwrap();
+        assert_eq!(machine.published.state().stamp(0).downtime_ms, 50);
+    }
+}
+
+#[test]
+fn a_time_that_was_set_back_stays_there_while_the_tokens_rise() {
+    let mut machine = machine::<2>();
+    apply(&mut machine, &[format::raise(1, 9_000_000)]).unwrap();
+    let before = machine.published.state().stamp(0);
+    machine.set_time_back_to(100);
+    let next = format::raise(2, machine.published.state().time_of_raise(200));
+    apply(&mut machine, &[next]).unwrap();
+    let after = machine.published.state().stamp(0);
+    assert_eq!((after.time_ms, after.token), (200, before.token + 1));
 }
 
 /// Holds the command that is due, which is also the version that it needs.

@@ -23,7 +23,14 @@ impl QueryClock for Slot {
     fn read(&self) -> Stamp {
         let millis = |slot: u64| (START + Duration::from_secs(slot.min(u32::MAX.into()))).as_millis() as u64;
         let (time_ms, since_ms) = (millis(self.0), millis(self.0 - self.0 % SLOTS_PER_OUTAGE));
-        Stamp { time_ms, seed: 0, token: time_ms * TOKENS_PER_MILLISECOND, since_ms, version: u32::MAX }
+        Stamp {
+            time_ms,
+            seed: 0,
+            token: time_ms * TOKENS_PER_MILLISECOND,
+            since_ms,
+            downtime_ms: 0,
+            version: u32::MAX,
+        }
     }
 }
 

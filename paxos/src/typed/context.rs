@@ -27,6 +27,8 @@ pub struct Context {
     pub fencing_token: u64,
     /// See [`available_since`].
     pub available_since: SystemTime,
+    /// See [`downtime`].
+    pub downtime: Duration,
     /// See [`version`].
     pub version: u32,
 }
@@ -38,6 +40,7 @@ pub(crate) struct Stamp {
     pub(crate) seed: u64,
     pub(crate) token: u64,
     pub(crate) since_ms: u64,
+    pub(crate) downtime_ms: u64,
     pub(crate) version: u32,
 }
 
@@ -49,6 +52,7 @@ impl Stamp {
             seed: self.seed,
             fencing_token: self.token,
             available_since: time(self.since_ms),
+            downtime: Duration::from_millis(self.downtime_ms),
             version: self.version,
         }
     }
@@ -98,7 +102,14 @@ fn with<V, T>(field: impl Fn(&mut Scope) -> &mut V, value: V, call: impl FnOnce(
 impl Context {
     /// A context for [`scope`](Self::scope), with the fencing token 1, no outage and every version active.
     pub const fn new(time: SystemTime, seed: u64) -> Self {
-        Self { time, seed, fencing_token: 1, available_since: UNIX_EPOCH, version: u32::MAX }
+        Self {
+            time,
+            seed,
+            fencing_token: 1,
+            available_since: UNIX_EPOCH,
+            downtime: Duration::ZERO,
+            version: u32::MAX,
+        }
     }
 
     /// The context of the command that this thread is applying, if it has one.
@@ -118,9 +129,8 @@ impl Context {
 /// The time of the command that is being applied, to the millisecond. It never decreases from one command to
 /// the next.
 ///
-/// The node that accepts a command reads its clock. If that clock is more than a second from the median of the
-/// voters' clocks, the node uses the median instead.
-/// In a query it is that clock of the answering node, and at least the time of the last command.
+/// It is the [cluster time](crate::node::ClusterClock) at which a node has accepted the command or answers the query. A node
+/// that does not know cluster time yet gives a query the time of the last command.
 ///
 /// # Panics
 ///
@@ -133,14 +143,28 @@ pub fn now() -> SystemTime {
 /// The time since which the group has been available without interruption. Nobody may have been able to renew a lease
 /// before it, so count a lease from this time if it is later than the last renewal.
 ///
-/// Every change of the leader counts as an interruption, as do an upgrade and a restore. So does a stall of the leader
-/// for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
+/// Every change of the leader counts as an interruption, as do an upgrade, a restore and a step of cluster time. So does a
+/// stall of the leader for two seconds while the service has a [timer](crate::typed::TypedStateMachine::timer).
 ///
 /// # Panics
 ///
 /// As [`now`].
 pub fn available_since() -> SystemTime {
     of_command_or_query().available_since
+}
+
+/// The total length of the group's [interruptions](available_since). Store a lease as `now() - downtime() + TTL`, and let it
+/// end at that time plus `downtime()`: each outage then extends it by only its own length.
+///
+/// If no running node knows when an outage began, it counts from the last command before it.
+/// A service that has run on release 0.2.4 or earlier must raise its `VERSION` to use this, and may call it only once that
+/// [`version`] is active.
+///
+/// # Panics
+///
+/// As [`now`].
+pub fn downtime() -> Duration {
+    of_command_or_query().downtime
 }
 
 /// The active [version](crate::typed::Service::VERSION) of the service. All replicas see it rise at the same command, so
@@ -155,8 +179,8 @@ pub fn version() -> u32 {
 
 /// A number that is greater for every later command of the group, and small enough for SQL and JSON.
 ///
-/// It is derived from the time. After a restore it therefore exceeds the tokens that the backup lacks, unless the
-/// clocks have been set back.
+/// It is derived from the time. After a restore it therefore exceeds the tokens that the backup lacks, if the
+/// clocks are past the last cluster time of the old cluster.
 ///
 /// # Panics
 ///

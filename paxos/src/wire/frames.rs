@@ -192,6 +192,17 @@ impl<'a> Frame<'a> {
         self.from(PREFIX_BYTES).take_all()
     }
 
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_time(&self) -> bool {
+        self.bytes.get(PREFIX_BYTES) == Some(&super::time::KIND)
+    }
+
+    /// Decodes a frame for which [`is_time`](Self::is_time) holds.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn time(&self) -> Result<(super::time::Report, Beat), WireError> {
+        self.from(PREFIX_BYTES).take_all()
+    }
+
     fn beat_frame(&self) -> Result<BeatFrame, WireError> {
         self.from(PREFIX_BYTES).take_all()
     }

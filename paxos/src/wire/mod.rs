@@ -26,6 +26,8 @@ pub(crate) mod relay;
 pub(crate) mod skip;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "runtime")]
+pub(crate) mod time;
 mod writer;
 
 use alloc::{string::String, sync::Arc};

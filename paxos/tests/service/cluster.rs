@@ -10,7 +10,7 @@ use std::{
 use async_trait::async_trait;
 use paxos::{
     ClusterId, Group, GroupId, Member, Membership, Node, NodeId,
-    node::Config,
+    node::{ClusterClock, Config},
     placement::{self, HostError, Placement},
     service::{Handle, Machine, Origin, Replica},
     sessions::Sessions,
@@ -105,9 +105,13 @@ impl Cluster {
         let disk = Disk(eventually("the log is released", open).await, hardware.speed.subscribe());
         let mut config = self.config.clone();
         config.seed = Some(fastrand::u64(..));
+        let clock_error = hardware.clock_error.subscribe();
         let builder = Node::builder(disk, self.network.transport(NodeId(id)))
             .config(config)
-            .wall_clock(|| UNIX_EPOCH + START + oracle::BEGAN.with(Instant::elapsed))
+            .wall_clock(move || {
+                UNIX_EPOCH
+                    + Duration::from_millis(true_time_ms().saturating_add_signed(*clock_error.borrow()))
+            })
             .snapshots(hardware.snapshots.clone());
         let node = Arc::new(builder.spawn().await.unwrap());
         let release = self.releases.lock().unwrap()[&id];
@@ -175,6 +179,7 @@ impl Cluster {
         self.set_disks(Speed::Normal);
         for (node, hardware) in &self.hardware {
             hardware.stalls.iter().for_each(|stall| _ = stall.send_replace(false));
+            hardware.clock_error.send_replace(0);
             self.start_node(*node).await;
         }
     }
@@ -198,6 +203,10 @@ impl Cluster {
             (serving().await? == before).then_some(())
         };
         eventually("the cluster recovers", is_stable).await;
+    }
+
+    pub(crate) fn clock(&self, node: u64) -> ClusterClock {
+        self.processes.lock().unwrap()[&node].node.clock()
     }
 
     pub(crate) fn placement(&self) -> Option<Placement> {
@@ -243,6 +252,10 @@ impl Cluster {
         let local = fastrand::choice(self.locals(shard).into_values()).unwrap();
         if fastrand::bool() { local } else { self.remote(shard).await }
     }
+}
+
+pub(crate) fn true_time_ms() -> u64 {
+    (START + oracle::BEGAN.with(Instant::elapsed)).as_millis() as u64
 }
 
 pub(crate) async fn eventually<T>(what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {

@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     MILLISECOND, SECOND,
     clients::Caller,
-    cluster::{Cluster, eventually},
+    cluster::{Cluster, eventually, true_time_ms},
     hardware::Speed,
     journal::{Command, Query, TTL},
     oracle,
@@ -35,11 +35,18 @@ pub(crate) enum Episode {
     SlowDisks,
     HungDisks,
     RollingRestart,
+    /// Those of the first nodes are ahead for a while.
+    WrongClocks {
+        nodes: u64,
+        millis: i64,
+        seconds: u32,
+    },
+    Handovers,
 }
 
 impl Episode {
     pub(crate) fn draw(random: &mut fastrand::Rng) -> Self {
-        match random.u8(..20) {
+        match random.u8(..24) {
             0 => Self::Upgrade,
             1 => Self::InvalidCalls,
             2 => Self::Overload(random.u32(2..=10)),
@@ -49,6 +56,12 @@ impl Episode {
             6 => Self::SlowDisks,
             7 => Self::HungDisks,
             8 => Self::RollingRestart,
+            9..=11 => Self::WrongClocks {
+                nodes: random.u64(1..=4),
+                millis: random.i64(-1_000..1_000) << random.u32(..28),
+                seconds: random.u32(5..90),
+            },
+            12 => Self::Handovers,
             _ => Self::Faults,
         }
     }
@@ -66,6 +79,10 @@ impl Episode {
             Self::SlowDisks => slow_disks(cluster, shard).await,
             Self::HungDisks => hung_disks(cluster, shard).await,
             Self::RollingRestart => rolling_restart(cluster, shard).await,
+            Self::WrongClocks { nodes, millis, seconds } => {
+                wrong_clocks(cluster, shard, nodes, millis, seconds).await
+            }
+            Self::Handovers => handovers(cluster, shard).await,
         }
     }
 }
@@ -128,7 +145,7 @@ async fn inject(cluster: &Cluster, shard: GroupId) {
     let any = fastrand::choice(cluster.nodes()).unwrap();
     let node = cluster.leader(shard).filter(|_| fastrand::bool()).unwrap_or(any);
     let hardware = &cluster.hardware[&node];
-    let fault = fastrand::u8(..16);
+    let fault = fastrand::u8(..17);
     oracle::note(format_args!("fault {fault} at node {node}"));
     match fault {
         0 => cluster.kill(node).await,
@@ -153,6 +170,7 @@ async fn inject(cluster: &Cluster, shard: GroupId) {
         12 if node > 1 && cluster.releases.lock().unwrap()[&1] == 1 => {
             restart(cluster, node, fastrand::u32(1..3)).await;
         }
+        13 => _ = hardware.clock_error.send_replace(fastrand::i64(-1_000..1_000) << fastrand::u32(..28)),
         _ => cluster.end_faults().await,
     }
 }
@@ -374,4 +392,70 @@ async fn rolling_restart(cluster: &Arc<Cluster>, shard: GroupId) {
             < last
         {}
     }
+}
+
+/// The uptime of a command that any node has accepted between two instants.
+struct Mark {
+    sent: Instant,
+    uptime: Duration,
+    answered: Instant,
+}
+
+impl Mark {
+    async fn take(cluster: &Cluster, shard: GroupId) -> Self {
+        let take = async || {
+            let caller = fastrand::choice(cluster.locals(shard).into_values())?;
+            let sent = Instant::now();
+            caller.handle.call(&Command::Needs { version: 1 }).await.ok()?;
+            let uptime = Duration::from_millis(caller.handle.query(&Query::Uptime).await.ok()?);
+            Some(Self { sent, uptime, answered: Instant::now() })
+        };
+        eventually("a call succeeds", take).await
+    }
+
+    /// A lease that began at `earlier` is no shorter than asked, and longer by at most `outages`.
+    fn check_since(&self, earlier: &Self, outages: Duration) {
+        let counted = self.uptime.saturating_sub(earlier.uptime);
+        let least = ((self.sent - earlier.answered) * 99 / 100).saturating_sub(outages);
+        let most = (self.answered - earlier.sent) * 1_001 / 1_000 + 20 * MILLISECOND;
+        assert!((least..=most).contains(&counted), "{least:?} to {most:?} count as {counted:?}");
+    }
+}
+
+async fn wrong_clocks(cluster: &Arc<Cluster>, shard: GroupId, nodes: u64, millis: i64, seconds: u32) {
+    let first = Mark::take(cluster, shard).await;
+    for (error, seconds) in [(millis, seconds), (0, 65)] {
+        let mut last = Mark::take(cluster, shard).await;
+        cluster
+            .hardware
+            .range(..=nodes)
+            .for_each(|(_, hardware)| _ = hardware.clock_error.send_replace(error));
+        for second in 0..seconds {
+            sleep(SECOND).await;
+            if second == 2 {
+                let (node, release) = fastrand::choice(cluster.releases.lock().unwrap().clone()).unwrap();
+                restart(cluster, node, release).await;
+            }
+            let mark = Mark::take(cluster, shard).await;
+            mark.check_since(&last, Duration::MAX);
+            mark.check_since(&first, 8 * SECOND);
+            last = mark;
+        }
+    }
+    for node in cluster.nodes() {
+        let clock = cluster.clock(node);
+        let is_true = |time: Option<u64>| time.unwrap().abs_diff(true_time_ms()) < 2_100;
+        assert!(is_true(clock.calendar_ms()), "node {node} has a wrong date: {:?}", clock.alarms());
+        assert!(is_true(clock.now_ms()) || !clock.alarms().is_empty(), "node {node} raises no alarm");
+    }
+}
+
+async fn handovers(cluster: &Arc<Cluster>, shard: GroupId) {
+    let first = Mark::take(cluster, shard).await;
+    for node in cluster.locals(shard).keys().copied().cycle().take(10) {
+        sleep(TTL / 2).await;
+        elect(cluster, shard, node).await;
+    }
+    sleep(SECOND).await;
+    Mark::take(cluster, shard).await.check_since(&first, TTL);
 }

@@ -1,6 +1,6 @@
 //! The simulated service. It numbers its commands, and has a lease and a seal that its timer drives.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use paxos::{service, typed::TypedStateMachine};
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,8 @@ pub(crate) struct Journal<const RELEASE: u32> {
     executed: u64,
     lease: Option<SystemTime>,
     sealed: u64,
+    /// That of the last command.
+    uptime_ms: u64,
     seal_at: Option<SystemTime>,
     purge_at: Option<SystemTime>,
 }
@@ -44,6 +46,8 @@ pub(crate) enum Query {
     Executed,
     Leases,
     Sealed,
+    /// The time minus the downtime, on which the manual's leases run.
+    Uptime,
 }
 
 impl<const RELEASE: u32> Journal<RELEASE> {
@@ -102,6 +106,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
             Command::Purge => self.purge_at = None,
             Command::Needs { .. } => {}
         }
+        self.uptime_ms = (now - service::downtime()).duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
         self.executed += 1;
         self.executed - 1
     }
@@ -112,6 +117,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
             Query::Executed => self.executed,
             Query::Leases => self.lease.is_some().into(),
             Query::Sealed => self.sealed,
+            Query::Uptime => self.uptime_ms,
         }
     }
 

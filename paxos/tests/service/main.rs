@@ -147,3 +147,16 @@ fn a_lease_outlasts_disks_that_hang() {
 fn a_clean_restart_loses_no_reply() {
     search_with(&[Episode::RollingRestart]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_lease_lasts_its_ttl_whatever_the_clocks_do() {
+    let cases = [(1, 3_600_000, 5), (4, -3_600_000, 5), (4, 3_600_000, 70)];
+    search_with(&cases.map(|(nodes, millis, seconds)| Episode::WrongClocks { nodes, millis, seconds }));
+}
+
+#[test]
+#[ignore = "slow"]
+fn handovers_do_not_keep_a_lease_alive() {
+    search_with(&[Episode::Handovers]);
+}

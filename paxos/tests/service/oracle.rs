@@ -5,6 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt::{self, Arguments},
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    time::Duration,
 };
 
 use paxos::service::{self, Error};
@@ -15,8 +16,8 @@ use crate::journal::{CallId, Command};
 
 #[derive(Default)]
 struct Oracle {
-    /// Each shard's commands with their fencing tokens, as the first replica has executed them.
-    logs: BTreeMap<u32, Vec<(Command, u64)>>,
+    /// Each shard's commands with their fencing tokens and downtimes, as the first replica has executed them.
+    logs: BTreeMap<u32, Vec<(Command, u64, Duration)>>,
     /// Each executed call's index in its log.
     calls: BTreeMap<CallId, u64>,
     outcomes: Vec<(CallId, Result<u64, Error>)>,
@@ -54,7 +55,7 @@ pub(crate) fn violation(why: String) {
 
 pub(crate) fn executed(shard: u32, index: u64, command: &Command) {
     let checked = ORACLE.with_borrow_mut(|Oracle { logs, calls, .. }| {
-        let entry = (command.clone(), service::fencing_token());
+        let entry = (command.clone(), service::fencing_token(), service::downtime());
         let log = logs.entry(shard).or_default();
         match log.get(index as usize) {
             Some(first) if *first == entry => return Ok(()),

@@ -116,6 +116,18 @@ fn chunked<'a, T: 'a>(
 }
 
 impl Part {
+    /// Subtracts `millis` from the expiry times of hash fields.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expiring_earlier(mut self, millis: u64) -> Self {
+        if let Self::Fields(fields) = &mut self {
+            for time in fields.iter_mut().filter_map(|field| field.deadline.as_mut()) {
+                *time = time.saturating_sub(millis);
+            }
+        }
+        self
+    }
+
     /// Splits a list into parts.
     #[doc(hidden)]
     pub fn of_elements<'a>(elements: impl Iterator<Item = Vec<u8>> + 'a) -> Parts<'a> {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{HOST, Processes, TIMEOUT, eventually, free_ports, process::wrapped};
+use crate::{HOST, Processes, TIMEOUT, clock, eventually, free_ports, process::wrapped};
 
 /// The nodes of a cluster, one process each. Dropping it kills them.
 pub struct Cluster {
@@ -71,6 +71,11 @@ impl Cluster {
         self.initial_members.join(",")
     }
 
+    /// For [`clock::set`], which must precede the node's start once.
+    pub fn clock(&self, node: usize) -> PathBuf {
+        self.directory.path().join(format!("{node}.clock"))
+    }
+
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.directory.path().join(format!("node-{node}"))
     }
@@ -127,7 +132,10 @@ impl Cluster {
     pub fn start_node(&mut self, node: usize) {
         let args = self.arguments(node);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        self.nodes.start(node, wrapped(&self.wrapper, &args).stdout(Stdio::null()));
+        self.nodes.start(
+            node,
+            clock::follow(&mut wrapped(&self.wrapper, &args), &self.clock(node)).stdout(Stdio::null()),
+        );
     }
 
     /// Starts the nodes whose process has ended by itself, as a supervisor would.

@@ -319,7 +319,7 @@ impl BlockingCall<'_> {
     }
 
     async fn probe(&self, read: Read) -> Result<Probe, RequestError> {
-        let (database, args, now) = (self.database, Arc::clone(&self.args), self.env.cluster.clock.now());
+        let (database, args, now) = (self.database, Arc::clone(&self.args), self.env.cluster.now());
         let Ok(replica) = self.replica() else { return Ok(Probe::Elsewhere) };
         match replica.inspect_values(read, move |machine| machine.database(database, now).probe(&args)).await
         {

@@ -125,11 +125,14 @@ impl Job for DigestKeys {
             let (_, keyspace) = machine.store().databases().find(|(number, _)| *number == database)?;
             keyspace.get(key).filter(|record| !record.is_expired(machine.store().clock())).cloned()
         };
-        let records: Vec<_> = coordinator
-            .inspect(group, move |machine| keys.iter().map(|key| copy(machine, key)).collect())
+        let (records, clock_lead): (Vec<_>, _) = coordinator
+            .inspect(group, move |machine| {
+                (keys.iter().map(|key| copy(machine, key)).collect(), machine.store().clock_lead())
+            })
             .await?;
         let hash = move || {
-            let fingerprints = records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, horizon));
+            let fingerprints =
+                records.iter().map(|record| Fingerprint::of_record(record.as_ref()?, clock_lead, horizon));
             fingerprints.map(|found| found.map(|it| (it.digest, it.expires_at))).collect()
         };
         let hashed =

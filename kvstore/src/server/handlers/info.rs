@@ -326,7 +326,7 @@ fn latency_stats(out: &mut Fields, services: &Services) {
 
 /// Sums each database over the visible groups, as the local replicas have them.
 async fn keyspace(out: &mut Fields, cluster: &Cluster, session: &Session) {
-    let now = cluster.clock.now().unwrap_or_default();
+    let now = cluster.now().unwrap_or_default();
     let count = move |machine: &Machine| {
         let (store, mut counts) = (machine.store(), Vec::new());
         for (number, keyspace) in store.databases().filter(|(_, keyspace)| !keyspace.is_empty()) {

@@ -81,8 +81,10 @@ fn last_save(cx: &mut Context<'_>) -> HandlerResult {
 }
 
 fn time(cx: &mut Context<'_>) -> HandlerResult {
-    let now = cx.env.cluster.platform.unix_time();
-    list(cx.reply, &[now.as_secs().to_string(), now.subsec_micros().to_string()]);
+    let cluster = &cx.env.cluster;
+    let micros =
+        (cluster.platform.unix_time().as_micros() as u64).saturating_sub_signed(cluster.clock_skew() * 1_000);
+    list(cx.reply, &[micros / 1_000_000, micros % 1_000_000].map(|number| number.to_string()));
     Ok(())
 }
 

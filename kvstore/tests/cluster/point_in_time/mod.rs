@@ -2,5 +2,6 @@
 
 mod archive;
 mod chaos;
+mod clocks;
 mod points;
 mod starts;

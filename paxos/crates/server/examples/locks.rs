@@ -41,7 +41,7 @@ impl paxos::typed::TypedStateMachine for Locks {
     }
 
     fn query(&self, name: String) -> Option<Lock> {
-        self.held.get(&name).cloned()
+        self.held.get(&name).filter(|lock| lock.until > service::now()).cloned()
     }
 }
 
@@ -60,8 +60,7 @@ async fn release(locks: Service, Path((name, owner)): Path<(String, String)>) ->
 }
 
 async fn holder(locks: Service, Path(name): Path<String>) -> Reply<Lock> {
-    let lock = locks.query(&name).await?.filter(|lock| lock.until > SystemTime::now());
-    Ok(Json(lock.ok_or(StatusCode::NOT_FOUND)?))
+    Ok(Json(locks.query(&name).await?.ok_or(StatusCode::NOT_FOUND)?))
 }
 
 fn main() -> std::process::ExitCode {

@@ -6,6 +6,7 @@
 
 pub mod accidents;
 mod addresses;
+pub mod clock;
 mod examples;
 pub mod http;
 pub mod manual;

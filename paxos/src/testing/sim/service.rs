@@ -45,7 +45,7 @@ pub(super) struct Duties {
 impl Duties {
     /// `None` unless the workload's setup activates a service.
     pub(super) fn of(setup: &[Bytes]) -> Option<Self> {
-        let Entry::Raise { version, time_ms } = Entry::parse(setup.first()?) else { return None };
+        let Entry::Raise { version, time_ms, .. } = Entry::parse(setup.first()?) else { return None };
         Some(Self { version, start_ms: time_ms, leader: None })
     }
 

@@ -115,7 +115,9 @@ impl Port {
 
     fn send_one(&self, to: NodeId, message: &Outgoing) -> Result<(), SendError> {
         let mut network = lock(&self.network.0);
-        network.messages += u64::from(message.to_frames().iter().all(|frame| !frame.is_beat()));
+        // A frame of kind 251 has the cluster time, and accompanies each beat.
+        let is_time = message.to_bytes().get(paxos::wire::PREFIX_BYTES) == Some(&251);
+        network.messages += u64::from(!is_time && message.to_frames().iter().all(|frame| !frame.is_beat()));
         let from = lock(&self.node).ok_or(SendError::Closed)?;
         assert!(!network.broken.contains(&from), "injected transport panic");
         if network.cut.contains(&from) || network.cut.contains(&to) || network.cut_links.contains(&(from, to))

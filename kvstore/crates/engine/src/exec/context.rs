@@ -249,6 +249,11 @@ impl<'a> Context<'a> {
         self.store().now().max(self.header.time.unwrap_or_default())
     }
 
+    /// The date of a time on the group's clock.
+    pub(crate) fn date_of(&self, time: u64) -> u64 {
+        time.saturating_sub(self.store().clock_lead)
+    }
+
     /// Whether a command that sets this expiry time must delete the key or field instead.
     pub(crate) fn has_passed(&self, expires_at: u64) -> bool {
         expires_at <= if self.store().import().is_some() { self.clock() } else { self.now() }

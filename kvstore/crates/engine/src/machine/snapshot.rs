@@ -22,6 +22,7 @@
 //! | memory limit (cluster version 5, if there is one) | `total ceiling credit evictable` |
 //! | changes (cluster version 5, if ever configured) | `settings-revision epoch`, then, if the stream is on, `patterns max-memory max-value revision key kind value` |
 //! | placement (cluster version 5, if ever sharded) | the placement map, as a string |
+//! | clock lead (cluster version 7, unless it is 0) | `milliseconds` |
 //! | end | nothing |
 //!
 //! The value of a collection is its number of tables. Each table is its number of rows, then `key value` for
@@ -79,6 +80,8 @@ const MEMORY_LIMIT: u64 = 17;
 const CHANGES: u64 = 18;
 
 const PLACEMENT: u64 = 19;
+
+const CLOCK_LEAD: u64 = 20;
 
 /// Takes the place of the [`Kind`] for a string that is written in pieces.
 const SPARSE_STRING: u64 = 128;
@@ -158,6 +161,10 @@ pub(super) fn write(mut store: Store, to: &mut dyn Write, stubs: Option<StubWrit
         if let Some(map) = &store.placement {
             out.section(PLACEMENT, 1)?;
             out.string(&map.to_bytes())?;
+        }
+        if store.clock_lead > 0 {
+            out.section(CLOCK_LEAD, 1)?;
+            out.number(store.clock_lead)?;
         }
         out.section(END, 0)?;
     }
@@ -312,6 +319,7 @@ fn read_sections(
             }
             FUNCTIONS => store.functions = read_functions(from, count)?,
             CHANGES => store.changes = read_changes(from, count)?,
+            CLOCK_LEAD => store.clock_lead = from.take_u64()?,
             PLACEMENT => {
                 store.placement =
                     Some(Map::from_bytes(&from.take_string()?).map_err(|why| invalid(&why))?.into());

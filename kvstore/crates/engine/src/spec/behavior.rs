@@ -199,10 +199,12 @@ const V6: Behavior = Behavior {
     ..V5
 };
 
+const V7: Behavior = V6;
+
 impl Behavior {
     #[inline]
     pub(crate) const fn at(version: ClusterVersion) -> &'static Self {
-        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6];
+        static ROWS: [Behavior; ClusterVersion::NEWEST.0 as usize] = [V1, V2, V3, V4, V5, V6, V7];
         // A group halts at an entry that raises it to an unknown version.
         let row = version.0.saturating_sub(1) as usize;
         &ROWS[if row < ROWS.len() { row } else { ROWS.len() - 1 }]

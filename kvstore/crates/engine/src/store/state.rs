@@ -78,6 +78,7 @@ pub struct Store {
     /// How the cluster's keys are divided among its groups.
     pub(crate) shards: Shards,
     import: Option<Import>,
+    pub(crate) clock_lead: u64,
     pub(crate) memory: Option<MemoryLimit>,
     pub(crate) changes: Changes,
     /// Only the first group of a cluster that is or was sharded has one.
@@ -225,6 +226,13 @@ impl Store {
     /// at the same log position on every replica. It is 0 during `kvstore import --follow`.
     pub const fn clock(&self) -> u64 {
         self.space.clock
+    }
+
+    /// How many milliseconds the clock is ahead of the date. Stored expiry times are on the clock, and those in commands and
+    /// replies are dates.
+    #[doc(hidden)]
+    pub const fn clock_lead(&self) -> u64 {
+        self.clock_lead
     }
 
     /// The current millisecond according to the clock.
@@ -442,7 +450,9 @@ impl Store {
         });
         let rest = self.clock().wrapping_add(others).wrapping_add(self.users.digest());
         let rest = rest.wrapping_add(self.settings.digest()).wrapping_add(self.functions.digest());
-        let rest = rest.wrapping_add(self.import.map_or(0, Import::digest));
+        let rest = rest
+            .wrapping_add(self.import.map_or(0, Import::digest))
+            .wrapping_add(self.clock_lead.rotate_left(32));
         let rest =
             rest.wrapping_add(self.memory.map_or(0, MemoryLimit::digest)).wrapping_add(self.changes.digest());
         let rest =

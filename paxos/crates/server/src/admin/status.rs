@@ -37,6 +37,7 @@ pub(crate) async fn groups_and_alarms(local: &Context<'_>) -> (Vec<GroupReport>,
     alarms.extend(placement_report::alarms(local));
     alarms.extend(identity_warnings(local));
     alarms.extend(link_alarms(local));
+    alarms.extend(local.consensus.upgrade().into_iter().flat_map(|node| node.clock().alarms()));
     alarms.extend(witnesses::alarms(local));
     (groups, alarms)
 }

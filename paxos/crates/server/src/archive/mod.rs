@@ -9,6 +9,7 @@
 
 mod backup;
 mod catalog;
+mod chronology;
 mod config;
 mod entries;
 mod error;
@@ -27,6 +28,7 @@ pub use self::config::{ArchiveAccess, ArchiveConfig};
 pub(crate) use self::{
     backup::{BackupUpload, open_backup},
     catalog::{Catalog, Plan, Range, Target},
+    chronology::Anachronism,
     entries::Entries,
     error::Error,
     history::{Base, History, Manifest},

@@ -123,6 +123,9 @@ struct StorageOptions {
     /// The history to restore, if several clusters have written to the archive; see '{program} archive list'
     #[arg(long, env = "PROGRAM_RESTORE_HISTORY", value_name = "ID")]
     restore_history: Option<String>,
+    /// If the restored cluster time is ahead of this machine's clock, set it back
+    #[arg(long, env = "PROGRAM_RESTORE_RESET_TIME")]
+    restore_reset_time: bool,
     /// Take a snapshot of a group and trim its log after this many entries; 0: no limit [default: 100000
     /// divided by the number of groups, at least 10000]
     #[arg(long, env = "PROGRAM_SNAPSHOT_ENTRIES")]
@@ -175,6 +178,7 @@ impl NodeOptions {
             restore: storage.restore,
             restore_to: storage.restore_to.unwrap_or_default(),
             restore_history: storage.restore_history,
+            restore_reset_time: storage.restore_reset_time,
             cluster_name: cluster_id,
             peer,
             advertise_peer,

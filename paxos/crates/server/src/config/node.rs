@@ -45,6 +45,8 @@ pub struct NodeConfig {
     pub restore_to: RestorePoint,
     /// Which of its histories is restored, if it has several.
     pub restore_history: Option<String>,
+    /// Whether a restored cluster time that is ahead of this machine's clock is set back.
+    pub restore_reset_time: bool,
     /// The cluster's name (`--cluster-id`). Without one, the addresses in `cluster` identify it.
     pub cluster_name: Option<String>,
     /// The listener for other nodes. The default is this node's address in `cluster`.
@@ -85,6 +87,7 @@ impl NodeConfig {
             restore: None,
             restore_to: RestorePoint::default(),
             restore_history: None,
+            restore_reset_time: false,
             cluster_name: None,
             peer: None,
             advertise_peer: None,
@@ -111,6 +114,9 @@ impl NodeConfig {
         if self.selects_point() && !self.restore.as_deref().is_some_and(is_url) {
             let needs = "--restore with the URL of an archive, such as file:///directory";
             return Err(ConfigError::Requires("--restore-to or --restore-history", needs).into());
+        }
+        if self.restore_reset_time && self.restore.is_none() {
+            return Err(ConfigError::Requires("--restore-reset-time", "--restore").into());
         }
         self.check_addresses()?;
         self.check_ranges()?;

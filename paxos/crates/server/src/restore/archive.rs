@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     archive,
-    archive::{Catalog, Entry, History, Plan, Shortfall, Target},
+    archive::{Anachronism, Catalog, Entry, History, Plan, Shortfall, Target},
     failure::Failure,
     platform::{Progress, Startup},
 };
@@ -127,12 +127,15 @@ impl Archive {
         let next = replay.follow(&self.history, &plan, position.map(|it| it.slot), &mut progress)?;
         drop(progress);
         let next_time = next.as_ref().map(|next| next.time);
-        let is_next_late = position.is_none() && next.as_ref().is_some_and(|next| next.is_late);
+        let excluded_by_time = next.as_ref().filter(|_| position.is_none());
+        let is_next_late = excluded_by_time.is_some_and(|next| next.is_late);
+        let anachronism = excluded_by_time
+            .map_or(Ok(None), |next| Anachronism::from_slot(&self.history, catalog, next.slot))?;
         if let Some(Position { commands: count @ 1.., .. }) = position {
             replay.push(first_commands(next.context("the next slot is not in the archive")?, count)?)?;
         }
         let (opened, replayed) = replay.finish()?;
-        Ok((opened, Replayed { is_next_late, ..replayed }, next_time))
+        Ok((opened, Replayed { is_next_late, anachronism, ..replayed }, next_time))
     }
 
     /// Loads the newest intact base from which the log leads to `target`.

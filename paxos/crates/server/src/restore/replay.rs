@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use paxos::{ApplyCommand, Chosen, GroupId, Slot, StateMachine};
 
 use crate::{
-    archive::{Base, Digest, Entries, Entry, History, Object, Plan},
+    archive::{Anachronism, Base, Digest, Entries, Entry, History, Object, Plan},
     platform::Progress,
 };
 
@@ -72,10 +72,15 @@ pub(crate) struct Replayed {
     pub digest: Option<u64>,
     /// The next slot was left out because of its time, which is only an upper bound.
     pub is_next_late: bool,
+    /// It was left out because of a time that may be wrong.
+    pub anachronism: Option<Anachronism>,
 }
 
 impl Replayed {
     pub(crate) fn caveat(&self) -> Option<String> {
+        if let Some(anachronism) = self.anachronism {
+            return Some(anachronism.to_string());
+        }
         self.is_next_late.then(|| {
             format!(
                 "slot {} of group {} is left out, but may be older than the requested time, because its uploader had \
@@ -127,6 +132,7 @@ impl<M: Machines> Replay<M> {
                 matched: 0,
                 digest: None,
                 is_next_late: false,
+                anachronism: None,
             },
             run: Vec::new(),
             run_bytes: 0,

@@ -34,11 +34,13 @@ pub(crate) struct Service<R> {
     data: DataDir,
     /// The state machine of a service without shards, between `open` and `start`.
     opened: Option<Box<dyn Opened<R>>>,
+    /// Whether this process has loaded it from a backup.
+    is_restored: bool,
 }
 
 impl<R> Service<R> {
     pub(crate) fn new(program: Program, state: State<R>) -> Self {
-        Self { program, state, data: DataDir::new(program, Path::new("")), opened: None }
+        Self { program, state, data: DataDir::new(program, Path::new("")), opened: None, is_restored: false }
     }
 }
 
@@ -72,7 +74,9 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
                     (source, _) => Ok(ReplayMachines::single(Arc::clone(open), data.clone())
                         .load(program, None, source, startup)?),
                 };
-                let opened = opening.restore(load)?.map_or_else(|| open(data), Ok);
+                let restored = opening.restore(load)?;
+                self.is_restored = restored.is_some();
+                let opened = restored.map_or_else(|| open(data), Ok);
                 self.opened =
                     Some(opened.map_err(|error| Failure::error(format!("cannot open the state: {error}")))?);
             }
@@ -86,7 +90,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
     }
 
     async fn start(self: Box<Self>, starting: &Starting) -> Result<(R, Arc<dyn Running>)> {
-        let Self { state, data, opened, .. } = *self;
+        let Self { state, data, opened, is_restored, .. } = *self;
         let (open, root, is_sharded) = (state.open_machine(), data.clone(), state.shards() > 0);
         let reopen =
             move |group| Ok(open(&if is_sharded { root.shard(group) } else { root.clone() })?.into_machine());
@@ -101,7 +105,11 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
                 Origin::Members(_) if starting.manifest.backup.is_some() => Origin::Join,
                 origin => origin,
             };
-            let started = opened.expect("`open` precedes `start`").start(&starting.node, GROUP, origin).await;
+            let mut opened = opened.expect("`open` precedes `start`");
+            if is_restored && starting.config.node.restore_reset_time {
+                opened.set_time_back_to(starting.local.0.prober.platform.unix_time().as_millis() as u64);
+            }
+            let started = opened.start(&starting.node, GROUP, origin).await;
             let (replica, serving) = started.map_err(|error| StartError::Group(GROUP.0, error))?;
             serving.group().admit_requests_while(starting.local.0.state.admission());
             end_watches_when(draining, &serving);

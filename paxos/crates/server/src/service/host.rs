@@ -47,12 +47,20 @@ pub(super) struct Host {
     data: DataDir,
     open: Open<()>,
     clients: client::Server,
+    resets_time: bool,
     shards: Arc<Mutex<BTreeMap<GroupId, Shard>>>,
 }
 
 impl Host {
     pub(super) fn new(starting: &Starting, data: DataDir, open: Open<()>, clients: client::Server) -> Self {
-        Self { local: starting.local.clone(), data, open, clients, shards: Arc::default() }
+        Self {
+            local: starting.local.clone(),
+            data,
+            open,
+            clients,
+            resets_time: starting.config.node.restore_reset_time,
+            shards: Arc::default(),
+        }
     }
 
     fn shards(&self) -> MutexGuard<'_, BTreeMap<GroupId, Shard>> {
@@ -129,7 +137,11 @@ impl ShardHost for Host {
         let machines = ReplayMachines::for_shard(Arc::clone(&self.open), self.data.clone(), group);
         let loaded = machines.load(self.local.0.program, Some(group), source, &Startup::default());
         remove(&self.data.scratch().root).map_err(Failure::error)?;
-        Ok(loaded?)
+        let mut loaded = loaded?;
+        if self.resets_time {
+            loaded.set_time_back_to(self.local.0.prober.platform.unix_time().as_millis() as u64);
+        }
+        Ok(loaded)
     }
 
     async fn start(

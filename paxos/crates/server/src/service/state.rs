@@ -61,6 +61,9 @@ pub(crate) trait Opened<R>: Send {
 
     fn into_machine(self: Box<Self>) -> Box<dyn StateMachine>;
 
+    /// For `--restore-reset-time`. An untyped machine has no time.
+    fn set_time_back_to(&mut self, _time_ms: u64) {}
+
     async fn start(
         self: Box<Self>,
         node: &Node,
@@ -128,6 +131,10 @@ struct Erased<R>(Box<dyn Opened<R>>);
 
 #[async_trait]
 impl<R> Opened<()> for Erased<R> {
+    fn set_time_back_to(&mut self, time_ms: u64) {
+        self.0.set_time_back_to(time_ms);
+    }
+
     fn machine(&mut self) -> &mut dyn StateMachine {
         self.0.as_mut().machine()
     }
@@ -154,6 +161,10 @@ async fn freeze<M: StateMachine>(group: &Group) -> Result<Frozen, ReadError> {
 
 #[async_trait]
 impl<S: Service> Opened<Replica<S>> for Machine<S> {
+    fn set_time_back_to(&mut self, time_ms: u64) {
+        Self::set_time_back_to(self, time_ms);
+    }
+
     fn machine(&mut self) -> &mut dyn StateMachine {
         self
     }

@@ -131,6 +131,10 @@ impl<S: SqlService> OpenedDatabase<S> {
 
 #[async_trait]
 impl<S: SqlService> Opened<SqlReplica<S>> for OpenedDatabase<S> {
+    fn set_time_back_to(&mut self, time_ms: u64) {
+        self.machine.set_time_back_to(time_ms);
+    }
+
     fn machine(&mut self) -> &mut dyn StateMachine {
         &mut self.machine
     }

@@ -59,10 +59,6 @@ impl Clock {
         let (wall, at) = *self.0.borrow();
         wall + at.elapsed()
     }
-
-    pub(super) fn jump(&self, by: Duration) {
-        self.0.send_modify(|(wall, _)| *wall += by);
-    }
 }
 
 /// The `Database` that was last opened in each directory.
@@ -199,6 +195,13 @@ impl<S: Service> Cluster<S> {
     fn current_leader(&self) -> Option<u64> {
         let leaders = self.groups().into_iter().filter(|(_, group)| group.is_leader());
         leaders.max_by_key(|(_, group)| *group.leader().borrow()).map(|(node, _)| node)
+    }
+
+    /// Moves the wall clocks and cluster time together.
+    pub(super) fn skip_time(&self, by: Duration) {
+        self.clock.0.send_modify(|(wall, _)| *wall += by);
+        let now = self.clock.now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        self.processes.values().for_each(|process| process.node.clock().advance_to(now.as_millis() as u64));
     }
 
     /// Those of the running nodes, whichever version they run.

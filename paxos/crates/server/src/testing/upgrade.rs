@@ -251,7 +251,7 @@ impl Timers {
             if left < wait_until - Instant::now() {
                 sleep(left).await;
             } else {
-                cluster.clock.jump(left);
+                cluster.skip_time(left);
             }
             if decode_command(command).is_ok_and(|command| S::version_of(&command) > Old::VERSION) {
                 break;

@@ -14,7 +14,7 @@ use paxos::{
     typed::TypedStateMachine,
 };
 use paxos_server::GROUP;
-use paxos_testkit::{search, signal};
+use paxos_testkit::{clock, has_tool, search, signal};
 use paxos_transports::client::{self, ClientConfig};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional},
@@ -27,7 +27,7 @@ use tokio::{
 use crate::{
     coordinator::{Command, Coordinator, Entry, Refusal},
     embedding::address,
-    processes::Cluster,
+    processes::{Cluster, eventually},
     watches::{MINUTE, put},
 };
 
@@ -314,4 +314,32 @@ async fn under_kills_pauses_and_partitions_a_lock_has_one_holder_and_watches_rea
     let mut turns = held.borrow().clone();
     turns.sort();
     assert!(turns.is_sorted_by(|earlier, later| earlier.0 < later.0 && earlier.2 <= later.1), "{turns:?}");
+}
+
+#[test]
+#[ignore = "needs tools"]
+fn a_time_that_is_a_day_ahead_raises_an_alarm_until_a_restore_sets_it_back() {
+    if !clock::can_be_set() || !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::new("coordinator");
+    // Returns a fencing token.
+    let let_a_lease_end = |cluster: &Cluster| {
+        let send = |method, path: &str| cluster.curl(&cluster.listen(1), path, &["-X", method]);
+        let lease: u64 =
+            eventually(" 200", || send("POST", "/grant/1")).trim_end_matches(" 200").parse().unwrap();
+        send("PUT", &format!("/leases/{lease}/keys/lock"));
+        eventually("{}", || cluster.get(1, "/keys/lock"));
+        lease
+    };
+    clock::set(&cluster.path("clock"), 86_400);
+    cluster.bootstrap("");
+    let_a_lease_end(&cluster);
+    clock::set(&cluster.path("clock"), 0);
+    eventually("--restore-reset-time", || cluster.run(&cluster.remote("status")).1);
+    let token = let_a_lease_end(&cluster);
+    cluster.admin("backup save ahead");
+    cluster.bootstrap("--restore ahead --restore-reset-time");
+    assert!(let_a_lease_end(&cluster) > token);
+    assert!(!cluster.admin("status").contains("cluster time"));
 }

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use paxos_testkit::{HOST, Processes, free_ports};
+use paxos_testkit::{HOST, Processes, clock, free_ports};
 use tempfile::TempDir;
 
 const NODES: usize = 6;
@@ -133,6 +133,7 @@ impl Cluster {
 
     pub(crate) fn start(&mut self, node: usize, flags: &str) {
         let mut command = self.command(&self.serve(node, flags));
+        clock::follow(&mut command, &self.path("clock"));
         self.nodes.start(node, command.arg("--exit-with-stdin").stdin(Stdio::piped()));
     }
 

@@ -28,17 +28,17 @@ impl TimeUnit {
         )
     }
 
-    /// Converts `amount` to Unix milliseconds, which may be negative. Returns `None` on overflow.
+    /// Converts `amount` to a time on the group's clock, which may be negative. Returns `None` on overflow.
     pub(crate) fn unix_millis(self, ctx: &Context<'_>, amount: i64) -> Outcome<Option<i64>> {
         let millis = match self {
             Self::Seconds | Self::UnixSeconds => amount.checked_mul(1_000),
             Self::Millis | Self::UnixMillis => Some(amount),
         };
         let from = match self {
-            Self::Seconds | Self::Millis => i64::try_from(ctx.time()?).unwrap_or(i64::MAX),
-            Self::UnixSeconds | Self::UnixMillis => 0,
+            Self::Seconds | Self::Millis => ctx.time()?,
+            Self::UnixSeconds | Self::UnixMillis => ctx.store().clock_lead,
         };
-        Ok(millis.and_then(|millis| millis.checked_add(from)))
+        Ok(millis.and_then(|millis| millis.checked_add(from.try_into().unwrap_or(i64::MAX))))
     }
 
     /// Parses the expiry time of `SET` and similar commands, for which `amount` must be positive.

@@ -50,7 +50,8 @@ fn dump(ctx: &Context<'_>, mut operands: Operands<'_>, reply: &mut BytesMut) -> 
         let parts = parts(record).map(|part| {
             let bytes = part.bytes(&[]);
             ctx.try_charge(cost::MEMBER_BYTES, bytes)?;
-            ctx.try_charge(cost::ALLOCATED_BYTES, bytes).map(|()| part)
+            ctx.try_charge(cost::ALLOCATED_BYTES, bytes)
+                .map(|()| part.expiring_earlier(ctx.store().clock_lead))
         });
         value(parts.collect::<Result<_, _>>()?, ctx.behavior().dump_dialect)
     };
@@ -91,7 +92,7 @@ fn restore(
     let value = decode_payload(ctx, payload)?;
     let expires_at = match ttl {
         0 => None,
-        unix_millis if is_absolute => Some(unix_millis),
+        unix_millis if is_absolute => Some(unix_millis.saturating_add(ctx.store().clock_lead)),
         millis => Some(millis.saturating_add(ctx.time()?)),
     };
     if expires_at.is_some_and(|expires_at| ctx.has_passed(expires_at)) {

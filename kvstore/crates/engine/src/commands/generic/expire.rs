@@ -112,9 +112,9 @@ fn pttl(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outc
 }
 
 fn expiretime(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    reply_expiry(ctx, operands, reply, in_seconds)
+    reply_expiry(ctx, operands, reply, |expires_at| in_seconds(ctx.date_of(expires_at)))
 }
 
 fn pexpiretime(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    reply_expiry(ctx, operands, reply, |expires_at| expires_at)
+    reply_expiry(ctx, operands, reply, |expires_at| ctx.date_of(expires_at))
 }

@@ -210,9 +210,9 @@ fn hpttl(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Out
 }
 
 fn hexpiretime(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    reply_expiries(ctx, operands, reply, |expires_at| expires_at.div_ceil(1_000))
+    reply_expiries(ctx, operands, reply, |expires_at| ctx.date_of(expires_at).div_ceil(1_000))
 }
 
 fn hpexpiretime(ctx: &Context<'_>, operands: Operands<'_>, reply: &mut BytesMut) -> Outcome {
-    reply_expiries(ctx, operands, reply, |expires_at| expires_at)
+    reply_expiries(ctx, operands, reply, |expires_at| ctx.date_of(expires_at))
 }

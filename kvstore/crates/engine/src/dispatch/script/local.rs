@@ -50,7 +50,7 @@ fn ping(_: &Context<'_>, operands: &[&[u8]], reply: &mut BytesMut) -> Outcome {
 }
 
 fn time(ctx: &Context<'_>, _: &[&[u8]], reply: &mut BytesMut) -> Outcome {
-    let now = ctx.time()?;
+    let now = ctx.date_of(ctx.time()?);
     write::array(reply, 2);
     write::bulk(reply, (now / 1_000).to_string().as_bytes());
     reply_bulk(reply, (now % 1_000 * 1_000).to_string().as_bytes())

@@ -67,7 +67,6 @@ fn released_cluster_versions_behave_as_recorded() {
     );
 }
 
-/// These values may be updated for a deliberate change until cluster version 6 is released.
 #[test]
 #[ignore = "slow"]
 fn cluster_version_6_behaves_as_recorded() {

@@ -4,6 +4,7 @@ mod bounded;
 mod budgets;
 mod changes;
 mod databases;
+mod dates;
 mod events;
 mod eviction;
 mod functions;

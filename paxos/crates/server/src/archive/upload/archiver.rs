@@ -20,9 +20,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    audit, bases,
-    clock::Clock,
-    log,
+    audit, bases, log,
     progress::Progress,
     report::{ArchiveReport, GroupArchiveReport},
     source::{Counters, RemoteProgress, Shared, Source, TimeOf},
@@ -67,7 +65,9 @@ impl Archiver {
         let store = store.on(Arc::clone(&platform));
         let shared = Arc::new(Shared {
             config: ArchiveConfig { retention: plausible_retention(config), ..config.clone() },
-            clock: Clock { platform, node: Arc::downgrade(node) },
+            platform,
+            node: Arc::downgrade(node),
+            clock: node.clock(),
             groups: manifest.groups.len(),
             remote: OnceLock::new(),
             time_of,
@@ -87,7 +87,7 @@ impl Archiver {
     /// Archives until the tasks are dropped, or passed to [`stop`](Self::stop).
     pub(crate) fn start(self: &Arc<Self>) -> Tasks {
         let (tasks, _runtime) =
-            (Tasks::default(), self.shared.clock.platform.allows_threads().then(|| RUNTIME.enter()));
+            (Tasks::default(), self.shared.platform.allows_threads().then(|| RUNTIME.enter()));
         let (this, stop, mut running) = (Arc::clone(self), tasks.drain_token(), JoinSet::new());
         this.add_new_groups(&mut running, &stop);
         tasks.spawn(async move {
@@ -101,7 +101,7 @@ impl Archiver {
     }
 
     fn add_new_groups(self: &Arc<Self>, running: &mut JoinSet<()>, stop: &CancellationToken) {
-        let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let groups = self.shared.node.upgrade().map(|node| node.groups()).unwrap_or_default();
         let mut sources = self.sources();
         for group in groups.into_iter().filter(|group| self.manifest.groups.contains(&group.id())) {
             if sources.contains_key(&group.id()) {
@@ -114,6 +114,11 @@ impl Archiver {
             sources.insert(source.group.id(), Arc::clone(&source));
             let (this, stop) = (Arc::clone(self), stop.clone());
             running.spawn(async move {
+                while this.shared.clock.now_ms().is_none() {
+                    if stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
+                        return;
+                    }
+                }
                 let ended = async {
                     source.group.wait_halted().await;
                     while !source.has_ended() {

@@ -175,7 +175,7 @@ async fn expire(source: &Source, history: &History, mut listings: watch::Receive
     let (retention, mut oldest) =
         (u64::try_from(source.shared.config.retention.as_millis()).unwrap_or(u64::MAX), None);
     while retention > 0 && !matches!(timeout(EXPIRY_INTERVAL, listings.changed()).await, Ok(Err(_))) {
-        let (bases, now) = (listings.borrow().clone(), source.shared.clock.now());
+        let (bases, now) = (listings.borrow().clone(), source.shared.now());
         let delete = move |history: History| {
             let needed = oldest_needed(&history, &bases, now, retention)?;
             if let Some(base) = needed.filter(|_| needed != oldest) {

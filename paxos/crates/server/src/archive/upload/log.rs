@@ -257,13 +257,13 @@ impl Cursor {
         let mut header = Header::default();
         if is_current
             && let Ok(Some((slot, digest))) =
-                timeout(DIGEST_TIMEOUT, source.digests.take(&source.group, &shared.clock.platform)).await
+                timeout(DIGEST_TIMEOUT, source.digests.take(&source.group, &shared.platform)).await
             && self.fetch(source, slot, &mut content, full + MIN_SEGMENT_BYTES).await?
         {
             header.digests.insert(slot, digest);
         }
         header.chosen = shared.chosen().await;
-        header.chosen_at = shared.clock.now();
+        header.chosen_at = shared.now();
         header.interval = shared.config.interval.as_millis() as u64;
         header.skips = Skips(source.group.skipped());
         header.position = self.subscription.position();
@@ -289,7 +289,8 @@ impl Cursor {
                     time: timeline.time_of(entry.slot).unwrap_or(end.time),
                     is_late: timeline.is_late(entry.slot),
                 };
-                self.stamp = noted.refined(self.stamp, entry.commands.iter().map(&source.shared.time_of));
+                self.stamp = noted
+                    .refined(self.stamp, entry.commands.iter().map(|command| source.shared.date_of(command)));
                 content.push(&entry, self.stamp.time, self.stamp.is_late);
             }
             self.done = end;

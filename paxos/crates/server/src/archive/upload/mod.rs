@@ -24,7 +24,6 @@
 mod archiver;
 mod audit;
 mod bases;
-mod clock;
 mod digests;
 mod log;
 mod progress;

@@ -4,25 +4,31 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     future::pending,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
 use anyhow::Result;
 use futures_util::future::BoxFuture;
-use paxos::{ApplyCommand, Group, GroupId, Slot, metrics::Counter, node::PoisonState};
+use paxos::{
+    ApplyCommand, Group, GroupId, Node, Slot,
+    metrics::Counter,
+    node::{ClusterClock, PoisonState},
+};
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, sleep, timeout},
 };
 
 use super::{
-    clock::Clock,
     digests::Digests,
     progress::Progress,
-    timeline::{Point, Timeline},
+    timeline::{MAX_SKEW_MS, Point, Timeline},
 };
-use crate::archive::{ArchiveConfig, History, Object, object::Kind};
+use crate::{
+    archive::{ArchiveConfig, History, Object, object::Kind},
+    platform::Platform,
+};
 
 /// The precision of an entry's time.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,7 +49,9 @@ pub(super) type TimeOf = Box<dyn Fn(&ApplyCommand) -> Option<u64> + Send + Sync>
 /// Common to all groups of a node.
 pub(super) struct Shared {
     pub(super) config: ArchiveConfig,
-    pub(super) clock: Clock,
+    pub(super) platform: Arc<dyn Platform>,
+    pub(super) node: Weak<Node>,
+    pub(super) clock: ClusterClock,
     pub(super) time_of: TimeOf,
     /// The number of groups in the cluster.
     pub(super) groups: usize,
@@ -56,6 +64,18 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// Rounded up, because an early time would put a write into a restore that precedes it. No task runs before it is known.
+    pub(super) fn now(&self) -> u64 {
+        self.clock.calendar_ms().unwrap_or_default() + 1
+    }
+
+    /// When a command was proposed, unless its timestamp is no date.
+    pub(super) fn date_of(&self, command: &ApplyCommand) -> Option<u64> {
+        (self.time_of)(command).filter(|time| {
+            *time == 0 || self.clock.lead_ms().is_none_or(|lead| lead < MAX_SKEW_MS.cast_signed())
+        })
+    }
+
     /// The age from which an entry that cannot be restored raises an alarm.
     pub(super) const fn max_lag(&self) -> Duration {
         self.config.interval.saturating_add(MAX_DELAY)
@@ -63,7 +83,7 @@ impl Shared {
 
     /// The known commit index of each group. It shows a restore that an idle group has missed nothing.
     pub(super) async fn chosen(&self) -> BTreeMap<GroupId, Slot> {
-        let local = self.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let local = self.node.upgrade().map(|node| node.groups()).unwrap_or_default();
         let mut chosen: BTreeMap<_, _> =
             local.iter().filter_map(|it| Some((it.id(), it.known_chosen()?))).collect();
         if let Some(ask) = self.remote.get() {
@@ -115,14 +135,14 @@ impl Source {
     /// The time of `slot`, which must have been applied.
     pub(super) fn point(&self, slot: Slot) -> Point {
         let known = self.timeline().time_of(slot);
-        let point = Point { slot, time: known.unwrap_or_else(|| self.shared.clock.now()) };
+        let point = Point { slot, time: known.unwrap_or_else(|| self.shared.now()) };
         self.timeline().note(point);
         point
     }
 
     /// The age of `slot`, which must have been applied.
     pub(super) fn age(&self, slot: Slot) -> Duration {
-        Duration::from_millis(self.shared.clock.now().saturating_sub(self.point(slot).time))
+        Duration::from_millis(self.shared.now().saturating_sub(self.point(slot).time))
     }
 
     /// Never returns if the group stops first.
@@ -142,7 +162,7 @@ impl Source {
         let has_failed = |group: &Group| {
             group.poison().borrow().as_ref().is_some_and(|it| it.state == PoisonState::Failed)
         };
-        let groups = self.shared.clock.node.upgrade().map(|node| node.groups()).unwrap_or_default();
+        let groups = self.shared.node.upgrade().map(|node| node.groups()).unwrap_or_default();
         !has_failed(&self.group)
             || !groups.iter().any(|group| group.id() == self.group.id() && has_failed(group))
     }
@@ -214,7 +234,7 @@ impl Source {
         call: impl FnOnce(History) -> Result<T, E> + Send + 'static,
     ) -> Result<T> {
         let (history, permit) = (history.clone(), Arc::clone(&self.shared.threads).acquire_owned().await?);
-        self.shared.clock.platform.blocking(move || (call(history), permit)).await?.0.map_err(Into::into)
+        self.shared.platform.blocking(move || (call(history), permit)).await?.0.map_err(Into::into)
     }
 
     pub(super) async fn list(&self, history: &History, kind: Kind, from: Slot) -> Result<Vec<Object>> {

@@ -7,7 +7,6 @@
 //! | The upload is delayed by more than a minute. | is late, but within the same second |
 //! | The uploader was a follower. | is when that node applied it, usually within a heartbeat |
 //! | The uploader was starting, paused, without its leader or more than 0.5 s behind, or the delay exceeds 18 hours. | is that of its commands; without one, it may be much later, and is marked as late |
-//! | The uploader's clock is behind the median of the nodes' clocks, or more than 1 s ahead. | comes from that median |
 
 use std::collections::VecDeque;
 
@@ -20,6 +19,8 @@ const MAX_OLD: usize = 65_536;
 const MAX_LATE: usize = 1_024;
 /// No command waits this long to be chosen.
 const MAX_COMMAND_AGE_MS: u64 = 60_000;
+/// The time of a command may be ahead by this much.
+pub(super) const MAX_SKEW_MS: u64 = 1_000;
 
 /// `slot` had been applied by `time`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,8 +45,11 @@ impl Stamp {
         }
         match commands.try_fold(0, |newest, time| Some(time?.max(newest))) {
             Some(0) => previous,
-            // A wrong clock must not bring a later write into a restore.
-            Some(time) if time.saturating_add(MAX_COMMAND_AGE_MS) >= previous.time => {
+            // A wrong clock must not bring a later write into a restore, nor hide an earlier one.
+            Some(time)
+                if time.saturating_add(MAX_COMMAND_AGE_MS) >= previous.time
+                    && time <= self.time + MAX_SKEW_MS =>
+            {
                 Self { time: time.min(self.time), is_late: false }
             }
             _ => self,
@@ -128,7 +132,8 @@ mod tests {
             (&[Some(0)], previous),
             (&[Some(101_000), None], late),
             (&[Some(5)], late),
-            (&[Some(u64::MAX)], exact(900_000)),
+            (&[Some(900_500)], exact(900_000)),
+            (&[Some(u64::MAX)], late),
         ] {
             assert_eq!(late.refined(previous, commands.iter().copied()), expected);
             assert_eq!(exact(200_000).refined(previous, commands.iter().copied()), exact(200_000));

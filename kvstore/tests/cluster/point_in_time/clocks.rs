@@ -1,0 +1,89 @@
+//! Expiry and restores after the clocks were wrong.
+
+use std::time::UNIX_EPOCH;
+
+use kvstore_testkit::{Cluster, clock, eventually};
+
+use super::archive::{Archive, ask};
+
+const DAY: i32 = 86_400;
+
+fn wait_for_alarm(cluster: &Cluster, node: usize, text: &str) {
+    eventually(text, || {
+        let alarms = cluster.status(node).map_err(|error| error.to_string())?["alarms"].to_string();
+        if alarms.contains(text) && cluster.log(node).contains(text) { Ok(()) } else { Err(alarms) }
+    });
+}
+
+/// Returns a time after all writes so far, and archives a later one.
+fn present(archive: &Archive, cluster: &Cluster) -> String {
+    archive.catch_up(cluster);
+    let point = format!("@{:.3}", UNIX_EPOCH.elapsed().unwrap().as_secs_f64());
+    eventually("the archive has a later write", || {
+        ask::<()>(cluster, "INCR later");
+        archive.run(&["verify", "--to", &point])
+    });
+    point
+}
+
+fn start(archive: &Archive, size: usize) -> Cluster {
+    let mut cluster = Cluster::new(size, &archive.flags());
+    for node in 1..=size {
+        clock::set(&cluster.clock(node), 0);
+        cluster.start_node(node);
+    }
+    cluster.wait_until_it_reads(1);
+    archive.catch_up(&cluster);
+    cluster
+}
+
+fn restart_at(cluster: &mut Cluster, seconds: i32) {
+    cluster.terminate(1);
+    clock::set(&cluster.clock(1), seconds);
+    cluster.start_node(1);
+    cluster.wait_until_it_reads(1);
+}
+
+#[test]
+fn one_of_two_clocks_is_named_and_does_not_cut_a_restore_short() {
+    if !clock::can_be_set() {
+        return;
+    }
+    let archive = Archive::new();
+    let mut cluster = start(&archive, 3);
+    cluster.terminate(3);
+    clock::set(&cluster.clock(2), DAY);
+    wait_for_alarm(&cluster, 2, "s ahead of the majority's");
+    ask::<()>(&cluster, "SET order 1");
+    let restored = archive.restore(&present(&archive, &cluster), &[]).unwrap();
+    assert!(ask::<bool>(&restored, "EXISTS order"));
+}
+
+#[test]
+fn a_time_that_was_stored_a_day_ahead_loses_no_key_and_can_be_set_back() {
+    if !clock::can_be_set() {
+        return;
+    }
+    let archive = Archive::new();
+    let mut cluster = start(&archive, 1);
+    restart_at(&mut cluster, DAY);
+    for line in ["SET relative 1 EX 1800", "HSETEX hash EX 1800 FIELDS 1 field 1"] {
+        ask::<()>(&cluster, line);
+    }
+    let verify = |cluster: &Cluster| archive.run(&["verify", "--to", &present(&archive, cluster)]).unwrap();
+    assert!(verify(&cluster).contains("but was stored at"));
+
+    restart_at(&mut cluster, 0);
+    wait_for_alarm(&cluster, 1, "--restore-reset-time");
+    ask::<()>(&cluster, &format!("SET absolute 1 EXAT {}", UNIX_EPOCH.elapsed().unwrap().as_secs() + 1_800));
+    assert!(verify(&cluster).contains("but slot"));
+    assert!(archive.run(&["verify"]).unwrap().contains("a clock was wrong"));
+
+    let restored = archive.restore("latest", &["--restore-reset-time"]).unwrap();
+    for cluster in [&cluster, &restored] {
+        let [field]: [i64; 1] = ask(cluster, "HTTL hash FIELDS 1 field");
+        let ttls = [ask(cluster, "TTL relative"), ask(cluster, "TTL absolute"), field];
+        assert!(ttls.iter().all(|ttl| (1..=1_801).contains(ttl)), "{ttls:?}");
+    }
+    assert_eq!(restored.status(1).unwrap()["alarms"].to_string(), "[]");
+}

@@ -1,0 +1,94 @@
+//! Finds times in an archive that a wrong clock has recorded. A restore to a time stops at the first later entry, so one time
+//! that is too late hides all entries after it.
+
+use std::fmt;
+
+use paxos::{GroupId, Slot};
+
+use super::{catalog::Catalog, error::Result, history::History, object::Object};
+use crate::terminal::utc_millis;
+
+/// The clocks of two uploaders may differ by this much.
+const TOLERANCE_MS: u64 = 1_000;
+/// A store keeps whole seconds, and its clock is not the cluster's.
+const STORE_TOLERANCE_MS: u64 = 5_000;
+
+/// A slot whose recorded time contradicts an earlier time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Anachronism {
+    group: GroupId,
+    slot: Slot,
+    recorded: u64,
+    earlier: u64,
+    /// The later slot that has the earlier time. Without one, it is the time of the upload.
+    later_slot: Option<Slot>,
+}
+
+impl Anachronism {
+    /// A reason to distrust the time of `slot`. A clock may have been wrong for long, so any later correction is one.
+    pub(crate) fn from_slot(history: &History, catalog: &Catalog, slot: Slot) -> Result<Option<Self>> {
+        let segments = catalog.segments_after(slot.previous());
+        for segment in segments.iter().filter(|segment| segment.contains(slot)) {
+            let entries = match history.segment(segment) {
+                Err(error) if error.is_loss() => continue,
+                entries => entries?.filter(|entry| entry.slot >= slot && !entry.is_late),
+            };
+            let times = entries
+                .map(|entry| (entry.slot, entry.time))
+                .chain(ends(catalog.segments_after(segment.last)));
+            return Self::among(catalog.group, times)
+                .map_or_else(|| Self::of_upload(history, segment), |found| Ok(Some(found)));
+        }
+        Ok(None)
+    }
+
+    /// What the listing shows.
+    pub(crate) fn listed(catalog: &Catalog) -> Option<Self> {
+        Self::among(catalog.group, ends(&catalog.segments))
+    }
+
+    fn among(group: GroupId, mut times: impl Iterator<Item = (Slot, u64)>) -> Option<Self> {
+        let (mut slot, mut recorded) = times.next()?;
+        for (later, time) in times {
+            if later > slot && time.saturating_add(TOLERANCE_MS) < recorded {
+                return Some(Self { group, slot, recorded, earlier: time, later_slot: Some(later) });
+            }
+            slot = later;
+            recorded = time;
+        }
+        None
+    }
+
+    /// A copy of an object is only younger.
+    fn of_upload(history: &History, segment: &Object) -> Result<Option<Self>> {
+        let uploaded = history.store.modified(&history.name(segment))?;
+        let found = Self {
+            group: segment.group,
+            slot: segment.last,
+            recorded: segment.time,
+            earlier: uploaded,
+            later_slot: None,
+        };
+        Ok((uploaded.saturating_add(STORE_TOLERANCE_MS) < segment.time).then_some(found))
+    }
+}
+
+fn ends(segments: &[Object]) -> impl Iterator<Item = (Slot, u64)> {
+    segments.iter().map(|segment| (segment.last, segment.time))
+}
+
+impl fmt::Display for Anachronism {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { group, slot, recorded, earlier, later_slot } = *self;
+        write!(
+            f,
+            "a restore to a time may lack earlier writes, because a clock was wrong: slot {slot} of group {group} has the time {}, but ",
+            utc_millis(recorded)
+        )?;
+        match later_slot {
+            Some(later) => write!(f, "slot {later} has")?,
+            None => f.write_str("was stored at")?,
+        }
+        write!(f, " {}; restore to a slot that 'archive log' shows", utc_millis(earlier))
+    }
+}

@@ -1,0 +1,113 @@
+//! What a node can know about its own clocks and those of its peers.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use core::time::Duration;
+
+use crate::{
+    peers::Peers,
+    types::{NodeId, Time},
+};
+
+/// Since 1970, or since the origin of the monotonic clock. Every input passes through [`micros`], so no sum overflows.
+pub(crate) type Micros = i64;
+
+pub(super) const SECOND: Micros = 1_000_000;
+/// The end of the year 9999.
+const MAX: Duration = Duration::from_millis(253_402_300_799_999);
+
+pub(crate) fn micros(time: Duration) -> Micros {
+    time.min(MAX).as_micros() as Micros
+}
+
+pub(crate) fn duration(time: Micros) -> Duration {
+    Duration::from_micros(time.try_into().unwrap_or_default())
+}
+
+/// Both bounds are included.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Interval {
+    pub(super) earliest: Micros,
+    pub(super) latest: Micros,
+}
+
+impl Interval {
+    pub(super) const fn at(time: Micros) -> Self {
+        Self { earliest: time, latest: time }
+    }
+
+    pub(super) fn nearest_to(self, time: Micros) -> Micros {
+        time.min(self.latest).max(self.earliest)
+    }
+
+    /// `preferred` if it is possible, and otherwise the time that is nearest to `fallback`.
+    pub(super) fn choose(self, preferred: Micros, fallback: Micros) -> Micros {
+        if self.nearest_to(preferred) == preferred { preferred } else { self.nearest_to(fallback) }
+    }
+
+    /// Bounds on the lower and the upper median, which coincide for an odd number of clocks.
+    pub(super) fn medians(clocks: impl Iterator<Item = Self>) -> Option<[Self; 2]> {
+        let (mut earliest, mut latest): (Vec<_>, Vec<_>) =
+            clocks.map(|clock| (clock.earliest, clock.latest)).unzip();
+        earliest.sort_unstable();
+        latest.sort_unstable();
+        let at = |rank| Some(Self { earliest: *earliest.get(rank)?, latest: *latest.get(rank)? });
+        Some([at(earliest.len().checked_sub(1)? / 2)?, at(earliest.len() / 2)?])
+    }
+}
+
+/// A wall clock reading, with the monotonic clock before and after it. The process may be paused between any two of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reading {
+    pub(crate) before: Micros,
+    pub(crate) wall: Micros,
+    pub(crate) after: Micros,
+}
+
+impl Reading {
+    pub(crate) const fn was_interrupted(self) -> bool {
+        self.after - self.before > SECOND / 1_000
+    }
+}
+
+/// The wall clocks at one reading.
+pub(crate) struct Sample {
+    pub(super) reading: Reading,
+    /// The peers that are not known to be down, with their wall clocks once a round trip has completed.
+    pub(super) peers: BTreeMap<NodeId, Option<Interval>>,
+    /// Of the running voters, if they are a majority of some group.
+    pub(super) medians: Option<[Interval; 2]>,
+    /// Whether they are a majority of all groups' voters together.
+    pub(super) has_majority: bool,
+}
+
+impl Sample {
+    /// `groups` has the voters of each group of the node `own`.
+    pub(crate) fn new(own: NodeId, reading: Reading, peers: &Peers, groups: &BTreeSet<Vec<NodeId>>) -> Self {
+        let now = Time::at(duration(reading.before));
+        let bounds = peers.wall_clocks(now);
+        let clock_of = |node: &NodeId| {
+            if *node == own {
+                return Some(Interval::at(reading.wall));
+            }
+            let bounds = bounds.get(node)?;
+            Some(Interval {
+                earliest: micros(*bounds.start()),
+                latest: micros(*bounds.end()) + reading.after - reading.before,
+            })
+        };
+        let is_majority =
+            |voters: &Vec<NodeId>| 2 * voters.iter().filter_map(clock_of).count() > voters.len();
+        let voters = Vec::from_iter(groups.iter().flatten().copied().collect::<BTreeSet<_>>());
+        let running = peers.health(now).into_iter().filter(|(_, health)| health.alive != Some(false));
+        Self {
+            reading,
+            peers: running.map(|(node, _)| (node, clock_of(&node))).collect(),
+            medians: Interval::medians(voters.iter().filter_map(clock_of))
+                .filter(|_| groups.iter().any(is_majority)),
+            has_majority: is_majority(&voters),
+        }
+    }
+}

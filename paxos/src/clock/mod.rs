@@ -1,0 +1,28 @@
+//! Cluster time: the one clock of services, TTLs and archives. `paxos/book/operations/clocks.md` has its promises.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | date | The median of the running voters' wall clocks. It can jump in both directions. |
+//! | cluster time | Starts at the date, and advances with the monotonic clocks. The date only steers its rate. |
+//! | step | A jump of cluster time, always forward: to a date that has persisted, or to a time in a log. |
+//!
+//! Each node sends its cluster time with its heartbeats. A node that starts adopts that of its peers, so it is lost only when
+//! all nodes stop.
+//!
+//! Nothing here is a point estimate. A peer's clock is known as an interval, and a wall clock reading is bracketed by two
+//! monotonic readings. A delay only widens these intervals, and the local wall clock is used whenever it lies inside them. With
+//! correct wall clocks, every timestamp is therefore the true time at which it was taken.
+//!
+//! Pure, like the core: `node::ClusterClock` supplies the readings.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod evidence;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::{
+    evidence::{Micros, Reading, Sample, duration, micros},
+    rule::{Alarm, Clock, TOLERANCE},
+};

@@ -1,0 +1,140 @@
+mod table;
+mod world;
+
+use std::time::Duration;
+
+use paxos_testkit::search;
+
+use self::world::{HOUR, World, YEARS};
+use super::{
+    Alarm, Micros,
+    evidence::SECOND,
+    rule::{CONFIRMATION, GRACE_PERIOD},
+};
+use crate::{types::NodeId, wire::time::Report};
+
+fn started(errors: &[Micros]) -> World {
+    let mut world = World::new(errors);
+    world.run(5 * SECOND);
+    world
+}
+
+/// In whole seconds.
+fn error_of(world: &mut World, node: usize) -> Micros {
+    (world.time(node).unwrap() - world.now + SECOND / 2).div_euclid(SECOND)
+}
+
+#[test]
+fn a_minority_does_not_start_the_time_and_does_not_step() {
+    let mut world = started(&[0; 3]);
+    world.running.retain(|node, _| *node == 0);
+    world.errors[0] = HOUR;
+    world.run(2 * GRACE_PERIOD);
+    assert_eq!(error_of(&mut world, 0), 0);
+    world.restart(0);
+    world.run(GRACE_PERIOD);
+    assert_eq!(world.time(0), None);
+}
+
+#[test]
+fn a_confirmed_time_follows_a_jump_of_years_only_after_all_nodes_have_stopped() {
+    let mut world = started(&[0; 3]);
+    world.run(CONFIRMATION);
+    world.errors.fill(YEARS);
+    for node in 0..3 {
+        world.restart(node);
+        world.run(2 * GRACE_PERIOD);
+        assert_eq!(error_of(&mut world, node), 0);
+        assert!(matches!(world.running[&node].clock.alarms()[..], [Alarm::Stuck(..0)]));
+    }
+    (0..3).for_each(|node| world.restart(node));
+    world.run(5 * SECOND);
+    assert_eq!(error_of(&mut world, 0), YEARS / SECOND);
+}
+
+#[test]
+fn a_second_jump_must_persist_too() {
+    let mut world = started(&[0]);
+    world.errors.fill(10 * SECOND);
+    world.run(GRACE_PERIOD - SECOND);
+    world.errors.fill(HOUR);
+    world.run(GRACE_PERIOD - SECOND);
+    assert_eq!(error_of(&mut world, 0), 0);
+    world.run(2 * SECOND);
+    assert_eq!(error_of(&mut world, 0), 3_600);
+}
+
+#[test]
+fn a_stored_time_that_is_ahead_keeps_running_until_the_date_has_caught_up() {
+    let mut world = World::new(&[0; 3]);
+    world.logged = world.now + 4 * SECOND;
+    world.run(100 * SECOND);
+    assert_eq!(error_of(&mut world, 0), 2);
+    assert!(matches!(world.running[&0].clock.alarms()[..], [Alarm::Converging(1..)]));
+    world.run(300 * SECOND);
+    assert_eq!(world.time(0), Some(world.now));
+    assert_eq!(world.running[&0].clock.alarms(), []);
+}
+
+#[test]
+fn a_suspended_machine_catches_up_without_moving_the_others() {
+    let mut world = started(&[0; 3]);
+    let mut suspended = world.running.remove(&0).unwrap();
+    world.run(30 * SECOND);
+    suspended.booted += 30 * SECOND;
+    world.errors[0] = -30 * SECOND;
+    world.running.insert(0, suspended);
+    world.run(2 * SECOND);
+    assert_eq!([0, 1, 2].map(|node| error_of(&mut world, node)), [0; 3]);
+}
+
+#[test]
+fn no_report_causes_an_overflow() {
+    let mut world = started(&[0; 3]);
+    let report = Report { time: Some(u64::MAX), stepped_to: u64::MAX, is_confirmed: true };
+    world.process(0).clock.receive(NodeId(1), report, Duration::MAX, 0);
+    world.synchronize(0);
+    world.run(SECOND);
+    assert!(world.time(0).is_some());
+}
+
+/// Any amount of time may pass before each reading, and heartbeats wait in queues. Returns the greatest error of a timestamp.
+fn worst_error(has_wrong_clock: bool) -> (Micros, u64) {
+    let mut worst = (0, 0);
+    for seed in search::seeds(0..10) {
+        fastrand::seed(seed);
+        let mut world = started(&[0; 3]);
+        world.pause = || match fastrand::u16(..1_000) {
+            0 => fastrand::i64(1..3 * SECOND),
+            1..10 => fastrand::i64(1..20_000),
+            _ => fastrand::i64(1..200),
+        };
+        for _ in 0..3_000 {
+            let node = fastrand::usize(..3);
+            match fastrand::u8(..100) {
+                0 if has_wrong_clock => world.errors[0] = fastrand::i64(-3..=3) * HOUR,
+                ..20 => world.send(node),
+                20..60 => _ = world.receive(node),
+                60..80 => world.synchronize(node),
+                _ => {
+                    let asked = world.now;
+                    let time = world.time(node).unwrap();
+                    worst = worst.max(((asked - time).max(time - world.now), seed));
+                }
+            }
+        }
+    }
+    worst
+}
+
+#[test]
+fn with_right_clocks_every_timestamp_is_true_whatever_is_paused_or_delayed() {
+    let (error, seed) = worst_error(false);
+    assert_eq!(error, 0, "seed {seed}");
+}
+
+#[test]
+fn a_clock_that_jumps_by_hours_does_not_take_cluster_time_along() {
+    let (error, seed) = worst_error(true);
+    assert!(error < SECOND / 10, "seed {seed}: {error}");
+}

@@ -1,0 +1,117 @@
+//! The handle to a node's cluster time.
+
+use std::{
+    fmt,
+    string::{String, ToString},
+    sync::Arc,
+    time::Duration,
+    vec::Vec,
+};
+
+use tokio::sync::watch;
+
+use super::{liveness::Liveness, running::Node};
+use crate::{
+    clock::{Clock, Micros, Reading, TOLERANCE, micros},
+    opaque::Opaque,
+};
+
+/// The time on which the nodes agree, whatever their wall clocks do; see `paxos/book/operations/clocks.md`.
+///
+/// A service gets it from [`service::now`](crate::service::now). With a command format of your own, put
+/// [`now_ms`](Self::now_ms) into each command, and keep the greatest one in the state. Times are in Unix milliseconds.
+#[derive(Clone)]
+pub struct ClusterClock(Opaque<Arc<Liveness>>);
+
+/// Cluster time and its steps at one instant.
+#[derive(Clone, Copy)]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
+pub(crate) struct Moment {
+    pub(crate) now_ms: u64,
+    /// Where the last step has ended.
+    pub(crate) stepped_to_ms: u64,
+    /// The sum of this node's steps.
+    pub(crate) skipped_ms: u64,
+}
+
+impl Node {
+    /// The cluster's time, as this node knows it.
+    pub fn clock(&self) -> ClusterClock {
+        ClusterClock(Opaque::new(self.liveness()))
+    }
+}
+
+impl ClusterClock {
+    /// Cluster time, for durations. `None` until the node has learned it from a peer, or has heard from a majority.
+    pub fn now_ms(&self) -> Option<u64> {
+        self.read(Clock::now).map(millis)
+    }
+
+    /// The most credible calendar time. It is cluster time, unless that has been ahead of the wall clocks for a minute, so it
+    /// can decrease.
+    pub fn calendar_ms(&self) -> Option<u64> {
+        self.read(Clock::calendar).map(millis)
+    }
+
+    /// How far cluster time is ahead of most voters' wall clocks; negative if it is behind. `None` without a majority.
+    pub fn lead_ms(&self) -> Option<i64> {
+        self.0.time.rule().lead().map(|lead| lead / 1_000)
+    }
+
+    /// Like [`lead_ms`](Self::lead_ms), for this machine's wall clock.
+    pub fn skew_ms(&self) -> Option<i64> {
+        self.0.time.rule().skew().map(|skew| skew / 1_000)
+    }
+
+    /// Reports the greatest time in a state. If that is ahead, as after a restart with clocks that are behind, all nodes
+    /// continue from it.
+    pub fn advance_to(&self, time_ms: u64) {
+        self.moment_after(time_ms);
+    }
+
+    /// Which clocks are wrong, and what to do.
+    pub fn alarms(&self) -> Vec<String> {
+        self.0.time.rule().alarms().iter().map(ToString::to_string).collect()
+    }
+
+    /// Includes [`advance_to`](Self::advance_to).
+    pub(crate) fn moment_after(&self, logged_ms: u64) -> Option<Moment> {
+        let read = || {
+            self.0.time.read(|rule, reading| {
+                Some(Moment {
+                    now_ms: millis(rule.now(reading)?),
+                    stepped_to_ms: millis(rule.stepped_to()),
+                    skipped_ms: millis(rule.skipped()),
+                })
+            })
+        };
+        read().filter(|moment| logged_ms <= moment.now_ms + millis(TOLERANCE)).or_else(|| {
+            self.0.time.note_logged(micros(Duration::from_millis(logged_ms)));
+            self.0.synchronize_time();
+            read()
+        })
+    }
+
+    pub(crate) fn steps(&self) -> watch::Receiver<()> {
+        self.0.time.steps.subscribe()
+    }
+
+    /// The first command need not wait for the next heartbeat.
+    fn read(&self, ask: impl Fn(&Clock, Reading) -> Option<Micros>) -> Option<Micros> {
+        self.0.time.read(&ask).or_else(|| {
+            self.0.synchronize_time();
+            self.0.time.read(ask)
+        })
+    }
+}
+
+impl fmt::Debug for ClusterClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterClock").finish_non_exhaustive()
+    }
+}
+
+/// Rounded down, so that a log is never ahead of cluster time.
+fn millis(time: Micros) -> u64 {
+    (time / 1_000).try_into().unwrap_or_default()
+}

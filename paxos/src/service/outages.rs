@@ -1,0 +1,57 @@
+//! Finds out when an outage began, which the log of an idle group does not show.
+//!
+//! A group's *uptime* is its time minus its downtime, so it stands still during an outage. The record of an outage carries the
+//! uptime at its beginning, and therefore has the same effect however often it is repeated.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{
+    format::{Uptime, raise_after},
+    gate::Gate,
+};
+use crate::{planted, types::Ballot};
+
+/// Publishes the uptime at which each leader was last heard, in case this node succeeds it.
+pub(super) async fn note_lost_leaders(gate: &Gate) {
+    let mut leader = gate.leader.clone();
+    loop {
+        let previous = *leader.borrow_and_update();
+        if leader.changed().await.is_err() {
+            return;
+        }
+        if let Some(uptime_ms) = previous.and_then(|previous| uptime_when_last_heard(gate, previous)) {
+            gate.published.known_uptime_ms.store(uptime_ms, Relaxed);
+        }
+    }
+}
+
+/// `None` if `leader` may have stopped serving before that.
+fn uptime_when_last_heard(gate: &Gate, leader: Ballot) -> Option<u64> {
+    let state = gate.published.state();
+    if !state.is_served_by(Some(leader))
+        || gate.liveness.is_disk_stalled(leader.node)
+        || planted::is("idle_time_is_downtime")
+    {
+        return None;
+    }
+    let moment = gate.moment().filter(|moment| moment.stepped_to_ms <= state.time_ms)?;
+    let silence = gate.liveness.health().into_iter().find(|peer| peer.node == leader.node)?.heard_before?;
+    Some(state.uptime_at(moment.now_ms.saturating_sub(silence.as_millis() as u64)))
+}
+
+/// Records each step of cluster time as an outage. Meanwhile, [`Gate::time_ms`] holds back the commands.
+pub(super) async fn record_steps(gate: &Gate) {
+    let mut steps = gate.clock.steps();
+    let mut skipped_ms = gate.moment().map_or(0, |moment| moment.skipped_ms);
+    while steps.changed().await.is_ok() {
+        let Some(moment) = gate.moment() else { continue };
+        let state = gate.published.state();
+        let began_ms = moment.now_ms.saturating_sub(moment.skipped_ms - skipped_ms);
+        skipped_ms = moment.skipped_ms;
+        if state.version > 0 && gate.group.is_leader() && !planted::is("step_is_no_outage") {
+            let uptime = Uptime::AtLeast(gate.uptime_ms(began_ms));
+            // If this fails, the next leader's record includes the step.
+            let _ = gate.group.propose_urgently(raise_after(uptime, state.version, moment.now_ms)).await;
+        }
+    }
+}
