@@ -10,9 +10,12 @@
 # 1. No node lies, and all nodes start from the same initial membership.
 # 2. A synced write is atomic and stays, unless `damage`, `remove` or `replace_disk` occurs. Damage is detected, and no
 #    disk is rolled back or copied.
-# 3. A membership admits one disk per voter. No voter loses its disk before a quorum has recorded the disk's id.
+# 3. A membership admits one disk per voter. No voter loses its disk while it could form a quorum with voters
+#    that have not recorded the disk's id.
 # 4. A ballot is used by one incarnation of one node, which therefore knows what that ballot has proposed and chosen.
-# 5. For leases only: clock drift is bounded, which is the condition of `expire`.
+# 5. For leases only: the condition of `expire`. It needs bounded clock drift, the wait after a restart, and the release
+#    of a grant at a handover.
+# 6. `commit` and `choose` have conditions that no node can check: that a record is the chosen entry, and `floor`.
 
 # Each sort is totally ordered, begins at 0, and has its own variable names.
 sort Node: n m

@@ -41,10 +41,12 @@ impl Base {
     }
 
     /// Forgets a reported membership whose slot this node may have to help choose again, because the only peer that
-    /// knew the outcome is gone. Called at each election timeout.
+    /// knew the outcome is gone. Its removal may be only on a witness. Called at each election timeout.
     pub(super) fn expire_hints(&mut self) {
         if self.now.since(self.hints.barred_since) >= self.config.election_timeout * 2 {
-            self.hints.barred.take_if(|(at, _)| self.log.get(*at).is_some());
+            self.hints
+                .barred
+                .take_if(|(at, standing)| *standing == Standing::Removed || self.log.get(*at).is_some());
         }
     }
 
@@ -185,7 +187,7 @@ impl Base {
     /// Handles a peer's `Members` message.
     pub(super) fn on_members(&mut self, from: NodeId, at: Slot, membership: Membership) {
         if at == Slot::ZERO {
-            self.note_empty_peer(from);
+            self.note_empty_peer();
         }
         let latest = self.log.membership();
         if at <= latest.at && latest.membership.version > 0 {

@@ -5,7 +5,7 @@
 //! have voted. It accepts and learns as usual, and is free once it knows those slots to be chosen.
 //!
 //! A group can also be created again with the same id. Forgotten votes do not bind in a group with another identity,
-//! nor in a bootstrap for which *all* initial voters are empty. A deleted log without an identity could belong to any
+//! nor in a bootstrap for which *all* initial voters have empty logs. A deleted log without an identity could belong to any
 //! group, so it binds until such a bootstrap, and is then dropped.
 
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -69,9 +69,8 @@ impl Tombstone {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Forgotten {
     tombstone: Tombstone,
-    /// The initial members that have reported that they know of no chosen membership.
-    empty_peers: BTreeSet<NodeId>,
-    /// Those that have reported a log without any entry.
+    /// The initial members that have reported a log without any entry. One that merely knows of no chosen membership may
+    /// hold an acknowledged write.
     empty_logs: BTreeSet<NodeId>,
 }
 
@@ -93,7 +92,7 @@ impl Replica {
     /// Returns the tombstone if it has changed. The driver must store it before any later write of this replica.
     pub(crate) fn revise_tombstone(&mut self) -> Option<Tombstone> {
         let base = &mut self.base;
-        (base.awaits_empty_logs() && base.includes_initial_voters(&base.forgotten.empty_logs)).then(|| {
+        (base.awaits_empty_logs() && base.is_new_bootstrap()).then(|| {
             base.forgotten.tombstone.drop_unidentified();
             base.forgotten.tombstone.clone()
         })
@@ -137,20 +136,21 @@ impl Base {
             && !self.is_new_bootstrap()
     }
 
-    pub(super) fn note_empty_peer(&mut self, peer: NodeId) {
-        if self.awaits_identity() && self.log.members().member(peer).is_some() {
-            self.forgotten.empty_peers.insert(peer);
-        }
+    pub(super) fn note_empty_peer(&mut self) {
         // The peer may soon be elected, after which no log is empty.
-        if self.awaits_empty_logs() {
+        if self.needs_empty_logs() {
             self.introduce_to_voters();
         }
     }
 
     pub(super) fn note_empty_log(&mut self, peer: NodeId) {
-        if self.awaits_empty_logs() && self.log.members().member(peer).is_some() {
+        if self.needs_empty_logs() && self.log.members().member(peer).is_some() {
             self.forgotten.empty_logs.insert(peer);
         }
+    }
+
+    fn needs_empty_logs(&self) -> bool {
+        self.awaits_empty_logs() || self.awaits_identity()
     }
 
     pub(super) fn awaits_empty_logs(&self) -> bool {
@@ -162,12 +162,8 @@ impl Base {
     }
 
     fn is_new_bootstrap(&self) -> bool {
-        self.includes_initial_voters(&self.forgotten.empty_peers)
-    }
-
-    fn includes_initial_voters(&self, peers: &BTreeSet<NodeId>) -> bool {
         let (at, initial) = self.newest_membership();
-        let is_empty = |voter| voter == self.identity.node || peers.contains(&voter);
+        let is_empty = |voter| voter == self.identity.node || self.forgotten.empty_logs.contains(&voter);
         at == Slot::ZERO && initial.version > 0 && initial.voters().all(is_empty)
     }
 }

@@ -155,3 +155,34 @@ async fn snapshots_are_deleted_even_while_the_tombstone_waits_for_the_disk() {
     timeout(LONG, cluster.nodes[&1].remove_group(GROUP)).await.unwrap_err();
     assert_eq!(cluster.snapshots[&1].newest(GROUP).unwrap().newest, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tombstone_binds_while_an_initial_voter_holds_entries() {
+    let mut cluster = Cluster::start().await;
+    cluster.network.cut_off(3);
+    let leader = cluster.leader().await;
+    let follower = 3 - leader;
+    cluster.group(leader).propose(text("acknowledged")).await.unwrap();
+    // The follower accepts the first membership, but does not hear that it is chosen.
+    cluster.disks[&follower].write_takes(Duration::from_millis(20));
+    while cluster.group(follower).status().await.replica.last < Slot(2) {
+        sleep(Duration::from_millis(1)).await;
+    }
+    for (from, to) in [(leader, follower), (follower, 3), (3, follower)] {
+        cluster.network.cut_link(from, to);
+    }
+    sleep(LONG).await;
+    assert!(cluster.group(leader).identity().is_some());
+    // This drops its evidence, which would have the leader quarantined as rolled back.
+    cluster.crash(follower).await;
+    cluster.start_node(follower).await;
+    cluster.nodes[&leader].remove_group(GROUP).await.unwrap();
+    cluster.nodes[&leader].add_group(GROUP, members(1..=3), List::default()).await.unwrap();
+    cluster.network.reconnect(3);
+    let _ = timeout(LONG, cluster.group(leader).propose(text("fork"))).await;
+    cluster.network.restore_links();
+    sleep(LONG).await;
+    assert_eq!(cluster.group(follower).halted(), None);
+    let list = cluster.list(leader).await;
+    assert!(list.starts_with("acknowledged"), "the group holds {list:?}");
+}

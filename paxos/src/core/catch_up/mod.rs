@@ -213,6 +213,7 @@ impl Base {
             return;
         };
         if untried.is_none() {
+            self.cover_if_applied(from);
             self.catch_up.damaged.reset();
             let offers = core::mem::take(&mut self.catch_up.damaged.offers);
             if !offers.is_empty() && self.begin_fetch(offers) {
@@ -255,12 +256,17 @@ impl Base {
         };
         if self.is_repaired_by(snapshot) {
             self.catch_up.damaged.offers.insert(from, snapshot);
-        } else if lost <= self.applying.applied() {
-            // The entry is already applied, so only peers need it, and a local snapshot serves them equally
-            // well.
-            self.on_take_snapshot();
+        } else {
+            self.cover_if_applied(lost);
         }
         self.skip_repair_source(from);
+    }
+
+    /// Only peers need an entry that is already applied, and a local snapshot serves them equally well.
+    fn cover_if_applied(&mut self, lost: Slot) {
+        if lost <= self.applying.applied() {
+            self.on_take_snapshot();
+        }
     }
 
     /// Whether a peer's snapshot would move the state machine past a damaged entry. The snapshot need not be

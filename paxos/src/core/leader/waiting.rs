@@ -57,7 +57,17 @@ impl Leader {
         // Any leader would wait for an undecided slot, a slow link, or the disks of its quorum.
         let others_could_proceed =
             || self.undecided().is_none() && self.others_are_quorum(base, |peer| !peer.is_busy(base));
-        (waits && (base.log.lags() || others_could_proceed())).then_some(next)
+        // Its own proposal ends the lag too, and a new ballot would only start that transfer again.
+        let is_in_transit = || {
+            next < self.next
+                && base
+                    .log
+                    .members()
+                    .voting()
+                    .filter_map(|voter| self.counting_voter(voter))
+                    .any(|peer| peer.contact.is_alive(base) && peer.is_busy(base))
+        };
+        (waits && ((base.log.lags() && !is_in_transit()) || others_could_proceed())).then_some(next)
     }
 
     /// A number that grows while this node or a peer catches up with `slot`.

@@ -1,5 +1,6 @@
 //! Snapshots: taking them, trimming the log, transferring, resuming, installing, and restarting from them.
 
+mod damaged_entries;
 mod failures;
 mod restoring;
 mod subscriptions;

@@ -1,6 +1,9 @@
 //! Witnesses. Nodes 1 and 2 have data, node 3 is a witness, and node 1 leads at first.
 
-use paxos::{ChangeRejection, core::TransferRejection};
+use paxos::{
+    ChangeRejection,
+    core::{Standing, TransferRejection},
+};
 
 use super::*;
 
@@ -148,7 +151,7 @@ fn a_witness_gets_neither_the_leadership_nor_a_majority() {
     assert_eq!(rig.ending(token), Some(Ending::Refused(ChangeRejection::TooManyWitnesses)));
     rig.make_witness(2);
     rig.pass(5_000);
-    assert_eq!(rig.status(2).standing, paxos::core::Standing::NotAdmitted);
+    assert_eq!(rig.status(2).standing, Standing::NotAdmitted);
 }
 
 #[test]
@@ -161,4 +164,48 @@ fn a_write_does_not_wait_for_the_witness_while_both_replicas_are_up() {
     let token = rig.propose(2, b"quick");
     rig.settle_where(|packet| packet.to != 3);
     assert!(happened(&rig, token));
+}
+
+fn serves(rig: &mut Rig, node: u64) -> bool {
+    let write = rig.propose(node, b"b");
+    rig.pass(60_000);
+    happened(rig, write)
+}
+
+#[test]
+fn a_replaced_voter_runs_for_election_if_only_the_witness_has_the_entry() {
+    let mut rig = start(Rig::with_storage_pinning(3, Config { snapshots: true, ..Config::default() }));
+    rig.join(4);
+    rig.change(1, &[Change::AddLearner { node: NodeId(4), address: "node-4".into() }], false);
+    rig.pass(1_000);
+    rig.change(1, &[Change::Replace { node: NodeId(2), by: NodeId(4), address: String::new() }], false);
+    rig.settle_where(|Packet { to, message, .. }| match message {
+        Message::Accept { .. } => *to != 2,
+        Message::Drain { .. }
+        | Message::Drained { .. }
+        | Message::Accepted { .. }
+        | Message::NotAdmitted { .. } => true,
+        _ => false,
+    });
+    rig.crash(1);
+    rig.take(|_| true);
+    assert_eq!(rig.status(2).standing, Standing::Removed);
+    assert!(serves(&mut rig, 4));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_leader_that_lags_can_send_a_large_entry_over_a_slow_link() {
+    for hears_commit_index in [false, true] {
+        let mut rig = start(Rig::with_storage_pinning(3, Config { snapshots: true, ..Config::default() }));
+        rig.shape_link(2, 3, 5_000_000, Duration::from_millis(20));
+        rig.propose(1, &vec![b'a'; 4 << 20]);
+        rig.settle_where(|packet| packet.to != 2);
+        rig.pass_for_where(&[1], 100, |packet| {
+            hears_commit_index && packet.to == 2 && matches!(packet.message, Message::Heartbeat { .. })
+        });
+        rig.crash(1);
+        rig.take(|_| true);
+        assert!(serves(&mut rig, 2), "{hears_commit_index}: ballot {}", rig.status(2).promised);
+    }
 }

@@ -65,6 +65,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     operation("remove", 3, 0, |sim| change(sim, &[], vec![remove(N2)])),
     operation("remove-leader", 3, 0, |sim| change(sim, &[], vec![remove(N1)])),
     operation("replace", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N3, N4)])),
+    operation("replace-follower", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N2, N4)])),
     operation("replace-leader", 3, 1, |sim| change(sim, &[add(N4)], vec![replace(N1, N4)])),
     operation("force-disjoint", 2, 1, |sim| {
         request(&mut sim.cluster, vec![add(N3), promote(N3), remove(N1), remove(N2)], true);
