@@ -138,3 +138,17 @@ fn the_only_member_exits_if_its_snapshots_are_gone() {
     assert!(!cluster.ends_well(1));
     assert!(cluster.log(1).contains("knows no other member"), "{}", cluster.log(1));
 }
+
+#[test]
+fn a_restarted_node_is_not_ready_while_it_replays_a_few_slow_commands() {
+    let mut cluster = Cluster::start(3, &[]);
+    let slow = "for i = 1, 5e6 do end return redis.call('INCR', KEYS[1])";
+    (0..10).for_each(|_| cmd("EVAL").arg(&[slow, "1", "key"]).exec(&mut cluster.connect(1)).unwrap());
+    let before = cluster.status(1).unwrap()["groups"][0]["applied"].as_u64().unwrap();
+    cluster.terminate(1);
+    cluster.start_node(1);
+    wait_until_ready(&cluster, 1);
+    let report: serde_json::Value =
+        serde_json::from_str(&http::get(cluster.http[0], "/status").unwrap().body).unwrap();
+    assert!(report["groups"][0]["applied"].as_u64().unwrap() >= before, "{report}");
+}

@@ -101,10 +101,12 @@ impl Sample {
         let is_majority =
             |voters: &Vec<NodeId>| 2 * voters.iter().filter_map(clock_of).count() > voters.len();
         let voters = Vec::from_iter(groups.iter().flatten().copied().collect::<BTreeSet<_>>());
-        let running = peers.health(now).into_iter().filter(|(_, health)| health.alive != Some(false));
+        let health = peers.health(now);
+        let is_down = |node: &NodeId| health.get(node).is_some_and(|peer| peer.alive == Some(false));
+        let running = health.keys().chain(&voters).filter(|node| **node != own && !is_down(node));
         Self {
             reading,
-            peers: running.map(|(node, _)| (node, clock_of(&node))).collect(),
+            peers: running.map(|node| (*node, clock_of(node))).collect(),
             medians: Interval::medians(voters.iter().filter_map(clock_of))
                 .filter(|_| groups.iter().any(is_majority)),
             has_majority: is_majority(&voters),

@@ -250,7 +250,11 @@ impl Clock {
     fn due_step(&mut self, time: Micros, sample: &Sample) -> Option<Micros> {
         let before = self.lag.take();
         if self.logged - time >= TOLERANCE {
-            return Some(self.logged);
+            // The time may have started at the earlier of two dates, which the log now refutes.
+            let later = sample.medians.map(|[_, upper]| upper.choose(sample.reading.wall, 0));
+            let is_plausible =
+                |date: &Micros| !self.is_confirmed && (0..=MAX_CORRECTION).contains(&(date - self.logged));
+            return later.filter(is_plausible).or(Some(self.logged));
         }
         let [lower, _] = sample.medians.filter(|_| sample.has_majority)?;
         let lag = Some(lower.earliest - time).filter(|lag| *lag >= MIN_STEP && self.may_step(*lag))?;
@@ -288,9 +292,10 @@ impl fmt::Display for Alarm {
                 );
             }
             Self::Converging(1..) => "cluster time runs 1% slower until they have caught up",
-            Self::Converging(_) => "cluster time catches up by itself",
-            Self::Stuck(1..) => "restore a new backup with --restore-reset-time",
-            Self::Stuck(_) => "stop all nodes, and then start them",
+            Self::Converging(lead) if -lead < MIN_STEP => "cluster time catches up by itself",
+            Self::Converging(_) => "cluster time steps to them after a minute, which shortens TTLs",
+            Self::Stuck(1..) => "restore a new backup into empty directories with --restore-reset-time",
+            Self::Stuck(_) => "stop all nodes, and then start them, which shortens TTLs",
         };
         write!(
             f,

@@ -3,7 +3,7 @@
 use std::{
     fmt,
     string::{String, ToString},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
     vec::Vec,
 };
@@ -14,6 +14,7 @@ use super::{liveness::Liveness, running::Node};
 use crate::{
     clock::{Clock, Micros, Reading, TOLERANCE, micros},
     opaque::Opaque,
+    types::NodeId,
 };
 
 /// The time on which the nodes agree, whatever their wall clocks do; see `paxos/book/operations/clocks.md`.
@@ -72,6 +73,12 @@ impl ClusterClock {
     /// Which clocks are wrong, and what to do.
     pub fn alarms(&self) -> Vec<String> {
         self.0.time.rule().alarms().iter().map(ToString::to_string).collect()
+    }
+
+    /// Counts the clocks of `voters` until they `have_votes`, so that the sole voter of a restored cluster does not set the time.
+    #[doc(hidden)]
+    pub fn expect_voters(&self, voters: Vec<NodeId>, have_votes: Arc<AtomicBool>) {
+        let _ = self.0.time.expected.set((voters, have_votes));
     }
 
     /// Includes [`advance_to`](Self::advance_to).

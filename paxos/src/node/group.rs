@@ -541,6 +541,12 @@ impl Group {
         InSync { in_sync: obstacle.is_none(), obstacle, ..sync }
     }
 
+    /// The end of the log with which this replica has started.
+    #[doc(hidden)]
+    pub fn recovered_upto(&self) -> Slot {
+        self.0.recovered_upto
+    }
+
     /// Whether the group's pending log writes on this node, or a read of its log, have made no progress for two
     /// election timeouts, or for one second if that is longer. The disk hangs or is full. The node then transfers its
     /// leadership if the other voters form a quorum, and recovers by itself when the disk does.

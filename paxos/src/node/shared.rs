@@ -65,6 +65,7 @@ pub(super) struct Shared {
     pub(super) admits_clients: OnceLock<Arc<AtomicBool>>,
     /// Whether the machine has state that only a checkpoint keeps through a restart.
     pub(super) needs_final_checkpoint: AtomicBool,
+    pub(super) recovered_upto: Slot,
     pub(super) awaiting: Mutex<Awaiting>,
     /// Why the group stopped.
     pub(super) stopped: OnceLock<String>,

@@ -691,6 +691,7 @@ impl Node {
             is_suspended: AtomicBool::new(false),
             admits_clients: OnceLock::new(),
             needs_final_checkpoint: AtomicBool::new(false),
+            recovered_upto: status.replica.last,
             awaiting: Mutex::default(),
             stopped: OnceLock::new(),
             remains: OnceLock::new(),

@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeSet,
     mem,
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
     vec::Vec,
 };
@@ -33,6 +36,8 @@ pub(super) struct Timekeeper {
     /// The system's clocks are read under this lock, so that readings reach the rule in order.
     rule: RwLock<Clock>,
     voters: Mutex<(Instant, BTreeSet<Vec<NodeId>>)>,
+    /// These replace the voters until the flag is set.
+    pub(super) expected: OnceLock<(Vec<NodeId>, Arc<AtomicBool>)>,
     /// The alarms that were logged last, and when they were last current.
     logged: Mutex<(Instant, Vec<Alarm>)>,
     /// Notifies after each step.
@@ -47,6 +52,7 @@ impl Timekeeper {
             wall_clock,
             rule: RwLock::default(),
             voters: Mutex::new((Instant::now(), BTreeSet::new())),
+            expected: OnceLock::new(),
             logged: Mutex::new((Instant::now(), Vec::new())),
             steps: watch::Sender::default(),
         }
@@ -75,7 +81,10 @@ impl Timekeeper {
 
     pub(super) fn synchronize(&self, peers: &Peers, routes: &Routes) {
         let (collected_at, voters) = &mut *lock(&self.voters);
-        if self.rule().skew().is_none() || collected_at.elapsed() >= VOTERS_LIFETIME {
+        if let Some((expected, _)) = self.expected.get().filter(|(_, have_votes)| !have_votes.load(Relaxed)) {
+            *voters = [expected.clone()].into();
+            *collected_at = Instant::now();
+        } else if self.rule().skew().is_none() || collected_at.elapsed() >= VOTERS_LIFETIME {
             *voters = routes.all().iter().map(|group| group.membership.borrow().voters().collect()).collect();
             *collected_at = Instant::now();
         }

@@ -80,7 +80,7 @@ impl Episode {
             Self::HungDisks => hung_disks(cluster, shard).await,
             Self::RollingRestart => rolling_restart(cluster, shard).await,
             Self::WrongClocks { nodes, millis, seconds } => {
-                wrong_clocks(cluster, shard, nodes, millis, seconds).await
+                wrong_clocks(cluster, shard, nodes, millis, seconds).await;
             }
             Self::Handovers => handovers(cluster, shard).await,
         }

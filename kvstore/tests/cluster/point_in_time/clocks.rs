@@ -70,13 +70,15 @@ fn a_time_that_was_stored_a_day_ahead_loses_no_key_and_can_be_set_back() {
     for line in ["SET relative 1 EX 1800", "HSETEX hash EX 1800 FIELDS 1 field 1"] {
         ask::<()>(&cluster, line);
     }
-    let verify = |cluster: &Cluster| archive.run(&["verify", "--to", &present(&archive, cluster)]).unwrap();
-    assert!(verify(&cluster).contains("but was stored at"));
+    let while_ahead = present(&archive, &cluster);
+    let verify = || archive.run(&["verify", "--to", &while_ahead]).unwrap();
+    assert!(verify().contains("but was stored at"));
 
     restart_at(&mut cluster, 0);
     wait_for_alarm(&cluster, 1, "--restore-reset-time");
     ask::<()>(&cluster, &format!("SET absolute 1 EXAT {}", UNIX_EPOCH.elapsed().unwrap().as_secs() + 1_800));
-    assert!(verify(&cluster).contains("but slot"));
+    assert!(ask::<bool>(&archive.restore(&present(&archive, &cluster), &[]).unwrap(), "EXISTS absolute"));
+    assert!(verify().contains("but slot"));
     assert!(archive.run(&["verify"]).unwrap().contains("a clock was wrong"));
 
     let restored = archive.restore("latest", &["--restore-reset-time"]).unwrap();
@@ -86,4 +88,21 @@ fn a_time_that_was_stored_a_day_ahead_loses_no_key_and_can_be_set_back() {
         assert!(ttls.iter().all(|ttl| (1..=1_801).contains(ttl)), "{ttls:?}");
     }
     assert_eq!(restored.status(1).unwrap()["alarms"].to_string(), "[]");
+}
+
+#[test]
+fn the_clock_of_the_node_that_loads_a_restore_is_outvoted() {
+    if !clock::can_be_set() {
+        return;
+    }
+    let archive = Archive::new();
+    let old = archive.cluster(1, &[]);
+    ask::<()>(&old, "SET key 1 EX 3000");
+    archive.catch_up(&old);
+    let mut restored = Cluster::new(3, &["--restore", &archive.url]);
+    clock::set(&restored.clock(1), DAY);
+    (1..=3).for_each(|node| restored.start_node(node));
+    restored.wait_until_it_reads(1);
+    wait_for_alarm(&restored, 1, "s ahead of the majority's");
+    assert!(ask::<i64>(&restored, "TTL key") > 0);
 }

@@ -77,6 +77,15 @@ fn a_stored_time_that_is_ahead_keeps_running_until_the_date_has_caught_up() {
 }
 
 #[test]
+fn the_log_refutes_the_earlier_of_two_clocks_at_a_start() {
+    let mut world = World::new(&[-8 * HOUR, 0, 0]);
+    world.logged = world.now - 20 * SECOND;
+    world.running.remove(&2);
+    world.run(5 * SECOND);
+    assert_eq!([0, 1].map(|node| error_of(&mut world, node)), [0; 2]);
+}
+
+#[test]
 fn a_suspended_machine_catches_up_without_moving_the_others() {
     let mut world = started(&[0; 3]);
     let mut suspended = world.running.remove(&0).unwrap();

@@ -1,5 +1,7 @@
 //! Witnesses. Nodes 1 and 2 have data, node 3 is a witness, and node 1 leads at first.
 
+use std::time::Duration;
+
 use paxos::{
     ChangeRejection,
     core::{Standing, TransferRejection},

@@ -157,7 +157,9 @@ fn group_report(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Gr
 
 /// Why this replica could not stand in for a voter that fails.
 fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Option<String> {
-    let obstacle = replica.in_sync_at(group, MAX_READY_LAG_SLOTS).obstacle;
+    // A few slots can take long to replay, and every read waits for them.
+    let max_lag = if group.applied < replica.recovered_upto() { 0 } else { MAX_READY_LAG_SLOTS };
+    let obstacle = replica.in_sync_at(group, max_lag).obstacle;
     let stuck_at = replica.poison().borrow().as_ref().map(|poison| poison.slot);
     obstacle
         .map(|it| describe(local.program, &it))

@@ -65,6 +65,8 @@ pub(crate) struct Plan {
     /// The replay ends after this slot, or before the first entry that is later than `until`.
     pub(super) last: Slot,
     pub(super) until: u64,
+    /// The entries up to this one precede `until`, whatever times they have.
+    pub(super) confirmed: Slot,
     pub(super) skips: Skips,
 }
 
@@ -164,6 +166,7 @@ impl Catalog {
             segments: segments.copied().collect(),
             last,
             until,
+            confirmed: Slot::ZERO,
             skips: self.skips.clone(),
         })
     }

@@ -5,13 +5,35 @@ use std::fmt;
 
 use paxos::{GroupId, Slot};
 
-use super::{catalog::Catalog, error::Result, history::History, object::Object};
+use super::{
+    catalog::{Catalog, Plan},
+    error::Result,
+    history::History,
+    object::Object,
+};
 use crate::terminal::utc_millis;
 
 /// The clocks of two uploaders may differ by this much.
 const TOLERANCE_MS: u64 = 1_000;
 /// A store keeps whole seconds, and its clock is not the cluster's.
 const STORE_TOLERANCE_MS: u64 = 5_000;
+
+/// Lets `plan` continue past times that are too late, if both the cluster's and the store's clock put a later segment before
+/// its target.
+pub(crate) fn overrule_late_times(history: &History, plan: &mut Plan) -> Result<()> {
+    const MAX_REQUESTS: usize = 64;
+
+    let until = plan.until;
+    let hidden: Vec<_> =
+        plan.segments.iter().skip_while(|it| it.time <= until).filter(|it| it.time <= until).collect();
+    for segment in hidden.into_iter().rev().take(MAX_REQUESTS) {
+        if history.store.modified(&history.name(segment))? <= until {
+            plan.confirmed = segment.last;
+            break;
+        }
+    }
+    Ok(())
+}
 
 /// A slot whose recorded time contradicts an earlier time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,6 +28,7 @@ pub(crate) struct Entries {
     done: Slot,
     last: Slot,
     until: u64,
+    confirmed: Slot,
     excluded: Option<Entry>,
     read_bytes: u64,
 }
@@ -44,6 +45,7 @@ impl Entries {
             done: plan.base.last,
             last: plan.last,
             until: plan.until,
+            confirmed: plan.confirmed,
             excluded: None,
             read_bytes: 0,
         }
@@ -99,7 +101,7 @@ impl Iterator for Entries {
             return None;
         }
         match self.read(self.done.next()) {
-            Ok(entry) if entry.time <= self.until => {
+            Ok(entry) if entry.time <= self.until || entry.slot <= self.confirmed => {
                 self.done = entry.slot;
                 Some(Ok(entry))
             }

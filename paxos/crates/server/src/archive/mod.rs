@@ -28,7 +28,7 @@ pub use self::config::{ArchiveAccess, ArchiveConfig};
 pub(crate) use self::{
     backup::{BackupUpload, open_backup},
     catalog::{Catalog, Plan, Range, Target},
-    chronology::Anachronism,
+    chronology::{Anachronism, overrule_late_times},
     entries::Entries,
     error::Error,
     history::{Base, History, Manifest},

@@ -101,6 +101,8 @@ impl Start<'_> {
         let peers = (own_protocol.is_none() && !launch.setup.is_witness).then(|| http.clone());
         let local = Registration(self.local(&launch, &consensus, peers, endpoint));
         consensus.admit_requests_while(local.0.0.state.admission());
+        let initial_members = launch.manifest.members.keys().copied().map(paxos::NodeId).collect();
+        consensus.clock().expect_voters(initial_members, local.0.0.state.admission());
         let starting = self.starting(&launch, &consensus, &local.0, clients);
         let ((), running) = application.start(&starting).await?;
         if launch.manifest.restore_phase() == Phase::Loading {

@@ -124,6 +124,7 @@ impl Archive {
                 plan = longer?;
             }
         }
+        archive::overrule_late_times(&self.history, &mut plan)?;
         let next = replay.follow(&self.history, &plan, position.map(|it| it.slot), &mut progress)?;
         drop(progress);
         let next_time = next.as_ref().map(|next| next.time);
