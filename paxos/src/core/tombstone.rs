@@ -149,11 +149,12 @@ impl Base {
         }
     }
 
-    fn needs_empty_logs(&self) -> bool {
+    /// Whether this replica does not know yet which of its deleted logs belong to its group.
+    pub(super) fn needs_empty_logs(&self) -> bool {
         self.awaits_empty_logs() || self.awaits_identity()
     }
 
-    pub(super) fn awaits_empty_logs(&self) -> bool {
+    fn awaits_empty_logs(&self) -> bool {
         self.forgotten.tombstone.has_unidentified() && self.log.last().max(self.log.known()) == Slot::ZERO
     }
 

@@ -158,6 +158,12 @@ async fn snapshots_are_deleted_even_while_the_tombstone_waits_for_the_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tombstone_binds_while_an_initial_voter_holds_entries() {
+    for keeps_evidence in [false, true] {
+        add_again_before_the_follower_knows_the_identity(keeps_evidence).await;
+    }
+}
+
+async fn add_again_before_the_follower_knows_the_identity(keeps_evidence: bool) {
     let mut cluster = Cluster::start().await;
     cluster.network.cut_off(3);
     let leader = cluster.leader().await;
@@ -173,9 +179,10 @@ async fn a_tombstone_binds_while_an_initial_voter_holds_entries() {
     }
     sleep(LONG).await;
     assert!(cluster.group(leader).identity().is_some());
-    // This drops its evidence, which would have the leader quarantined as rolled back.
-    cluster.crash(follower).await;
-    cluster.start_node(follower).await;
+    if !keeps_evidence {
+        cluster.crash(follower).await;
+        cluster.start_node(follower).await;
+    }
     cluster.nodes[&leader].remove_group(GROUP).await.unwrap();
     cluster.nodes[&leader].add_group(GROUP, members(1..=3), List::default()).await.unwrap();
     cluster.network.reconnect(3);

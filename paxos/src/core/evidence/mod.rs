@@ -160,8 +160,8 @@ impl Base {
     fn evidence(&self) -> Evidence {
         let mut evidence = self.observer.evidence.clone();
         // A replica that lags may be replaying a membership in which it voted before it discarded its state.
-        // One that may be creating its group again would report slots that it is about to disown.
-        if self.is_voter() && !self.log.lags() && !self.awaits_empty_logs() {
+        // One that may be creating its group again would report slots that it is about to disown, or omit its own.
+        if self.is_voter() && !self.log.lags() && !self.needs_empty_logs() {
             evidence.voters.add(Observed { voter: self.own(), state: self.incarnation_state(), lost: None });
         }
         evidence
@@ -238,7 +238,10 @@ impl Base {
         // with one that is newer than any in which it reported that state.
         let may_have_discarded = observed.state.incarnation != own.incarnation
             && (self.observer.began_in == 0 || theirs.version() < self.observer.began_in);
-        observed.lost.or_else(|| own.lost_since(observed.state)).filter(|_| !may_have_discarded)
+        observed
+            .lost
+            .or_else(|| own.lost_since(observed.state))
+            .filter(|_| !may_have_discarded && !self.awaits_identity())
     }
 
     /// Records that `peer` has another entry in `slot`, and names the voter that is to blame.
