@@ -1,6 +1,6 @@
 //! Expiry and restores after the clocks were wrong.
 
-use std::time::UNIX_EPOCH;
+use std::{fs::File, time::UNIX_EPOCH};
 
 use kvstore_testkit::{Cluster, clock, eventually};
 
@@ -105,4 +105,19 @@ fn the_clock_of_the_node_that_loads_a_restore_is_outvoted() {
     restored.wait_until_it_reads(1);
     wait_for_alarm(&restored, 1, "s ahead of the majority's");
     assert!(ask::<i64>(&restored, "TTL key") > 0);
+}
+
+#[test]
+fn a_clock_that_was_behind_brings_no_later_write_into_a_restore_even_if_the_store_shares_it() {
+    if !clock::can_be_set() {
+        return;
+    }
+    let archive = Archive::new();
+    let mut cluster = start(&archive, 1);
+    let point = present(&archive, &cluster);
+    restart_at(&mut cluster, -DAY);
+    ask::<()>(&cluster, "SET mistake 1");
+    archive.catch_up(&cluster);
+    File::open(archive.objects("0/log").last().unwrap()).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    assert!(!ask::<bool>(&archive.restore(&point, &[]).unwrap(), "EXISTS mistake"));
 }

@@ -24,8 +24,13 @@ pub(crate) fn overrule_late_times(history: &History, plan: &mut Plan) -> Result<
     const MAX_REQUESTS: usize = 64;
 
     let until = plan.until;
-    let hidden: Vec<_> =
-        plan.segments.iter().skip_while(|it| it.time <= until).filter(|it| it.time <= until).collect();
+    let mut rest = plan.segments.iter().skip_while(|it| it.time <= until);
+    let Some(first) = rest.next() else { return Ok(()) };
+    let hidden: Vec<_> = rest.filter(|it| it.time <= until).collect();
+    // Otherwise the later times may be the wrong ones, and a store on the same machine would repeat them.
+    if hidden.is_empty() || Anachronism::of_upload(history, first)?.is_none() {
+        return Ok(());
+    }
     for segment in hidden.into_iter().rev().take(MAX_REQUESTS) {
         if history.store.modified(&history.name(segment))? <= until {
             plan.confirmed = segment.last;
