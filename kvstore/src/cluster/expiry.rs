@@ -7,6 +7,7 @@ use kvstore_engine::{ClusterVersion, MAX_EXPIRED_PER_TICK, Reply, codec::Header,
 use paxos::{metrics::Counter, node::ClusterClock};
 
 use super::{
+    clock_lead,
     peers::Peers,
     replica::{LOCAL, Replica},
     replicas::Replicas,
@@ -17,8 +18,6 @@ use super::{
 /// How often groups are checked for expired keys.
 const INTERVAL: Duration = Duration::from_millis(20);
 const GROUPS_PER_CHECK: usize = 16;
-/// A smaller lead of cluster time is not logged, nor a smaller change of it.
-const LEAD_TOLERANCE_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
@@ -54,25 +53,8 @@ impl Expiry {
 
 /// Returns the number of removed keys.
 async fn check(replica: &Replica, clock: &ClusterClock) -> u64 {
-    let times = replica.inspect(LOCAL, |machine| {
-        let store = machine.store();
-        (
-            store.next_expiry(),
-            store.clock(),
-            (store.version() >= op::SET_CLOCK_LEAD.since).then(|| store.clock_lead()),
-        )
-    });
-    let Ok((next_expiry, logged, logged_lead)) = times.await else { return 0 };
-    clock.advance_to(logged);
-    let significant = |lead| u64::try_from(lead).ok().filter(|lead| *lead >= LEAD_TOLERANCE_MS).unwrap_or(0);
-    if let Some(lead) = clock.lead_ms().map(significant)
-        && logged_lead.is_some_and(|logged| logged.abs_diff(lead) >= LEAD_TOLERANCE_MS)
-    {
-        let proposal =
-            Proposal::encode(Header::default(), op::SET_CLOCK_LEAD.code, [lead.to_string().as_bytes()]);
-        // The next check repeats it.
-        let _ = replica.write(proposal).await;
-    }
+    clock_lead::update(replica, clock, LOCAL).await;
+    let next_expiry = replica.inspect(LOCAL, |machine| machine.store().next_expiry()).await.ok().flatten();
     match clock.now_ms().zip(next_expiry) {
         Some((now, next)) if next < now => tick(replica, now).await,
         _ => 0,

@@ -7,6 +7,7 @@ mod announcement;
 mod availability;
 mod calls;
 mod chosen;
+mod clock_lead;
 mod copies;
 mod directory;
 mod expiry;

@@ -50,6 +50,8 @@ pub(crate) struct Replica {
     pub(crate) memory: OnceLock<GroupMemory>,
     /// Each update of the memory limit renews the group's credit, so writers that find it outdated share one update.
     pub(crate) updating_limit: Mutex<()>,
+    /// The group's [clock lead](super::clock_lead) at this node's last linearizable read of it.
+    pub(super) clock_lead: watch::Sender<Option<u64>>,
 }
 
 impl Replica {
@@ -72,6 +74,7 @@ impl Replica {
             last_totals: watch::Sender::new(None),
             memory: OnceLock::new(),
             updating_limit: Mutex::default(),
+            clock_lead: watch::Sender::new(None),
         }
     }
 

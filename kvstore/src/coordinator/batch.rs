@@ -236,6 +236,10 @@ impl Batch {
                 }
                 coordinator.update_limit(replica).await;
             }
+            if let Err(error) = coordinator.cluster.prepare_dates(replica, &lane.writes).await {
+                lane.fail_writes(&Failure::Write(error));
+                return false;
+            }
             let results = replica.write_batch(std::mem::take(&mut lane.writes));
             let results: Vec<_> =
                 results.await.into_iter().map(|result| result.map_err(Failure::Write)).collect();

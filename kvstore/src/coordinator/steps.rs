@@ -255,6 +255,10 @@ impl Coordinator {
         let replica = self.cluster.replicas.get(group).ok_or(Failure::MOVED)?;
         self.wait_for_leader(departure, &replica, 1).await?;
         self.update_limit(&replica).await;
+        self.cluster
+            .prepare_dates(&replica, std::slice::from_ref(&proposal))
+            .await
+            .map_err(Failure::Write)?;
         replica.write(proposal).await.map_err(Failure::Write)
     }
 

@@ -21,6 +21,8 @@ pub(super) const MAX_CORRECTION: Micros = 15 * 3_600 * SECOND;
 pub(super) const CONFIRMATION: Micros = 600 * SECOND;
 /// How long a node that could start the time waits for peers that may have one. Releases before 0.2.5 never report.
 const START_TIMEOUT: Micros = SECOND;
+/// How long it takes to learn whether the peers' clocks have jumped together with the local one.
+const SETTLING: Micros = SECOND / 2;
 const REPORT_LIFETIME: Micros = 60 * SECOND;
 
 #[derive(Clone, Debug, Default)]
@@ -40,6 +42,7 @@ pub(crate) struct Clock {
     // The remaining times are monotonic.
     could_start_at: Option<Micros>,
     agrees_since: Option<Micros>,
+    settles_at: Micros,
     last_agreed_at: Option<Micros>,
     /// Since when most wall clocks have been ahead, and by how much.
     lag: Option<(Micros, Micros)>,
@@ -120,6 +123,14 @@ impl Clock {
         self.skew.and(self.anchor).map(|anchor| anchor.time - anchor.date)
     }
 
+    /// How long [`lead`](Self::lead) may still be too small, because the local wall clock has jumped back.
+    pub(crate) fn settles_in(&self, reading: Reading) -> Micros {
+        let has_jumped = self.anchor.is_some_and(|Anchor { reading: last, .. }| {
+            last.wall + reading.before - last.after - reading.wall >= TOLERANCE
+        });
+        if has_jumped { SETTLING } else { (self.settles_at - reading.before).max(0) }
+    }
+
     pub(crate) const fn skew(&self) -> Option<Micros> {
         self.skew
     }
@@ -184,6 +195,7 @@ impl Clock {
         if reading.was_interrupted() {
             return;
         }
+        self.settles_at = reading.before + self.settles_in(reading);
         self.reports.retain(|_, received| reading.before - received.at < REPORT_LIFETIME);
         let own = self.anchor.map(|anchor| anchor.advanced_to(reading));
         let last_step = self.stepped_to;

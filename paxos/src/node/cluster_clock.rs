@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::{liveness::Liveness, running::Node};
 use crate::{
-    clock::{Clock, Micros, Reading, TOLERANCE, micros},
+    clock::{Clock, Micros, Reading, TOLERANCE, duration, micros},
     opaque::Opaque,
     types::NodeId,
 };
@@ -57,6 +57,11 @@ impl ClusterClock {
     /// How far cluster time is ahead of most voters' wall clocks; negative if it is behind. `None` without a majority.
     pub fn lead_ms(&self) -> Option<i64> {
         self.0.time.rule().lead().map(|lead| lead / 1_000)
+    }
+
+    /// How long to wait before trusting [`lead_ms`](Self::lead_ms). Zero unless this machine's clock has just jumped back.
+    pub fn settles_in(&self) -> Duration {
+        duration(self.0.time.read(Clock::settles_in))
     }
 
     /// Like [`lead_ms`](Self::lead_ms), for this machine's wall clock.

@@ -32,6 +32,10 @@ impl Proposal {
         cache.has_unloaded_values() && may_read_values(self.command())
     }
 
+    pub(crate) fn has_time(&self) -> bool {
+        codec::header(self.command()).time.is_some()
+    }
+
     /// The command, without the space for the session header.
     pub(crate) fn command(&self) -> &[u8] {
         &self.0[Call::MAX_BYTES..]

@@ -91,6 +91,29 @@ fn a_time_that_was_stored_a_day_ahead_loses_no_key_and_can_be_set_back() {
 }
 
 #[test]
+fn the_first_absolute_ttls_after_a_correction_keep_their_keys() {
+    if !clock::can_be_set() {
+        return;
+    }
+    for restarts in [true, false] {
+        let archive = Archive::new();
+        let mut cluster = start(&archive, 1);
+        restart_at(&mut cluster, DAY);
+        ask::<()>(&cluster, "SET relative 1 EX 1800");
+        if restarts {
+            restart_at(&mut cluster, 0)
+        } else {
+            clock::set(&cluster.clock(1), 0)
+        }
+        let date = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1_800;
+        // Without a pause, so that the write follows the correction before the next heartbeat.
+        assert!((0..1_000_000).any(|_| ask::<[u64; 2]>(&cluster, "TIME")[0] < date));
+        ask::<()>(&cluster, &format!("SET absolute 1 EXAT {date}"));
+        assert!(ask::<bool>(&cluster, "EXISTS absolute"), "restarts: {restarts}");
+    }
+}
+
+#[test]
 fn the_clock_of_the_node_that_loads_a_restore_is_outvoted() {
     if !clock::can_be_set() {
         return;
