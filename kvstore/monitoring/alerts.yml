@@ -71,7 +71,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
-          action: "Search the log for 'state digest'. Follow 'Quarantine' in the recovery manual, and delete no node's data. If no node is quarantined, no majority agrees: stop writes and compare the nodes' data."
+          action: "The subcommand 'member diff' shows where. Follow 'When replicas differ' in the manual."
+      - alert: KvstoreStateWithheld
+        expr: paxos_state_withheld{job=~"kvstore.*"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} is wrong, and has not been repaired yet"
+          action: "The subcommand status gives the reason. Follow 'When replicas differ' in the manual."
       - alert: KvstoreAlarm
         expr: >
           increase(paxos_alarms_total{job=~"kvstore.*"}[15m]) > 0

@@ -114,7 +114,11 @@ mod error;
 #[cfg_attr(not(feature = "runtime"), allow(dead_code, unreachable_pub))]
 mod fence;
 #[cfg(feature = "runtime")]
+mod hash;
+#[cfg(feature = "runtime")]
 mod host;
+#[cfg(feature = "runtime")]
+mod listing;
 pub mod peers;
 #[cfg(paxos_planted)]
 pub mod planted;

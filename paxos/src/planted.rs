@@ -108,6 +108,8 @@ mod switch {
         "interrupted_watch_starts_again",
         "watches_share_nothing",
         "shutdown_without_checkpoint",
+        "restart_forgets_wrong_state",
+        "last_copy_is_withheld",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

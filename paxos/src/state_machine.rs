@@ -1,15 +1,18 @@
 //! The `StateMachine` trait, and the types in its methods.
 
 mod command;
+pub mod comparison;
 mod concurrent;
 mod error;
 mod forward;
 mod interface;
 mod persistent;
 
+pub(crate) use self::comparison::{Contents, Digests, Visit};
 pub use self::{
     command::{ApplyCommand, Chosen},
-    concurrent::{DigestSource, ParallelReader, ReadView, SnapshotSource},
+    comparison::DigestSource,
+    concurrent::{ParallelReader, ReadView, SnapshotSource},
     error::{MachineError, QueryError},
     interface::StateMachine,
     persistent::{Persistent, Provenance},

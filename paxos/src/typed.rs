@@ -93,7 +93,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use self::{
     codec::{Buffer, Fault, SHALLOW},
     frozen::Clones,
-    profile::Profile,
+    profile::{Profile, has_own_digest},
 };
 pub(crate) use self::{group::decode_query, service::IF_DUE};
 pub use self::{
@@ -101,7 +101,7 @@ pub use self::{
     service::{Dispatcher, Service},
 };
 use crate::{
-    state_machine::{Chosen, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine},
+    state_machine::{Chosen, Contents, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine},
     types::Slot,
 };
 
@@ -129,6 +129,10 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 
     /// See [`Service::FEED_BYTES`].
     const FEED_BYTES: usize = 0;
+
+    /// Whether a replica that differs from the majority stops answering and takes a peer's state
+    /// (`paxos/book/operations/divergence.md`). If not, it only raises an alarm.
+    const AUTO_REPAIR: bool = true;
 
     /// See [`Service::version_of`].
     fn version_of(command: &Self::Command) -> u32 {
@@ -181,7 +185,8 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 
     /// A digest of the state, for comparing replicas at the same slot. The default is the [`digest`] of the
     /// whole state, which is computed from a clone while the service continues. Commands wait for a digest of your
-    /// own, so maintain it incrementally. With `None`, the replicas are not compared.
+    /// own, so maintain it incrementally. With `None`, the replicas are not compared. Only with the default do they
+    /// also compare the order of sequences.
     fn digest(&self) -> Option<u64> {
         digest(self)
     }
@@ -394,13 +399,20 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
-        if self.digest.get().is_some() || self.profile.as_ref().is_none_or(|profile| profile.has_own_digest) {
-            return Some(Box::new(self.digest()?));
+        if self.profile.as_ref().map_or_else(|| has_own_digest(&self.state), |profile| profile.has_own_digest)
+        {
+            return Some(Box::new(frozen::digests_of::<M>(self.digest()?)));
         }
-        // Missing one comparison is better than holding another copy.
-        let clones =
-            Some(self.clones.get_or_init(Clones::default)).filter(|clones| !clones.has_large_one())?;
-        Some(Box::new(clones.freeze(&self.state, None)))
+        let clones = self.clones.get_or_init(Clones::default);
+        Some(if clones.has_large_one() {
+            Box::new(frozen::Postponed)
+        } else {
+            Box::new(clones.freeze(&self.state, None))
+        })
+    }
+
+    fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
+        Some(Box::new(self.clones.get_or_init(Clones::default).freeze(&self.state, None)))
     }
 
     fn digest_is_stable(&self) -> bool {

@@ -6,17 +6,22 @@
 
 mod frames;
 mod positioned;
+mod rejected;
 mod table;
 
 use std::{
-    io,
+    collections::HashSet,
+    fs, io,
     ops::Range,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use self::table::{Checkpoint, Header, Page, Table};
 pub(super) use self::{frames::Frames, table::Commit};
+use self::{
+    rejected::Rejected,
+    table::{Checkpoint, Header, Page, Table},
+};
 use super::files;
 
 /// Shared by all connections to one database.
@@ -35,6 +40,7 @@ struct State {
     header: Header,
     frames: Frames,
     last: Commit,
+    rejected: Rejected,
     /// A read may outlast the machine, and the files may belong to another one by then.
     is_closed: bool,
 }
@@ -75,11 +81,16 @@ impl Checksums {
         if is_outdated && !has_commits {
             header = Header { copied: found, checkpoint: Checkpoint::None, ..header };
         }
+        if stored.is_none() {
+            // The database is new, or an operator has vouched for it by deleting the checksums.
+            files::ignore_missing(fs::remove_file(files::rejected_pages(database)))?;
+        }
+        let rejected = Rejected::read(files::rejected_pages(database));
         let this = Self {
             database: database.into(),
             page_bytes: frames.page_bytes,
             table,
-            state: Mutex::new(State { header, frames, last: found, is_closed: false }),
+            state: Mutex::new(State { header, frames, last: found, rejected, is_closed: false }),
             damage: OnceLock::new(),
         };
         if is_outdated {
@@ -91,6 +102,16 @@ impl Checksums {
     /// The bytes of the database after its last checksum. Reading them computes theirs.
     pub(super) fn uncovered(&self) -> io::Result<Range<u64>> {
         Ok(self.table.pages()? * self.page_bytes as u64..self.database.metadata()?.len())
+    }
+
+    /// The offsets of those among the first `pages` that no checkpoint writes during the caller's read transaction.
+    pub(super) fn settled(&self, pages: u32) -> io::Result<impl Iterator<Item = u64>> {
+        let mut state = self.lock();
+        self.follow(&mut state)?;
+        let in_wal: HashSet<u32> = state.frames.pages().iter().map(|page| page.number).collect();
+        Ok((1..=pages)
+            .filter(move |number| !in_wal.contains(number))
+            .map(|number| u64::from(number - 1) * self.page_bytes as u64))
     }
 
     pub(super) const fn page_bytes(&self) -> usize {
@@ -142,22 +163,26 @@ impl Checksums {
         if let Some(stored) = self.table.get(page.number) {
             return stored == page;
         }
-        if page != state.header.damaged && !state.is_closed {
+        let is_intact = page != state.header.damaged && !state.rejected.contains(page);
+        if is_intact && !state.is_closed {
             // Reads must work on a full disk. The next one tries again.
             let _ = self.table.set(&[page]);
         }
-        page != state.header.damaged
+        is_intact
     }
 
     /// Raises the alarm, and returns `false`.
     fn reject(&self, state: &mut State, page: Page, file: &str) -> bool {
+        if !state.is_closed {
+            // The read fails in any case.
+            let _ = state.rejected.add(page);
+        }
         self.damage.get_or_init(|| {
             let (path, remedy) = (self.database.display(), remedy(&self.database));
             let why = format!("page {} in {file} does not match its checksum; {remedy}", page.number);
             tracing::error!(%path, %why, "alarm: the SQLite file is damaged");
             if !state.is_closed {
                 state.header.damaged = page;
-                // The read fails in any case.
                 let _ = self.table.set_header(state.header);
             }
             why
@@ -277,7 +302,7 @@ impl Checksums {
 
 fn remedy(database: &Path) -> String {
     format!(
-        "put the file back or rebuild this node. If you made the change through SQLite, delete {} and restart",
+        "unless a peer repairs it, put the file back or rebuild this node. If you made the change through SQLite, delete {} and restart",
         files::checksums(database).display()
     )
 }

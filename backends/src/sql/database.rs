@@ -219,9 +219,9 @@ impl<S: SqlService> Database<S> {
     }
 
     /// The damage that a read, a scrub, [`verify`](Self::verify), a snapshot or a backup has found in this node's
-    /// file. Report it in the service's health check.
+    /// file. The replica then takes a healthy peer's database, if there is one.
     pub fn damage(&self) -> Option<String> {
-        self.readers.mismatch().or_else(|| lock(&self.readers.findings.damage).clone())
+        self.readers.damage()
     }
 
     /// Makes every replica compute its [`Fingerprint`] at the same slot, and returns this node's. The others

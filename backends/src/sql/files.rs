@@ -46,13 +46,33 @@ fn remove_temporaries(database: &Path) -> io::Result<()> {
     }
     fs::read_dir(folder)?.try_for_each(|entry| {
         let path = entry?.path();
-        if path == kept || path.is_dir() { Ok(()) } else { fs::remove_file(path) }
+        if path == kept || path == rejected_pages(database) || path.is_dir() {
+            Ok(())
+        } else {
+            fs::remove_file(path)
+        }
     })
 }
 
 /// Releases before 0.2.4 do not update the checksums, but delete this folder when they open the database.
 pub(super) fn checksums(database: &Path) -> PathBuf {
     with_suffix(database, "-tmp").join("checksums")
+}
+
+pub(super) fn rejected_pages(database: &Path) -> PathBuf {
+    with_suffix(database, "-tmp").join("rejected")
+}
+
+/// Keeps a closed database that is about to be replaced, in place of the previous one.
+pub(super) fn keep_damaged(database: &Path) -> io::Result<()> {
+    let kept = with_suffix(database, "-damaged");
+    remove(&kept)?;
+    for suffix in ["-wal", ""] {
+        let [from, to] = [database, &kept].map(|path| with_suffix(path, suffix));
+        let copy = |_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
+        ignore_missing(fs::hard_link(&from, &to).or_else(copy))?;
+    }
+    directory::sync(parent(database))
 }
 
 /// Must precede the creation of another database at this path.

@@ -2,14 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use futures_util::TryStreamExt;
 use paxos::Slot;
-use sqlx::{AssertSqlSafe, Row, SqliteConnection, TypeInfo, ValueRef, sqlite::SqliteRow};
+use sqlx::SqliteConnection;
 
-use super::{
-    digest::{self, Value, quoted},
-    fault,
-};
+use super::{digest, rows};
 
 /// The command at which every replica computes a fingerprint. It is not valid CBOR, so it changes nothing, and
 /// release 0.2.1 only replies with an error.
@@ -35,56 +31,17 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// Must run in a transaction that is rolled back afterwards, because it creates temporary tables.
 pub(super) async fn compute(connection: &mut SqliteConnection) -> sqlx::Result<Fingerprint> {
     let slot: i64 = sqlx::query_scalar("SELECT applied FROM paxos_state").fetch_one(&mut *connection).await?;
-    // Shadow tables depend on batching and on the SQLite version, so their virtual table is read instead.
-    let listed = sqlx::query_as(
-        "WITH tables AS (SELECT * FROM pragma_table_list WHERE schema = 'main')
-         SELECT t.name, t.wr, (SELECT substr(s.name, length(t.name) + 1) FROM tables s
-                               WHERE s.type = 'shadow' AND s.name IN (t.name || '_idx', t.name || '_segdir'))
-         FROM tables t WHERE t.type IN ('table', 'virtual') AND t.name != 'paxos_state'
-           AND (t.name NOT GLOB 'sqlite_*' OR t.name = 'sqlite_sequence')",
-    );
-    let listed: Vec<(String, bool, Option<String>)> = listed.fetch_all(&mut *connection).await?;
-    let schema = "SELECT name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*'";
-    let mut tables = BTreeMap::from([("sqlite_schema".into(), hash_rows(connection, schema.into()).await?)]);
-    for (number, (name, lacks_rowid, index)) in listed.into_iter().enumerate() {
-        let (table, rowid) = (quoted(&name), if lacks_rowid { "" } else { "_rowid_," });
-        let rows = hash_rows(connection, format!("SELECT {rowid} * FROM main.{table}")).await;
-        // Some virtual tables cannot be scanned, such as a full-text index without content.
-        let mut hash = fault::data_error(rows)?.unwrap_or(0);
-        if let Some(index) = index {
-            let module = if index == "_idx" {
-                format!("fts5vocab(main, {table}, instance)")
-            } else {
-                format!("fts4aux(main, {table})")
-            };
-            let terms = format!("temp.paxos_terms_{number}");
-            let terms = format!("CREATE VIRTUAL TABLE {terms} USING {module}; SELECT * FROM {terms}");
-            hash = hash.wrapping_add(hash_rows(connection, terms).await?);
-        }
-        tables.insert(name, hash);
+    let mut tables = BTreeMap::new();
+    for source in rows::sources(connection).await? {
+        // A sum, which does not depend on the order of the rows.
+        let sum: &mut u64 = tables.entry(source.table.clone()).or_default();
+        let add = |row: &[digest::Value<'_>]| {
+            *sum = sum.wrapping_add(row.iter().fold(0, digest::hash));
+            Ok(())
+        };
+        source.read(connection, add).await?;
     }
     Ok(Fingerprint { slot: Slot(slot.cast_unsigned()), tables })
-}
-
-/// The sum of the hashes of the rows, which does not depend on their order.
-async fn hash_rows(connection: &mut SqliteConnection, sql: String) -> sqlx::Result<u64> {
-    let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch(connection);
-    rows.try_fold(0_u64, async |sum, row| Ok(sum.wrapping_add(hash_row(&row)?))).await
-}
-
-fn hash_row(row: &SqliteRow) -> sqlx::Result<u64> {
-    (0..row.len()).try_fold(0, |hash, column| {
-        let raw = row.try_get_raw(column)?;
-        let value = match raw.type_info().name() {
-            _ if raw.is_null() => Value::Null,
-            "INTEGER" => Value::Integer(row.try_get_unchecked(column)?),
-            "REAL" => Value::Real(row.try_get_unchecked(column)?),
-            "TEXT" => Value::Text(row.try_get_unchecked(column)?),
-            _ => Value::Blob(row.try_get_unchecked(column)?),
-        };
-        Ok(digest::hash(hash, &value))
-    })
 }

@@ -12,19 +12,21 @@ use std::{
 
 use bytes::Bytes;
 use paxos::{
-    ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
-    SnapshotSource, StateMachine,
+    ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+    ReadView, Slot, SnapshotSource, StateMachine,
+    comparison::{Contents, Digests},
     typed::{Dispatcher, Service},
 };
 
 use super::{
     Outcome, SqlService,
     behavior::Behavior,
+    contents::Rows,
     error::with_path,
     ffi::lock,
     files,
     findings::Progress,
-    fingerprint,
+    fingerprint, integrity,
     migration::Migration,
     readers::{Readers, View},
     scans::Scan,
@@ -48,6 +50,8 @@ pub struct SqlMachine<S> {
     reader: Arc<Reading<S, Arc<Readers>>>,
     scrub: Option<Scan>,
     fingerprint: Option<Scan>,
+    /// Counts the migrations and fingerprints, after each of which the replicas compare all rows.
+    epoch: u64,
     dispatcher: Dispatcher<Self>,
     _lock: paxos::directory::Lock,
     service: PhantomData<fn() -> S>,
@@ -94,6 +98,7 @@ impl<S: SqlService> SqlMachine<S> {
             reader,
             scrub,
             fingerprint: None,
+            epoch: 0,
             dispatcher,
             _lock: file_lock,
             service: PhantomData,
@@ -125,6 +130,11 @@ impl<S: SqlService> SqlMachine<S> {
         if let Some(migration) = migration {
             paxos::service::changed_all();
             let outcome = command.track(|| writer.migrate::<S>(&migration, watch)).map_err(failure)?;
+            // `ALTER TABLE` reports an unreadable virtual table as an ordinary error.
+            if let Some(mismatch) = self.readers.mismatch().filter(|_| outcome.is_err()) {
+                return Err(MachineError::damaged(mismatch));
+            }
+            self.epoch += 1;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
         }
         let timer = |writer: &mut Writer| writer.timer::<S>(watch).map_err(failure);
@@ -168,6 +178,7 @@ impl<S: SqlService> SqlMachine<S> {
     /// Cancels the previous fingerprint. A failure affects only the comparison.
     fn start_fingerprint(&mut self) {
         self.fingerprint = None;
+        self.epoch += 1;
         match Scan::fingerprint(&self.readers) {
             Ok(scan) => self.fingerprint = Some(scan),
             Err(error) => *lock(&self.readers.findings.fingerprint) = Progress::Done(Err(error.to_string())),
@@ -192,7 +203,13 @@ impl<S: SqlService> SqlMachine<S> {
         self.fingerprint = None;
         let _no_vacuum = readers.lock_for_writing()?;
         readers.exclusively(|| {
-            self.writer.take().map(Writer::close).transpose()?;
+            let closed = self.writer.take().map(Writer::close).transpose();
+            if readers.damage().is_some() {
+                // No snapshot can be made of it, so the node could not set it aside.
+                files::keep_damaged(path)?;
+            } else {
+                closed?;
+            }
             copy.replace(path)?;
             self.writer = Some(Writer::open_verified::<S>(readers, Unreplicated::Reject)?);
             *lock(&readers.findings.damage) = None;
@@ -267,6 +284,18 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         Some(self.state().digest)
     }
 
+    fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
+        Some(Box::new(Digests::new(self.state().digest).incomplete(self.epoch)))
+    }
+
+    fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
+        Some(Box::new(Rows(self.readers.view())))
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        self.readers.damage().map_or(Ok(()), |why| Err(MachineError::damaged(why)))
+    }
+
     fn digest_is_stable(&self) -> bool {
         true
     }
@@ -338,7 +367,7 @@ impl<S, T> Reading<S, T> {
 
 impl<S: SqlService> ParallelReader for Reading<S, Arc<Readers>> {
     fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
-        let view = self.0.view().map_err(|error| QueryError::new(error.to_string()))?;
+        let view = self.0.view().map_err(|error| query_failure(&self.0, &error))?;
         Ok(Box::new(Reading::<S, _>::new(view)))
     }
 
@@ -352,15 +381,22 @@ impl<S: SqlService> ReadView for Reading<S, View> {
         let answer = Dispatcher::<SqlMachine<S>>::query(&query, |query| {
             self.0.run(async |db| S::query(db, query).await)
         });
-        answer.map_err(|error| QueryError::new(error.to_string()))
+        answer.map_err(|error| query_failure(self.0.readers(), &error))
     }
 }
 
 fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
     let error = with_path(&readers.path, error);
-    MachineError(
-        readers.mismatch().map_or_else(|| error.to_string(), |mismatch| format!("{error}; {mismatch}")),
+    // Only a checksum proves that the fault is local. A command can make SQLite report corruption on every replica.
+    readers.mismatch().map_or_else(
+        || MachineError(error.to_string()),
+        |mismatch| MachineError::damaged(format!("{error}; {mismatch}")),
     )
+}
+
+fn query_failure(readers: &Readers, error: &sqlx::Error) -> QueryError {
+    let is_local = integrity::is_damage(error) && readers.damage().is_some();
+    if is_local { QueryError::damaged(error.to_string()) } else { QueryError::new(error.to_string()) }
 }
 
 fn closed() -> MachineError {

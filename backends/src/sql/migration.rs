@@ -159,7 +159,7 @@ impl Migration {
         sqlx::raw_sql(AssertSqlSafe(triggers)).execute(&mut *connection).await?;
         let record = sqlx::query("INSERT INTO paxos_migrations VALUES (?, ?)").bind(version).bind(script);
         record.persistent(false).execute(connection).await?;
-        // Hashing the changed rows would require a full scan, so the script is hashed instead.
+        // The stored digest covers only the script. A full comparison follows each migration, and covers the rows.
         let mut hooks = transaction.connection.hooks();
         hooks.digest = hooks.digest.wrapping_add(xxh64(script.as_bytes(), (*version).into()));
         Ok(Ok(()))

@@ -30,6 +30,7 @@
 
 mod behavior;
 mod checksums;
+mod contents;
 mod database;
 mod digest;
 mod error;
@@ -47,6 +48,7 @@ mod orphans;
 mod policy;
 mod preflight;
 mod readers;
+mod rows;
 #[cfg(feature = "rusqlite")]
 pub mod rusqlite;
 mod scans;

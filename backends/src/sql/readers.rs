@@ -113,13 +113,18 @@ impl Readers {
         lock(&self.checksums).as_ref()?.damage()
     }
 
+    /// All that is known to be wrong with the file.
+    pub(super) fn damage(&self) -> Option<String> {
+        self.mismatch().or_else(|| lock(&self.findings.damage).clone())
+    }
+
     /// Raises an alarm if `error` reports damage in the file.
     pub(super) fn note_damage(&self, error: &sqlx::Error) {
         if integrity::is_damage(error) {
             let why = with_path(&self.path, error);
             tracing::error!(
                 %why,
-                "alarm: the SQLite file is damaged; verify another replica, then rebuild this node"
+                "alarm: the SQLite file is damaged"
             );
             *lock(&self.findings.damage) = Some(why.to_string());
         }

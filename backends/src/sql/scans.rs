@@ -10,9 +10,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use sqlx::SqliteConnection;
+
 use super::{
     error::checksum_mismatch,
-    ffi::lock,
+    ffi::{self, lock},
     findings::Progress,
     fingerprint,
     integrity::{self, Depth},
@@ -95,17 +97,37 @@ fn sleep(duration: Duration, stop: &AtomicBool) -> bool {
 }
 
 /// Checks the whole file, and records the verdict.
-///
-/// Damage does not halt the replica: the same page may be damaged on all of them, and never be needed.
 pub(super) fn verify(readers: &Arc<Readers>, stop: &AtomicBool) -> sqlx::Result<()> {
-    let scan = |view: View| view.scan(stop, async |db| integrity::verify(db, Depth::Indexes).await);
-    let result = readers.view().and_then(scan).and_then(|_| {
-        // SQLite's check skips free pages, but a snapshot reads them.
-        readers.mismatch().map_or(Ok(()), |_| Err(checksum_mismatch().into()))
-    });
+    let scan = |view: View| {
+        view.scan(stop, async |db| {
+            integrity::verify(db, Depth::Indexes).await?;
+            read_pages(db, readers, stop).await
+        })
+    };
+    let result = readers
+        .view()
+        .and_then(scan)
+        .and_then(|()| readers.mismatch().map_or(Ok(()), |_| Err(checksum_mismatch().into())));
     match &result {
         Ok(()) => *lock(&readers.findings.damage) = None,
         Err(error) => readers.note_damage(error),
     }
     result
+}
+
+/// SQLite's check skips free pages, but a snapshot reads them. The checksums record any mismatch.
+async fn read_pages(
+    connection: &mut SqliteConnection,
+    readers: &Readers,
+    stop: &AtomicBool,
+) -> sqlx::Result<()> {
+    let counts = sqlx::query_as("SELECT * FROM pragma_page_count, pragma_freelist_count").persistent(false);
+    let (pages, free): (u32, u32) = counts.fetch_one(&mut *connection).await?;
+    let Some(checksums) = lock(&readers.checksums).clone().filter(|_| free > 0) else { return Ok(()) };
+    let mut locked = connection.lock_handle().await?;
+    let mut page = vec![0; checksums.page_bytes()];
+    for offset in checksums.settled(pages)?.take_while(|_| !stop.load(Ordering::Relaxed)) {
+        ffi::read_page(&mut locked, offset, &mut page);
+    }
+    Ok(())
 }

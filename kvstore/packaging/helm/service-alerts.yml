@@ -41,7 +41,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} differs from that on other nodes"
-          action: "Follow 'Quarantine' in the recovery manual, and check that the commands are deterministic."
+          action: "The subcommand 'member diff' shows where. Follow 'When replicas differ' in the manual."
+      - alert: ServiceStateWithheld
+        expr: paxos_state_withheld{job="SERVICE"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The data of group {{ $labels.group }} on {{ $labels.instance }} is wrong, and has not been repaired yet"
+          action: "The subcommand status gives the reason. Follow 'When replicas differ' in the manual."
       - alert: ServiceDatabaseDamaged
         expr: paxos_sqlite_damaged{job="SERVICE"} > 0
         labels: { severity: critical }

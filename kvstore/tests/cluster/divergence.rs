@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use kvstore_testkit::{Cluster, eventually, http, run};
+use kvstore_testkit::{Cluster, HOST, eventually, http, run};
 use paxos::{Accepted, ClusterId, EntryKind, GroupId, NodeId, WriteBatch, WriteOp, storage::Owner};
 use paxos_backends::Backend;
 use serde_json::Value;
@@ -284,4 +284,23 @@ fn nodes_that_restored_a_snapshot_or_replayed_the_log_raise_no_digest_alarm() {
     for node in 1..=joined {
         assert_eq!(metric(&cluster, node, "paxos_alarms_total").unwrap(), 0, "{}", cluster.log(node));
     }
+}
+
+#[test]
+fn every_node_serves_again_after_it_has_adopted_the_data_of_another() {
+    let cluster = Cluster::start(3, &["--storage", "wal"]);
+    for node in 1..=3 {
+        write(&cluster, node, node);
+        eventually("adopting", || {
+            redis::cmd("KV.MEMBER").arg("ADOPT").arg(node % 3 + 1).exec(&mut cluster.connect(node))
+        });
+        assert_eq!(last_key(&cluster, node), Some(format!("round {node}")));
+        write(&cluster, node, 0);
+        until_alarm(&cluster, node, "has set its own aside");
+    }
+    let compared = run(&["member", "diff", "--endpoints", &format!("{HOST}:{}", cluster.resp[0])]);
+    assert!(
+        compared.status.success() && String::from_utf8_lossy(&compared.stdout).contains("nodes 1, 2, 3"),
+        "{compared:?}"
+    );
 }

@@ -102,7 +102,7 @@ impl Base {
     fn waits_for_repair(&self) -> bool {
         let next = self.applying.applied().next();
         let is_in_store = next <= self.log.chosen() && next < self.log.first_in_memory();
-        self.lacks_snapshot() || (is_in_store && self.log.damage.has(next))
+        self.has_lost_state() || (is_in_store && self.log.damage.has(next))
     }
 
     /// Starts the next storage read, if none is outstanding.

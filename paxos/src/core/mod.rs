@@ -128,6 +128,8 @@ mod timeout;
 mod tombstone;
 mod transition;
 mod waking;
+#[cfg(feature = "runtime")]
+mod withheld;
 mod witness;
 
 use alloc::{boxed::Box, collections::VecDeque, sync::Arc};

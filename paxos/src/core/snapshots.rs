@@ -148,8 +148,13 @@ impl Snapshots {
 impl Base {
     /// Whether the state is lost on this node: no local snapshot covers the trimmed part of the log, or the
     /// state machine's database cannot be trusted.
-    pub(super) fn lacks_snapshot(&self) -> bool {
+    pub(super) fn has_lost_state(&self) -> bool {
         self.snapshots.newest() < self.log.trimmed() || self.distrusts_state()
+    }
+
+    /// Whether this node has no state that it may serve or give to a peer.
+    pub(super) fn lacks_snapshot(&self) -> bool {
+        self.has_lost_state() || self.catch_up.is_withheld
     }
 
     /// The snapshot to offer a peer that needs trimmed entries. If it is only a checkpoint, the peer's fetch
@@ -243,9 +248,9 @@ impl Base {
         (newest > Slot::ZERO).then_some(if upto == Slot::ZERO { newest } else { upto })
     }
 
-    /// A witness's snapshots hold no state.
+    /// A witness's snapshots hold no state, and those of a withheld state are wrong.
     pub(super) fn may_send_snapshots(&self) -> bool {
-        !self.is_witness() || planted::is("witness_sends_snapshots")
+        !self.catch_up.is_withheld && (!self.is_witness() || planted::is("witness_sends_snapshots"))
     }
 
     fn is_beyond_log(&self, slot: Slot) -> bool {

@@ -68,6 +68,7 @@ impl Applying {
         let Some(machine) = cx.machine.lend() else {
             return Err(End::Broken("the replica applied an entry to a database from another log".into()));
         };
+        run.is_alone = cx.group.membership.members.len() == 1;
         run.is_declared_slow = machine.declares_slow(&run.commands);
         if run.is_declared_slow {
             cx.waiting.pause_timeouts(budget.clock);
@@ -93,11 +94,20 @@ impl Applying {
 
     /// Reclaims the machine after a run and replies to the proposers. Returns the time of this call.
     pub(super) fn applied<I: Io>(&mut self, cx: &mut Context<'_, I>, applied: Applied) -> Result<Time, End> {
-        let Applied { machine, mut run, began } = applied;
+        let Applied { machine, damage, mut run, began } = applied;
         // If the run failed, its proposers get `Unknown` when the group ends, since their commands were
         // chosen.
         let machine = machine.map_err(|error| End::Halted(error.to_string()))?;
         let now = cx.io.clock();
+        if let Some(damage) = damage {
+            cx.machine.reclaim_broken(machine, damage);
+            cx.waiting.resume_timeouts(now);
+            withhold_replies(cx, &run);
+            return Ok(now);
+        }
+        if cx.machine.withheld.is_some() {
+            withhold_replies(cx, &run);
+        }
         let took = now.since(began);
         cx.io.applied(&run, &*machine, took, now);
         cx.machine.reclaim(machine, run.upto);
@@ -164,6 +174,12 @@ impl Applying {
             self.retire_at = Some(cx.now.plus(cx.group.settings.replica.election_timeout));
         }
     }
+}
+
+/// The commands are chosen, but only the other replicas know their replies.
+#[cold]
+pub(super) fn withhold_replies<I: Io>(cx: &mut Context<'_, I>, run: &Run) {
+    run.tokens.iter().flatten().for_each(|token| cx.answer(*token, Answer::Unknown));
 }
 
 /// Creates the span for applying a run, which follows from the spans of its local proposals.

@@ -3,9 +3,9 @@
 //!
 //! 1. The leader starts a round at its last slot, which no replica can have passed.
 //! 2. Each replica computes its digest at that slot and sends it to all members.
-//! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and quarantines itself
-//!    if a quorum of voters agrees on a different digest, provided that this replica and those voters all
-//!    declare their digests stable.
+//! 3. Each replica judges only itself. It raises an alarm for every peer that differs, and asks for a
+//!    [repair](super::repair) if a quorum of voters agrees on a different digest. They must run the same release as
+//!    this replica, unless all declare their digests stable.
 //!
 //! A replica that misses the slot, has no digest or runs an older release reports nothing, and silence is
 //! never held against it. Any message may be lost: a replica requests rounds until one has verified it.
@@ -14,14 +14,17 @@
 //! comparisons take under 1% of the time. Nodes that run 0.2.0 or older do not take part, and nothing is compared
 //! while one of them leads.
 
+mod relation;
 mod rounds;
+mod scans;
 
-use std::{string::String, vec::Vec};
+use std::{boxed::Box, vec::Vec};
 
-use self::rounds::Rounds;
+pub(super) use self::rounds::Outvoted;
+use self::rounds::{Rounds, Verdict};
 use super::{
     context::Context,
-    digest::Frozen,
+    digest::{Computed, Frozen},
     io::{Io, Notice},
     job::{Done, Job, JobKind},
     steps::Step,
@@ -29,8 +32,9 @@ use super::{
 };
 use crate::{
     planted,
+    state_machine::Digests,
     types::{Identity, NodeId, Slot, StorageId, Time},
-    wire::audit::{AuditMessage, Report, Round},
+    wire::audit::{AuditMessage, Extension, Inquiry, Listed, Report, Round},
 };
 
 /// A replica that lags by more slots than this does not request a comparison yet, because it might catch up
@@ -43,11 +47,21 @@ pub(super) struct Audit {
     computation: Option<CancelOnDrop>,
     /// The slot of the newest comparison that has a result.
     compared: Slot,
+    /// The result of the last computation.
+    own: Option<Digests>,
+    /// The node that gets a listing at the next round.
+    inquiry: Option<(NodeId, Inquiry)>,
 }
 
 impl Audit {
     pub(super) const fn new(own: NodeId, now: Time) -> Self {
-        Self { rounds: Rounds::new(own, now), computation: None, compared: Slot::ZERO }
+        Self {
+            rounds: Rounds::new(own, now),
+            computation: None,
+            compared: Slot::ZERO,
+            own: None,
+            inquiry: None,
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -68,8 +82,24 @@ impl Audit {
     }
 
     /// The state is being replaced, so it must be verified again.
-    pub(super) const fn reverify(&mut self, now: Time) {
-        self.rounds.reverify(now);
+    pub(super) fn reverify<I: Io>(&mut self, cx: &Context<'_, I>) {
+        self.rounds.forget();
+        self.rounds.reverify(cx.now);
+        cx.group.metrics.digest_mismatches.set(0);
+    }
+
+    pub(super) fn inquire<I: Io>(&mut self, cx: &mut Context<'_, I>, inquiry: Inquiry) {
+        self.note_inquiry(cx, cx.group.identity.node, inquiry);
+        broadcast(cx, Extension::Inquire(inquiry).into());
+    }
+
+    fn note_inquiry<I: Io>(&mut self, cx: &mut Context<'_, I>, from: NodeId, inquiry: Inquiry) {
+        if let Some((to, Inquiry { id, .. })) =
+            self.inquiry.replace((from, inquiry)).filter(|earlier| *earlier != (from, inquiry))
+        {
+            let listing = Err("another comparison has begun".into());
+            answer(cx, to, Listed { id, slot: Slot::ZERO, digest: None, is_withheld: false, listing });
+        }
     }
 
     /// Requests or starts a round if one is due. Called before the replica is polled, so a `Start` leaves
@@ -88,6 +118,7 @@ impl Audit {
         let (status, applied) = (cx.replica.status(now), cx.machine.applied());
         if status.membership.members.len() == 1 || cx.group.has_left() {
             self.rounds.skip(now);
+            self.rounds.forget();
             return cx.group.metrics.digest_mismatches.set(0);
         }
         let is_catching_up = applied == Slot::ZERO
@@ -98,14 +129,16 @@ impl Audit {
             return self.rounds.postpone(now);
         }
         if let Some((leader, is_urgent)) = self.rounds.take_request(now) {
-            let (request, own) = (AuditMessage::Request { is_urgent }, cx.group.identity);
-            if leader == own.node {
-                self.on_message(cx, (own.node, own.storage), request);
-            } else {
-                cx.io.send_audit(&[leader], request);
+            self.send(cx, leader, AuditMessage::Request { is_urgent });
+            if cx.machine.withheld.is_some() {
+                // No round can verify this state.
+                self.rounds.stop_requesting();
             }
         }
         if let Some(round) = self.rounds.due_round(now, status.last) {
+            // The replicas scan their contents anyway, so a difference that an operator sees must have its consequences.
+            let is_scanned = self.inquiry.is_some() && self.own.is_some_and(|own| own.epoch.is_some());
+            let round = if is_scanned { round.full() } else { round };
             self.on_start(cx, round);
             broadcast(cx, AuditMessage::Start(round));
         }
@@ -116,7 +149,7 @@ impl Audit {
         cx: &mut Context<'_, I>,
         from @ (node, storage): (NodeId, StorageId),
         message: AuditMessage,
-    ) {
+    ) -> Option<Outvoted> {
         match message {
             AuditMessage::Request { is_urgent } => {
                 if cx.group.membership.member(node).is_some() {
@@ -124,8 +157,17 @@ impl Audit {
                 }
             }
             AuditMessage::Start(round) => self.on_start(cx, round),
-            AuditMessage::Report(round, report) => self.on_report(cx, round, from, report),
+            AuditMessage::Report(_, report) if report.is_duplicate() => {}
+            AuditMessage::Report(round, report) => return self.on_report(cx, round, from, report),
+            AuditMessage::Extension(extension) => match *extension {
+                Extension::Report(round, report) => return self.on_report(cx, round, from, report),
+                Extension::RequestFull => self.rounds.scans.request(),
+                Extension::Inquire(inquiry) => self.note_inquiry(cx, node, inquiry),
+                Extension::Listed(listed) => cx.io.notify(Notice::Listed(node, listed)),
+                Extension::Seek { .. } | Extension::Condition { .. } => {}
+            },
         }
+        None
     }
 
     fn on_start<I: Io>(&mut self, cx: &mut Context<'_, I>, round: Round) {
@@ -148,7 +190,7 @@ impl Audit {
         if self.begin(cx, round)
             && let Some(machine) = cx.machine.get()
         {
-            let frozen = Frozen::of(machine, || cx.io.clock());
+            let frozen = Frozen::of(machine, round, self.inquiry.take(), || cx.io.clock());
             self.compute(cx, round, frozen);
         }
     }
@@ -158,8 +200,9 @@ impl Audit {
         if self.begin(cx, round)
             && let Some(machine) = cx.machine.lend()
         {
+            let inquiry = self.inquiry.take();
             cx.io.spawn(Job::new(JobKind::FreezeDigest, move |runner| {
-                let frozen = Frozen::of(&*machine, runner.clock);
+                let frozen = Box::new(Frozen::of(&*machine, round, inquiry, runner.clock));
                 runner.report(Done::DigestFrozen { machine, round, frozen });
             }));
         }
@@ -169,7 +212,9 @@ impl Audit {
     fn begin<I: Io>(&mut self, cx: &Context<'_, I>, round: Round) -> bool {
         let is_at_slot =
             cx.machine.is_at(round.slot) || planted::is("digest_at_wrong_slot") && cx.machine.get().is_some();
-        let begins = is_at_slot && self.computation.is_none();
+        let begins = is_at_slot
+            && self.computation.is_none()
+            && (cx.machine.withheld.is_none() || self.inquiry.is_some());
         if begins {
             self.computation = Some(CancelOnDrop::default());
         }
@@ -178,9 +223,10 @@ impl Audit {
 
     pub(super) fn compute<I: Io>(&self, cx: &mut Context<'_, I>, round: Round, frozen: Frozen) {
         let Some(cancel) = self.computation.as_deref().cloned() else { return };
+        let build = cx.group.settings.build;
         cx.io.spawn(Job::new(JobKind::ComputeDigest, move |runner| {
-            let report = frozen.compute(&cancel, runner.clock);
-            runner.report(Done::Digested { round, report });
+            let computed = Box::new(frozen.compute(round, build, &cancel, runner.clock));
+            runner.report(Done::Digested { round, computed });
         }));
     }
 
@@ -188,25 +234,48 @@ impl Audit {
         &mut self,
         cx: &mut Context<'_, I>,
         round: Round,
-        report: Result<Option<Report>, String>,
-    ) {
+        Computed { report, inquiry, listing }: Computed,
+    ) -> Option<Outvoted> {
         if self.computation.take().is_some_and(|computation| computation.is_cancelled()) {
-            return;
+            return None;
+        }
+        let Identity { node, storage, .. } = cx.group.identity;
+        let is_withheld = cx.machine.withheld.is_some();
+        if let Some((to, Inquiry { id, .. })) = inquiry {
+            let digest = report.as_ref().ok().and_then(|report| Some(report.as_ref()?.0.digest));
+            answer(cx, to, Listed { id, slot: round.slot, digest, is_withheld, listing });
+        }
+        if round.is_full() {
+            // Also after a failure, which would otherwise be repeated at every round.
+            let digests = report.as_ref().map_or(self.own, |report| Some(report.as_ref()?.1));
+            self.rounds.scans.note_own(cx.now, digests.and_then(|digests| digests.epoch));
         }
         match report {
-            Ok(Some(report)) => {
+            _ if is_withheld => {}
+            Ok(Some((report, digests))) => {
                 cx.group.metrics.digests.increment();
-                broadcast(cx, AuditMessage::Report(round, report));
-                let Identity { node, storage, .. } = cx.group.identity;
-                self.on_report(cx, round, (node, storage), report);
+                self.own = Some(digests);
+                broadcast(cx, Extension::Report(round, report).into());
+                broadcast(cx, AuditMessage::Report(round, report.duplicate()));
+                return self.on_report(cx, round, (node, storage), report);
             }
-            Ok(None) => self.rounds.skip(cx.now),
+            Ok(None) => {
+                if self.own.replace(Digests::default()).is_none() && !cx.group.is_witness() {
+                    log!(
+                        warn,
+                        cx,
+                        "the state machine has no digest, so nothing notices if its replicas differ"
+                    );
+                }
+                self.rounds.skip(cx.now);
+            }
             Err(why) => {
                 log!(warn, cx, slot = %round.slot, why, "the state digest could not be computed");
                 // Stop requesting rounds, which would only waste the peers' time.
                 self.rounds.skip(cx.now);
             }
         }
+        None
     }
 
     fn on_report<I: Io>(
@@ -215,21 +284,45 @@ impl Audit {
         round: Round,
         from: (NodeId, StorageId),
         report: Report,
-    ) {
-        let (members, metrics) = (&cx.group.membership, &cx.group.metrics);
+    ) -> Option<Outvoted> {
+        let members = &cx.group.membership;
         for peer in self.rounds.on_report(cx.now, round, from, report, members) {
-            metrics.alarms.increment();
+            cx.group.metrics.alarms.increment();
             log!(error, cx, slot = %round.slot, %peer, "alarm: this replica's state digest differs from a peer's");
         }
-        metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
-        let Some(verdict) = self.rounds.evaluate(cx.now, round, members) else { return };
-        if verdict.is_outvoted {
-            cx.replica.quarantine_diverged(round.slot);
-        }
+        cx.group.metrics.digest_mismatches.set(self.rounds.differing_peers() as u64);
+        let Verdict { comparison, outvoted, has_same_release } =
+            self.rounds.evaluate(cx.now, round, members)?;
         if self.compared <= round.slot {
             self.compared = round.slot;
-            cx.io.notify(Notice::Compared(verdict.comparison));
+            cx.io.notify(Notice::Compared(comparison));
         }
+        let own = self.own?;
+        if has_same_release
+            && self.rounds.wants_full(cx.now, own.epoch)
+            && let Some(leader) = cx.group.leader
+        {
+            self.send(cx, leader.node, Extension::RequestFull.into());
+        }
+        outvoted.filter(|_| !own.declines_repair)
+    }
+
+    /// Sends a request to the leader, which may be this replica.
+    fn send<I: Io>(&mut self, cx: &mut Context<'_, I>, leader: NodeId, request: AuditMessage) {
+        let Identity { node, storage, .. } = cx.group.identity;
+        if leader == node {
+            self.on_message(cx, (node, storage), request);
+        } else {
+            cx.io.send_audit(&[leader], request);
+        }
+    }
+}
+
+fn answer<I: Io>(cx: &mut Context<'_, I>, to: NodeId, listed: Listed) {
+    if to == cx.group.identity.node {
+        cx.io.notify(Notice::Listed(to, listed));
+    } else {
+        cx.io.send_audit(&[to], Extension::Listed(listed).into());
     }
 }
 

@@ -33,6 +33,8 @@ pub(crate) struct Settings {
     pub(crate) has_threads: bool,
     /// See [`NodeBuilder::strict_bootstrap`](crate::node::NodeBuilder::strict_bootstrap).
     pub(crate) is_strict: bool,
+    /// Identifies the executable.
+    pub(crate) build: u64,
 }
 
 /// Why a group ends.

@@ -1,20 +1,13 @@
 //! The host's entry points, which pass each input and each output of the replica to the part that owns it.
 
-use std::{
-    boxed::Box,
-    collections::BTreeSet,
-    format,
-    string::{String, ToString},
-    sync::Arc,
-    vec::Vec,
-};
+use std::{boxed::Box, collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
     any_machine::AnyMachine,
-    applying::Applying,
-    audit::Audit,
+    applying::{Applying, withhold_replies},
+    audit::{Audit, Outvoted},
     context::{Base, Budget, Context, End, GroupView, Settings},
     event::{Event, Loaded, Request},
     evidence::EvidenceStore,
@@ -26,6 +19,7 @@ use super::{
     poison::Guard,
     query::{Query, Read},
     reads::Reads,
+    repair::{Repair, RepairRecord},
     snapshots::Snapshots,
     status::{Gauges, GroupStatus, Outline},
     steps::Step,
@@ -42,6 +36,7 @@ use crate::{
     recovery::Opened,
     snapshot::{Chunk, SnapshotError},
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
+    wire::audit::{AuditMessage, Extension},
 };
 
 /// The recovered state from which a host is created.
@@ -56,6 +51,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) has_checkpoints: bool,
     pub(crate) guard: Arc<Guard>,
     pub(crate) evidence: EvidenceStore,
+    pub(crate) repair: RepairRecord,
     pub(crate) metrics: Arc<GroupMetrics>,
 }
 
@@ -76,6 +72,7 @@ struct Parts {
     reads: Reads,
     snapshots: Snapshots,
     audit: Audit,
+    repair: Repair,
     evidence: EvidenceStore,
     unconfirmed: Unconfirmed,
     /// `None` if the group records no storage ids, and therefore no identity.
@@ -94,6 +91,7 @@ impl<C> Host<C> {
             has_checkpoints,
             guard,
             mut evidence,
+            repair,
             metrics,
         } = setup;
         let (id, identity) = (start.group, start.identity);
@@ -128,7 +126,7 @@ impl<C> Host<C> {
         let status = replica.status(now);
         let offload = Offload::new(machine.may_block(), settings.has_threads);
         let unconfirmed = Unconfirmed::new(&mut *machine, chosen, guard.needs_read_index(), now);
-        let machine = if let Some(slot) = opened.distrusted {
+        let mut machine = if let Some(slot) = opened.distrusted {
             replica.distrust_state(slot);
             if planted::is("distrusted_state_is_read") {
                 Machine::new(machine)
@@ -138,6 +136,12 @@ impl<C> Host<C> {
         } else {
             Machine::new(machine)
         };
+        let repair = Repair::new(repair, now);
+        machine.withheld = repair.reason(now);
+        if machine.withheld.is_some() {
+            replica.withhold_state(true);
+            metrics.state_withheld.set(1);
+        }
         metrics.snapshot_failures.add(opened.found.damaged.len() as u64);
         metrics.damaged_reads.add(u64::from(status.damaged > 0));
         let parts = Parts {
@@ -145,6 +149,7 @@ impl<C> Host<C> {
             reads: Reads::new(offload),
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
             audit: Audit::new(identity.node, now),
+            repair,
             evidence,
             unconfirmed,
             screen,
@@ -157,11 +162,12 @@ impl<C> Host<C> {
 
     /// When [`Event::Tick`] is due. Valid between cycles.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let Parts { applying, audit, reads, unconfirmed, .. } = &self.parts;
+        let Parts { applying, audit, repair, reads, unconfirmed, .. } = &self.parts;
         let due = [
             self.base.replica.deadline(),
             self.base.waiting.next_deadline(),
             audit.deadline(),
+            repair.deadline(),
             applying.deadline(),
             reads.freshness.deadline(),
             unconfirmed.deadline(),
@@ -172,6 +178,10 @@ impl<C> Host<C> {
     /// The last slot that the machine has applied.
     pub(crate) const fn applied(&self) -> Slot {
         self.base.machine.applied()
+    }
+
+    pub(crate) fn withheld(&self) -> Option<String> {
+        self.base.machine.withheld.clone()
     }
 
     pub(crate) const fn replica(&self) -> &Replica {
@@ -211,7 +221,7 @@ impl<C> Host<C> {
             Event::Audit { from, storage, message } => {
                 if !parts.screen.as_ref().is_some_and(|screen| screen.is_stranger(cx.replica, from, storage))
                 {
-                    parts.audit.on_message(cx, (from, storage), message);
+                    parts.receive_audit(cx, (from, storage), message);
                 }
             }
             Event::Persisted(id) => {
@@ -242,6 +252,8 @@ impl<C> Host<C> {
             Event::AvoidLeading(is_on) => cx.replica.avoid_leading(is_on),
             Event::NotifyPromptly(nodes) => cx.step(Input::HurryTo(nodes)),
             Event::CompareDigests => parts.audit.request_urgently(now),
+            Event::Inquire(inquiry) => parts.audit.inquire(cx, *inquiry),
+            Event::Adopt(donor) => parts.repair.adopt(cx, donor),
             Event::StopApplying => {
                 cx.step(Input::HoldApply(true));
                 self.final_slot = Some(cx.replica.status(now).applied);
@@ -325,6 +337,7 @@ impl<C> Host<C> {
         parts.applying.poll(cx);
         parts.unconfirmed.poll(cx);
         parts.audit.poll(cx);
+        parts.repair.poll(cx);
         if let Some(tombstone) = cx.replica.revise_tombstone() {
             cx.io.notify(Notice::Tombstone(tombstone));
         }
@@ -352,7 +365,7 @@ impl<C> Host<C> {
         parts.reads.answer(cx, budget);
         parts.take_steps(cx, budget)?;
         parts.reads.answer(cx, budget);
-        cx.machine.health().map_err(|error| End::Halted(error.to_string()))?;
+        parts.repair.check_health(cx)?;
         // Backpressure: the replica holds back chosen entries, which are on its disk.
         let holds = self.final_slot.is_some() || cx.machine.is_blocked(cx.group.settings.max_unapplied_bytes);
         if cx.replica.would_change_hold(holds) {
@@ -463,6 +476,30 @@ impl Parts {
         cx.step(Input::Message { from, storage, message });
     }
 
+    fn receive_audit<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        from @ (node, _): (NodeId, StorageId),
+        message: AuditMessage,
+    ) {
+        if let AuditMessage::Extension(extension) = &message {
+            match **extension {
+                _ if cx.group.membership.member(node).is_none() => return,
+                Extension::Seek { needs } => self.repair.on_seek(cx, node, needs),
+                Extension::Condition { is_healthy } => self.repair.on_condition(node, is_healthy),
+                _ => {}
+            }
+        }
+        let outvoted = self.audit.on_message(cx, from, message);
+        self.contain(cx, outvoted);
+    }
+
+    fn contain<I: Io>(&mut self, cx: &mut Context<'_, I>, outvoted: Option<Outvoted>) {
+        if let Some(Outvoted { slot, by, is_stable }) = outvoted {
+            self.repair.on_outvoted(cx, slot, by, is_stable);
+        }
+    }
+
     fn finish_job<I: Io>(&mut self, cx: &mut Context<'_, I>, done: Done) -> Result<(), End> {
         match done {
             Done::Applied(applied) => _ = self.applying.applied(cx, *applied)?,
@@ -470,11 +507,18 @@ impl Parts {
             Done::ParallelRead { executed, is_last } => self.reads.parallel_done(cx, executed, is_last),
             Done::DigestFrozen { machine, round, frozen } => {
                 cx.machine.reclaim(machine, cx.machine.applied());
-                self.audit.compute(cx, round, frozen);
+                self.audit.compute(cx, round, *frozen);
             }
-            Done::Digested { round, report } => self.audit.digested(cx, round, report),
+            Done::Digested { round, computed } => {
+                let outvoted = self.audit.digested(cx, round, *computed);
+                self.contain(cx, outvoted);
+            }
+            Done::SetAside(result) => self.repair.on_set_aside(cx, result),
             Done::Saved(saved) => self.snapshots.saved(cx, saved),
-            Done::Restored { upto, machine } => self.snapshots.restored(cx, upto, machine)?,
+            Done::Restored { upto, machine } => {
+                self.snapshots.restored(cx, upto, machine)?;
+                self.repair.on_restored(cx);
+            }
             Done::ChunkLoaded { request, chunk } => self.snapshots.chunk_loaded(cx, request, chunk),
             Done::ChunkStored { upto, stored, opened } => {
                 self.snapshots.chunk_stored(cx, upto, stored, opened);
@@ -566,6 +610,7 @@ impl Parts {
                 break;
             }
             match cx.machine.next_step() {
+                Some(Step::Apply(run)) if cx.machine.is_broken() => withhold_replies(cx, &run),
                 Some(Step::Apply(run)) => {
                     if let Some(run) = self.applying.admit(cx, run) {
                         self.applying.apply(cx, budget, run)?;
@@ -579,9 +624,12 @@ impl Parts {
                     self.audit.freeze_in_job(cx, round);
                 }
                 Some(Step::Digest(round)) => self.audit.freeze(cx, round),
-                Some(Step::Restore(upto)) if self.uses_state() => cx.machine.drain(upto),
+                Some(Step::Restore(upto)) if self.uses_state() => {
+                    cx.machine.drain(upto);
+                    break;
+                }
                 Some(Step::Restore(upto)) => {
-                    self.audit.reverify(cx.now);
+                    self.audit.reverify(cx);
                     self.reads.requeue(cx);
                     self.snapshots.restore(cx, upto);
                 }
@@ -597,7 +645,7 @@ impl Parts {
     }
 }
 
-/// The answer to a request that a witness cannot serve, or that would wait for a paused machine or for the
+/// The answer to a request that a witness or a withheld state cannot serve, or that would wait for a paused machine or for the
 /// leader of a group that this node has left.
 fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'static>> {
     let needs_state = || match request {
@@ -608,6 +656,11 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
     match request {
         _ if cx.group.is_witness() && needs_state() => {
             Some(Answer::Stopped("this node is a witness, which has no state; use another node".into()))
+        }
+        // The node's own tasks may still look at the state.
+        Request::Read { read: Read::Stale { .. }, query: Query::Inspect(_), .. } => None,
+        Request::Propose { .. } | Request::Read { .. } if cx.machine.withheld.is_some() => {
+            cx.machine.withheld.clone().map(Answer::Stopped)
         }
         Request::Propose { .. } => cx.pause_reason().map(Answer::Stopped),
         Request::Read { read: Read::Linearizable | Read::Lease | Read::Bounded { .. }, .. } => {

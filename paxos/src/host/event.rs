@@ -1,6 +1,6 @@
 //! The inputs of a host.
 
-use std::{string::String, vec::Vec};
+use std::{boxed::Box, string::String, vec::Vec};
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::{
     peers,
     poison::Skip,
     types::{Accepted, Change, NodeId, Slot, StorageId, Time},
-    wire::audit::AuditMessage,
+    wire::audit::{AuditMessage, Inquiry},
 };
 
 /// An input that expects no answer.
@@ -63,6 +63,10 @@ pub(crate) enum Event {
     NotifyPromptly(Vec<NodeId>),
     /// A user asks for a comparison of digests.
     CompareDigests,
+    /// A user asks all replicas to list their contents at the next comparison.
+    Inquire(Box<Inquiry>),
+    /// A user asks this replica to take the state of that peer.
+    Adopt(NodeId),
     /// The node shuts down. The machine gets no further entries, so that a checkpoint covers all that it has applied.
     StopApplying,
     /// A paused state machine may be able to continue.

@@ -10,7 +10,7 @@ use super::{
     job::Job,
     query::{Failure, Query},
     run::Run,
-    status::DigestComparison,
+    status::{DigestComparison, RepairStatus},
 };
 use crate::{
     core::{Input, Message, Output, PersistId, Rejection, Tombstone, TransferRejection},
@@ -19,7 +19,7 @@ use crate::{
     snapshot::SnapshotError,
     state_machine::ApplyCommand,
     types::{Ballot, ChangeRejection, GroupIdentity, Membership, NodeId, Slot, Time, WriteOp},
-    wire::audit::AuditMessage,
+    wire::audit::{AuditMessage, Listed},
 };
 
 /// Receives a host's outputs. No method may block or call the host: results return as
@@ -130,9 +130,15 @@ pub(crate) enum Notice {
     /// See [`Output::Peers`].
     Peers(Membership),
     /// See [`Output::Departed`].
-    Departed { node: NodeId, address: String },
+    Departed {
+        node: NodeId,
+        address: String,
+    },
     /// The newest comparison of state digests has a new result.
     Compared(DigestComparison),
+    /// A replica has answered an inquiry of this node.
+    Listed(NodeId, Listed),
+    Repair(RepairStatus),
     /// Must be stored no later than the next write.
     Tombstone(Tombstone),
 }

@@ -2,12 +2,18 @@
 
 use std::{boxed::Box, string::String, time::Duration, vec::Vec};
 
-use super::{any_machine::AnyMachine, digest::Frozen, query::Executed, run::Applied, store};
+use super::{
+    any_machine::AnyMachine,
+    digest::{Computed, Frozen},
+    query::Executed,
+    run::Applied,
+    store,
+};
 use crate::{
     core::Token,
     snapshot::{Chunk, Received, SnapshotError, SnapshotStore},
     types::{NodeId, Slot, Time},
-    wire::audit::{Report, Round},
+    wire::audit::Round,
 };
 
 /// A call into the state machine or the snapshot store that must not run in the host's cycle. It owns
@@ -35,6 +41,9 @@ pub(crate) enum JobKind {
     SaveProgress,
     /// Stores the replica's evidence of rolled-back disks.
     SaveEvidence,
+    /// Stores whether the state awaits a repair.
+    SaveRepair,
+    SetAside,
 }
 
 impl JobKind {
@@ -48,6 +57,7 @@ impl JobKind {
                 | Self::LoadChunk
                 | Self::StoreChunk
                 | Self::RemoveSnapshots
+                | Self::SetAside
         )
     }
 }
@@ -110,14 +120,14 @@ pub(crate) enum Done {
     DigestFrozen {
         machine: Box<dyn AnyMachine>,
         round: Round,
-        frozen: Frozen,
+        frozen: Box<Frozen>,
     },
-    /// This replica's digest, if the machine has one.
     Digested {
         round: Round,
-        report: Result<Option<Report>, String>,
+        computed: Box<Computed>,
     },
     Saved(Saved),
+    SetAside(Result<(), SnapshotError>),
     Restored {
         upto: Slot,
         machine: Result<Box<dyn AnyMachine>, String>,

@@ -1,17 +1,18 @@
 //! A group's state machine, and who may use it when.
 //!
-//! A state machine is in one of six states:
+//! A state machine is in one of seven states:
 //!
 //! | state | the machine | reads | the next run, snapshot or digest |
 //! |---|---|---|---|
 //! | distrusted | has a database from another log | fail | waits for a peer's snapshot |
+//! | broken | has hit damage in a run | fail | is dropped; only a restore starts |
 //! | idle | is available | run | starts |
 //! | yielding | is back from a batch of reads | run, but a second batch waits for the next step | starts |
 //! | lent | is in a job | wait, unless a parallel reader accepts them | waits |
 //! | draining | is due for a restore, but jobs still read its state | run, except on a parallel reader | waits |
 //! | restoring | is in a job that replaces its state | wait | waits |
 
-use std::{boxed::Box, cell::OnceCell, mem};
+use std::{boxed::Box, cell::OnceCell, mem, string::String};
 
 use bytes::Bytes;
 
@@ -33,12 +34,16 @@ pub(super) struct Machine {
     applied: Slot,
     reader: Reader,
     pub(super) steps: Steps,
+    /// Why no client may see the state, which awaits a [repair](super::repair).
+    pub(super) withheld: Option<String>,
 }
 
 /// Where the machine is, and what it may do.
 enum Lifecycle {
     /// Its database was written from another log. It is not called until a snapshot replaces its state.
     Distrusted(Box<dyn AnyMachine>),
+    /// It has hit this damage in a run. It is likewise not called until it is restored.
+    Broken(Box<dyn AnyMachine>, MachineError),
     /// It can take a step or answer reads.
     Idle(Box<dyn AnyMachine>),
     /// Like `Idle`, but a batch of serial reads had it last, so a pending step goes before another batch.
@@ -75,7 +80,13 @@ impl Machine {
     }
 
     fn starting(lifecycle: Lifecycle) -> Self {
-        Self { lifecycle, applied: Slot::ZERO, reader: Reader::Unknown, steps: Steps::default() }
+        Self {
+            lifecycle,
+            applied: Slot::ZERO,
+            reader: Reader::Unknown,
+            steps: Steps::default(),
+            withheld: None,
+        }
     }
 
     pub(super) const fn applied(&self) -> Slot {
@@ -93,7 +104,10 @@ impl Machine {
             Lifecycle::Idle(machine) | Lifecycle::Yielding(machine) | Lifecycle::Draining(machine) => {
                 Some(&**machine)
             }
-            Lifecycle::Distrusted(_) | Lifecycle::Lent | Lifecycle::Restoring { .. } => None,
+            Lifecycle::Distrusted(_)
+            | Lifecycle::Broken(..)
+            | Lifecycle::Lent
+            | Lifecycle::Restoring { .. } => None,
         }
     }
 
@@ -102,7 +116,10 @@ impl Machine {
             Lifecycle::Idle(machine) | Lifecycle::Yielding(machine) | Lifecycle::Draining(machine) => {
                 Some(&mut **machine)
             }
-            Lifecycle::Distrusted(_) | Lifecycle::Lent | Lifecycle::Restoring { .. } => None,
+            Lifecycle::Distrusted(_)
+            | Lifecycle::Broken(..)
+            | Lifecycle::Lent
+            | Lifecycle::Restoring { .. } => None,
         }
     }
 
@@ -116,8 +133,19 @@ impl Machine {
         if let Lifecycle::Restoring { upto, since } = self.lifecycle { Some((upto, since)) } else { None }
     }
 
-    /// Fails a read that would otherwise wait for a distrusted machine.
+    pub(super) fn awaits_restore(&self) -> bool {
+        self.restoring().is_some() || self.steps.has_restore()
+    }
+
+    pub(super) const fn is_broken(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Broken(..))
+    }
+
+    /// Fails a read that would otherwise wait for a distrusted or broken machine.
     pub(super) fn check_trusted(&self) -> Result<(), Failure> {
+        if let Lifecycle::Broken(_, damage) = &self.lifecycle {
+            return Err(Failure::Error(QueryError::new(&damage.0)));
+        }
         let Lifecycle::Distrusted(_) = self.lifecycle else { return Ok(()) };
         let why = "the database was written from another log, and awaits a snapshot from a peer";
         Err(Failure::Error(QueryError::new(why)))
@@ -136,7 +164,10 @@ impl Machine {
             && !self.steps.is_paused
             && matches!(
                 self.lifecycle,
-                Lifecycle::Idle(_) | Lifecycle::Yielding(_) | Lifecycle::Distrusted(_)
+                Lifecycle::Idle(_)
+                    | Lifecycle::Yielding(_)
+                    | Lifecycle::Distrusted(_)
+                    | Lifecycle::Broken(..)
             )
     }
 
@@ -154,6 +185,7 @@ impl Machine {
     pub(super) fn is_blocked(&self, max_waiting_bytes: usize) -> bool {
         self.restoring().is_some()
             || self.steps.is_paused
+            || self.is_broken()
             || (self.steps.waiting_bytes() > max_waiting_bytes && !self.has_step())
     }
 
@@ -198,7 +230,9 @@ impl Machine {
     /// Drops the reader, and lends the machine out to be restored. `None` if it has already applied `upto`.
     pub(super) fn lend_for_restore(&mut self, upto: Slot, now: Time) -> Option<Box<dyn AnyMachine>> {
         match mem::replace(&mut self.lifecycle, Lifecycle::Restoring { upto, since: now }) {
-            Lifecycle::Idle(machine) | Lifecycle::Distrusted(machine) if self.applied < upto => {
+            Lifecycle::Idle(machine) | Lifecycle::Distrusted(machine) | Lifecycle::Broken(machine, _)
+                if self.applied < upto =>
+            {
                 self.reader = Reader::Unknown;
                 Some(machine)
             }
@@ -216,6 +250,10 @@ impl Machine {
         }
         self.applied = applied;
         self.lifecycle = Lifecycle::Idle(machine);
+    }
+
+    pub(super) fn reclaim_broken(&mut self, machine: Box<dyn AnyMachine>, damage: MachineError) {
+        self.lifecycle = Lifecycle::Broken(machine, damage);
     }
 
     pub(super) fn reclaim_from_reads(&mut self, machine: Box<dyn AnyMachine>) {
@@ -243,6 +281,9 @@ impl Machine {
     /// See [`StateMachine::health`](crate::StateMachine::health). A machine that is lent out counts as healthy
     /// until it returns.
     pub(super) fn health(&self) -> Result<(), MachineError> {
+        if let Lifecycle::Broken(_, damage) = &self.lifecycle {
+            return Err(damage.clone());
+        }
         let Some(machine) = self.get() else { return Ok(()) };
         caught("health panicked", || machine.health()).map_err(MachineError)?
     }

@@ -27,6 +27,7 @@
 //! | where queries run | [`reads`] |
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
 //! | the comparison of state digests | [`audit`] |
+//! | the replacement of a wrong state | [`repair`] |
 //! | the stored evidence of rolled-back disks | [`evidence`] |
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
 //! | which senders belong to the group | [`Screen`](crate::identity::Screen) |
@@ -62,6 +63,7 @@ pub(crate) mod poison;
 mod query;
 mod read_queue;
 mod reads;
+mod repair;
 mod run;
 pub(crate) mod scrub;
 mod snapshots;
@@ -82,8 +84,10 @@ pub(crate) use self::{
     job::{Done, Job, JobKind},
     metadata::GroupMetadata,
     query::{Failure, Inspection, Query},
+    repair::RepairRecord,
     run::Run,
     stateless::Stateless,
+    status::RepairStatus,
 };
 pub use self::{
     query::Read,

@@ -121,6 +121,7 @@ impl Reads {
         let is_inline = began < self.direct_until
             && slot <= base.machine.applied()
             && !base.machine.steps.is_paused
+            && base.machine.withheld.is_none()
             && !self.offload.is_on(began)
             && base.machine.reader_for(queries).is_none()
             && !base.machine.declares_slow_query(queries);
@@ -361,7 +362,14 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
         return now;
     };
     let holds = |ballot| cx.replica.lease().is_some_and(|(held, until)| held == ballot && now < until);
-    if lease.is_none_or(holds) || caller.is_abandoned() || planted::is("lease_not_checked_after_query") {
+    let refusal = match &result {
+        Err(Failure::Error(error)) if error.is_damage() => Some(&error.0),
+        _ => cx.machine.withheld.as_ref().filter(|_| !query.is_inspection()),
+    };
+    if let Some(why) = refusal {
+        cx.io.answer(caller, Answer::Stopped(why.clone()));
+    } else if lease.is_none_or(holds) || caller.is_abandoned() || planted::is("lease_not_checked_after_query")
+    {
         let (applied, by_lease) = (cx.machine.applied(), lease.is_some());
         cx.io.answer(caller, Answer::Read { query, result, applied, by_lease, now });
     } else {

@@ -31,6 +31,8 @@ pub(crate) struct Run {
     pub(crate) replies: Vec<Bytes>,
     /// The machine predicted that the run may be slow, so its duration says nothing about other runs.
     pub(super) is_declared_slow: bool,
+    /// No peer can repair damage, so an operator must be able to skip the command that hits it.
+    pub(super) is_alone: bool,
     /// The commands that were removed because the group has skipped them.
     skipped: Vec<ApplyCommand>,
     bytes: usize,
@@ -39,6 +41,8 @@ pub(crate) struct Run {
 /// An applied run and the returned machine, or the machine's error.
 pub(crate) struct Applied {
     pub(super) machine: Result<Box<dyn AnyMachine>, MachineError>,
+    /// Set if the run has failed, but the machine can be restored.
+    pub(super) damage: Option<MachineError>,
     pub(super) run: Run,
     pub(super) began: Time,
 }
@@ -107,7 +111,10 @@ impl Run {
         began: Time,
     ) -> Applied {
         let chosen = Chosen { upto: self.upto, commands: &self.commands };
-        let mut apply = || apply_checked(&mut *machine, chosen, &mut self.replies);
+        let mut apply = || {
+            apply_checked(&mut *machine, chosen, &mut self.replies)
+                .map_err(|(cause, error)| (cause, if self.is_alone { error.irreparable() } else { error }))
+        };
         let applied = guard.apply(chosen.commands, self.is_declared_slow, || {
             if self.skipped.is_empty() {
                 apply()
@@ -117,12 +124,15 @@ impl Run {
         });
         let machine = match applied {
             Ok(()) => Ok(machine),
+            Err(error) if error.is_damage() => {
+                return Applied { machine: Ok(machine), damage: Some(error), run: self, began };
+            }
             Err(error) => {
                 let _ = caught("dropping the state machine panicked", || drop(machine));
                 Err(error)
             }
         };
-        Applied { machine, run: self, began }
+        Applied { machine, damage: None, run: self, began }
     }
 }
 

@@ -116,7 +116,7 @@ impl Snapshots {
         if let Some(why) = self.off.clone() {
             return Some(SnapshotError::Off(why));
         }
-        if let Some(why) = cx.pause_reason() {
+        if let Some(why) = cx.pause_reason().or_else(|| cx.machine.withheld.clone()) {
             return Some(SnapshotError::Stopped(why));
         }
         // The machine may persist its own state, at a slot that log replay has not reached yet.

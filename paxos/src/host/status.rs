@@ -74,7 +74,7 @@ pub enum Obstacle {
         /// How many chosen slots are not applied here yet.
         lag_slots: u64,
     },
-    /// The node has lost its state, and is waiting for a peer's snapshot.
+    /// The node has lost or [withholds](crate::Group::withheld) its state, and is waiting for a peer's snapshot.
     LostState,
     /// The node's log writes do not complete; see [`Group::is_disk_stalled`](crate::Group::is_disk_stalled).
     /// Only [`Group::in_sync`](crate::Group::in_sync) reports this.
@@ -139,8 +139,19 @@ pub struct DigestComparison {
     pub digest: u64,
     /// The peers that reported the same digest.
     pub equal: Vec<NodeId>,
-    /// The peers that reported another digest.
+    /// The peers that reported another digest. Those for which an upgrade can explain that are in neither list.
     pub different: Vec<NodeId>,
+    /// This replica serves although a peer differs, no upgrade explains that, and no majority confirms its state.
+    pub is_disputed: bool,
+}
+
+/// What the node shows of a group's repairs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RepairStatus {
+    /// Why the state is withheld.
+    pub(crate) withheld: Option<String>,
+    /// When the last attempt has ended, with the cause of the repair or of the failure.
+    pub(crate) last: Option<(Time, Result<String, String>)>,
 }
 
 /// The part of the status whose changes reach the gauges at once. A quiesced replica may not run again for

@@ -39,6 +39,10 @@ impl Steps {
         matches!(self.queue.front(), Some(Step::Restore(_)))
     }
 
+    pub(super) fn has_restore(&self) -> bool {
+        self.queue.iter().any(|step| matches!(step, Step::Restore(_)))
+    }
+
     /// Whether the restore of the snapshot at `slot` is pending.
     pub(super) fn restores(&self, slot: Slot) -> bool {
         self.queue.iter().any(|step| matches!(step, Step::Restore(upto) if *upto == slot))

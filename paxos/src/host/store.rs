@@ -146,6 +146,15 @@ pub(crate) fn save_checkpoint(
     })
 }
 
+pub(super) fn set_aside(
+    store: &dyn SnapshotStore,
+    header: &SnapshotHeader,
+    source: Box<dyn SnapshotSource>,
+    cancel: Cancel,
+) -> Result<(), SnapshotError> {
+    call(|| store.set_aside(header, Box::new(Cancellable { inner: source, cancel })))
+}
+
 /// Replaces a machine's state with a snapshot. On error the machine is dropped, since its state is undefined.
 pub(super) fn restore(
     store: &dyn SnapshotStore,

@@ -101,6 +101,10 @@ pub struct GroupMetrics {
     pub digests: Counter,
     /// The number of peers whose state digest differed from this replica's at the last comparison.
     pub digest_mismatches: Gauge,
+    /// 1 while the state is wrong, and awaits a repair.
+    pub state_withheld: Gauge,
+    /// How often a peer's state has replaced a wrong one.
+    pub state_repairs: Counter,
     peers: Mutex<BTreeMap<NodeId, PeerStatus>>,
     pub(crate) last_handover: Mutex<Option<Handover>>,
 }
@@ -151,6 +155,8 @@ impl Default for GroupMetrics {
             quarantined: Gauge::default(),
             digests: Counter::default(),
             digest_mismatches: Gauge::default(),
+            state_withheld: Gauge::default(),
+            state_repairs: Counter::default(),
             peers: Mutex::default(),
             last_handover: Mutex::default(),
         }

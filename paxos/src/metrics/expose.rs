@@ -133,6 +133,12 @@ const NUMBERS: &[Number] = &[
     ("paxos_digest_mismatches", Kind::Gauge, "Peers whose state digest differed when last compared", |m| {
         m.digest_mismatches.get()
     }),
+    ("paxos_state_withheld", Kind::Gauge, "1 while this replica's state is wrong and awaits a repair", |m| {
+        m.state_withheld.get()
+    }),
+    ("paxos_state_repairs_total", Kind::Counter, "Wrong states that were replaced by a peer's", |m| {
+        m.state_repairs.get()
+    }),
     ("paxos_group_halted", Kind::Gauge, "1 if the group has halted", |m| m.halted.get()),
 ];
 

@@ -37,6 +37,7 @@ mod cluster_clock;
 mod config;
 mod deadlines;
 mod discovery;
+mod divergence;
 mod driver;
 mod durable;
 mod duties;
@@ -44,6 +45,7 @@ mod environment;
 mod error;
 mod event;
 mod exchange;
+mod executable;
 mod gossip;
 mod group;
 mod halt;
@@ -81,6 +83,7 @@ pub use self::{
     cluster_clock::ClusterClock,
     config::Config,
     discovery::Discovery,
+    divergence::{Differences, DivergenceError},
     error::NodeError,
     group::Group,
     liveness::{PeerEvent, PeerHealth},

@@ -58,6 +58,9 @@ pub(super) struct Shared {
     /// Updated before `membership`.
     pub(super) fence: Mutex<Fence>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
+    pub(super) repair: watch::Sender<crate::host::RepairStatus>,
+    /// The answers to this node's inquiries. The first inquiry creates the channel.
+    pub(super) listed: OnceLock<tokio::sync::broadcast::Sender<(NodeId, crate::wire::audit::Listed)>>,
     pub(super) metrics: Arc<GroupMetrics>,
     /// See [`Group::suspend_requests`](super::Group::suspend_requests).
     pub(super) is_suspended: AtomicBool,

@@ -59,7 +59,7 @@ use crate::{
     core::Start,
     fence::Fence,
     host::{
-        AnyMachine, EvidenceStore, GroupMetadata, Host, Loaded, Settings, Setup,
+        AnyMachine, EvidenceStore, GroupMetadata, Host, Loaded, RepairRecord, RepairStatus, Settings, Setup,
         poison::Guard,
         unwind::{caught, lock},
     },
@@ -417,7 +417,7 @@ impl Node {
             self.log_damage(group, &damaged, &in_force);
         }
         let reached = if distrusted.is_some() { Slot::ZERO } else { machine.reaches() };
-        let (guard, evidence) =
+        let (guard, evidence, repair) =
             self.open_metadata(group, reached, tail.last().map_or(chosen, |(slot, _)| *slot)).await?;
         let start = Start {
             group,
@@ -439,6 +439,7 @@ impl Node {
                 small_snapshot_bytes: SMALL_SNAPSHOT_BYTES,
                 has_threads: self.environment.config.storage_thread,
                 is_strict: self.environment.is_strict,
+                build: *super::executable::BUILD,
             },
             start,
             tombstone,
@@ -451,6 +452,7 @@ impl Node {
                 .is_some_and(|store| store.checkpoints().is_some()),
             guard: guard.clone(),
             evidence,
+            repair,
             metrics: metrics.clone(),
         };
         let host = Host::new(self.environment.clock.now(), setup)
@@ -465,20 +467,20 @@ impl Node {
         group: GroupId,
         reached: Slot,
         stored: Slot,
-    ) -> Result<(Guard, EvidenceStore), NodeError> {
+    ) -> Result<(Guard, EvidenceStore, RepairRecord), NodeError> {
         let store = self.environment.snapshots.clone();
         let node = self.environment.identity.node;
         let open = move || {
             let metadata = GroupMetadata::new(store.as_ref(), group);
             let guard = Guard::open(metadata.clone(), node, reached, stored, boot_id());
-            guard.map(|guard| (guard, EvidenceStore::open(metadata)))
+            guard.map(|guard| (guard, EvidenceStore::open(metadata.clone()), RepairRecord::open(metadata)))
         };
-        let (guard, evidence) =
+        let (guard, evidence, repair) =
             self.environment.blocking(open).await.ok_or_else(|| self.environment.stopped())??;
         if lock(&self.removals).get(&group).is_some_and(|removals| removals.had_decisions) {
             guard.expect_decisions();
         }
-        Ok((guard, evidence))
+        Ok((guard, evidence, repair))
     }
 
     fn log_damage(&self, group: GroupId, damaged: &BTreeSet<Slot>, in_force: &ChosenMembership) {
@@ -687,6 +689,8 @@ impl Node {
             identity: Mutex::new(host.group_identity()),
             fence: Mutex::new(Fence::at(host.replica().chosen_membership())),
             metrics,
+            repair: watch::Sender::new(RepairStatus { withheld: host.withheld(), last: None }),
+            listed: OnceLock::new(),
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),
             admits_clients: OnceLock::new(),

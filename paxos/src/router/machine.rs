@@ -23,8 +23,8 @@ use super::{
 use crate::{
     poison::scope,
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, QueryError,
-        SnapshotSource, StateMachine,
+        ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
+        QueryError, SnapshotSource, StateMachine, Visit,
     },
     types::Slot,
 };
@@ -364,6 +364,12 @@ impl StateMachine for Router {
         Some(Box::new(FrozenDigests(frozen.collect::<Option<_>>()?)))
     }
 
+    fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
+        let frozen =
+            self.machines.iter().filter_map(|(id, routed)| Some((*id, routed.machine.freeze_contents()?)));
+        Some(Box::new(FrozenContents(frozen.collect())))
+    }
+
     /// True if all machines have stable digests and none is being added or retired, since routers with
     /// different machines have different digests.
     fn digest_is_stable(&self) -> bool {
@@ -382,6 +388,29 @@ impl DigestSource for FrozenDigests {
     fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
         self.0.into_iter().try_fold(0, |digest, (id, source)| {
             Ok(add_digest(digest, id, source.compute(cancelled).map_err(|error| error.of(id))?))
+        })
+    }
+
+    fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
+        self.0.into_iter().try_fold(Digests::default(), |all, (id, source)| {
+            let part = source.compute_all(cancelled).map_err(|error| error.of(id))?;
+            Ok(Digests {
+                portable: add_digest(all.portable, id, part.portable),
+                strict: add_digest(all.strict, id, part.strict),
+                scheme: add_digest(all.scheme, id, !part.scheme),
+                epoch: all.epoch.into_iter().chain(part.epoch).reduce(u64::wrapping_add),
+                declines_repair: all.declines_repair || part.declines_repair,
+            })
+        })
+    }
+}
+
+struct FrozenContents(Vec<(MachineId, Box<dyn Contents>)>);
+
+impl Contents for FrozenContents {
+    fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
+        self.0.into_iter().try_for_each(|(id, contents)| {
+            contents.list(&mut |place, value| visit(&format!("machine {}: {place}", id.0), value))
         })
     }
 }

@@ -28,7 +28,7 @@ use crate::{
     poison::scope,
     sessions::Sessions,
     state_machine::{
-        Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
+        Chosen, DigestSource, Digests, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
     },
     typed::{Service, Typed, TypedStateMachine, context, decode_command},
@@ -46,8 +46,14 @@ pub struct Machine<S> {
     pub(super) version: watch::Sender<u32>,
     pub(super) applied: Arc<watch::Sender<Slot>>,
     pub(super) published: Arc<Published>,
+    #[cfg(feature = "testing")]
+    pub(crate) observer: Option<Box<Observer>>,
     service: PhantomData<fn(S)>,
 }
+
+/// Sees the machine after each query, and after each run with its replies.
+#[cfg(feature = "testing")]
+type Observer = dyn Fn(&dyn StateMachine, Option<(&[crate::ApplyCommand], &[Bytes])>) + Send;
 
 impl<S: TypedStateMachine> Machine<S> {
     /// A service in memory with this initial state, which must be the same on every node.
@@ -73,6 +79,8 @@ impl<S: Service> Machine<S> {
             sessions: sessions.map(|executor| Box::new(executor) as _),
             state: State::default(),
             version: watch::Sender::new(0),
+            #[cfg(feature = "testing")]
+            observer: None,
             service: PhantomData,
         }
     }
@@ -118,6 +126,9 @@ impl<S: Service> Machine<S> {
         ask: impl FnOnce(Bytes) -> Result<Bytes, QueryError>,
     ) -> Result<Bytes, QueryError> {
         let has_feed = S::FEED_BYTES > 0;
+        #[cfg(feature = "testing")]
+        let ask =
+            |query| ask(query).inspect(|_| self.observer.iter().for_each(|observe| observe(self, None)));
         context::with_query(self.published.clone(), || match Query::parse(&query) {
             Query::Timer => Ok(self.sessions.machine().timer()?.map(Timer::encode).unwrap_or_default()),
             Query::Feed(after) if has_feed => Ok(self.history.query(after)),
@@ -176,6 +187,8 @@ impl<S: Service> StateMachine for Machine<S> {
             self.install(state);
             self.published.watchers.notify(&changed);
         }
+        #[cfg(feature = "testing")]
+        self.observer.iter().for_each(|observe| observe(self, Some((chosen.commands, replies))));
         Ok(())
     }
 
@@ -278,5 +291,10 @@ impl SnapshotSource for Frozen<(Option<History>, Box<dyn SnapshotSource>)> {
 impl DigestSource for Frozen<Box<dyn DigestSource>> {
     fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
         Ok(self.1.compute(cancelled)? ^ self.0.digest())
+    }
+
+    fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
+        let own = self.0.digest();
+        Ok(self.1.compute_all(cancelled)?.map(|digest| digest ^ own))
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     forward_state_machine,
     poison::scope,
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, Persistent, Provenance, SnapshotSource,
+        ApplyCommand, Chosen, DigestSource, Digests, MachineError, Persistent, Provenance, SnapshotSource,
         StateMachine,
     },
     types::Slot,
@@ -189,6 +189,8 @@ impl<M: StateMachine> Sessions<M> {
     fn install(&mut self, tables: Tables, upto: Slot) {
         Tables { hash: self.hash, table: self.table, replies: self.replies } = tables;
         self.applied = upto;
+        // A run that has hit damage leaves its work behind.
+        self.inner_replies.clear();
         self.steps.clear();
         self.commands.clear();
     }
@@ -387,5 +389,10 @@ struct FrozenDigest {
 impl DigestSource for FrozenDigest {
     fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
         Ok(combine_digests(self.machine.compute(cancelled)?, self.sessions))
+    }
+
+    fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
+        let sessions = self.sessions;
+        Ok(self.machine.compute_all(cancelled)?.map(|digest| combine_digests(digest, sessions)))
     }
 }

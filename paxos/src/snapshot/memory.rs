@@ -41,6 +41,7 @@ struct Held {
     read: BTreeSet<Slot>,
     partial: Option<Partial>,
     checkpoint: Option<(Slot, Bytes)>,
+    aside: Option<(Slot, Bytes)>,
     metadata: BTreeMap<Metadata, Vec<u8>>,
 }
 
@@ -201,6 +202,25 @@ impl SnapshotStore for MemorySnapshots {
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError> {
         self.groups().remove(&group);
         Ok(())
+    }
+
+    fn set_aside(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        let bytes = encode(header, source)?;
+        self.groups().entry(header.group).or_default().aside = Some((header.upto, bytes));
+        Ok(())
+    }
+
+    fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn io::Read + Send>)>, SnapshotError> {
+        let Some((upto, bytes)) = self.groups().get(&group).and_then(|held| held.aside.clone()) else {
+            return Ok(None);
+        };
+        let (state, _) =
+            Decoder::open(Cursor::new(bytes), group, upto).map_err(|error| unreadable(group, upto, error))?;
+        Ok(Some((upto, Box::new(state))))
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {

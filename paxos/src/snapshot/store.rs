@@ -78,6 +78,26 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// after a crash.
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError>;
 
+    /// Durably keeps a wrong state that a peer's is about to replace, in place of the group's previous one. No other method
+    /// but [`open_aside`](Self::open_aside) returns it. It may run concurrently with [`save`](Self::save).
+    ///
+    /// With the default, a state is replaced without a copy.
+    fn set_aside(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        let _ = (header, source);
+        Err(SnapshotError::Off("the store does not implement `set_aside`".into()))
+    }
+
+    /// The slot and the machine's bytes of the state that was last [set aside](Self::set_aside).
+    #[allow(clippy::type_complexity)]
+    fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn io::Read + Send>)>, SnapshotError> {
+        let _ = group;
+        Ok(None)
+    }
+
     /// A store that implements [`CheckpointStore`] returns `Some(self)`. With any other store, a
     /// [`Persistent`](crate::Persistent) machine gets periodic full snapshots, like an in-memory machine.
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
@@ -116,13 +136,15 @@ pub enum Metadata {
     /// What the replica knows of its peers' disks and of recent leaders, to detect
     /// rolled-back disks (`paxos/book/internals/protocol.md#rolled-back-disks`).
     Evidence,
+    /// Whether the replica's state is wrong, and awaits a repair.
+    Repair,
 }
 
 impl Metadata {
     /// If `true`, a write must be atomic, and durable when it returns. Otherwise it only has to survive a
     /// crash of the process, and must be fast, since it may happen in the event loop before each command.
     pub const fn is_durable(self) -> bool {
-        matches!(self, Self::Skips)
+        matches!(self, Self::Skips | Self::Repair)
     }
 }
 
@@ -322,6 +344,18 @@ impl<S: SnapshotStore + ?Sized> SnapshotStore for Box<S> {
 
     fn remove_group(&self, group: GroupId) -> Result<(), SnapshotError> {
         (**self).remove_group(group)
+    }
+
+    fn set_aside(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        (**self).set_aside(header, source)
+    }
+
+    fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn io::Read + Send>)>, SnapshotError> {
+        (**self).open_aside(group)
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 
 use bytes::Bytes;
 
-use super::error::{MachineError, QueryError};
+use super::error::QueryError;
 
 /// A frozen state that is written out while the machine continues to apply commands.
 pub trait SnapshotSource: Send {
@@ -38,20 +38,4 @@ pub trait ParallelReader: Send + Sync {
 pub trait ReadView {
     /// Answers a query as [`StateMachine::try_query`](crate::StateMachine::try_query) would in the state that this view shows.
     fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError>;
-}
-
-/// A frozen state whose digest is computed while the machine continues to apply. See
-/// [`StateMachine::freeze_digest`](crate::StateMachine::freeze_digest).
-pub trait DigestSource: Send {
-    /// Computes the digest, on a thread where it may block. A long computation should poll `cancelled` and
-    /// return an error once it is true: shutdown and [`restore`](crate::StateMachine::restore) wait for this call.
-    /// An error only skips one comparison.
-    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError>;
-}
-
-/// A digest that is already known.
-impl DigestSource for u64 {
-    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
-        Ok(*self)
-    }
 }

@@ -5,6 +5,8 @@ use alloc::string::String;
 /// Marks an [outdated](MachineError::outdated) program. The error has no other field, and wrappers of a state machine
 /// pass on only its text.
 const OUTDATED: &str = ": upgrade it (this program is too old)";
+/// Likewise for [damage](MachineError::damaged).
+const DAMAGED: &str = " (this replica's state is damaged)";
 
 /// A fatal error: the replica can no longer follow the log. It halts with this reason and applies nothing
 /// more.
@@ -26,6 +28,23 @@ impl MachineError {
         Self(why.into() + OUTDATED)
     }
 
+    /// This copy of the state is damaged, and [`restore`](crate::StateMachine::restore) can still replace it. Instead of
+    /// halting, the replica takes a healthy peer's state (`paxos/book/operations/divergence.md`).
+    pub fn damaged(why: impl Into<String>) -> Self {
+        Self(why.into() + DAMAGED)
+    }
+
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_damage(&self) -> bool {
+        self.0.contains(DAMAGED)
+    }
+
+    /// The same as an ordinary error.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn irreparable(self) -> Self {
+        Self(self.0.replace(DAMAGED, ""))
+    }
+
     /// Wrappers of a state machine may add text on both sides.
     #[cfg(feature = "runtime")]
     pub(crate) fn is_outdated(&self) -> bool {
@@ -43,5 +62,16 @@ impl QueryError {
     /// An error with this text.
     pub fn new(why: impl Into<String>) -> Self {
         Self(why.into())
+    }
+
+    /// The query has hit [damage](MachineError::damaged). Its caller gets
+    /// [`ReadError::Stopped`](crate::ReadError::Stopped) instead, and can try another node.
+    pub fn damaged(why: impl Into<String>) -> Self {
+        Self(why.into() + DAMAGED)
+    }
+
+    #[cfg(feature = "runtime")]
+    pub(crate) fn is_damage(&self) -> bool {
+        self.0.contains(DAMAGED)
     }
 }

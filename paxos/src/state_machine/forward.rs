@@ -154,6 +154,11 @@ macro_rules! __forward_methods {
                 $crate::StateMachine::freeze_digest(&$inner)
             }
         }
+        $crate::__unless_listed! { freeze_contents $except
+            fn freeze_contents(&$this) -> ::core::option::Option<::std::boxed::Box<dyn $crate::comparison::Contents>> {
+                $crate::StateMachine::freeze_contents(&$inner)
+            }
+        }
         $crate::__unless_listed! { digest_is_stable $except
             fn digest_is_stable(&$this) -> bool {
                 $crate::StateMachine::digest_is_stable(&$inner)
@@ -183,6 +188,7 @@ macro_rules! __unless_listed {
     (freeze_reader [freeze_reader $($rest:ident)*] $($method:tt)*) => {};
     (digest [digest $($rest:ident)*] $($method:tt)*) => {};
     (freeze_digest [freeze_digest $($rest:ident)*] $($method:tt)*) => {};
+    (freeze_contents [freeze_contents $($rest:ident)*] $($method:tt)*) => {};
     (digest_is_stable [digest_is_stable $($rest:ident)*] $($method:tt)*) => {};
     ($name:ident [$other:ident $($rest:ident)*] $($method:tt)*) => {
         $crate::__unless_listed! { $name [$($rest)*] $($method)* }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{
     command::Chosen,
-    concurrent::{DigestSource, ParallelReader, SnapshotSource},
+    comparison::{Contents, DigestSource},
+    concurrent::{ParallelReader, SnapshotSource},
     error::{MachineError, QueryError},
     persistent::Persistent,
 };
@@ -33,7 +34,7 @@ use crate::types::Slot;
 /// | Failures outside `apply` | [`try_query`](Self::try_query), [`health`](Self::health) |
 /// | State on disk | [`persistent`](Self::persistent), [`durable`](Self::durable), [`reaches`](Self::reaches) |
 /// | Slow commands and queries | [`may_block`](Self::may_block), [`may_be_slow`](Self::may_be_slow), [`query_may_be_slow`](Self::query_may_be_slow), [`reader`](Self::reader), [`freeze_reader`](Self::freeze_reader) |
-/// | Comparing replicas | [`digest`](Self::digest), [`freeze_digest`](Self::freeze_digest), [`digest_is_stable`](Self::digest_is_stable) |
+/// | Comparing replicas | [`digest`](Self::digest), [`freeze_digest`](Self::freeze_digest), [`digest_is_stable`](Self::digest_is_stable), [`freeze_contents`](Self::freeze_contents) |
 ///
 /// A machine that wraps another one must forward the optional methods too, or their defaults hide the inner
 /// machine's. Use [`forward_state_machine!`](crate::forward_state_machine).
@@ -59,7 +60,8 @@ use crate::types::Slot;
 ///
 /// - a machine never receives a slot twice, or one at or below [`applied`](Self::applied);
 /// - a proposal that appears in the log twice is applied only once;
-/// - nothing is called after [`apply`](Self::apply) or [`restore`](Self::restore) has failed or panicked;
+/// - nothing is called after [`apply`](Self::apply) or [`restore`](Self::restore) has failed or panicked, except
+///   `restore` after [`MachineError::damaged`];
 /// - [`snapshot`](Self::snapshot) is called only between runs;
 /// - [`restore`](Self::restore) never goes to an already applied slot, unless the machine is [`Persistent`].
 ///
@@ -161,7 +163,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Reports damage that was found outside `apply`, such as a bad checksum during a query or a snapshot. An
-    /// error halts the group, like one from [`apply`](Self::apply). Called in every iteration of the event
+    /// error halts the group, unless it is [`MachineError::damaged`]. Called in every iteration of the event
     /// loop, so it must be cheap.
     fn health(&self) -> Result<(), MachineError> {
         Ok(())
@@ -256,10 +258,15 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Whether digests are stable across versions: all versions of this machine that return `true` must have
-    /// equal digests at equal slots. If so, a replica whose digest differs from a quorum's is
-    /// [quarantined](crate::Quarantine). Otherwise a mismatch only raises an alarm, since an upgrade that
-    /// adds a field may have caused it.
+    /// equal digests at equal slots. If so, replicas that run another executable can outvote this one
+    /// (`paxos/book/operations/divergence.md`). Otherwise they cannot, since an upgrade may add a field.
     fn digest_is_stable(&self) -> bool {
         false
+    }
+
+    /// Freezes the state like [`freeze_digest`](Self::freeze_digest), so that a test or an operator can see where replicas
+    /// differ. With `None` they see only the digests.
+    fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
+        None
     }
 }

@@ -1,8 +1,11 @@
 //! Conformance suites for the plug-in traits, a deterministic cluster simulator, and a linearizability
 //! checker.
 
+#[doc(hidden)]
+pub mod agreement;
 mod contexts;
 pub mod database;
+mod digest;
 pub mod linearizability;
 mod random;
 mod search;

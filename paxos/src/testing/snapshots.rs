@@ -31,6 +31,7 @@ macro_rules! ensure {
     };
 }
 
+mod aside;
 mod checkpoints;
 mod crashes;
 mod failure;
@@ -50,6 +51,7 @@ use self::fixture::{
 };
 pub use self::{crashes::check_durable, failure::Failure};
 
+use self::aside::the_last_state_that_was_set_aside_is_kept_but_is_no_snapshot;
 use self::metadata::metadata_is_kept_by_group_and_kind_until_the_group_is_removed;
 
 /// One named property of a snapshot store.
@@ -465,4 +467,5 @@ suite! { ($)
     removing_snapshots_spares_newer_ones_and_the_checkpoint,
     removing_a_group_removes_only_its_checkpoint,
     metadata_is_kept_by_group_and_kind_until_the_group_is_removed,
+    the_last_state_that_was_set_aside_is_kept_but_is_no_snapshot,
 }

@@ -35,6 +35,7 @@ pub use self::{
     on_disk::{check_database, check_on_disk},
     wrapper::check_wrapper,
 };
+use crate::testing::digest::digest_of;
 use crate::{
     state_machine::{ApplyCommand, Chosen, SnapshotSource, StateMachine},
     types::{Ballot, Incarnation, NodeId, ProposalId, Slot},
@@ -130,7 +131,7 @@ impl<M: StateMachine> Check<'_, M> {
         });
         Ok(View {
             applied: machine.applied(),
-            digest: machine.digest(),
+            digest: digest_of(machine),
             answers: answers.collect::<Result<_, _>>()?,
         })
     }

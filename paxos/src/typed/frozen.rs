@@ -1,6 +1,7 @@
 //! Snapshots and digests of a typed state. Commands wait only while it is cloned.
 
 use std::{
+    any::type_name,
     boxed::Box,
     collections::VecDeque,
     format,
@@ -22,8 +23,9 @@ use super::{
     codec::{self, MAX_LEVELS},
 };
 use crate::{
+    hash,
     snapshot::{joined, on_deep_stack},
-    state_machine::{DigestSource, MachineError, SnapshotSource},
+    state_machine::{Contents, DigestSource, Digests, MachineError, SnapshotSource, Visit},
 };
 
 const SLOW_CLONE: Duration = Duration::from_millis(50);
@@ -63,9 +65,41 @@ pub(super) struct Frozen<M> {
 
 impl<M: TypedStateMachine> DigestSource for Frozen<M> {
     fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
-        self.state
-            .digest()
-            .ok_or_else(|| MachineError::new("the state cannot be serialized, or is nested too deeply"))
+        self.state.digest().ok_or_else(unserializable)
+    }
+
+    fn compute_all(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
+        let own = digests_of::<M>(self.state.digest().ok_or_else(unserializable)?);
+        Ok(match codec::both_digests(&self.state) {
+            Ok((whole, strict)) if whole == own.portable => Digests { strict, scheme: !own.scheme, ..own },
+            // The service's own digest omits something that the initial state lacked.
+            _ => own,
+        })
+    }
+}
+
+pub(super) fn digests_of<M: TypedStateMachine>(digest: u64) -> Digests {
+    let scheme = hash::mix(hash::of_bytes(type_name::<M>().as_bytes()), M::VERSION.into());
+    Digests { scheme, declines_repair: !M::AUTO_REPAIR, ..Digests::new(digest) }
+}
+
+fn unserializable() -> MachineError {
+    MachineError::new("the state cannot be serialized, or is nested too deeply")
+}
+
+/// Missing one comparison is better than holding another copy of a large state.
+pub(super) struct Postponed;
+
+impl DigestSource for Postponed {
+    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Err(MachineError::new("another copy of the state is still in use"))
+    }
+}
+
+impl<M: TypedStateMachine> Contents for Frozen<M> {
+    fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
+        codec::list(&self.state, visit)
+            .map_err(|why| MachineError(format!("the state cannot be listed: {why}")))
     }
 }
 

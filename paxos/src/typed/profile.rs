@@ -23,9 +23,10 @@ impl<M: TypedStateMachine> Profile<M> {
     pub(super) fn of(initial: &M) -> Self {
         let fits = |bytes| codec::write(initial, &mut vec![0; bytes][..], SHALLOW).is_ok();
         let is_small = fits(1 << 10) || fits(MAX_INITIAL_BYTES);
-        Self {
-            has_own_digest: initial.digest().is_none_or(|own| Some(own) != digest(initial)),
-            initial: is_small.then(|| Box::new(initial.clone())),
-        }
+        Self { has_own_digest: has_own_digest(initial), initial: is_small.then(|| Box::new(initial.clone())) }
     }
+}
+
+pub(super) fn has_own_digest(initial: &impl TypedStateMachine) -> bool {
+    initial.digest().is_none_or(|own| Some(own) != digest(initial))
 }

@@ -2,12 +2,17 @@
 //!
 //! ```text
 //! audit = kind 255, group u32, type u8, the fields of that type
+//!       | kind 250, group u32, an `Extension` as bytes of CBOR
 //! ```
 //!
 //! The prefix carries `NO_GROUP`, as for peer messages, so releases up to 0.2.0 count the frame as addressed
-//! to an unknown group rather than as malformed.
+//! to an unknown group rather than as malformed. Releases up to 0.2.4 do that with kind 250.
 
+use alloc::{boxed::Box, string::String, vec::Vec};
 use core::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{
     Lane, Outgoing, Prefix, WireError,
@@ -15,36 +20,123 @@ use super::{
     peer_message::NO_GROUP,
     writer::FrameWriter,
 };
-use crate::types::{GroupId, Identity, Slot};
+use crate::{
+    listing::{Listing, Scope},
+    types::{GroupId, Identity, Slot},
+};
 
 pub(super) const KIND: u8 = 255;
+pub(super) const EXTENSION_KIND: u8 = 250;
+
+/// Releases up to 0.2.4 never set this bit of a nonce, and ignore it.
+const FULL: u64 = 1 << 63;
+/// Marks a report's cost. If a report of 0.2.4 has it by chance, that report is only lost.
+const DUPLICATE_NANOS: u32 = 999_983;
 
 /// Identifies one comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Round {
     pub(crate) slot: Slot,
     /// Distinguishes comparisons at the same slot.
     pub(crate) nonce: u64,
 }
 
+impl Round {
+    pub(crate) const fn full(self) -> Self {
+        Self { nonce: self.nonce | FULL, ..self }
+    }
+
+    /// Whether the replicas also hash their whole contents.
+    pub(crate) const fn is_full(self) -> bool {
+        self.nonce & FULL != 0
+    }
+}
+
 /// One replica's digest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) digest: u64,
     pub(crate) is_stable: bool,
     /// The time taken to compute the digest.
     pub(crate) cost: Duration,
+    /// `None` from releases up to 0.2.4.
+    pub(crate) strict: Option<Strict>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A digest that only replicas of the same release can compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Strict {
+    pub(crate) release: u64,
+    pub(crate) digest: u64,
+}
+
+impl Report {
+    /// The form that releases up to 0.2.4 read. Later ones ignore it, or they would take its sender for such a release
+    /// whenever the [`Extension`] is lost.
+    pub(crate) const fn duplicate(self) -> Self {
+        let cost =
+            Duration::new(self.cost.as_secs(), self.cost.subsec_millis() * 1_000_000 + DUPLICATE_NANOS);
+        Self { cost, strict: None, ..self }
+    }
+
+    pub(crate) const fn is_duplicate(self) -> bool {
+        self.cost.subsec_nanos() % 1_000_000 == DUPLICATE_NANOS
+    }
+}
+
+/// Asks for a [`Listing`] at the next round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Inquiry {
+    pub(crate) id: u64,
+    pub(crate) scope: Scope,
+}
+
+/// The answer to an [`Inquiry`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listed {
+    pub(crate) id: u64,
+    pub(crate) slot: Slot,
+    pub(crate) digest: Option<u64>,
+    pub(crate) is_withheld: bool,
+    pub(crate) listing: Result<Listing, String>,
+}
+
+/// The messages that release 0.2.5 has added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Extension {
+    Report(Round, Report),
+    /// A member asks the leader for a full round.
+    RequestFull,
+    Inquire(Inquiry),
+    Listed(Listed),
+    /// The sender's state is unusable. The log must reach `needs`, so that a snapshot can replace it.
+    Seek {
+        needs: Slot,
+    },
+    /// The answer to `Seek`.
+    Condition {
+        is_healthy: bool,
+    },
+}
+
+impl From<Extension> for AuditMessage {
+    fn from(extension: Extension) -> Self {
+        Self::Extension(Box::new(extension))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AuditMessage {
     /// A member asks the leader for a comparison. An urgent request bypasses the limit on time spent
     /// computing digests.
-    Request { is_urgent: bool },
+    Request {
+        is_urgent: bool,
+    },
     /// The leader asks all members for their digests.
     Start(Round),
     /// A member sends its digest to all others.
     Report(Round, Report),
+    Extension(Box<Extension>),
 }
 
 /// The contents of a frame of this kind.
@@ -52,16 +144,22 @@ pub(super) struct Audit(pub(super) GroupId, pub(super) AuditMessage);
 
 impl Field for Audit {
     fn size_hint(&self) -> usize {
-        // Enough for the largest type.
+        // Enough for the largest type of kind 255.
         48
     }
 
     fn put(&self, to: &mut FrameWriter) {
-        (KIND, self.0).put(to);
+        (if matches!(self.1, AuditMessage::Extension(_)) { EXTENSION_KIND } else { KIND }, self.0).put(to);
         match self.1 {
+            AuditMessage::Extension(ref extension) => {
+                let mut bytes = Vec::new();
+                ciborium::into_writer(extension, &mut bytes)
+                    .expect("plain fields can be encoded into memory");
+                Bytes::from(bytes).put(to);
+            }
             AuditMessage::Request { is_urgent } => (0_u8, is_urgent).put(to),
             AuditMessage::Start(Round { slot, nonce }) => (1_u8, (slot, nonce)).put(to),
-            AuditMessage::Report(Round { slot, nonce }, Report { digest, is_stable, cost }) => {
+            AuditMessage::Report(Round { slot, nonce }, Report { digest, is_stable, cost, .. }) => {
                 (2_u8, (slot, nonce)).put(to);
                 (digest, (is_stable, cost)).put(to);
             }
@@ -70,14 +168,20 @@ impl Field for Audit {
 
     fn take(from: &mut FrameReader<'_>) -> Option<Self> {
         from.message = "Audit";
-        let (_kind, group) = <(u8, GroupId)>::take(from)?;
+        let (kind, group) = <(u8, GroupId)>::take(from)?;
+        if kind == EXTENSION_KIND {
+            let Ok(extension) = ciborium::from_reader(&Bytes::take(from)?[..]) else {
+                return from.refuse("unknown audit extension");
+            };
+            return Some(Self(group, AuditMessage::Extension(extension)));
+        }
         let round = |(slot, nonce)| Round { slot, nonce };
         let message = match u8::take(from)? {
             0 => AuditMessage::Request { is_urgent: Field::take(from)? },
             1 => AuditMessage::Start(round(Field::take(from)?)),
             2 => {
                 let (at, (digest, (is_stable, cost))) = Field::take(from)?;
-                AuditMessage::Report(round(at), Report { digest, is_stable, cost })
+                AuditMessage::Report(round(at), Report { digest, is_stable, cost, strict: None })
             }
             _ => return from.refuse("unknown audit type"),
         };
@@ -93,7 +197,10 @@ impl Outgoing {
         message: AuditMessage,
     ) -> Result<Self, WireError> {
         let Identity { cluster, node: from, storage } = sender;
-        Self::of(&(Prefix { cluster, from, storage, group: NO_GROUP }, Audit(group, message)), Lane::Control)
+        let is_large =
+            matches!(&message, AuditMessage::Extension(it) if matches!(**it, Extension::Listed(_)));
+        let lane = if is_large { Lane::Bulk } else { Lane::Control };
+        Self::of(&(Prefix { cluster, from, storage, group: NO_GROUP }, Audit(group, message)), lane)
     }
 }
 
@@ -106,10 +213,15 @@ mod tests {
     fn audit_messages_round_trip_in_frames_that_older_releases_route_to_no_group() {
         let sender = Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) };
         let round = Round { slot: Slot(5), nonce: 6 };
-        let report = Report { digest: 7, is_stable: true, cost: Duration::from_millis(8) };
+        let report = Report { digest: 7, is_stable: true, cost: Duration::from_millis(8), strict: None };
         let request = AuditMessage::Request { is_urgent: true };
-        for message in [request, AuditMessage::Start(round), AuditMessage::Report(round, report)] {
-            let frames = Outgoing::encode_audit(sender, GroupId(4), message).unwrap().to_frames();
+        for message in [
+            request,
+            AuditMessage::Start(round),
+            AuditMessage::Report(round, report),
+            Extension::Report(round, report).into(),
+        ] {
+            let frames = Outgoing::encode_audit(sender, GroupId(4), message.clone()).unwrap().to_frames();
             let frame = frames.iter().next().unwrap();
             assert!(frame.is_audit() && !frame.is_beat() && !frame.is_peer_message());
             assert_eq!((frame.prefix().group, frame.audit()), (NO_GROUP, Ok((GroupId(4), message))));

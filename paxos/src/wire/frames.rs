@@ -154,7 +154,7 @@ impl<'a> Frame<'a> {
 
     #[cfg(feature = "runtime")]
     pub(crate) fn is_audit(&self) -> bool {
-        self.bytes.get(PREFIX_BYTES) == Some(&super::audit::KIND)
+        matches!(self.bytes.get(PREFIX_BYTES), Some(&(super::audit::KIND | super::audit::EXTENSION_KIND)))
     }
 
     /// Decodes a frame for which [`is_audit`](Self::is_audit) holds.

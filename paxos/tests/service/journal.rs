@@ -1,6 +1,10 @@
 //! The simulated service. It numbers its commands, and has a lease and a seal that its timer drives.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    cell::RefCell,
+    collections::HashSet,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use paxos::{service, typed::TypedStateMachine};
 use serde::{Deserialize, Serialize};
@@ -20,6 +24,10 @@ pub(crate) struct Journal<const RELEASE: u32> {
     uptime_ms: u64,
     seal_at: Option<SystemTime>,
     purge_at: Option<SystemTime>,
+    /// Its order differs between correct replicas.
+    residues: HashSet<u64>,
+    /// No command reads it, so the oracle accepts a replica in which it is wrong.
+    pub(crate) ring: RefCell<Vec<u64>>,
 }
 
 /// A handle, and the number of a call in the order of submission.
@@ -48,11 +56,13 @@ pub(crate) enum Query {
     Sealed,
     /// The time minus the downtime, on which the manual's leases run.
     Uptime,
+    /// Rotates the ring of one replica, and returns its first element.
+    Rotate(usize),
 }
 
 impl<const RELEASE: u32> Journal<RELEASE> {
     pub(crate) fn new(shard: u32) -> Self {
-        Self { shard, ..Self::default() }
+        Self { shard, ring: vec![0, 1, 2].into(), ..Self::default() }
     }
 
     fn is_due(&self, command: &Command) -> bool {
@@ -107,6 +117,7 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
             Command::Needs { .. } => {}
         }
         self.uptime_ms = (now - service::downtime()).duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+        self.residues.insert(self.executed % 4);
         self.executed += 1;
         self.executed - 1
     }
@@ -116,6 +127,10 @@ impl<const RELEASE: u32> TypedStateMachine for Journal<RELEASE> {
         match query {
             Query::Executed => self.executed,
             Query::Leases => self.lease.is_some().into(),
+            Query::Rotate(by) => {
+                self.ring.borrow_mut().rotate_left(by);
+                self.ring.borrow()[0]
+            }
             Query::Sealed => self.sealed,
             Query::Uptime => self.uptime_ms,
         }

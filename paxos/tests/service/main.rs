@@ -7,7 +7,7 @@
 //! | `hardware`, `cluster` | disks, links and nodes |
 //! | `clients` | calls, watches and feeds, which are dropped and interrupted at random |
 //! | `oracle` | what the replicas have executed, and what the calls have returned |
-//! | `episodes` | the faults, each with the promise that must hold under it |
+//! | `faults`, `divergence`, `episodes` | the faults, each with the promise that must hold under it |
 //!
 //! A seed chooses the kind of state, sharding and the settings. It gives the same run each time under `.ci/test`, which can
 //! seed tokio. `PAXOS_SEED=1000 PAXOS_SEARCH=100 .ci/test random_episodes` searches further seeds, and a failure
@@ -15,7 +15,9 @@
 
 mod clients;
 mod cluster;
+mod divergence;
 mod episodes;
+mod faults;
 mod hardware;
 mod journal;
 mod on_disk;
@@ -26,7 +28,7 @@ use std::{thread, time::Duration};
 use paxos_testkit::search;
 use tokio::time::timeout;
 
-use self::{cluster::Cluster, episodes::Episode};
+use self::{cluster::Cluster, divergence::Divergence, episodes::Episode};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -56,6 +58,7 @@ fn run(seed: u64, episodes: Vec<Episode>) -> u64 {
                 timeout(60 * MINUTE, Box::pin(episode.run(&cluster))).await.expect("the episode ends");
                 cluster.recover().await;
                 oracle::check();
+                divergence::check_no_false_alarm(&cluster);
             }
             oracle::fingerprint()
         })
@@ -159,4 +162,28 @@ fn a_lease_lasts_its_ttl_whatever_the_clocks_do() {
 #[ignore = "slow"]
 fn handovers_do_not_keep_a_lease_alive() {
     search_with(&[Episode::Handovers]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_outvoted_replica_is_repaired_through_other_faults() {
+    search_with(&[Episode::WrongState(Divergence::Outvoted)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_fault_that_returns_gets_three_repairs() {
+    search_with(&[Episode::WrongState(Divergence::Recurring)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn without_a_majority_an_operator_chooses_the_state() {
+    search_with(&[Episode::WrongState(Divergence::WithoutMajority)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn damage_is_repaired_unless_every_copy_has_it() {
+    search_with(&[Episode::WrongState(Divergence::Damaged)]);
 }

@@ -20,6 +20,14 @@ pub(crate) struct Database {
     applied: Slot,
     state: Vec<u8>,
     provenance: Option<Provenance>,
+    pub(crate) damage: Option<Damage>,
+}
+
+/// How a damaged database is noticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Damage {
+    ByScrub,
+    ByCommand,
 }
 
 pub(crate) struct OnDisk<const RELEASE: u32> {
@@ -39,6 +47,14 @@ impl<const RELEASE: u32> OnDisk<RELEASE> {
         let mut bytes = Vec::new();
         ciborium::into_writer(&self.journal, &mut bytes).unwrap();
         bytes
+    }
+
+    fn notice(&self, how: Damage) -> Result<(), MachineError> {
+        if self.database.lock().unwrap().damage == Some(how) {
+            Err(MachineError::damaged("a bad page"))
+        } else {
+            Ok(())
+        }
     }
 
     fn commit(&self, upto: Slot) {
@@ -75,6 +91,7 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
         for command in chosen.commands {
             replies
                 .push(Dispatcher::<Self>::new().apply(command, |command| Ok(self.journal.apply(command)))?);
+            self.notice(Damage::ByCommand)?;
         }
         self.commit(chosen.upto);
         Ok(())
@@ -90,12 +107,17 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
         self.journal = ciborium::from_reader(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.database.lock().unwrap().damage = None;
         self.commit(upto);
         Ok(())
     }
 
     fn digest(&self) -> Option<u64> {
-        typed::digest(&self.journal)
+        Some(typed::digest(&self.journal)? ^ self.journal.ring.borrow()[0])
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        self.notice(Damage::ByScrub)
     }
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {

@@ -19,7 +19,7 @@ const ENTRY_BYTES: u64 = 8;
 pub(super) struct Page {
     /// From 1.
     pub(super) number: u32,
-    checksum: u32,
+    pub(super) checksum: u32,
 }
 
 impl Page {

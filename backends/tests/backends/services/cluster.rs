@@ -210,7 +210,7 @@ async fn imported_state_of_either_kind_is_rejected_without_a_bootstrap() {
 }
 
 #[tokio::test]
-async fn a_sqlite_replica_whose_file_was_altered_is_quarantined_until_it_is_rebuilt() {
+async fn a_sqlite_replica_whose_file_was_altered_repairs_itself() {
     let mut cluster = Cluster::<SqlMachine<Shell>>::bootstrap().await;
     cluster.expect(100).await;
     // Until its first checkpoint, a node restarts from the snapshot that it has fetched, which would undo the change.
@@ -222,21 +222,12 @@ async fn a_sqlite_replica_whose_file_was_altered_is_quarantined_until_it_is_rebu
     outside(&file, &format!("DROP TRIGGER paxos_update_t; UPDATE t SET v = 0; {trigger}")).await.unwrap();
     fs::remove_file(file.with_file_name("db-tmp/checksums")).unwrap();
     cluster.increment(1).await;
-    for _ in 0..2 {
-        cluster.start(3).await;
-        let why = tokio::time::timeout(TIMEOUT, cluster.nodes[&3].1.wait_halted()).await.unwrap();
-        assert!(why.contains("quarantined"), "{why}");
-        cluster.stop(3).await;
-    }
-    cluster.increment(1).await;
-    cluster.expect(102).await;
-
-    ["log", "state"].iter().for_each(|part| fs::remove_dir_all(cluster.path(3, part)).unwrap());
     cluster.start(3).await;
-    cluster.expect(102).await;
     let mut comparisons = cluster.nodes[&3].1.digest_comparison();
     let verified = comparisons.wait_for(|latest| latest.as_ref().is_some_and(|it| it.equal.len() == 2));
     tokio::time::timeout(TIMEOUT, verified).await.unwrap().unwrap();
+    assert!(cluster.nodes[&3].1.last_repair().is_some());
+    cluster.expect(101).await;
 }
 
 /// The next release of [`Shell`], whose last migration is wrong.

@@ -128,8 +128,9 @@ fn the_scrub_finds_damage_that_no_command_reads_and_a_snapshot_repairs_it() {
     options.scrub_interval = Some(Duration::from_millis(50));
     let mut replica = replica.reopen_with(options, |path| zero_page(path, "t"));
     eventually(|| replica.database.damage().ok_or("no damage was found".into()));
-    assert_eq!(replica.machine.health(), Ok(()));
+    assert!(replica.machine.health().is_err());
     replica.machine.restore(Slot(2), &mut &*snapshot).unwrap();
+    assert_eq!(replica.machine.health(), Ok(()));
     assert_eq!(replica.database.damage(), None);
 }
 
@@ -196,12 +197,8 @@ fn a_node_is_rebuilt_from_the_intact_peer_and_the_replicas_can_be_compared() {
     cluster.wait_for_equal_digests();
     cluster.operate("verify", "ok");
     assert_eq!(console(&mut cluster, 3, "verify"), "ok");
-    assert!(console(&mut cluster, 2, "verify").contains("damaged"));
-
-    cluster.processes.kill(2);
-    fs::remove_dir_all(cluster.path(2)).unwrap();
-    cluster.start("serve", 2);
-    cluster.wait_for_equal_digests();
+    eventually(|| cluster.log(2).contains("replaced by a peer's").then_some(()).ok_or("no repair".into()));
+    assert_eq!(console(&mut cluster, 2, "verify"), "ok");
     assert_eq!(console(&mut cluster, 3, "vacuum"), "ok");
     let fingerprint = console(&mut cluster, 1, "compare");
     assert!(fingerprint.contains(" orders="), "{fingerprint}");

@@ -93,7 +93,9 @@ pub(super) const ROWS: &[Row] = &[
 
 const MEMBER: &[Subcommand] = &[
     Subcommand::new("add", -4, "<id> <host:port>", "Add a node as a learner").admin(),
+    Subcommand::new("adopt", -3, "<id>", "Replace this node's data by that of another").admin(),
     Subcommand::new("demote", -3, "<id>", "Make a voter a learner").admin(),
+    Subcommand::new("diff", -2, "", "Return where the members' data differs").admin(),
     Subcommand::new("enrol", -5, "<id> <host:port> <cluster>", "Like ADD, but reject a removed node").admin(),
     Subcommand::new("list", -2, "", "Return the members").admin(),
     Subcommand::new("maintenance", 4, "<id> <ms>", "Record on this node that a node is in maintenance")
@@ -144,7 +146,13 @@ async fn member(cx: &mut Context<'_>) -> HandlerResult {
     if cx.subcommand == "list" {
         return execute(cx, Action::Members, 2).await;
     }
+    if cx.subcommand == "diff" {
+        return execute(cx, Action::Diff, 2).await;
+    }
     let node = node_id(cx.args.get(2))?;
+    if cx.subcommand == "adopt" {
+        return execute(cx, Action::Adopt { donor: node }, 3).await;
+    }
     if cx.subcommand == "maintenance" {
         let millis =
             number::integer(cx.args.get(3)).and_then(|it| u64::try_from(it).ok()).ok_or(NotAnInteger)?;

@@ -6,7 +6,7 @@
 //! database's slot. The database is declared foreign once so many voters' logs end below that slot that the
 //! remaining voters cannot form a quorum.
 
-use alloc::collections::BTreeMap;
+use alloc::{collections::BTreeMap, vec::Vec};
 
 use crate::{
     core::{Base, Replica},
@@ -24,16 +24,42 @@ pub(crate) struct Distrust {
     /// The peers that have reported that their logs end below `slot`.
     behind: BTreeMap<NodeId, StorageId>,
     foreign_at: Option<Time>,
+    /// Set if the state comes from this log but is wrong: the peers that may replace it.
+    donors: Option<Vec<NodeId>>,
+}
+
+#[cfg(feature = "runtime")]
+impl Base {
+    pub(crate) fn seek_replacement(&mut self, slot: Slot, donors: Vec<NodeId>) {
+        // A database from another log keeps its own conditions.
+        self.catch_up.distrust.get_or_insert(Distrust { slot, donors: Some(donors), ..Distrust::default() });
+        // The donors must learn of that slot first.
+        self.catch_up.fetching.restart_at(self.retry_at().plus(self.retry_interval()));
+    }
+
+    pub(crate) fn cancel_replacement(&mut self) {
+        self.catch_up.distrust.take_if(|distrust| distrust.donors.is_some());
+    }
 }
 
 impl Base {
+    pub(super) fn may_fetch_from(&self, peer: NodeId) -> bool {
+        self.catch_up
+            .distrust
+            .as_ref()
+            .and_then(|it| it.donors.as_ref())
+            .is_none_or(|donors| donors.contains(&peer))
+    }
+
     pub(crate) const fn distrusts_state(&self) -> bool {
         self.catch_up.distrust.is_some()
     }
 
     /// Records that the log of `peer` ends below `slot`.
     pub(super) fn note_peer_behind(&mut self, (peer, storage): (NodeId, StorageId), slot: Slot) {
-        let Some(distrust) = self.catch_up.distrust.as_mut().filter(|distrust| distrust.slot == slot) else {
+        let Some(distrust) =
+            self.catch_up.distrust.as_mut().filter(|it| it.slot == slot && it.donors.is_none())
+        else {
             return;
         };
         distrust.behind.insert(peer, storage);

@@ -109,6 +109,11 @@ impl Fetching {
         }
     }
 
+    #[cfg(feature = "runtime")]
+    pub(super) fn restart_at(&mut self, not_before: Time) {
+        *self = Self { not_before, sought: self.sought, ..Self::default() };
+    }
+
     fn forget_measurements(&mut self) {
         self.waits_since = None;
         self.timeout = Timeout::default();
@@ -166,7 +171,7 @@ impl Base {
         }
         let mut offers = core::mem::take(&mut self.catch_up.missing.offers);
         offers.extend(for_damage);
-        offers.retain(|_, upto| self.needs_snapshot_at(*upto));
+        offers.retain(|peer, upto| self.needs_snapshot_at(*upto) && self.may_fetch_from(*peer));
         let leader = self.leader().map(|ballot| ballot.node);
         let Fetching { failed, partial, .. } = &self.catch_up.fetching;
         // Avoid the peers that failed. Then prefer resuming, then the newest snapshot, then a peer other
@@ -188,7 +193,7 @@ impl Base {
     /// If no local snapshot covers the trimmed part of the log, asks each peer in turn for one that does.
     pub(crate) fn seek_lost_snapshot(&mut self) {
         let fetching = &self.catch_up.fetching;
-        if !self.lacks_snapshot()
+        if !self.has_lost_state()
             || self.protects_state()
             || fetching.open.is_some()
             || self.is_skipping_ahead()
@@ -196,7 +201,8 @@ impl Base {
         {
             return;
         }
-        let catch_up_sources = self.catch_up_sources();
+        let mut catch_up_sources = self.catch_up_sources();
+        catch_up_sources.retain(|peer| self.may_fetch_from(*peer));
         let later = catch_up_sources.iter().find(|peer| Some(**peer) > fetching.sought);
         let Some(peer) = later.or(catch_up_sources.first()).copied() else {
             return;
@@ -223,7 +229,7 @@ impl Base {
 
     /// Whether this replica needs a peer's snapshot at slot `upto`.
     pub(crate) fn needs_snapshot_at(&self, upto: Slot) -> bool {
-        let in_place_of_lost = self.lacks_snapshot() && upto >= self.lowest_replacement();
+        let in_place_of_lost = self.has_lost_state() && upto >= self.lowest_replacement();
         if self.distrusts_state() {
             return in_place_of_lost && !self.protects_state();
         }
@@ -404,7 +410,7 @@ impl Base {
         if let Some(fetch) = &fetching.open {
             return fetch.deadline();
         }
-        let is_wanted = || !self.catch_up.missing.offers.is_empty() || self.lacks_snapshot();
+        let is_wanted = || !self.catch_up.missing.offers.is_empty() || self.has_lost_state();
         Some(fetching.not_before).filter(|at| *at > self.now && is_wanted())
     }
 

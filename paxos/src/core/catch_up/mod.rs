@@ -46,6 +46,8 @@ pub(super) struct CatchUp {
     undecidable: Option<Slot>,
     fetching: Fetching,
     distrust: Option<Distrust>,
+    /// Whether the driver has found the state to be wrong.
+    pub(super) is_withheld: bool,
 }
 
 impl CatchUp {

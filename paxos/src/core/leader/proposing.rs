@@ -100,9 +100,14 @@ impl Leader {
     /// Overwrites the entries that voters hold from earlier leaders, if no commands do. A voter whose record of such
     /// a slot is damaged does not count there in phase 1, so the group would tolerate one failure fewer.
     pub(super) fn overwrite_stale_tails(&mut self, base: &mut Base) {
-        if self.next == base.log.chosen().next() && self.is_established(base) && !self.is_in_transition() {
+        if self.can_fill(base) {
             self.propose_no_ops(base, self.last_stored(base, base.log.members()));
         }
+    }
+
+    /// Whether nothing is in flight, so that no-ops may be proposed.
+    pub(crate) fn can_fill(&self, base: &Base) -> bool {
+        self.next == base.log.chosen().next() && self.is_established(base) && !self.is_in_transition()
     }
 
     /// The last slot for which a voter of `members` may have a record from an earlier leader, ignoring voters with a
@@ -117,7 +122,7 @@ impl Leader {
     }
 
     /// Fills the free slots up to `last` with no-ops. Returns false if the window is too small for all of them.
-    pub(super) fn propose_no_ops(&mut self, base: &mut Base, last: Slot) -> bool {
+    pub(crate) fn propose_no_ops(&mut self, base: &mut Base, last: Slot) -> bool {
         let before = self.next;
         while self.next <= last.min(base.log.chosen().plus(base.config.max_window_entries as u64)) {
             self.assign(base, Entry::NOOP);

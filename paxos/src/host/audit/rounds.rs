@@ -1,11 +1,15 @@
 //! When rounds of comparison are due, and what their reports mean.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
     vec::Vec,
 };
 
+use super::{
+    relation::{Relation, is_same_release},
+    scans::Scans,
+};
 use crate::{
     host::status::DigestComparison,
     types::{MAX_MEMBERS, Member, Membership, NodeId, Slot, StorageId, Time},
@@ -22,11 +26,21 @@ const COST_FACTOR: u32 = 200;
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// How many rounds are remembered, for replicas that lag.
 const MAX_ROUNDS: usize = 8;
+/// A difference from another release raises an alarm once it has lasted longer than any upgrade should.
+const MAX_UPGRADE: Duration = Duration::from_hours(24);
 
 pub(super) struct Verdict {
     pub(super) comparison: DigestComparison,
-    /// A quorum agrees on a different digest, and both that digest and this replica's are declared stable.
-    pub(super) is_outvoted: bool,
+    pub(super) outvoted: Option<Outvoted>,
+    /// Whether a peer could compare a scan.
+    pub(super) has_same_release: bool,
+}
+
+/// A quorum agrees on a state from which this replica's has diverged.
+pub(in crate::host) struct Outvoted {
+    pub(in crate::host) slot: Slot,
+    pub(in crate::host) by: Vec<NodeId>,
+    pub(in crate::host) is_stable: bool,
 }
 
 type Reports = BTreeMap<NodeId, (StorageId, Report)>;
@@ -41,8 +55,13 @@ pub(super) struct Rounds {
     /// The members that have reported, with their disks. Any other member is new, so its request for a round
     /// does not wait for the cost budget.
     reported: BTreeMap<NodeId, StorageId>,
-    /// The peers whose digest differed when it was last compared.
-    differing: BTreeSet<NodeId>,
+    /// The peers whose digest differed when it was last compared, and whether only a full round has shown that.
+    differing: BTreeMap<NodeId, bool>,
+    /// Likewise for [`DigestComparison::is_disputed`].
+    disputed: Option<bool>,
+    /// Since when each peer has been [another release](Relation::OtherRelease).
+    upgrading: BTreeMap<NodeId, Time>,
+    pub(super) scans: Scans,
     /// When this replica next requests a round; `None` once it is verified.
     request_at: Option<Time>,
     backoff: Duration,
@@ -64,7 +83,10 @@ impl Rounds {
             recent: VecDeque::new(),
             targets: VecDeque::new(),
             reported: BTreeMap::new(),
-            differing: BTreeSet::new(),
+            differing: BTreeMap::new(),
+            disputed: None,
+            upgrading: BTreeMap::new(),
+            scans: Scans::NONE,
             request_at: Some(now.plus(MIN_PAUSE)),
             backoff: MIN_PAUSE,
             is_urgent: false,
@@ -94,7 +116,12 @@ impl Rounds {
             return None;
         }
         let periodic = self.has_advanced.then_some(self.affordable_at);
-        self.requested_for.into_iter().chain(periodic).min().map(|at| at.max(self.earliest))
+        self.requested_for
+            .into_iter()
+            .chain(periodic)
+            .chain(self.scans.start_at())
+            .min()
+            .map(|at| at.max(self.earliest))
     }
 
     /// Delays requests and rounds, because the replica is computing a digest or catching up.
@@ -107,11 +134,28 @@ impl Rounds {
     /// has no digest.
     pub(super) fn skip(&mut self, now: Time) {
         self.affordable_at = self.affordable_at.max(now.plus(INTERVAL));
-        self.request_at = None;
+        self.stop_requesting();
         self.requested_for = None;
         self.has_advanced = false;
+    }
+
+    pub(super) const fn stop_requesting(&mut self) {
+        self.request_at = None;
         self.is_urgent = false;
+    }
+
+    /// Forgets all results, so that no late report is held against a new state.
+    pub(super) fn forget(&mut self) {
+        self.recent.clear();
         self.differing.clear();
+        self.disputed = None;
+        self.scans = Scans::NONE;
+    }
+
+    pub(super) fn wants_full(&self, now: Time, epoch: Option<u64>) -> bool {
+        epoch.is_some_and(|epoch| {
+            self.scans.is_wanted(now, epoch, self.differing.values().any(|needs_full| *needs_full))
+        })
     }
 
     /// The state was replaced, so it must be verified again.
@@ -142,8 +186,9 @@ impl Rounds {
 
     /// The round that this leader starts now, if one is due. `last` is the last slot of its log.
     pub(super) fn due_round(&self, now: Time, last: Slot) -> Option<Round> {
-        let nonce = now.since_origin().as_nanos() as u64;
-        self.start_at().is_some_and(|at| at <= now).then_some(Round { slot: last, nonce })
+        let round = Round { slot: last, nonce: now.since_origin().as_nanos() as u64 };
+        let round = if self.scans.start_at().is_some_and(|at| at <= now) { round.full() } else { round };
+        self.start_at().is_some_and(|at| at <= now).then_some(round)
     }
 
     /// Records the start of a round. Returns whether the digest is needed now, because the round's slot
@@ -153,6 +198,9 @@ impl Rounds {
         self.has_advanced = false;
         self.earliest = now.plus(MIN_PAUSE);
         self.affordable_at = self.affordable_at.max(now.plus(INTERVAL));
+        if round.is_full() {
+            self.scans.note_start(now);
+        }
         if round.slot > queued {
             // The new round supersedes those at the same or a later slot. This also keeps `targets` sorted.
             self.targets.retain(|target| target.slot < round.slot);
@@ -187,12 +235,17 @@ impl Rounds {
     ) -> Vec<NodeId> {
         let is_member = |node: &NodeId| members.member(*node).is_some();
         self.reported.retain(|node, _| is_member(node));
-        self.differing.retain(is_member);
+        self.differing.retain(|node, _| is_member(node));
+        self.upgrading.retain(|node, _| is_member(node));
         if !is_member(&from) {
             return Vec::new();
         }
         self.reported.insert(from, storage);
-        self.affordable_at = self.affordable_at.max(now.plus(report.cost.saturating_mul(COST_FACTOR)));
+        if round.is_full() {
+            self.scans.note_cost(report.cost);
+        } else {
+            self.affordable_at = self.affordable_at.max(now.plus(report.cost.saturating_mul(COST_FACTOR)));
+        }
         self.is_urgent &= from != self.own;
         if self.reports(round).is_none() {
             if self.recent.len() == MAX_ROUNDS {
@@ -210,11 +263,20 @@ impl Rounds {
         let mut mismatches = Vec::new();
         let is_newly_compared = |peer: NodeId| peer != self.own && (from == self.own || from == peer);
         for (peer, (_, theirs)) in reports.iter().filter(|(peer, _)| is_newly_compared(**peer)) {
-            if theirs.digest == own.digest {
-                self.differing.remove(peer);
-            } else {
-                self.differing.insert(*peer);
+            let differs = match Relation::of(own, theirs) {
+                Relation::OtherRelease => {
+                    now.since(*self.upgrading.entry(*peer).or_insert(now)) >= MAX_UPGRADE
+                }
+                relation => {
+                    self.upgrading.remove(peer);
+                    relation != Relation::Equal
+                }
+            };
+            if differs {
+                self.differing.insert(*peer, round.is_full());
                 mismatches.push(*peer);
+            } else if round.is_full() || self.differing.get(peer) == Some(&false) {
+                self.differing.remove(peer);
             }
         }
         mismatches
@@ -234,24 +296,54 @@ impl Rounds {
                 reports.get(&voter.node).is_some_and(|(disk, report)| voter.admits(*disk) && holds(report))
             })
         };
-        let mut digests = reports.values().map(|(_, report)| report.digest);
-        let agreed = digests.find(|digest| quorum(&|report| report.digest == *digest));
-        let is_outvoted = own.is_stable
-            && agreed.is_some_and(|agreed| {
-                agreed != own.digest && quorum(&|report| report.digest == agreed && report.is_stable)
-            });
-        let peers = reports.keys().copied().filter(|peer| *peer != self.own);
-        let (equal, different): (Vec<_>, Vec<_>) =
-            peers.partition(|peer| reports[peer].1.digest == own.digest);
-        if agreed.is_some() && !self.is_urgent {
+        let nodes = |holds: &dyn Fn(&Report) -> bool| -> Vec<NodeId> {
+            reports
+                .iter()
+                .filter(|(node, (_, report))| **node != self.own && holds(report))
+                .map(|(node, _)| *node)
+                .collect()
+        };
+        let relation = |report: &Report| Relation::of(&own, report);
+        let mut all = reports.values().map(|(_, report)| report);
+        let outvoted = all.clone().filter(|right| relation(right) == Relation::Diverged).find_map(|right| {
+            let agrees = |report: &Report| {
+                relation(report) == Relation::Diverged && Relation::of(right, report) == Relation::Equal
+            };
+            quorum(&agrees).then(|| Outvoted {
+                slot: round.slot,
+                by: nodes(&agrees),
+                is_stable: own.is_stable,
+            })
+        });
+        let is_decided = all.any(|right| quorum(&|report| Relation::of(right, report) == Relation::Equal));
+        let has_diverged = !nodes(&|report| relation(report) == Relation::Diverged).is_empty();
+        let is_confirmed = quorum(&|report| relation(report) == Relation::Equal);
+        let has_same_release = !nodes(&|report| is_same_release(&own, report)).is_empty();
+        let equal = nodes(&|report| relation(report) == Relation::Equal);
+        let mut different = nodes(&|report| relation(report) != Relation::Equal);
+        different.retain(|peer| self.differing.contains_key(peer));
+        if has_diverged && !is_confirmed {
+            self.disputed = Some(round.is_full());
+        } else if self.differing.is_empty()
+            || (is_confirmed && (round.is_full() || self.disputed == Some(false)))
+        {
+            self.disputed = None;
+        }
+        if is_decided && !self.is_urgent {
             self.request_at = None;
         } else if !different.is_empty() && self.request_at.is_none() {
             // Digests differ but the result is undecided, perhaps because a report was lost. Request another
             // round, since an idle group would not start one by itself.
             self.reverify(now);
         }
-        let comparison = DigestComparison { slot: round.slot, digest: own.digest, equal, different };
-        Some(Verdict { comparison, is_outvoted })
+        let comparison = DigestComparison {
+            slot: round.slot,
+            digest: own.digest,
+            equal,
+            different,
+            is_disputed: self.disputed.is_some(),
+        };
+        Some(Verdict { comparison, outvoted, has_same_release })
     }
 }
 
@@ -274,10 +366,10 @@ mod tests {
     fn is_outvoted(reports: &[(u64, u64, u64, bool)]) -> bool {
         let mut audit = Rounds::new(NodeId(1), at(0));
         for &(node, disk, digest, is_stable) in reports {
-            let report = Report { digest, is_stable, cost: Duration::ZERO };
+            let report = Report { digest, is_stable, cost: Duration::ZERO, strict: None };
             audit.on_report(at(0), ROUND, (NodeId(node), StorageId(disk)), report, &voters());
         }
-        audit.evaluate(at(0), ROUND, &voters()).unwrap().is_outvoted
+        audit.evaluate(at(0), ROUND, &voters()).unwrap().outvoted.is_some()
     }
 
     #[test]
@@ -299,7 +391,7 @@ mod tests {
         let mut audit = Rounds::new(NodeId(1), at(0));
         audit.set_leader(Some(NodeId(1)));
         audit.on_start(at(0), ROUND, ROUND.slot);
-        let slow = Report { digest: 7, is_stable: true, cost: Duration::from_secs(5) };
+        let slow = Report { digest: 7, is_stable: true, cost: Duration::from_secs(5), strict: None };
         audit.on_report(at(5), ROUND, (NodeId(2), StorageId(1)), slow, &voters());
         assert_eq!(audit.start_at(), None, "an idle group starts no round");
         audit.on_entry(Slot(10));

@@ -279,7 +279,7 @@ impl Guard {
 
     #[cold]
     fn fail(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
-        if cause == Cause::Error && error.is_outdated() {
+        if (cause == Cause::Error && error.is_outdated()) || error.is_damage() {
             // No command is at fault, so the next start must not count this attempt as a failure.
             let mut state = lock(&self.state);
             state.running = None;

@@ -19,35 +19,28 @@ const CHECKPOINT: &str = "checkpoint";
 
 impl FileSnapshots {
     /// Verifies the new checkpoint by reading it back before it replaces the old one, since no other is kept.
-    fn replace_checkpoint(
+    pub(super) fn replace_file(
         &self,
         files: &GroupFiles,
         path: &Path,
+        name: &str,
         header: &SnapshotHeader,
         source: Box<dyn SnapshotSource>,
     ) -> Result<(), SnapshotError> {
         self.write_file(files, path, header, source)?;
         files.verify(path, header.upto)?;
-        self.disk.rename(path, &files.directory.join(CHECKPOINT)).map_err(failed("renaming", path))?;
+        self.disk.rename(path, &files.directory.join(name)).map_err(failed("renaming", path))?;
         self.sync_or_poison(&files.directory)
     }
-}
 
-impl CheckpointStore for FileSnapshots {
-    fn save_checkpoint(
-        &self,
-        header: &SnapshotHeader,
-        source: Box<dyn SnapshotSource>,
-    ) -> Result<(), SnapshotError> {
-        self.save_by(header, |files, path| self.replace_checkpoint(files, path, header, source))
-    }
-
-    fn open_checkpoint(
+    #[allow(clippy::type_complexity)]
+    pub(super) fn open_file(
         &self,
         group: GroupId,
+        name: &str,
     ) -> Result<Option<(SnapshotHeader, Box<dyn Read + Send>)>, SnapshotError> {
         let files = self.files(group);
-        let path = files.directory.join(CHECKPOINT);
+        let path = files.directory.join(name);
         let mut file = match File::open(&path) {
             Ok(file) => BufReader::new(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -62,6 +55,23 @@ impl CheckpointStore for FileSnapshots {
         };
         let (state, header) = open().map_err(|error| files.unreadable(&path, upto, error))?;
         Ok(Some((header, Box::new(state))))
+    }
+}
+
+impl CheckpointStore for FileSnapshots {
+    fn save_checkpoint(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        self.save_by(header, |files, path| self.replace_file(files, path, CHECKPOINT, header, source))
+    }
+
+    fn open_checkpoint(
+        &self,
+        group: GroupId,
+    ) -> Result<Option<(SnapshotHeader, Box<dyn Read + Send>)>, SnapshotError> {
+        self.open_file(group, CHECKPOINT)
     }
 
     fn remove_snapshots(&self, group: GroupId, upto: Slot) -> Result<(), SnapshotError> {

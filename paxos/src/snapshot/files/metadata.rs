@@ -60,6 +60,7 @@ const fn name_of(kind: Metadata) -> &'static str {
         Metadata::Progress => "progress",
         Metadata::Skips => "skips",
         Metadata::Evidence => "evidence",
+        Metadata::Repair => "repair",
     }
 }
 

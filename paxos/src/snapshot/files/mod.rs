@@ -345,6 +345,8 @@ impl FileSnapshots {
     }
 }
 
+const ASIDE: &str = "replaced";
+
 impl SnapshotStore for FileSnapshots {
     fn newest(&self, group: GroupId) -> Result<Found, SnapshotError> {
         let files = self.files(group);
@@ -433,6 +435,23 @@ impl SnapshotStore for FileSnapshots {
         self.evidence.close(group);
         self.disk.remove_directory(&files.directory).map_err(failed("removing", &files.directory))?;
         self.sync_or_poison(&self.directory)
+    }
+
+    fn set_aside(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        self.check_poison()?;
+        let files = self.files(header.group);
+        self.make(&files)?;
+        // No snapshot has this slot, and a start removes the file like any unfinished one.
+        let path = files.path(Name::saving(Slot::ZERO));
+        self.replace_file(&files, &path, ASIDE, header, source).inspect_err(|_| _ = self.disk.remove(&path))
+    }
+
+    fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn Read + Send>)>, SnapshotError> {
+        Ok(self.open_file(group, ASIDE)?.map(|(header, state)| (header.upto, state)))
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {

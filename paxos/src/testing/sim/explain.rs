@@ -16,6 +16,7 @@ use super::{
     machine::PayloadKind,
     oracle::Violation,
 };
+use crate::testing::digest::digest_of;
 use crate::{
     state_machine::{ApplyCommand, Chosen, StateMachine},
     types::{NodeId, Slot},
@@ -107,7 +108,7 @@ impl Search<'_> {
             let audited = auditor.as_mut().and_then(|auditor| auditor.applied_entry(command, &pair[1]).err());
             let fault = if pair[0] != pair[1] {
                 Some(Fault::Replies)
-            } else if one.digest() != other.digest() {
+            } else if digest_of(&*one) != digest_of(&*other) {
                 Some(Fault::States("their digests differ".into()))
             } else {
                 audited.map(Fault::Invariant)
@@ -220,7 +221,7 @@ pub(super) fn replace_with_restored_copy(
     call_machine(node, || copy.restore(applied, &mut &bytes[..]))?;
     let difference = if copy.applied() != applied {
         Some(format!("it reports applied slot {}", copy.applied()))
-    } else if copy.digest() == machine.digest() {
+    } else if digest_of(&*copy) == digest_of(&*machine) {
         differing_answer(workload, &**machine, &*copy)
     } else {
         Some("its digest is different".into())

@@ -53,20 +53,20 @@ paths! {
     WriteOp { HardState Accept Trim RemoveGroup }
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
-        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying
+        AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }
     Query { One Many Barrier Inspect }
     JobKind {
         Apply SerialReads ParallelReads FreezeDigest ComputeDigest SaveSnapshot SaveCheckpoint Restore LoadChunk
-        StoreChunk RemoveSnapshots SaveProgress SaveEvidence
+        StoreChunk RemoveSnapshots SaveProgress SaveEvidence SaveRepair SetAside
     }
     Done {
-        Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored
+        Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored SetAside
     }
     Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
-    Notice { Leader Membership Stranger Peers Departed Compared Tombstone }
+    Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair }
 }
 
 /// Whether a search must reach this variant.
@@ -77,8 +77,8 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         "Message::RolledBack" => false,
         // Simulated nodes scrub only their logs, and never create a group again.
         path if ["Event::SnapshotLost", "Notice::Tombstone"].contains(&path) => false,
-        // The simulation of services covers the graceful shutdown.
-        path => path != "Event::StopApplying",
+        // The simulation of services covers the graceful shutdown, and an operator's requests about the state.
+        path => !["Event::StopApplying", "Event::Inquire", "Event::Adopt", "Notice::Listed"].contains(&path),
     }
 }
 

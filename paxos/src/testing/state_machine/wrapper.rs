@@ -220,6 +220,11 @@ impl StateMachine for Probe {
         Some(Box::new(1_u64))
     }
 
+    /// Not checked: a wrapper that predates this method loses only the details of a comparison.
+    fn freeze_contents(&self) -> Option<Box<dyn crate::comparison::Contents>> {
+        None
+    }
+
     fn digest_is_stable(&self) -> bool {
         true
     }

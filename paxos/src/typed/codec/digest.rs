@@ -1,15 +1,17 @@
-//! The state digest: a hash of CBOR items. Replicas of different releases compare it, so it must never
-//! change.
+//! The state digest: a hash of CBOR items. Replicas of different releases compare the one that ignores order, so
+//! that must never change.
 
 use std::{io, vec::Vec};
 
 use ciborium_ll::Header;
 
-use super::item::Sink;
+use super::{item::Sink, order::Order};
+use crate::hash::{mix, of_bytes};
 
-/// Hashes one value, ignoring the order of array elements and map entries.
+/// Hashes one value. The order of array elements and map entries counts only if it is `STRICT`, and significant.
 #[derive(Default)]
-pub(super) struct Digest {
+pub(super) struct Digest<const STRICT: bool = false> {
+    order: Order,
     open: Vec<Level>,
     hash: u64,
 }
@@ -22,28 +24,17 @@ struct Level {
     /// In a map, items alternate between keys and values. `key` is the hash of a key whose value comes next.
     is_map: bool,
     key: Option<u64>,
+    is_ordered: bool,
 }
 
-const fn mix(hash: u64, with: u64) -> u64 {
-    let mixed = (hash.rotate_left(23) ^ with).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed ^ mixed >> 29
-}
-
-fn of_bytes(bytes: &[u8]) -> u64 {
-    let mut words = bytes.chunks_exact(8);
-    let hash = words.by_ref().fold(bytes.len() as u64, |hash, word| {
-        mix(hash, word.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
-    });
-    words.remainder().iter().fold(hash, |hash, byte| mix(hash, u64::from(*byte)))
-}
-
-impl Digest {
+impl<const STRICT: bool> Digest<STRICT> {
     pub(super) fn finish(self) -> u64 {
         self.hash
     }
 
     fn open(&mut self, left: Option<usize>, kind: u64) {
-        self.open.push(Level { left, hash: mix(kind, 0), is_map: kind == MAP, key: None });
+        let is_ordered = STRICT && std::mem::take(&mut self.order) == Order::Significant;
+        self.open.push(Level { left, hash: mix(kind, 0), is_map: kind == MAP, key: None, is_ordered });
         self.close_full();
     }
 
@@ -55,7 +46,9 @@ impl Digest {
         if let Some(left) = &mut level.left {
             *left -= 1;
         }
-        if !level.is_map {
+        if STRICT && level.is_ordered {
+            level.hash = mix(level.hash, hash);
+        } else if !level.is_map {
             level.hash = level.hash.wrapping_add(mix(hash, 1));
         } else if let Some(key) = level.key.take() {
             level.hash = level.hash.wrapping_add(mix(key, hash));
@@ -81,7 +74,13 @@ impl Digest {
 const ARRAY: u64 = 4;
 const MAP: u64 = 5;
 
-impl Sink for Digest {
+impl<const STRICT: bool> Sink for Digest<STRICT> {
+    const NEEDS_ORDER: bool = STRICT;
+
+    fn order(&mut self, order: Order) {
+        self.order = order;
+    }
+
     fn item(&mut self, item: Header) -> io::Result<()> {
         match item {
             Header::Positive(number) => self.complete(mix(10, number)),
@@ -105,6 +104,12 @@ impl Sink for Digest {
 }
 
 impl<S: Sink> Sink for &mut S {
+    const NEEDS_ORDER: bool = S::NEEDS_ORDER;
+
+    fn order(&mut self, order: Order) {
+        (**self).order(order);
+    }
+
     fn item(&mut self, item: Header) -> io::Result<()> {
         (**self).item(item)
     }

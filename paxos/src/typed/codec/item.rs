@@ -7,6 +7,8 @@ use std::{
 
 use ciborium_ll::{Decoder, Encoder, Header, simple};
 
+use super::order::Order;
+
 pub(super) const FALSE: Header = Header::Simple(simple::FALSE);
 pub(super) const TRUE: Header = Header::Simple(simple::TRUE);
 pub(super) const NULL: Header = Header::Simple(simple::NULL);
@@ -25,12 +27,23 @@ pub(super) fn read_header(from: impl Read) -> io::Result<Header> {
 
 /// Receives the items of a serialized value.
 pub(super) trait Sink {
+    const NEEDS_ORDER: bool = false;
+
+    /// With `NEEDS_ORDER`, this precedes the header of each array and map.
+    fn order(&mut self, _: Order) {}
     fn item(&mut self, item: Header) -> io::Result<()>;
     /// The content that follows the header of a text or byte string.
     fn content(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
 impl<A: Sink, B: Sink> Sink for (A, B) {
+    const NEEDS_ORDER: bool = A::NEEDS_ORDER || B::NEEDS_ORDER;
+
+    fn order(&mut self, order: Order) {
+        self.0.order(order);
+        self.1.order(order);
+    }
+
     fn item(&mut self, item: Header) -> io::Result<()> {
         self.0.item(item).and_then(|()| self.1.item(item))
     }

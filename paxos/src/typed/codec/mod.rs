@@ -11,6 +11,8 @@ mod buffer;
 mod digest;
 mod fault;
 mod item;
+mod order;
+mod places;
 mod reader;
 mod writer;
 
@@ -20,7 +22,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::fault::Fault;
 pub(super) use self::{buffer::Buffer, item::copy};
-use self::{digest::Digest, reader::Reader, writer::Writer};
+use self::{digest::Digest, places::Places, reader::Reader, writer::Writer};
+use crate::state_machine::Visit;
 
 /// The nesting limit on a thread started by [`on_deep_stack`](crate::snapshot::on_deep_stack).
 pub(crate) const MAX_LEVELS: usize = 4_096;
@@ -39,7 +42,7 @@ pub(super) fn write_with_digest(
     to: impl io::Write,
     levels: usize,
 ) -> Result<u64, Fault> {
-    let mut digest = Digest::default();
+    let mut digest = <Digest>::default();
     value.serialize(&mut Writer::new((item::Output(to), &mut digest), levels))?;
     Ok(digest.finish())
 }
@@ -63,9 +66,20 @@ pub(super) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Fault> 
 
 /// Hashes the serialized form of a value. Element order is ignored, because hash maps and sets have none.
 pub(super) fn digest(value: &impl Serialize, levels: usize) -> Result<u64, Fault> {
-    let mut digest = Digest::default();
+    let mut digest = <Digest>::default();
     value.serialize(&mut Writer::new(&mut digest, levels))?;
     Ok(digest.finish())
+}
+
+/// The [`digest()`] of a state, and one in which [order] counts.
+pub(super) fn both_digests(state: &impl Serialize) -> Result<(u64, u64), Fault> {
+    let mut both = <(Digest, Digest<true>)>::default();
+    Writer::tracking(state, &mut both, SHALLOW)?;
+    Ok((both.0.finish(), both.1.finish()))
+}
+
+pub(super) fn list(state: &impl Serialize, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    Writer::tracking(state, &mut Places::new(visit), SHALLOW)
 }
 
 /// Whether `bytes` are exactly one well-formed CBOR value, of any type.

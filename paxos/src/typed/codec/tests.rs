@@ -1,3 +1,5 @@
+mod order;
+
 use std::{
     borrow::Cow,
     boxed::Box,

@@ -11,6 +11,7 @@ use serde::ser::{self, Serialize};
 use super::{
     fault::Fault,
     item::{FALSE, NULL, Output, Sink, TRUE, UNDEFINED, read_header},
+    order::{Order, Stored, Tracker},
 };
 
 /// The magic names by which ciborium's types mark CBOR tags.
@@ -24,11 +25,26 @@ pub(super) struct Writer<S> {
     level: usize,
     /// How many `Some`s directly wrap the next value.
     somes: u8,
+    tracker: Tracker,
 }
 
 impl<S: Sink> Writer<S> {
     pub(super) const fn new(to: S, max_levels: usize) -> Self {
-        Self { to, max_levels, level: 0, somes: 0 }
+        Self { to, max_levels, level: 0, somes: 0, tracker: Tracker::OFF }
+    }
+
+    /// Serializes a whole state into a sink that needs to know the order.
+    pub(super) fn tracking<T: Serialize>(state: &T, to: &mut S, max_levels: usize) -> Result<(), Fault> {
+        Tracker::run::<T, _>(&mut |tracker| {
+            state.serialize(&mut Writer { tracker, ..Writer::new(&mut *to, max_levels) })
+        })
+    }
+
+    fn part<T: Serialize + ?Sized>(&mut self, value: &T, stored: Stored) -> Result<(), Fault> {
+        if S::NEEDS_ORDER {
+            self.tracker.enter(value, stored);
+        }
+        value.serialize(self)
     }
 
     fn item(&mut self, item: Header) -> Result<(), Fault> {
@@ -50,25 +66,40 @@ impl<S: Sink> Writer<S> {
     }
 
     /// Starts an array or map.
-    fn open(&mut self, item: Header) -> Result<(), Fault> {
+    fn open(&mut self, item: Header, order: Order) -> Result<(), Fault> {
         if self.level == self.max_levels {
             return Err(Fault::too_deep(self.max_levels));
         }
         self.level += 1;
+        if S::NEEDS_ORDER {
+            self.to.order(order);
+        }
         self.item(item)
     }
 
-    fn open_items(&mut self, item: Header) -> Result<Items<'_, S>, Fault> {
-        self.open(item)?;
+    /// Starts a tuple or a struct.
+    fn open_fields(&mut self, item: Header) -> Result<Items<'_, S>, Fault> {
+        let order = if matches!(item, Header::Map(_)) { Order::Named } else { Order::Significant };
+        self.open_items(item, |tracker| (order, tracker.fields()))
+    }
+
+    fn open_items(
+        &mut self,
+        item: Header,
+        classify: impl FnOnce(&Tracker) -> (Order, Stored),
+    ) -> Result<Items<'_, S>, Fault> {
+        let (order, stored) =
+            if S::NEEDS_ORDER { classify(&self.tracker) } else { (Order::Ignored, Stored::None) };
+        self.open(item, order)?;
         let is_indefinite = matches!(item, Header::Array(None) | Header::Map(None));
-        Ok(Items { writer: self, levels: 1, is_indefinite, is_tag: false })
+        Ok(Items { writer: self, levels: 1, is_indefinite, is_tag: false, stored })
     }
 
     /// Starts a tuple or struct variant, encoded as a map from its name to its fields.
     fn open_variant(&mut self, variant: &str, fields: Header) -> Result<Items<'_, S>, Fault> {
-        self.open(Header::Map(Some(1)))?;
+        self.open(Header::Map(Some(1)), Order::Named)?;
         self.text(variant)?;
-        Ok(Items { levels: 2, ..self.open_items(fields)? })
+        Ok(Items { levels: 2, ..self.open_fields(fields)? })
     }
 }
 
@@ -154,7 +185,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Fault> {
         self.somes = self.somes.saturating_add(1);
-        value.serialize(self)
+        self.part(value, self.tracker.fields())
     }
 
     fn serialize_unit(self) -> Result<(), Fault> {
@@ -179,7 +210,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         _: &'static str,
         value: &T,
     ) -> Result<(), Fault> {
-        value.serialize(self)
+        self.part(value, self.tracker.fields())
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -192,23 +223,23 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         if (name, variant) == (TAG, UNTAGGED) {
             return value.serialize(self);
         }
-        self.open(Header::Map(Some(1)))?;
+        self.open(Header::Map(Some(1)), Order::Named)?;
         self.text(variant)?;
-        value.serialize(&mut *self)?;
+        self.part(value, self.tracker.fields())?;
         self.level -= 1;
         Ok(())
     }
 
     fn serialize_seq(self, items: Option<usize>) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Header::Array(items))
+        self.open_items(Header::Array(items), Tracker::sequence)
     }
 
     fn serialize_tuple(self, items: usize) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Header::Array(Some(items)))
+        self.open_fields(Header::Array(Some(items)))
     }
 
     fn serialize_tuple_struct(self, _: &'static str, items: usize) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Header::Array(Some(items)))
+        self.open_fields(Header::Array(Some(items)))
     }
 
     fn serialize_tuple_variant(
@@ -219,17 +250,23 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         items: usize,
     ) -> Result<Items<'a, S>, Fault> {
         if (name, variant) == (TAG, TAGGED) {
-            return Ok(Items { writer: self, levels: 0, is_indefinite: false, is_tag: true });
+            return Ok(Items {
+                writer: self,
+                levels: 0,
+                is_indefinite: false,
+                is_tag: true,
+                stored: Stored::None,
+            });
         }
         self.open_variant(variant, Header::Array(Some(items)))
     }
 
     fn serialize_map(self, items: Option<usize>) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Header::Map(items))
+        self.open_items(Header::Map(items), |tracker| tracker.map(items))
     }
 
     fn serialize_struct(self, _: &'static str, items: usize) -> Result<Items<'a, S>, Fault> {
-        self.open_items(Header::Map(Some(items)))
+        self.open_fields(Header::Map(Some(items)))
     }
 
     fn serialize_struct_variant(
@@ -255,12 +292,13 @@ pub(super) struct Items<'a, S> {
     is_indefinite: bool,
     /// The next element is a tag number.
     is_tag: bool,
+    stored: Stored,
 }
 
 impl<S: Sink> Items<'_, S> {
     fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Fault> {
         if !std::mem::take(&mut self.is_tag) {
-            return value.serialize(&mut *self.writer);
+            return self.writer.part(value, self.stored);
         }
         let mut number = Vec::new();
         value.serialize(&mut Writer::new(Output(&mut number), 0))?;

@@ -221,6 +221,6 @@ async fn a_distrusted_database_is_compared_only_after_a_snapshot_has_replaced_it
     // machine's digest is stable, so divergence is now detected.
     cluster.hosts[&3].database.file().contents.rows.push("diverged".into());
     cluster.write(1, 50..51).await;
-    let why = eventually(async || group.halted()).await;
-    assert!(why.contains("quarantine"), "{why}");
+    eventually(async || group.last_repair()).await;
+    assert!(!cluster.hosts[&3].database.file().contents.rows.contains(&"diverged".into()));
 }

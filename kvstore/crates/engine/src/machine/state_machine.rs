@@ -380,6 +380,10 @@ impl StateMachine for Machine {
         Some(self.store.digest())
     }
 
+    fn freeze_contents(&self) -> Option<Box<dyn paxos::comparison::Contents>> {
+        Some(Box::new(crate::store::contents::Listed(self.store.clone())))
+    }
+
     /// The digest is replicated behavior: only a new cluster version may change how it is computed.
     fn digest_is_stable(&self) -> bool {
         true

@@ -7,6 +7,7 @@ mod access;
 pub(crate) mod candidate;
 pub(crate) mod changes;
 mod chunks;
+pub(crate) mod contents;
 pub(crate) mod cursor;
 pub(crate) mod digest;
 mod expiry;

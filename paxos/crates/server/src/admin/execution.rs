@@ -1,7 +1,7 @@
 //! Executes administrative requests on a node.
 
 use futures_util::future::join_all;
-use paxos::{Group, NodeId, Slot};
+use paxos::{Group, NodeId, Slot, node::Differences};
 use serde::Serialize;
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::net::is_address;
 
-/// Except for the placement, it serializes as a list with one element per group.
+/// Except for the placement and the differences, it serializes as a list with one element per group.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Reply {
@@ -24,6 +24,7 @@ pub(crate) enum Reply {
     Members(Vec<Listing>),
     Poison(Vec<PoisonReport>),
     Placement(PlacementReport),
+    Differences(Differences),
 }
 
 impl Request {
@@ -38,6 +39,9 @@ impl Request {
     async fn execute_unrestricted(&self, local: &Context<'_>) -> Result<Reply, RequestError> {
         let groups = self.select(local)?;
         let each = groups.iter();
+        let only = || {
+            if let [group] = groups { Ok(group) } else { Err("this cluster has several groups; add GROUP n") }
+        };
         Ok(Reply::Outcomes(match &self.action {
             Action::Members => {
                 return Ok(Reply::Members(join_all(each.map(|it| membership::list(local, it))).await));
@@ -64,11 +68,16 @@ impl Request {
                 check_goal(*node, &goal)?;
                 membership::change(local, groups, *node, &goal, self.force).await
             }
+            Action::Diff => {
+                return Ok(Reply::Differences(only()?.differences().await.map_err(|why| why.to_string())?));
+            }
+            Action::Adopt { donor } => {
+                let group = only()?;
+                group.adopt_state(*donor).await.map_err(|why| why.to_string())?;
+                vec![Outcome { group: group.id().0, ok: true, changed: Some(true), ..Outcome::default() }]
+            }
             Action::Skip { slot, command } => {
-                let [group] = groups else {
-                    return Err("this cluster has several groups; add GROUP n".into());
-                };
-                let outcome = poison::skip(group, Slot(*slot), command.as_deref(), self.force).await;
+                let outcome = poison::skip(only()?, Slot(*slot), command.as_deref(), self.force).await;
                 let not_stuck =
                     || format!("this node is not stuck at such a command; see '{} skip'", local.program);
                 vec![outcome.ok_or_else(not_stuck)?]

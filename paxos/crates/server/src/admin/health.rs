@@ -20,6 +20,8 @@ pub(super) fn skip_advice(program: Program) -> String {
 pub(super) const EXPORT_ADVICE: &str = "backup save FILE --data-dir DIR";
 /// The start of the alarm of a node that takes no traffic, whatever the state of its replicas.
 pub(super) const NOT_READY: &str = "not ready: ";
+/// A part of the alarm of a replica that may be giving wrong answers.
+pub(super) const DISPUTED: &str = ", and no majority confirms it";
 const MAJORITY_LOST: &str = "no majority can return";
 
 /// The health of a cluster, from best to worst.
@@ -30,7 +32,7 @@ pub enum Health {
     Good,
     /// The cluster works, but needs attention.
     Warning,
-    /// Some data can be neither read nor written.
+    /// Some data can be neither read nor written, or the nodes give different answers.
     Down,
 }
 
@@ -75,7 +77,13 @@ impl Verdict {
         let lost = alarms()
             .find(|(_, alarm)| alarm.ends_with(NO_MAJORITY))
             .map(|(_, it)| (Health::Down, it.clone()));
-        let worst = lost.into_iter().chain(worst).max_by_key(|(health, _)| *health);
+        let disputed = alarms().find(|(_, alarm)| alarm.contains(DISPUTED)).map(|_| {
+            let advice = format!(
+                "see where with '{program} member diff', and choose a state with '{program} member adopt ID'"
+            );
+            (Health::Down, format!("the replicas differ, and keep serving: {advice}"))
+        });
+        let worst = disputed.into_iter().chain(lost).chain(worst).max_by_key(|(health, _)| *health);
         let (health, text) = match (worst, alarms().next(), poison) {
             (None, ..) => (Health::Down, "no node answers: start the nodes, or check --endpoints".into()),
             (Some((Health::Good, text)), Some((node, alarm)), _) => {

@@ -46,6 +46,10 @@ pub enum Action {
     Skip { slot: u64, command: Option<String> },
     /// Notifies one node that `node` is in maintenance for `duration`. Zero ends it.
     Maintain { node: NodeId, duration: Duration },
+    /// Returns where the replicas of one group differ.
+    Diff,
+    /// Replaces the state of one node's replica by that of `donor`.
+    Adopt { donor: NodeId },
 }
 
 /// A change of the placement. Absent fields stay as they are.

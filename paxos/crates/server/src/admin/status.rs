@@ -1,5 +1,7 @@
 //! Collects the parts of a node's report that concern replication.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use paxos::{
     Group, Member, Role,
@@ -9,7 +11,7 @@ use paxos::{
 
 use super::{
     context::Context,
-    health::{EXPORT_ADVICE, skip_advice},
+    health::{DISPUTED, EXPORT_ADVICE, skip_advice},
     placement_report,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
     warnings::{identity_warnings, link_alarms},
@@ -19,6 +21,8 @@ use crate::program::Program;
 
 /// A replica with more unapplied slots than this is not ready.
 const MAX_READY_LAG_SLOTS: u64 = 1024;
+/// How long a repair remains an alarm.
+const REPAIR_SHOWN: Duration = Duration::from_hours(1);
 
 /// The report of each group, and the node's alarms. It does not wait for a state machine that is running a long
 /// command.
@@ -62,6 +66,7 @@ pub(crate) fn handover_report(replica: &Group) -> Option<HandoverReport> {
 /// The alarms of one group, each worded to follow the prefix "group N".
 fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl Iterator<Item = String> {
     let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
+    let is_withheld = replica.withheld().is_some();
     let alarms = [
         status.halted.as_ref().map(|why| match status.replica.quarantine {
             Some(_) => format!("has halted: {why}. To export its data: {program} {EXPORT_ADVICE}"),
@@ -73,11 +78,17 @@ fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl
         }),
         replica.is_disk_stalled().then(|| "cannot write its log, because the disk hangs or is full".into()),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
-        (replica.metrics().digest_mismatches.get() > 0)
-            .then(|| "has different data here than on another node; see 'Quarantine' in the recovery manual".into()),
+        replica.withheld().map(|why| format!("answers no clients, because {why}")),
+        replica.last_repair().filter(|(age, _)| *age < REPAIR_SHOWN).map(|(age, why)| {
+            format!("got a peer's state {} s ago, and has set its own aside: {why}", age.as_secs())
+        }),
+        (replica.metrics().digest_mismatches.get() > 0 && !is_withheld).then(|| {
+            let is_disputed = replica.digest_comparison().borrow().as_ref().is_some_and(|it| it.is_disputed);
+            format!("has different data here than on another node{}; see '{program} member diff'", if is_disputed { DISPUTED } else { "" })
+        }),
         (replica.metrics().uncovered_voters.get() > 0).then(|| "may no longer have all entries that a node with data has missed; do not stop another node until it has caught up".into()),
         status.replica.membership.is_quorum(Member::is_witness).then(|| "has a majority of witnesses, so one lost disk can lose writes; add nodes with data".into()),
-        lacks_snapshot.then(|| "has lost its snapshots, and is fetching one from another node".into()),
+        (lacks_snapshot && !is_withheld).then(|| "has lost its snapshots, and is fetching one from another node".into()),
         (damaged > 0).then(|| format!("has {damaged} damaged entries in its log; they are being repaired from other nodes")),
         undecided.map(|slot| {
             format!(
@@ -162,7 +173,13 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
     let obstacle = replica.in_sync_at(group, max_lag).obstacle;
     let stuck_at = replica.poison().borrow().as_ref().map(|poison| poison.slot);
     obstacle
-        .map(|it| describe(local.program, &it))
+        .map(|it| {
+            if it == Obstacle::LostState && replica.withheld().is_some() {
+                "its state awaits a repair".into()
+            } else {
+                describe(local.program, &it)
+            }
+        })
         .or_else(|| {
             stuck_at.map(|slot| format!("it is stuck at slot {slot}: {}", skip_advice(local.program)))
         })

@@ -9,8 +9,9 @@ mod salvage;
 pub(crate) mod stream;
 
 pub(crate) use self::format::NoBackups;
-#[doc(hidden)]
 pub use self::format::poison_caveat;
+#[doc(hidden)]
+pub(crate) use self::salvage::with_replaced_states;
 pub use self::{
     format::{BackupFormat, OpenMachine, Summary},
     salvage::{Directory, DirectoryError, Salvage, Salvaged},

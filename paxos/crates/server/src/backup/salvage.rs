@@ -3,6 +3,7 @@
 //! Opening a store writes to it, so a temporary copy is opened and the directory itself is only read.
 
 use std::{
+    cell::Cell,
     fmt,
     fs::{self, File, Permissions, TryLockError},
     io,
@@ -22,6 +23,26 @@ use crate::{
     config::storage_engine, failure::Failure, manifest::Manifest, platform::open_copied_snapshots,
     program::Program, restore::Phase,
 };
+
+tokio::task_local! {
+    /// Present during [`with_replaced_states`], and set once one is found. A parameter would have to pass through
+    /// `BackupFormat::salvage`, which applications implement.
+    static HAS_REPLACED: Cell<bool>;
+}
+
+/// Makes `salvage` read each state that a repair has set aside in the first directory, instead of that group's current one.
+pub(crate) async fn with_replaced_states<T>(
+    salvage: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let checked = async {
+        let saved = salvage.await?;
+        HAS_REPLACED
+            .with(Cell::get)
+            .then_some(saved)
+            .ok_or_else(|| Failure::error("no state has been set aside there"))
+    };
+    HAS_REPLACED.scope(Cell::new(false), checked).await
+}
 
 /// Why a directory cannot be backed up.
 #[derive(Debug, thiserror::Error)]
@@ -108,6 +129,7 @@ struct NodeCopy {
     snapshots: Box<dyn SnapshotStore>,
     recovered: Recovered,
     directory: TempDir,
+    prefers_replaced: bool,
 }
 
 /// The most recent replica of a group.
@@ -142,7 +164,15 @@ impl Salvage {
             let mut log = paxos_backends::open(source.backend, &directory.path().join(log), source.owner)?;
             let snapshots = open_copied_snapshots(program.plugins, &directory.path().join("snapshots"))?;
             let recovered = log.recover().await?;
-            copies.push(NodeCopy { node: source.owner.node, log, snapshots, recovered, directory });
+            let prefers_replaced = copies.is_empty() && HAS_REPLACED.try_with(|_| ()).is_ok();
+            copies.push(NodeCopy {
+                node: source.owner.node,
+                log,
+                snapshots,
+                recovered,
+                directory,
+                prefers_replaced,
+            });
         }
         Ok(Self { copies })
     }
@@ -162,6 +192,14 @@ impl Salvage {
     ) -> Result<Salvaged<T>, DirectoryError> {
         let (mut found, mut unreadable) = (Vec::new(), Vec::new());
         for (index, copy) in self.copies.iter_mut().enumerate() {
+            if copy.prefers_replaced && copy.snapshots.open_aside(group)?.is_some() {
+                let (Replayed { upto, .. }, machine) =
+                    copy.replay_until_poison(group, || open(index)).await?;
+                let _ = HAS_REPLACED.try_with(|has_replaced| has_replaced.set(true));
+                let caveat =
+                    format!("group {group}: this is the state that a repair has replaced after slot {upto}");
+                return Ok(Salvaged { index, state: keep(machine), caveats: vec![caveat] });
+            }
             let log = copy.recovered.groups.get(&group);
             let promised = log.map(|log| log.hard_state.promised).unwrap_or_default();
             match copy.replay_until_poison(group, || open(index)).await {
@@ -252,6 +290,12 @@ impl NodeCopy {
         group: GroupId,
         machine: &mut impl StateMachine,
     ) -> Result<Replayed, DirectoryError> {
+        if self.prefers_replaced
+            && let Some((upto, mut state)) = self.snapshots.open_aside(group)?
+        {
+            machine.restore(upto, &mut state).map_err(|error| unusable(format!("group {group}: {error}")))?;
+            return Ok(Replayed { upto, chosen: upto, last: upto, gap: None });
+        }
         let stored = self.recovered.groups.get(&group).cloned().unwrap_or_default();
         let replayed = replay(&mut self.log, &self.snapshots, group, &stored, machine).await;
         let replayed = replayed.map_err(|cause| DirectoryError::Group { group: group.0, cause })?;

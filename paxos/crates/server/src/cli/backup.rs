@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     archive::{BackupUpload, Store, open_backup},
-    backup::{BackupFormat, Directory, Summary},
+    backup::{BackupFormat, Directory, Summary, with_replaced_states},
     error::StartError,
     failure::{Exit, Failure, Result},
     net::is_url,
@@ -38,6 +38,9 @@ pub(crate) enum BackupCommand {
         /// next to the output file. For a sharded cluster, repeat it for each surviving node
         #[arg(long, value_name = "DIR")]
         data_dir: Vec<PathBuf>,
+        /// Save the state that the last repair has set aside in the first --data-dir, instead of the current one
+        #[arg(long, requires = "data_dir")]
+        replaced: bool,
         #[command(flatten)]
         client: ClientOptions,
         #[command(flatten)]
@@ -66,7 +69,7 @@ pub(super) fn run(command: &BackupCommand, program: Program, format: &dyn Backup
 
 async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupFormat) -> Result {
     let (output, text, json) = match command {
-        BackupCommand::Save { file, data_dir, client, access } => {
+        BackupCommand::Save { file, data_dir, replaced, client, access } => {
             let (backup, writer) = NewBackup::create(file, access)?;
             let save = async {
                 if data_dir.is_empty() {
@@ -74,7 +77,9 @@ async fn execute(command: &BackupCommand, program: Program, format: &dyn BackupF
                 }
                 let read = data_dir.iter().map(|directory| Directory::read(program, directory));
                 let (directories, scratch) = (read.collect::<Result<Vec<_>>>()?, scratch_directory(file));
-                format.salvage(&directories, &scratch, writer).await.map_err(|error| {
+                let salvage = format.salvage(&directories, &scratch, writer);
+                let saved = if *replaced { with_replaced_states(salvage).await } else { salvage.await };
+                saved.map_err(|error| {
                     let names: Vec<_> = data_dir.iter().map(|it| it.display().to_string()).collect();
                     Failure::new(error.exit, format!("cannot back up {}: {error}", names.join(", ")))
                 })

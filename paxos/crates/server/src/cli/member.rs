@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use clap::{Args, Subcommand};
 
 use super::{
+    divergence,
     options::{ClientOptions, GroupOptions, OutputFormat},
     placement,
 };
@@ -23,6 +24,15 @@ use crate::{
 pub(crate) enum MemberCommand {
     /// Show the members of each group
     List(GroupOptions),
+    /// Compare the members' data, and show where it differs
+    Diff(GroupOptions),
+    /// Give all members the data of one node; each sets its own aside
+    Adopt {
+        /// The id of the node whose data is right
+        id: u64,
+        #[command(flatten)]
+        options: GroupOptions,
+    },
     /// Add a node as a learner, which replicates but does not vote
     Add {
         /// The node's id and peer address: 4=host:port
@@ -166,13 +176,19 @@ pub(crate) struct ChangeOptions {
 
 pub(super) async fn run(command: &MemberCommand, protocol: Arc<dyn Protocol>) -> Result {
     use MemberCommand::{
-        Add, Demote, Drain, List, Maintenance, Priority, Promote, Remove, Replace, Shrink, Update,
+        Add, Adopt, Demote, Diff, Drain, List, Maintenance, Priority, Promote, Remove, Replace, Shrink,
+        Update,
     };
     let client =
         |options: &ChangeOptions| Client { force: options.force, ..options.groups.client(protocol.clone()) };
     let (options, outcomes) = match command {
         List(options) => {
             return options.show(&options.client(protocol).execute(Action::Members).await?, members);
+        }
+        Diff(options) => return divergence::diff(&options.client(protocol), options.client.output).await,
+        Adopt { id, options } => {
+            return divergence::adopt(&options.client(protocol), paxos::NodeId(*id), options.client.output)
+                .await;
         }
         Drain { id, wait, cancel, catch_up, client: options } => {
             let client = options.client(protocol);

@@ -16,6 +16,7 @@ mod command_line;
 mod config_file;
 mod credentials;
 mod demo;
+mod divergence;
 mod embedded;
 mod help;
 mod leader;

@@ -74,6 +74,18 @@ impl<S: SnapshotStore> SnapshotStore for Tracked<S> {
         self.store.remove_group(group)
     }
 
+    fn set_aside(
+        &self,
+        header: &SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> Result<(), SnapshotError> {
+        self.store.set_aside(header, source)
+    }
+
+    fn open_aside(&self, group: GroupId) -> Result<Option<(Slot, Box<dyn Read + Send>)>, SnapshotError> {
+        self.store.open_aside(group)
+    }
+
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
         self.store.checkpoints()
     }

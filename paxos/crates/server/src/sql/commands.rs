@@ -158,7 +158,7 @@ async fn compare(admin: &Admin) -> Result<()> {
         call(admin, first, "compare").await.map_err(Failure::error)?;
         if BTreeSet::from_iter(on_each(admin, &targets, "fingerprint").await?).len() > 1 {
             return Err(Failure::error(
-                "the results differ; if their slots are equal, rebuild the node that differs from the majority",
+                "the results differ; a node that differs from the majority repairs itself, and 'member diff' shows the rows",
             ));
         }
         compared += targets.len();

@@ -233,7 +233,10 @@ impl<S: SqlService> Serving for RunningDatabase<S> {
     async fn operate(&self, operation: &str) -> Result<String, HttpError> {
         let (group, database) = (self.group(), &self.sql.database);
         let result = match operation {
-            "verify" => database.verify().await.map(|()| "intact".into()),
+            // An idle replica checks its health only when something wakes it.
+            "verify" => {
+                database.verify().await.inspect_err(|_| group.compare_digests()).map(|()| "intact".into())
+            }
             "vacuum" => database.vacuum().await.map(|()| "compacted".into()),
             "compare" => {
                 group.read_barrier().await?;

@@ -1,7 +1,7 @@
 //! Starts, kills and partitions the nodes of a test cluster.
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     collections::BTreeMap,
     fmt, io,
     path::Path,
@@ -24,7 +24,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{hardware::Hardware, ports::Ports};
+use super::{final_check::FinalCheck, hardware::Hardware, ports::Ports};
 use crate::shards::{GROUP, Lazy};
 
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
@@ -35,7 +35,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 pub(super) type Open<S> = dyn Fn(&Path) -> io::Result<Machine<S>> + Send + Sync;
 type Task<S> = dyn Fn(Replica<S>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
 
-/// Nodes 1, 2 and 3 of the service `S`; see the [module](super). Dropping it kills them.
+/// Nodes 1, 2 and 3 of the service `S`; see the [module](super). Dropping it kills them, and panics if their
+/// states have differed.
 ///
 /// All methods panic if they fail, or if there is no such node.
 pub struct Cluster<S> {
@@ -48,6 +49,8 @@ pub struct Cluster<S> {
     pub(super) clock: Clock,
     #[cfg(feature = "sql")]
     databases: Databases,
+    /// Last, so that the nodes have been dropped when it runs.
+    check: FinalCheck,
 }
 
 /// The nodes' wall clock, which follows tokio's clock from a reading of both.
@@ -116,7 +119,8 @@ impl<S: paxos_backends::sql::SqlService> Cluster<paxos_backends::sql::SqlMachine
 }
 
 impl<S: Service> Cluster<S> {
-    /// Starts any service. `open` is called at every start of a node, with a directory that belongs to that node.
+    /// Starts any service. `open` is called at every start of a node, with a directory that belongs to that node, and
+    /// with new directories for the final replay.
     ///
     /// Returns once there is a leader, and the service's version is active.
     pub async fn start_with(open: impl Fn(&Path) -> io::Result<Machine<S>> + Send + Sync + 'static) -> Self {
@@ -135,7 +139,9 @@ impl<S: Service> Cluster<S> {
     pub(super) async fn start_configured(plugins: Plugins, open: Arc<Open<S>>, mut config: Config) -> Self {
         // With threads, a paused clock would advance while they work.
         config.storage_thread = false;
+        let reopen = Arc::clone(&open);
         let mut cluster = Self {
+            check: FinalCheck::new(Arc::new(move |directory| Ok(Box::new(reopen(directory)?)))),
             open,
             tasks: Vec::new(),
             processes: BTreeMap::new(),
@@ -265,7 +271,11 @@ impl<S: Service> Cluster<S> {
     ) -> Replica<V> {
         self.kill(node).await;
         let (hardware, directory) = (&self.hardware, self.hardware.directory(node, "state"));
-        let machine = released(|| open(&directory), |it| it.kind() == io::ErrorKind::ResourceBusy).await;
+        let mut machine = released(|| open(&directory), |it| it.kind() == io::ErrorKind::ResourceBusy).await;
+        if TypeId::of::<V>() != TypeId::of::<S>() {
+            self.stop_comparing();
+        }
+        self.check.agreement.observe(node, &mut machine);
         let log = released(|| hardware.open_log(node), |it| matches!(it, StorageError::Locked { .. })).await;
         let snapshots =
             released(|| hardware.open_snapshots(node), |it| matches!(it, SnapshotError::Locked { .. })).await;
@@ -283,6 +293,12 @@ impl<S: Service> Cluster<S> {
         let process = Process { tasks: JoinSet::new(), node: process, replica: Box::new(replica.clone()) };
         self.processes.insert(node, process);
         replica
+    }
+
+    /// Excludes all later commands from the comparison of the replicas, for a test that makes them differ on purpose. A node
+    /// with another version of the service has the same effect; [`check_upgrade`](super::check_upgrade) compares those.
+    pub fn stop_comparing(&self) {
+        self.check.agreement.stop();
     }
 
     /// Cuts all links between a node and the other two, until [`heal`](Self::heal).

@@ -30,8 +30,12 @@
 //! elections and timers then take no real time, because [`service::now`](paxos::service::now) follows tokio's clock.
 //! [`Cluster::start_on`] runs the
 //! nodes on plug-ins instead.
+//!
+//! Dropping the cluster panics if its replicas have differed, or if a replay of its log through snapshots gives another state or
+//! reply (`paxos/book/operations/divergence.md#in-tests`).
 
 mod cluster;
+mod final_check;
 mod hardware;
 mod ports;
 #[cfg(feature = "sql")]

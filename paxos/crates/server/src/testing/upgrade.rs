@@ -185,6 +185,7 @@ pub async fn check_upgrade<Old: Service, New: Service>(
     let step = |name: &'static str| move |why| format!("{name}: {why}");
     let open = Arc::clone(&old.open);
     let cluster = &mut Cluster::start_with(move |directory| open(directory)).await;
+    cluster.stop_comparing();
     let [first, second, third] = NODES;
     old.start(cluster, first, Old::VERSION).await.map_err(step("before the upgrade"))?;
     let timers = Timers { real_deadline: std::time::Instant::now() + 2 * TIMER_WAIT };
@@ -221,6 +222,7 @@ async fn replay<Old: Service, New: Service>(
 ) -> Checked {
     let cluster =
         &mut Cluster::start_configured(Plugins::default(), Arc::clone(&old.open), Config::default()).await;
+    cluster.stop_comparing();
     let [first, _, last] = NODES;
     (old.prepare)(cluster.replica(last).group().clone()).await?;
     cluster.kill(first).await;
@@ -284,9 +286,10 @@ async fn compare(cluster: &Cluster<impl Service>) -> Checked {
         let (mut slots, mut digests) = (BTreeSet::new(), BTreeSet::new());
         for group in cluster.groups().into_values() {
             group.read_barrier().await.ok()?;
-            let status = group.status().await;
-            slots.insert(status.applied);
-            digests.extend(status.digest);
+            let (slot, source) =
+                group.inspect_any(|machine| (machine.applied(), machine.freeze_digest())).await.ok()?;
+            slots.insert(slot);
+            digests.extend(source.map(|source| source.compute(&|| false)).transpose().ok()?);
         }
         (slots.len() == 1).then_some(digests)
     };

@@ -17,6 +17,7 @@ mod leader_tasks;
 #[path = "../../examples/coordinator/lock.rs"]
 mod lock;
 mod manual;
+mod mistakes;
 mod operations;
 mod other_protocols;
 mod own_main;
@@ -24,6 +25,7 @@ mod point_in_time;
 mod processes;
 mod recipes;
 mod remote;
+mod repairs;
 mod shard_failures;
 mod sharding;
 mod simulation;

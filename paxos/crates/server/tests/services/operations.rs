@@ -65,6 +65,55 @@ fn a_sqlite_file_becomes_three_tls_nodes_and_survives_the_loss_of_one_two_and_al
     assert_eq!(sqlite(&cluster.path("shop.db"), "SELECT count FROM stock"), [9]);
 }
 
+/// Stops a node, and overwrites an item's name in its file.
+fn rename_in_file(cluster: &mut Cluster, node: usize, old: &str, new: &str) {
+    cluster.stop(node);
+    let file = cluster.path(&format!("{node}/orders.db"));
+    let mut bytes = fs::read(&file).unwrap();
+    while let Some(at) = bytes.windows(old.len()).position(|window| window == old.as_bytes()) {
+        bytes[at..at + new.len()].copy_from_slice(new.as_bytes());
+    }
+    fs::write(file, bytes).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn damage_is_repaired_and_an_operator_chooses_among_three_different_databases() {
+    if !has_tool("curl") {
+        return;
+    }
+    let mut cluster = Cluster::secure("orders");
+    sqlite(&cluster.path("shop.db"), SHOP);
+    cluster.bootstrap("--import shop.db");
+    rename_in_file(&mut cluster, 3, "nails", "nailz");
+    cluster.start(3, "");
+    eventually("9 200", || cluster.get(3, "/stock/nails"));
+    assert!(cluster.path("3/orders.db-damaged").exists());
+
+    for (node, name) in [(2, "naila"), (3, "nailb")] {
+        rename_in_file(&mut cluster, node, "nails", name);
+        fs::remove_file(cluster.path(&format!("{node}/orders.db-tmp/checksums"))).unwrap();
+    }
+    (2..=3).for_each(|node| cluster.start(node, ""));
+    let status = || cluster.run(&cluster.remote("status"));
+    eventually("the replicas differ", || status().1.replace('\n', " "));
+    assert_ne!(status().0, 0);
+    eventually("node 3: 'nailb', 9", || cluster.run(&cluster.remote("member diff")).1);
+    for command in ["member diff", "member adopt 3"] {
+        cluster.expect(&cluster.remote(command).replace("--password-file password", ""), 1, "password");
+    }
+    cluster.admin("member adopt 2");
+    (1..=3).for_each(|node| _ = eventually("9 200", || cluster.get(node, "/stock/naila")));
+    eventually("exit 0", || format!("exit {}", status().0));
+
+    cluster.stop(1);
+    cluster.expect("backup save old.backup --data-dir 1 --replaced", 0, "a repair has replaced");
+    cluster.ok("sql extract old.backup old.db");
+    assert_eq!(sqlite(&cluster.path("old.db"), "SELECT count FROM stock WHERE item = 'nails'"), [9]);
+    cluster.stop(2);
+    cluster.expect("backup save none.backup --data-dir 2 --replaced", 1, "no state has been set aside");
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_service_in_memory_is_restarted_backed_up_and_restored() {

@@ -1,6 +1,7 @@
 //! One replica's state silently differs from the others', although their logs are equal.
 //!
-//! If digests are declared stable, that replica must quarantine itself. Otherwise it must only notice.
+//! That replica must take a peer's state. Without snapshots it must quarantine itself if digests are declared stable, and
+//! otherwise withhold its state.
 
 use std::format;
 
@@ -29,11 +30,20 @@ pub(super) fn diverge(sim: &mut Simulation<'_>) -> Check {
     cluster.groups[group].has_had_altered_replica = true;
     defects.set_diverged(true);
     cluster.notify(victim, group, Event::CompareDigests);
+    if cluster.world.plan.config.snapshots {
+        sim.run_until(|_| !defects.has_diverged())?;
+        ensure!(
+            !defects.has_diverged(),
+            "quarantine",
+            "{id} has another digest than a quorum of its peers, but is not repaired"
+        );
+        sim.cluster.world.altered.remove(&id);
+        others_continue(sim, victim, group)?;
+        return becomes_healthy(sim);
+    }
     let are_stable = cluster.world.plan.are_digests_stable;
     sim.run_until(|cluster| {
-        cluster.nodes[victim]
-            .instance(group)
-            .is_none_or(|instance| !are_stable && instance.has_seen_mismatch())
+        cluster.nodes[victim].instance(group).is_none_or(|instance| !are_stable && instance.withholds_state())
     })?;
     // The reports of the other peers are still on their way.
     sim.run_for_elections(1)?;
@@ -41,12 +51,14 @@ pub(super) fn diverge(sim: &mut Simulation<'_>) -> Check {
     let node = &sim.cluster.nodes[victim];
     if !are_stable {
         ensure!(
-            node.instance(group).is_some_and(Instance::has_seen_mismatch),
+            node.instance(group).is_some_and(Instance::withholds_state),
             "quarantine",
-            "{id} has another digest than its peers, which is not declared stable; it must notice that and continue"
+            "{id} has another digest than its peers, which is not declared stable; it must withhold its state and continue"
         );
         sim.cluster.world.altered.remove(&id);
-        return Ok(());
+        sim.cluster.crash(victim)?;
+        sim.cluster.start(victim)?;
+        return becomes_healthy(sim);
     }
     ensure!(
         matches!(node.quarantine(group), Some(Quarantine::Diverged { .. })) && node.instance(group).is_none(),

@@ -5,6 +5,7 @@ use std::{boxed::Box, format, string::String, vec::Vec};
 
 use bytes::Bytes;
 
+use crate::testing::digest::digest_of;
 use crate::{
     service::format::Entry,
     sessions::Answer,
@@ -133,7 +134,7 @@ impl Results {
         if slot < subject.reached {
             return Ok(());
         }
-        let digest = subject.machine.digest();
+        let digest = digest_of(subject.machine);
         let (first, expected) = history.first_digest(subject.node, slot, digest)?;
         if digest == expected {
             return Ok(());
@@ -186,7 +187,7 @@ impl Results {
     /// I8: a restored or reopened machine has the same state as those that applied the log up to its slot.
     pub(crate) fn restored(&mut self, history: &History, subject: Subject<'_>) -> Check {
         let (node, upto) = (subject.node, subject.machine.applied());
-        if history.restored(node, upto, subject.machine.digest())? {
+        if history.restored(node, upto, digest_of(subject.machine))? {
             return Ok(());
         }
         if subject.is_on_disk {

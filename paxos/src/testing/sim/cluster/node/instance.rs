@@ -100,9 +100,8 @@ impl Instance {
         self.outputs.monitor.machine.restored_at
     }
 
-    /// Whether a comparison of digests has shown a difference.
-    pub(crate) const fn has_seen_mismatch(&self) -> bool {
-        self.outputs.monitor.has_seen_mismatch
+    pub(crate) fn withholds_state(&self) -> bool {
+        self.host.withheld().is_some()
     }
 
     pub(crate) const fn replica(&self) -> &Replica {

@@ -81,8 +81,6 @@ pub(super) struct Monitor {
     repaired: Vec<Slot>,
     /// The coverage event to record if the last input has woken a quiesced replica.
     pub(super) waker: Option<Event>,
-    /// Whether a comparison of digests has shown a difference.
-    pub(super) has_seen_mismatch: bool,
 }
 
 impl Monitor {
@@ -97,7 +95,6 @@ impl Monitor {
             source: None,
             repaired: Vec::new(),
             waker: None,
-            has_seen_mismatch: false,
         }
     }
 
@@ -289,9 +286,8 @@ impl Monitor {
         cx.world.require_unless_altered(cx.hardware.id, restored)
     }
 
-    pub(super) fn compared(&mut self, cx: &mut Context<'_, '_>, comparison: &DigestComparison) -> Check {
+    pub(super) fn compared(cx: &mut Context<'_, '_>, comparison: &DigestComparison) -> Check {
         let DigestComparison { slot, different, .. } = comparison;
-        self.has_seen_mismatch |= !different.is_empty();
         if different.is_empty() || cx.group.has_had_altered_replica {
             return Ok(());
         }

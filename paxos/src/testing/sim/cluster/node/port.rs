@@ -136,7 +136,7 @@ impl Io for Port<'_, '_, '_> {
         let group = cx.group.id();
         cx.world.coverage.paths.record(&notice);
         match notice {
-            Notice::Leader(_) => {}
+            Notice::Leader(_) | Notice::Listed(..) | Notice::Repair(_) => {}
             Notice::Stranger(sighting) => {
                 _ = cx.event_loop.contacts.sighted(group, sighting, cx.hardware.clock.read(cx.world.now));
             }
@@ -145,7 +145,7 @@ impl Io for Port<'_, '_, '_> {
             Notice::Departed { node, address } => cx.update_book(|book| book.note_departed(node, address)),
             Notice::Tombstone(tombstone) => cx.hardware.tombstones[cx.group.index] = tombstone,
             Notice::Compared(comparison) => {
-                self.check(|cx, outputs| outputs.monitor.compared(cx, &comparison));
+                self.check(|cx, _| Monitor::compared(cx, &comparison));
             }
         }
     }

@@ -17,7 +17,7 @@ use bytes::{Buf, Bytes};
 use crate::{
     host::unwind::lock,
     state_machine::{
-        ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, QueryError, ReadView,
+        ApplyCommand, Chosen, DigestSource, Digests, MachineError, ParallelReader, QueryError, ReadView,
         SnapshotSource, StateMachine,
     },
     testing::{
@@ -48,9 +48,13 @@ impl Defects {
         self.poison.load(Relaxed) > 0
     }
 
-    /// Makes the digest that replicas compare differ from the true one.
+    /// Makes the digest that replicas compare differ from the true one, until a peer's snapshot is installed.
     pub(crate) fn set_diverged(&self, has_diverged: bool) {
         self.has_diverged.store(has_diverged, Relaxed);
+    }
+
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.has_diverged.load(Relaxed)
     }
 }
 
@@ -197,6 +201,7 @@ impl StateMachine for Probed {
         };
         call_machine(self.node, restore).map_err(|violation| self.probe.fail(violation, None))?;
         self.probe.applied.store(upto.0, Relaxed);
+        self.defects.set_diverged(false);
         Ok(())
     }
 
@@ -230,7 +235,7 @@ impl StateMachine for Probed {
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
         let source = self.machine.freeze_digest()?;
-        Some(if self.defects.has_diverged.load(Relaxed) { Box::new(Diverged(source)) } else { source })
+        Some(if self.defects.has_diverged() { Box::new(Diverged(source)) } else { source })
     }
 
     fn digest_is_stable(&self) -> bool {
@@ -243,6 +248,10 @@ struct Diverged(Box<dyn DigestSource>);
 impl DigestSource for Diverged {
     fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
         self.0.compute(cancelled).map(|digest| !digest)
+    }
+
+    fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
+        Ok(Digests { declines_repair: false, ..self.0.compute_all(cancelled)?.map(|digest| !digest) })
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     core::Start,
-    host::{EvidenceStore, GroupMetadata, Host, Settings, Setup, Stateless, poison::Guard},
+    host::{EvidenceStore, GroupMetadata, Host, RepairRecord, Settings, Setup, Stateless, poison::Guard},
     recovery::{self, LogState, Opened},
     snapshot::SnapshotStore,
     testing::sim::{
@@ -67,6 +67,7 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         small_snapshot_bytes: plan.small_snapshot_bytes,
         has_threads: true,
         is_strict: false,
+        build: 0,
     };
     let setup = Setup {
         settings,
@@ -76,7 +77,8 @@ pub(super) fn start(cx: &mut Context<'_, '_>, incarnation: Incarnation) -> Resul
         opened: &opened,
         has_checkpoints: store.is_some(),
         guard: guard.clone(),
-        evidence: EvidenceStore::open(metadata),
+        evidence: EvidenceStore::open(metadata.clone()),
+        repair: RepairRecord::open(metadata),
         metrics: Arc::default(),
     };
     let host = Host::new(now, setup).map_err(|why| Violation::new("panic", why))?;

@@ -1,0 +1,177 @@
+//! `member diff` and `member adopt`.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use paxos::{NodeId, node::Differences};
+use serde_json::json;
+
+use super::options::OutputFormat;
+use crate::{
+    admin::{Action, Outcome, client::Client},
+    failure::{Exit, Failure, Result},
+    terminal::{eprint_line, print_json, print_line},
+};
+
+/// Each request reads or copies a whole state, so `--timeout` can only lengthen this.
+const TIMEOUT: Duration = Duration::from_hours(6);
+
+/// A client of each node that answers and has a replica of one group, those that are in sync first.
+struct Replicas(Vec<(NodeId, Client)>);
+
+impl Replicas {
+    /// Those of each selected group.
+    async fn find(client: &Client) -> Result<BTreeMap<u32, Self>> {
+        let cluster = client.whole_cluster().await;
+        let mut groups = BTreeMap::new();
+        let mut failure = None;
+        for ((endpoint, node), (_, answer)) in cluster.each_node().zip(cluster.ask_all().await) {
+            let Ok(full) = answer.map_err(|why| failure = Some(format!("{endpoint}: {why}"))) else {
+                continue;
+            };
+            // A shard is an error, not an omission, if none of its nodes answers.
+            for placed in full.placement.iter().flat_map(|placement| &placement.groups) {
+                groups.entry(placed.group).or_insert(Self(Vec::new()));
+            }
+            for replica in &full.report.groups {
+                let Self(nodes) = groups.entry(replica.group).or_insert(Self(Vec::new()));
+                let node =
+                    Client { group: Some(replica.group), timeout: node.timeout.max(TIMEOUT), ..node.clone() };
+                nodes.insert(
+                    if replica.in_sync { 0 } else { nodes.len() },
+                    (NodeId(full.report.node_id), node),
+                );
+            }
+        }
+        groups.retain(|group, _| client.group.is_none_or(|wanted| wanted == *group));
+        if groups.is_empty() {
+            return Err(Failure::error(failure.unwrap_or_else(|| "no node runs such a group".into())));
+        }
+        Ok(groups)
+    }
+
+    fn at(&self, wanted: NodeId) -> Result<&Client> {
+        let found = self.0.iter().find(|(node, _)| *node == wanted).map(|(_, client)| client);
+        found.ok_or_else(|| {
+            Failure::error(format!("node {wanted} does not answer, or has no replica of the group"))
+        })
+    }
+
+    async fn compare(&self) -> Result<Differences> {
+        let (_, first) = self.0.first().ok_or_else(|| Failure::error("none of its nodes answers"))?;
+        first.call(Action::Diff).await
+    }
+
+    /// Replaces one replica at a time, so that the others keep serving. Returns those that it has replaced.
+    async fn adopt(&self, donor: NodeId) -> Result<Vec<NodeId>> {
+        let mut replaced = Vec::new();
+        let mut retries = 0..30;
+        loop {
+            let found = self.compare().await?;
+            // Once the donor has a majority, the others repair themselves, and cannot be compared meanwhile.
+            if found.missing.iter().any(|(node, _)| self.at(*node).is_ok())
+                && !replaced.is_empty()
+                && retries.next().is_some()
+            {
+                continue;
+            }
+            if found.sets.len() == 1 {
+                return check_complete(&found).map(|()| replaced);
+            }
+            if !found.sets.concat().contains(&donor) || found.withheld.contains(&donor) {
+                return Err(Failure::error(format!(
+                    "node {donor} has no replica of it that serves; choose another node, or select a --group"
+                )));
+            }
+            let mut others = found.sets.iter().filter(|set| !set.contains(&donor)).flatten();
+            let Some(&next) = others.find(|node| !replaced.contains(*node)) else {
+                return Err(Failure::error("the replicas already differ again; fix the cause first"));
+            };
+            // A leader can be replaced too, but that takes an election.
+            let _ = self.at(donor)?.call::<Vec<Outcome>>(Action::Transfer { to: donor }).await;
+            eprint_line!("node {next} is taking the state of node {donor}");
+            self.at(next)?.call::<Vec<Outcome>>(Action::Adopt { donor }).await?;
+            eprint_line!("node {next} has that state now");
+            replaced.push(next);
+        }
+    }
+}
+
+fn check_complete(found: &Differences) -> Result<()> {
+    found
+        .missing
+        .first()
+        .map_or(Ok(()), |(node, why)| Err(Failure::error(format!("node {node} was not compared: {why}"))))
+}
+
+fn in_group(group: u32) -> impl Fn(Failure) -> Failure {
+    move |failure| Failure::new(failure.exit, format!("group {group}: {failure}"))
+}
+
+fn names(nodes: &[NodeId]) -> String {
+    let ids: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
+    format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+}
+
+pub(super) async fn diff(client: &Client, output: OutputFormat) -> Result {
+    let mut exit = Ok(());
+    let mut list = Vec::new();
+    for (group, replicas) in Replicas::find(client).await? {
+        let checked = replicas.compare().await.and_then(|found| {
+            match output {
+                OutputFormat::Table => show(group, &found),
+                OutputFormat::Json => list.push(json!({"group": group, "differences": found})),
+            }
+            if found.sets.len() > 1 {
+                Err(Failure::error("the replicas differ"))
+            } else {
+                check_complete(&found)
+            }
+        });
+        exit = exit.and(checked.map_err(in_group(group)));
+    }
+    if output == OutputFormat::Json {
+        print_json(&list);
+    }
+    exit.map(|()| Exit::Ok)
+}
+
+fn show(group: u32, Differences { slot, sets, places, missing, .. }: &Differences) {
+    let sets: Vec<_> = sets.iter().map(|set| names(set)).collect();
+    let states = if sets.len() == 1 { "state" } else { "states" };
+    print_line!("group {group} has {} {states} at slot {slot}: {}", sets.len(), sets.join("; "));
+    for (place, values) in places {
+        print_line!("  {place}");
+        for (nodes, value) in sets.iter().zip(values) {
+            print_line!("    {nodes}: {}", value.as_deref().unwrap_or("absent"));
+        }
+    }
+    if !places.is_empty() {
+        print_line!("  these places are a sample; more may differ");
+    }
+    for (node, why) in missing {
+        print_line!("  node {node} was not compared: {why}");
+    }
+}
+
+pub(super) async fn adopt(client: &Client, donor: NodeId, output: OutputFormat) -> Result {
+    let groups = Replicas::find(client).await?;
+    if groups.values().all(|replicas| replicas.at(donor).is_err()) {
+        return Err(Failure::error(format!("node {donor} does not answer, or has no such replica")));
+    }
+    let mut exit = Ok(());
+    let mut list = Vec::new();
+    for (group, replicas) in groups {
+        let adopted = replicas.adopt(donor).await.map(|replaced| match output {
+            OutputFormat::Json => list.push(json!({"group": group, "replaced": replaced})),
+            OutputFormat::Table if replaced.is_empty() => {
+                print_line!("group {group}: the replicas are already equal");
+            }
+            OutputFormat::Table => print_line!("group {group}: all replicas have the state of node {donor}"),
+        });
+        exit = exit.and(adopted.map_err(in_group(group)));
+    }
+    if output == OutputFormat::Json {
+        print_json(&list);
+    }
+    exit.map(|()| Exit::Ok)
+}

@@ -1,0 +1,49 @@
+//! Handles a state that is wrong although the log is right.
+//!
+//! A replica whose state is *withheld* votes, applies and trims as usual, so the group keeps its majority. To its peers it
+//! looks like one that has lost its state: it does not lead, and provides no snapshot. To replace the state, it stops
+//! applying and fetches a snapshot beyond it, so the state machine never moves backwards.
+
+use alloc::vec::Vec;
+
+use super::{Replica, role::Role, transition::Transition};
+use crate::types::{NodeId, Slot};
+
+/// The driver must poll after each of these, as after `step`.
+impl Replica {
+    /// Also ends any fetch of a replacement.
+    pub(crate) fn withhold_state(&mut self, is_withheld: bool) {
+        self.base.catch_up.is_withheld = is_withheld;
+        self.base.cancel_replacement();
+        self.base.needs_flush = true;
+        self.wake();
+    }
+
+    /// Fetches a snapshot above the machine's slot `reached` from one of `donors`. Returns the slot that the log must reach.
+    pub(crate) fn replace_state(&mut self, reached: Slot, donors: Vec<NodeId>) -> Slot {
+        if !matches!(self.role, Role::Follower) {
+            self.transition(Transition::StepDown);
+        }
+        let base = &mut self.base;
+        let slot = reached.max(base.applying.applied()).max(base.snapshots.newest()).next();
+        base.seek_replacement(slot, donors);
+        base.loading.forget();
+        base.needs_flush = true;
+        slot
+    }
+
+    /// Makes an idle leader propose a no-op if `slot` is its next one. A follower wakes too, because its quiesced leader may be
+    /// the replica that has stepped down.
+    pub(crate) fn fill(&mut self, slot: Slot) {
+        if slot == self.base.log.chosen().next() {
+            self.wake();
+            self.base.needs_flush = true;
+            self.lead(|leader, base| {
+                if leader.can_fill(base) {
+                    leader.propose_no_ops(base, slot);
+                }
+                Transition::Stay
+            });
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Shows where replicas differ, and replaces a replica's state; see `paxos/book/operations/divergence.md`.
+
+use std::{
+    boxed::Box,
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    time::Duration,
+    vec::Vec,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::broadcast,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{event::Event, group::Group};
+use crate::{
+    host,
+    listing::{Listing, Places, Scope},
+    types::{MAX_MEMBERS, NodeId, Slot},
+    wire::audit::{Inquiry, Listed},
+};
+
+/// Lets an inquiry reach all members before the round does.
+const INQUIRY_LEAD: Duration = Duration::from_millis(200);
+/// A replica that is computing another digest misses a round.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+/// The other members get this long after the first answer, in addition to three times what that has taken.
+const MIN_WAIT: Duration = Duration::from_secs(5);
+const MAX_WAIT: Duration = Duration::from_hours(6);
+const MAX_ATTEMPTS: usize = 5;
+const MAX_SHOWN: usize = 20;
+
+/// The result of [`Group::differences`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Differences {
+    /// The slot at which the states were compared.
+    pub slot: Slot,
+    /// The replicas, divided into sets with equal states.
+    pub sets: Vec<Vec<NodeId>>,
+    /// Up to 20 places that differ, each with its value in each of `sets`. Long texts are shortened.
+    pub places: Vec<(String, Vec<Option<String>>)>,
+    /// The replicas in `sets` that [withhold](Group::withheld) their state.
+    pub withheld: Vec<NodeId>,
+    /// The members that could not be compared, each with the reason.
+    pub missing: Vec<(NodeId, String)>,
+}
+
+/// Why [`Group::differences`] or [`Group::adopt_state`] has failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DivergenceError(String);
+
+impl Group {
+    /// Why this replica withholds its state: it differs from the majority's, or is damaged. The replica then refuses
+    /// requests and does not lead, but votes, until a peer's state has replaced its own.
+    pub fn withheld(&self) -> Option<String> {
+        self.0.repair.borrow().withheld.clone()
+    }
+
+    /// How long ago this process has last replaced a withheld state, and why.
+    pub fn last_repair(&self) -> Option<(Duration, String)> {
+        let (at, why) = self.0.repair.borrow().last.clone()?;
+        Some((self.0.clock.now().since(at), why.ok()?))
+    }
+
+    /// Replaces this replica's state by that of the voter `donor`, and keeps the old one aside. Dropping the future does
+    /// not cancel that.
+    ///
+    /// # Errors
+    ///
+    /// The donor has provided no snapshot, or the old state could not be kept. The state is then unchanged.
+    pub async fn adopt_state(&self, donor: NodeId) -> Result<(), DivergenceError> {
+        let members = self.members_with_state();
+        let votes = self.membership().borrow().voters().any(|voter| voter == donor);
+        if donor == self.node() || !votes || !members.contains(&donor) || !members.contains(&self.node()) {
+            return Err(DivergenceError(format!(
+                "node {donor} is not another voter with data, or this node has none"
+            )));
+        }
+        let mut repair = self.0.repair.subscribe();
+        let before = repair.borrow().last.clone();
+        self.0.notify(Event::Host(host::Event::Adopt(donor)));
+        let ended = async { Some(repair.wait_for(|now| now.last != before).await.ok()?.last.clone()?.1) };
+        tokio::select! {
+            biased;
+            Some(result) = ended => result.map(drop).map_err(DivergenceError),
+            why = self.wait_halted() => Err(DivergenceError(why)),
+        }
+    }
+
+    /// Compares the [contents](crate::StateMachine::freeze_contents) of all replicas at the same slot. Each scans its state
+    /// while commands continue: once if all are equal, and up to four times for 100 million values.
+    ///
+    /// # Errors
+    ///
+    /// The group has no leader, or another comparison has interfered.
+    pub async fn differences(&self) -> Result<Differences, DivergenceError> {
+        let members = self.members_with_state();
+        if members == [self.node()] {
+            let slot = self.status_without_digest().await.applied;
+            return Ok(Differences { slot, sets: [members].into(), ..Differences::default() });
+        }
+        let mut scope = Scope::default();
+        loop {
+            let answers = self.list_at_one_slot(scope, &members).await?;
+            let listings: Vec<_> = answers.values().flat_map(|listed| &listed.listing).collect();
+            match scope.narrow(&listings) {
+                Some(narrower) => scope = narrower,
+                None => return Ok(summarize(&members, &answers)),
+            }
+        }
+    }
+
+    fn members_with_state(&self) -> Vec<NodeId> {
+        self.membership()
+            .borrow()
+            .members
+            .iter()
+            .filter(|member| !member.is_witness())
+            .map(|member| member.node)
+            .collect()
+    }
+
+    async fn list_at_one_slot(
+        &self,
+        scope: Scope,
+        members: &[NodeId],
+    ) -> Result<BTreeMap<NodeId, Listed>, DivergenceError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let answers = self.list(scope, members).await;
+            match answers.values().map(|listed| listed.slot).collect::<BTreeSet<_>>().len() {
+                0 => return Err(DivergenceError("no replica has answered; the group needs a leader".into())),
+                1 => return Ok(answers),
+                _ => {}
+            }
+        }
+        Err(DivergenceError("the replicas keep answering at different slots; try again".into()))
+    }
+
+    async fn list(&self, scope: Scope, members: &[NodeId]) -> BTreeMap<NodeId, Listed> {
+        let mut listed = self.0.listed.get_or_init(|| broadcast::Sender::new(MAX_MEMBERS)).subscribe();
+        let id = self.0.clock.now().since_origin().as_nanos() as u64;
+        self.0.notify(Event::Host(host::Event::Inquire(Box::new(Inquiry { id, scope }))));
+        sleep(INQUIRY_LEAD).await;
+        self.compare_digests();
+        let began = Instant::now();
+        let mut limit = MAX_WAIT;
+        let mut answers = BTreeMap::new();
+        while answers.len() < members.len() && began.elapsed() < limit {
+            match timeout(REQUEST_INTERVAL, listed.recv()).await {
+                Ok(Ok((node, answer))) if answer.id == id && members.contains(&node) => {
+                    answers.insert(node, answer);
+                    limit = limit.min(4 * began.elapsed() + MIN_WAIT);
+                }
+                Ok(_) => {}
+                Err(_) if self.halted().is_some() || self.leader().borrow().is_none() => break,
+                Err(_) => self.compare_digests(),
+            }
+        }
+        answers
+    }
+}
+
+fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differences {
+    let mut found = Differences::default();
+    let mut states: Vec<(Option<u64>, &Listing, Vec<NodeId>)> = Vec::new();
+    // A replica may have postponed its digest, although it has listed its contents.
+    let have_digests = answers.values().all(|listed| listed.digest.is_some() || listed.listing.is_err());
+    for &node in members {
+        match answers.get(&node).map(|listed| (listed, &listed.listing)) {
+            None => found.missing.push((node, "it is down, catching up, or older than release 0.2.5".into())),
+            Some((_, Err(why))) => found.missing.push((node, why.clone())),
+            Some((_, Ok(listing))) if !have_digests && listing.hash == 0 => {
+                found.missing.push((node, "the state machine provides neither digests nor contents".into()));
+            }
+            Some((listed, Ok(listing))) => {
+                found.slot = listed.slot;
+                found.withheld.extend(listed.is_withheld.then_some(node));
+                let digest = listed.digest.filter(|_| have_digests);
+                match states.iter_mut().find(|state| (state.0, state.1.hash) == (digest, listing.hash)) {
+                    Some((.., nodes)) => nodes.push(node),
+                    None => states.push((digest, listing, [node].into())),
+                }
+            }
+        }
+    }
+    let places: Option<Vec<_>> = states.iter().map(|state| state.1.places.as_ref()).collect();
+    found.places = Places::compare(&places.unwrap_or_default()).take(MAX_SHOWN).collect();
+    if found.places.is_empty() && states.len() > 1 {
+        let digests =
+            states.iter().map(|state| Some(format!("{:016x}", state.0.unwrap_or_default() ^ state.1.hash)));
+        found.places.push(("the digest".into(), digests.collect()));
+    }
+    found.sets = states.into_iter().map(|(.., nodes)| nodes).collect();
+    found
+}

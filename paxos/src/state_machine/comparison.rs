@@ -1,0 +1,83 @@
+//! Frozen states, by which replicas are compared.
+
+use alloc::boxed::Box;
+
+use super::error::MachineError;
+
+/// A frozen state whose digest is computed while the machine continues to apply. See
+/// [`StateMachine::freeze_digest`](crate::StateMachine::freeze_digest).
+pub trait DigestSource: Send {
+    /// Computes the digest, on a thread where it may block. A long computation should poll `cancelled` and
+    /// return an error once it is true: shutdown and [`restore`](crate::StateMachine::restore) wait for this call.
+    /// An error only skips one comparison.
+    fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError>;
+
+    /// Like [`compute`](Self::compute), with the details that the built-in machines add. A source that wraps another
+    /// one implements this with [`Digests::map`].
+    fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
+        self.compute(cancelled).map(Digests::new)
+    }
+}
+
+/// A digest that is already known.
+impl DigestSource for u64 {
+    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(*self)
+    }
+}
+
+/// The result of [`DigestSource::compute_all`].
+#[derive(Clone, Copy, Debug, Default)]
+#[cfg_attr(not(feature = "runtime"), allow(dead_code))]
+pub struct Digests {
+    /// The digest that other releases and archives know.
+    pub(crate) portable: u64,
+    /// Covers what `portable` ignores. It is comparable only within one build and `scheme`.
+    pub(crate) strict: u64,
+    /// Distinguishes the releases of a service that one executable contains, as a test does.
+    pub(crate) scheme: u64,
+    /// See [`incomplete`](Self::incomplete).
+    pub(crate) epoch: Option<u64>,
+    pub(crate) declines_repair: bool,
+}
+
+impl Digests {
+    /// Only the result of [`DigestSource::compute`].
+    pub fn new(digest: u64) -> Self {
+        Self { portable: digest, ..Self::default() }
+    }
+
+    /// Declares that the digest can miss differences, so that the replicas also compare their whole [`Contents`]:
+    /// periodically, after a start, and whenever `epoch` has changed on one of them.
+    #[must_use]
+    pub const fn incomplete(self, epoch: u64) -> Self {
+        Self { epoch: Some(epoch), ..self }
+    }
+
+    /// Changes the digest as a wrapper changes the result of [`DigestSource::compute`].
+    #[must_use]
+    pub fn map(self, change: impl FnOnce(u64) -> u64) -> Self {
+        Self { portable: change(self.portable), ..self }
+    }
+}
+
+impl DigestSource for Digests {
+    fn compute(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<u64, MachineError> {
+        Ok(self.portable)
+    }
+
+    fn compute_all(self: Box<Self>, _: &dyn Fn() -> bool) -> Result<Self, MachineError> {
+        Ok(*self)
+    }
+}
+
+/// A frozen state as text, which shows where replicas differ. See
+/// [`StateMachine::freeze_contents`](crate::StateMachine::freeze_contents).
+pub trait Contents: Send {
+    /// Passes each place in the state and its value to `visit`, in any order, such as `orders[7]` and `"paid"`. Equal
+    /// states give equal pairs. Runs on a thread where it may block, and must return the first error of `visit`.
+    fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError>;
+}
+
+/// Receives a place and its value from [`Contents::list`].
+pub type Visit<'a> = dyn FnMut(&str, &str) -> Result<(), MachineError> + 'a;

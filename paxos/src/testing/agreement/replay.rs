@@ -1,0 +1,91 @@
+//! A replica outside the cluster, which applies the recorded log.
+
+use std::{
+    boxed::Box,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+
+use bytes::Bytes;
+
+use super::sample::Sample;
+use crate::{
+    host::unwind::caught,
+    service,
+    state_machine::{ApplyCommand, Chosen, StateMachine},
+    types::Slot,
+};
+
+/// A snapshot precedes each of this many runs with commands, and then those whose number is a power of two.
+const FIRST_RUNS: usize = 12;
+
+pub(super) type Open<'a> = dyn Fn() -> Result<Box<dyn StateMachine>, String> + 'a;
+
+pub(super) struct Replay<'a> {
+    open: &'a Open<'a>,
+    machine: Box<dyn StateMachine>,
+    uses_snapshots: bool,
+    runs: usize,
+}
+
+impl<'a> Replay<'a> {
+    pub(super) fn new(open: &'a Open<'a>, uses_snapshots: bool) -> Result<Self, String> {
+        let machine = caught("opening the state panicked", open)??;
+        if machine.reaches() > Slot::ZERO {
+            return Err("a new directory does not give an empty state".into());
+        }
+        Ok(Self { open, machine, uses_snapshots, runs: 0 })
+    }
+
+    /// How two replays of `log` differ, of which one goes through snapshots.
+    pub(super) fn difference(open: &'a Open<'a>, log: &[ApplyCommand]) -> Option<String> {
+        let [plain, restored] =
+            [false, true].map(|uses_snapshots| Self::new(open, uses_snapshots).ok()?.finish(log));
+        plain?.difference(&restored?)
+    }
+
+    pub(super) fn finish(mut self, log: &[ApplyCommand]) -> Option<Sample> {
+        for commands in log.chunk_by(|one, next| one.slot == next.slot) {
+            self.apply(Chosen { upto: commands.first()?.slot, commands }).ok()?;
+        }
+        self.sample()
+    }
+
+    pub(super) const fn name(&self) -> &'static str {
+        if self.uses_snapshots { "a later replay that went through snapshots" } else { "a later replay" }
+    }
+
+    pub(super) fn sample(&self) -> Option<Sample> {
+        Sample::of(self.name().into(), &*self.machine)
+    }
+
+    pub(super) fn apply(&mut self, chosen: Chosen<'_>) -> Result<Vec<Bytes>, String> {
+        if self.uses_snapshots
+            && chosen.commands.iter().any(|command| service::payload(&command.payload).is_some())
+        {
+            self.runs += 1;
+            if self.runs <= FIRST_RUNS || self.runs.is_power_of_two() {
+                self.go_through_snapshot()?;
+            }
+        }
+        let mut replies = Vec::new();
+        caught("apply panicked", || self.machine.apply(chosen, &mut replies))?.map_err(|error| error.0)?;
+        Ok(replies)
+    }
+
+    /// Does nothing if the machine has no snapshots.
+    pub(super) fn go_through_snapshot(&mut self) -> Result<(), String> {
+        let upto = self.machine.applied();
+        let source = (upto > Slot::ZERO).then(|| caught("snapshot panicked", || self.machine.snapshot()));
+        let Some(Ok(Ok(source))) = source else { return Ok(()) };
+        caught("the snapshot or its restore panicked", || {
+            let mut bytes = Vec::new();
+            source.write_to(&mut bytes).map_err(|error| error.to_string())?;
+            self.machine = (self.open)()?;
+            self.machine
+                .restore(upto, &mut &bytes[..])
+                .map_err(|error| format!("its restore fails: {}", error.0))
+        })?
+    }
+}

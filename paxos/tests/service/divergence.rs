@@ -1,0 +1,169 @@
+//! The episodes in which a replica's state is wrong.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use paxos::{Group, GroupId, NodeId, Read};
+use tokio::time::sleep;
+
+use crate::{
+    MINUTE, SECOND,
+    cluster::{Cluster, eventually},
+    faults::{faults, restart},
+    journal::Query,
+    on_disk::Damage,
+    oracle,
+};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Divergence {
+    /// One replica differs while other faults occur.
+    Outvoted,
+    Recurring,
+    WithoutMajority,
+    Damaged,
+}
+
+impl Divergence {
+    pub(crate) const ALL: [Self; 4] = [Self::Outvoted, Self::Recurring, Self::WithoutMajority, Self::Damaged];
+
+    pub(crate) async fn run(self, cluster: &Arc<Cluster>, shard: GroupId) {
+        restart_with_one_release(cluster).await;
+        let mut nodes: Vec<_> = cluster.locals(shard).into_keys().collect();
+        fastrand::shuffle(&mut nodes);
+        oracle::note(format_args!("the roles go to the nodes {nodes:?}"));
+        let shard = Shard { cluster, id: shard, nodes };
+        match self {
+            Self::Outvoted => shard.outvoted().await,
+            Self::Recurring => shard.recurring().await,
+            Self::WithoutMajority => shard.without_majority().await,
+            Self::Damaged => shard.damaged().await,
+        }
+        shard.agreed().await;
+        restart_with_one_release(cluster).await;
+    }
+}
+
+/// Holds after every episode, since those above end with a restart.
+pub(crate) fn check_no_false_alarm(cluster: &Cluster) {
+    for group in [GroupId(0)].iter().chain(&cluster.shards).flat_map(|shard| cluster.groups(*shard)) {
+        assert_eq!(
+            (group.metrics().digest_mismatches.get(), group.withheld(), group.last_repair()),
+            (0, None, None),
+            "{group:?}"
+        );
+    }
+}
+
+async fn restart_with_one_release(cluster: &Cluster) {
+    let release = cluster.releases.lock().unwrap()[&1];
+    for node in cluster.nodes() {
+        restart(cluster, node, release).await;
+    }
+    cluster.recover().await;
+}
+
+struct Shard<'a> {
+    cluster: &'a Arc<Cluster>,
+    id: GroupId,
+    nodes: Vec<u64>,
+}
+
+impl Shard<'_> {
+    fn group(&self, node: u64) -> Option<Group> {
+        self.cluster.groups(self.id).into_iter().find(|group| group.node().0 == node)
+    }
+
+    async fn rotate(&self, node: u64, by: usize) -> Option<u64> {
+        let read = Read::Stale { at_least: paxos::Slot::ZERO };
+        self.cluster.locals(self.id).get(&node)?.handle.query_with(read, &Query::Rotate(by)).await.ok()
+    }
+
+    async fn write(&self) {
+        let remote = self.cluster.remote(self.id).await;
+        eventually("a call succeeds", async || remote.clone().append(0).await.ok()).await;
+    }
+
+    /// Waits until all replicas serve the same ring.
+    async fn agreed(&self) -> u64 {
+        self.write().await;
+        let common = async || {
+            let mut answers = BTreeSet::new();
+            for node in self.cluster.locals(self.id).into_keys() {
+                answers.insert(self.rotate(node, 0).await?);
+            }
+            answers.pop_first().filter(|_| answers.is_empty())
+        };
+        eventually("the replicas agree", common).await
+    }
+
+    fn damage(&self, node: u64, damage: Option<Damage>) -> Option<Damage> {
+        let database = self.cluster.hardware[&node].databases.lock().unwrap().get(&self.id)?.clone();
+        std::mem::replace(&mut database.lock().unwrap().damage, damage)
+    }
+
+    async fn outvoted(&self) {
+        self.rotate(self.nodes[0], 1).await.unwrap();
+        self.group(self.nodes[0]).unwrap().save_snapshot().await.unwrap();
+        faults(self.cluster, self.id).await;
+        if self.cluster.releases.lock().unwrap().values().collect::<BTreeSet<_>>().len() > 1 {
+            restart_with_one_release(self.cluster).await;
+        }
+        self.cluster.recover().await;
+    }
+
+    async fn recurring(&self) {
+        let odd = self.nodes[0];
+        let right = self.agreed().await;
+        for _ in 0..3 {
+            self.rotate(odd, 1).await.unwrap();
+            assert_eq!(self.agreed().await, right);
+        }
+        self.rotate(odd, 1).await.unwrap();
+        self.write().await;
+        sleep(MINUTE).await;
+        assert!(self.group(odd).unwrap().withheld().unwrap().contains("3 times"));
+        assert_eq!(self.rotate(odd, 0).await, None);
+        assert_ne!(self.cluster.leader(self.id), Some(odd));
+
+        // Only its vote makes a majority now.
+        self.cluster.kill(self.nodes[1]).await;
+        self.write().await;
+        self.cluster.start_node(self.nodes[1]).await;
+        self.cluster.kill(odd).await;
+        self.cluster.start_node(odd).await;
+        assert!(eventually("the replica is open", async || self.group(odd)).await.withheld().is_some());
+        self.cluster.recover().await;
+        assert_eq!(self.agreed().await, right);
+    }
+
+    async fn without_majority(&self) {
+        let chosen = self.rotate(self.nodes[0], 1).await.unwrap();
+        self.rotate(self.nodes[1], 2).await.unwrap();
+        self.write().await;
+        sleep(30 * SECOND).await;
+        for group in self.nodes.iter().map(|node| self.group(*node).unwrap()) {
+            assert!(
+                group.withheld().is_none()
+                    && group.digest_comparison().borrow().as_ref().unwrap().is_disputed
+            );
+        }
+        let second = self.group(self.nodes[1]).unwrap();
+        assert_eq!(second.differences().await.unwrap().sets.len(), 3);
+        second.adopt_state(NodeId(self.nodes[0])).await.unwrap();
+        assert_eq!(self.agreed().await, chosen);
+    }
+
+    async fn damaged(&self) {
+        for how in [Damage::ByScrub, Damage::ByCommand] {
+            self.damage(self.nodes[0], Some(how));
+            self.write().await;
+            self.cluster.recover().await;
+            assert_eq!(self.damage(self.nodes[0], None), None, "{how:?}");
+        }
+        for damage in [Some(Damage::ByScrub), None] {
+            self.nodes.iter().for_each(|node| _ = self.damage(*node, damage));
+            self.write().await;
+            self.cluster.recover().await;
+        }
+    }
+}
