@@ -101,9 +101,9 @@ fn the_first_absolute_ttls_after_a_correction_keep_their_keys() {
         restart_at(&mut cluster, DAY);
         ask::<()>(&cluster, "SET relative 1 EX 1800");
         if restarts {
-            restart_at(&mut cluster, 0)
+            restart_at(&mut cluster, 0);
         } else {
-            clock::set(&cluster.clock(1), 0)
+            clock::set(&cluster.clock(1), 0);
         }
         let date = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1_800;
         // Without a pause, so that the write follows the correction before the next heartbeat.

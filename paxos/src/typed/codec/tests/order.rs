@@ -96,7 +96,7 @@ fn that_of_a_hashed_collection_does_not_even_if_it_is_serialized_through_a_vec()
     let found = [
         counts(HashSet::<u8>::from_iter),
         counts(BinaryHeap::from),
-        counts(|it| Vec::from([it.into_iter().map(|key| (key, ())).collect::<HashMap<_, _>>()])),
+        counts(|it| Vec::from([it.into_iter().map(|key| (key, 0)).collect::<HashMap<_, _>>()])),
         counts(|it| With(it.into_iter().collect())),
         counts(|it| Converted(it.into_iter().collect())),
         counts(|it| Vec::from([Converted(it.into_iter().collect())])),
