@@ -9,8 +9,8 @@ mod salvage;
 pub(crate) mod stream;
 
 pub(crate) use self::format::NoBackups;
-pub use self::format::poison_caveat;
 #[doc(hidden)]
+pub use self::format::poison_caveat;
 pub(crate) use self::salvage::with_replaced_states;
 pub use self::{
     format::{BackupFormat, OpenMachine, Summary},
