@@ -176,7 +176,7 @@ tests:
           - exp_labels: { severity: critical, job: kvstore, instance: a1, group: "0" }
             exp_annotations:
               summary: "The data of group 0 on a1 differs from that on other nodes"
-              action: "Search the log for 'state digest'. Follow 'Quarantine' in the recovery manual, and delete no node's data. If no node is quarantined, no majority agrees: stop writes and compare the nodes' data."
+              action: "The subcommand 'member diff' shows where. Follow 'When replicas differ' in the manual."
       - { eval_time: 12m, alertname: KvstoreReplicasDiffer }
 
   - name: expiring and rejected certificates raise alerts
