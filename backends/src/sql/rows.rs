@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Row, SqliteConnection, TypeInfo, ValueRef, sqlite::Sql
 
 use super::{
     digest::{Value, quoted},
-    fault,
+    fault::{self, Cause},
 };
 
 /// The rows of a table, or the terms of its full-text index.
@@ -16,6 +16,8 @@ pub(super) struct Source {
     sql: String,
     /// Whether the first column identifies a row.
     pub(super) has_key: bool,
+    /// Some tables cannot be scanned on any replica: a full-text index without content, or one that needs a missing function.
+    may_be_unreadable: bool,
 }
 
 pub(super) async fn sources(connection: &mut SqliteConnection) -> sqlx::Result<Vec<Source>> {
@@ -29,7 +31,7 @@ pub(super) async fn sources(connection: &mut SqliteConnection) -> sqlx::Result<V
     );
     let listed: Vec<(String, bool, Option<String>)> = listed.fetch_all(&mut *connection).await?;
     let schema = "SELECT name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*'";
-    let mut sources = vec![Source { table: "sqlite_schema".into(), sql: schema.into(), has_key: false }];
+    let mut sources = vec![Source { table: "sqlite_schema".into(), sql: schema.into(), has_key: false, may_be_unreadable: false }];
     for (number, (table, lacks_rowid, index)) in listed.into_iter().enumerate() {
         let name = quoted(&table);
         if let Some(index) = index {
@@ -40,13 +42,14 @@ pub(super) async fn sources(connection: &mut SqliteConnection) -> sqlx::Result<V
             };
             let terms = format!("temp.paxos_terms_{number}");
             let sql = format!("CREATE VIRTUAL TABLE {terms} USING {module}; SELECT * FROM {terms}");
-            sources.push(Source { table: table.clone(), sql, has_key: false });
+            sources.push(Source { table: table.clone(), sql, has_key: false, may_be_unreadable: false });
         }
         let rowid = if lacks_rowid { "" } else { "_rowid_," };
         sources.push(Source {
             table,
             sql: format!("SELECT {rowid} * FROM main.{name}"),
             has_key: !lacks_rowid,
+may_be_unreadable: true,
         });
     }
     Ok(sources)
@@ -60,8 +63,11 @@ impl Source {
         mut visit: impl FnMut(&[Value<'_>]) -> io::Result<()>,
     ) -> sqlx::Result<()> {
         let mut rows = sqlx::raw_sql(AssertSqlSafe(self.sql.as_str())).fetch(connection);
-        // Some virtual tables cannot be scanned, such as a full-text index without content.
-        while let Ok(Some(row)) = fault::data_error(rows.try_next().await)? {
+        while let Some(row) = rows.try_next().await.transpose() {
+            let row = match row {
+                Err(error) if self.may_be_unreadable && fault::cause(&error) == Cause::Data => break,
+                row => row?,
+            };
             visit(&(0..row.len()).map(|column| value(&row, column)).collect::<sqlx::Result<Vec<_>>>()?)?;
         }
         Ok(())

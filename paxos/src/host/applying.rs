@@ -68,7 +68,6 @@ impl Applying {
         let Some(machine) = cx.machine.lend() else {
             return Err(End::Broken("the replica applied an entry to a database from another log".into()));
         };
-        run.is_alone = cx.group.membership.members.len() == 1;
         run.is_declared_slow = machine.declares_slow(&run.commands);
         if run.is_declared_slow {
             cx.waiting.pause_timeouts(budget.clock);

@@ -18,7 +18,7 @@ mod relation;
 mod rounds;
 mod scans;
 
-use std::{boxed::Box, vec::Vec};
+use std::{boxed::Box, string::String, time::Duration, vec::Vec};
 
 pub(super) use self::rounds::Outvoted;
 use self::rounds::{Rounds, Verdict};
@@ -31,6 +31,7 @@ use super::{
     store::CancelOnDrop,
 };
 use crate::{
+    listing::Listing,
     planted,
     state_machine::Digests,
     types::{Identity, NodeId, Slot, StorageId, Time},
@@ -40,6 +41,9 @@ use crate::{
 /// A replica that lags by more slots than this does not request a comparison yet, because it might catch up
 /// through a snapshot and skip the slot being compared.
 const MAX_LAG_SLOTS: u64 = 1_024;
+
+/// A machine whose contents are scanned also scrubs itself, so its health is checked this often in an idle group.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) struct Audit {
     rounds: Rounds,
@@ -51,6 +55,7 @@ pub(super) struct Audit {
     own: Option<Digests>,
     /// The node that gets a listing at the next round.
     inquiry: Option<(NodeId, Inquiry)>,
+    wake_at: Option<Time>,
 }
 
 impl Audit {
@@ -61,11 +66,12 @@ impl Audit {
             compared: Slot::ZERO,
             own: None,
             inquiry: None,
+            wake_at: None,
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.rounds.deadline()
+        self.rounds.deadline().into_iter().chain(self.wake_at).min()
     }
 
     /// Whether a job may be reading the machine's state.
@@ -98,7 +104,7 @@ impl Audit {
             self.inquiry.replace((from, inquiry)).filter(|earlier| *earlier != (from, inquiry))
         {
             let listing = Err("another comparison has begun".into());
-            answer(cx, to, Listed { id, slot: Slot::ZERO, digest: None, is_withheld: false, listing });
+            answer(cx, to, id, (Slot::ZERO, None), listing);
         }
     }
 
@@ -106,6 +112,9 @@ impl Audit {
     /// ahead of every message about a later slot.
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         let now = cx.now;
+        if let Some(at) = self.wake_at.as_mut().filter(|at| **at <= now) {
+ *at = now.plus(HEALTH_INTERVAL);
+}
         if let Some(computation) = &self.computation
             && cx.machine.steps.is_restore_next()
         {
@@ -243,7 +252,7 @@ impl Audit {
         let is_withheld = cx.machine.withheld.is_some();
         if let Some((to, Inquiry { id, .. })) = inquiry {
             let digest = report.as_ref().ok().and_then(|report| Some(report.as_ref()?.0.digest));
-            answer(cx, to, Listed { id, slot: round.slot, digest, is_withheld, listing });
+            answer(cx, to, id, (round.slot, digest), listing);
         }
         if round.is_full() {
             // Also after a failure, which would otherwise be repeated at every round.
@@ -255,6 +264,7 @@ impl Audit {
             Ok(Some((report, digests))) => {
                 cx.group.metrics.digests.increment();
                 self.own = Some(digests);
+                self.wake_at = digests.epoch.map(|_| cx.now.plus(HEALTH_INTERVAL));
                 broadcast(cx, Extension::Report(round, report).into());
                 broadcast(cx, AuditMessage::Report(round, report.duplicate()));
                 return self.on_report(cx, round, (node, storage), report);
@@ -318,7 +328,8 @@ impl Audit {
     }
 }
 
-fn answer<I: Io>(cx: &mut Context<'_, I>, to: NodeId, listed: Listed) {
+fn answer<I: Io>(cx: &mut Context<'_, I>, to: NodeId, id: u64, (slot, digest): (Slot, Option<u64>), listing: Result<Listing, String>) {
+    let listed = Listed { id, slot, digest, is_withheld: cx.machine.withheld.is_some(), repairs: cx.group.metrics.state_repairs.get(), build: cx.group.settings.build, listing };
     if to == cx.group.identity.node {
         cx.io.notify(Notice::Listed(to, listed));
     } else {

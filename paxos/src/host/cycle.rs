@@ -19,7 +19,7 @@ use super::{
     poison::Guard,
     query::{Query, Read},
     reads::Reads,
-    repair::{Repair, RepairRecord},
+    repair::{REFUSAL, Repair, RepairRecord},
     snapshots::Snapshots,
     status::{Gauges, GroupStatus, Outline},
     steps::Step,
@@ -137,7 +137,7 @@ impl<C> Host<C> {
             Machine::new(machine)
         };
         let repair = Repair::new(repair, now);
-        machine.withheld = repair.reason(now);
+        machine.withheld = repair.reason(now).map(|_| REFUSAL.into());
         if machine.withheld.is_some() {
             replica.withhold_state(true);
             metrics.state_withheld.set(1);
@@ -180,8 +180,8 @@ impl<C> Host<C> {
         self.base.machine.applied()
     }
 
-    pub(crate) fn withheld(&self) -> Option<String> {
-        self.base.machine.withheld.clone()
+    pub(crate) fn withheld(&self, now: Time) -> Option<String> {
+        self.parts.repair.reason(now)
     }
 
     pub(crate) const fn replica(&self) -> &Replica {

@@ -46,6 +46,9 @@ const PERIOD: Duration = Duration::from_hours(1);
 /// [`PERIOD`] for a fetch: a donor of release 0.2.4 does not report its condition while it writes its snapshot.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The cause is for operators only, because it can name files.
+pub(super) const REFUSAL: &str = "this replica withholds its state until it is repaired; use another node";
+
 pub(super) struct Repair {
     record: RepairRecord,
     case: Option<Case>,
@@ -61,6 +64,8 @@ struct Case {
     phase: Phase,
     /// Nothing is wrong but for the operator's choice, so a failure or a restart ends the case.
     is_voluntary: bool,
+    /// The machine has reported damage, so it may be unable to write a snapshot.
+    is_damaged: bool,
     failures: u32,
     ask_at: Time,
     /// Whether each peer that has answered since the last question is healthy.
@@ -84,7 +89,7 @@ enum Phase {
 
 impl Case {
     const fn new(finding: Finding, phase: Phase, now: Time) -> Self {
-        Self { finding, phase, is_voluntary: false, failures: 0, ask_at: now, answers: BTreeMap::new() }
+        Self { finding, phase, is_voluntary: false, is_damaged: false, failures: 0, ask_at: now, answers: BTreeMap::new() }
     }
 
     fn timeout(&self) -> Duration {
@@ -148,11 +153,17 @@ impl Repair {
             || other_voters(cx).is_empty() || !cx.group.settings.replica.snapshots,
             |case| case.phase == Phase::Tolerated,
         );
-        if !error.is_damage() || (is_last_copy && cx.machine.is_broken()) {
+        if !error.is_damage() {
             return Err(End::Halted(error.to_string()));
+        }
+        if is_last_copy && cx.machine.is_broken() {
+            return Err(End::Halted(cx.group.guard.blame_command(error).to_string()));
         }
         if !is_last_copy && self.case.is_none() {
             self.withhold(cx, error.0, Vec::new());
+        }
+        if let Some(case) = &mut self.case {
+            case.is_damaged = true;
         }
         Ok(())
     }
@@ -194,7 +205,7 @@ impl Repair {
         let withheld = self.reason(cx.now);
         cx.replica.withhold_state(withheld.is_some());
         cx.group.metrics.state_withheld.set(withheld.is_some().into());
-        cx.machine.withheld.clone_from(&withheld);
+        cx.machine.withheld = withheld.as_ref().map(|_| REFUSAL.into());
         let case = self.case.as_ref().filter(|case| withheld.is_some() && !case.is_voluntary);
         self.record.save(cx, case.map(|case| &case.finding));
         cx.io.notify(Notice::Repair(RepairStatus { withheld, last: self.last.clone() }));
@@ -265,7 +276,9 @@ impl Repair {
         match result {
             Ok(()) => log!(info, cx, "the state has been set aside"),
             // Waiting would not help. A damaged database keeps its own file.
-            Err(error @ (SnapshotError::Off(_) | SnapshotError::Source(_))) => {
+            Err(error @ (SnapshotError::Off(_) | SnapshotError::Source(_)))
+                if case.is_damaged || matches!(error, SnapshotError::Off(_)) =>
+            {
                 log!(warn, cx, %error, "the snapshot store gets no copy of the state that is being replaced");
             }
             Err(error) => return self.fail(cx, format!("the state cannot be set aside: {error}")),

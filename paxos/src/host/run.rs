@@ -31,8 +31,6 @@ pub(crate) struct Run {
     pub(crate) replies: Vec<Bytes>,
     /// The machine predicted that the run may be slow, so its duration says nothing about other runs.
     pub(super) is_declared_slow: bool,
-    /// No peer can repair damage, so an operator must be able to skip the command that hits it.
-    pub(super) is_alone: bool,
     /// The commands that were removed because the group has skipped them.
     skipped: Vec<ApplyCommand>,
     bytes: usize,
@@ -111,10 +109,7 @@ impl Run {
         began: Time,
     ) -> Applied {
         let chosen = Chosen { upto: self.upto, commands: &self.commands };
-        let mut apply = || {
-            apply_checked(&mut *machine, chosen, &mut self.replies)
-                .map_err(|(cause, error)| (cause, if self.is_alone { error.irreparable() } else { error }))
-        };
+        let mut apply = || apply_checked(&mut *machine, chosen, &mut self.replies);
         let applied = guard.apply(chosen.commands, self.is_declared_slow, || {
             if self.skipped.is_empty() {
                 apply()
@@ -143,7 +138,7 @@ fn apply_checked(
 ) -> Result<(), (Cause, MachineError)> {
     replies.reserve(chosen.commands.len());
     let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
-    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why)))?;
+    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why).irreparable()))?;
     let applied = applied.map_err(|error| (Cause::Error, error))?;
     let (replies, commands, upto) = (replies.len(), chosen.commands.len(), chosen.upto);
     let breach = if replies != commands {

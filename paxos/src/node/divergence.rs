@@ -47,6 +47,10 @@ pub struct Differences {
     pub withheld: Vec<NodeId>,
     /// The members that could not be compared, each with the reason.
     pub missing: Vec<(NodeId, String)>,
+    /// How often the state of each replica in `sets` has been replaced since its process started.
+    pub repairs: Vec<(NodeId, u64)>,
+    /// The replicas run different executables, so a field that an upgrade adds counts as a difference.
+    pub has_several_executables: bool,
 }
 
 /// Why [`Group::differences`] or [`Group::adopt_state`] has failed.
@@ -105,13 +109,20 @@ impl Group {
             return Ok(Differences { slot, sets: [members].into(), ..Differences::default() });
         }
         let mut scope = Scope::default();
+        let mut previous: Option<Differences> = None;
         loop {
             let answers = self.list_at_one_slot(scope, &members).await?;
+            let found = summarize(&members, &answers);
+            // A repair in between must not hide the difference that has caused it.
+            if let Some(previous) = previous.filter(|previous| previous.repairs != found.repairs) {
+                return Ok(previous);
+            }
             let listings: Vec<_> = answers.values().flat_map(|listed| &listed.listing).collect();
             match scope.narrow(&listings) {
                 Some(narrower) => scope = narrower,
-                None => return Ok(summarize(&members, &answers)),
+                None => return Ok(found),
             }
+            previous = Some(found);
         }
     }
 
@@ -166,7 +177,8 @@ impl Group {
 }
 
 fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differences {
-    let mut found = Differences::default();
+    let builds: BTreeSet<_> = answers.values().map(|listed| listed.build).collect();
+    let mut found = Differences { has_several_executables: builds.len() > 1, ..Differences::default() };
     let mut states: Vec<(Option<u64>, &Listing, Vec<NodeId>)> = Vec::new();
     // A replica may have postponed its digest, although it has listed its contents.
     let have_digests = answers.values().all(|listed| listed.digest.is_some() || listed.listing.is_err());
@@ -179,6 +191,7 @@ fn summarize(members: &[NodeId], answers: &BTreeMap<NodeId, Listed>) -> Differen
             }
             Some((listed, Ok(listing))) => {
                 found.slot = listed.slot;
+                found.repairs.push((node, listed.repairs));
                 found.withheld.extend(listed.is_withheld.then_some(node));
                 let digest = listed.digest.filter(|_| have_digests);
                 match states.iter_mut().find(|state| (state.0, state.1.hash) == (digest, listing.hash)) {

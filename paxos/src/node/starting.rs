@@ -689,7 +689,7 @@ impl Node {
             identity: Mutex::new(host.group_identity()),
             fence: Mutex::new(Fence::at(host.replica().chosen_membership())),
             metrics,
-            repair: watch::Sender::new(RepairStatus { withheld: host.withheld(), last: None }),
+            repair: watch::Sender::new(RepairStatus { withheld: host.withheld(self.environment.clock.now()), last: None }),
             listed: OnceLock::new(),
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),

@@ -365,8 +365,9 @@ impl StateMachine for Router {
     }
 
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
-        let frozen =
-            self.machines.iter().filter_map(|(id, routed)| Some((*id, routed.machine.freeze_contents()?)));
+        let frozen = self.machines.iter().filter_map(|(id, routed)| {
+            Some((*id, routed.machine.freeze_contents()?, routed.machine.freeze_digest()))
+        });
         Some(Box::new(FrozenContents(frozen.collect())))
     }
 
@@ -405,11 +406,17 @@ impl DigestSource for FrozenDigests {
     }
 }
 
-struct FrozenContents(Vec<(MachineId, Box<dyn Contents>)>);
+struct FrozenContents(Vec<FrozenPart>);
+
+type FrozenPart = (MachineId, Box<dyn Contents>, Option<Box<dyn DigestSource>>);
 
 impl Contents for FrozenContents {
     fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
-        self.0.into_iter().try_for_each(|(id, contents)| {
+        let parts = self.0.into_iter().map(|(id, contents, digest)| (id, contents, digest.and_then(|it| it.compute_all(&|| false).ok()?.epoch)));
+        let (incomplete, complete): (Vec<_>, Vec<_>) = parts.partition(|(.., epoch)| epoch.is_some());
+        // With an incomplete digest the contents are compared, which must not include what a complete one omits on purpose.
+        let listed = if incomplete.is_empty() { complete } else { incomplete };
+        listed.into_iter().try_for_each(|(id, contents, _)| {
             contents.list(&mut |place, value| visit(&format!("machine {}: {place}", id.0), value))
         })
     }

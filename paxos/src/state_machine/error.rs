@@ -39,7 +39,7 @@ impl MachineError {
         self.0.contains(DAMAGED)
     }
 
-    /// The same as an ordinary error.
+    /// The same as an ordinary error, whatever text it quotes.
     #[cfg(feature = "runtime")]
     pub(crate) fn irreparable(self) -> Self {
         Self(self.0.replace(DAMAGED, ""))

@@ -98,6 +98,8 @@ pub(crate) struct Listed {
     pub(crate) slot: Slot,
     pub(crate) digest: Option<u64>,
     pub(crate) is_withheld: bool,
+    pub(crate) repairs: u64,
+    pub(crate) build: u64,
     pub(crate) listing: Result<Listing, String>,
 }
 

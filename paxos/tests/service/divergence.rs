@@ -21,10 +21,11 @@ pub(crate) enum Divergence {
     Recurring,
     WithoutMajority,
     Damaged,
+    FullDisk,
 }
 
 impl Divergence {
-    pub(crate) const ALL: [Self; 4] = [Self::Outvoted, Self::Recurring, Self::WithoutMajority, Self::Damaged];
+    pub(crate) const ALL: [Self; 5] = [Self::Outvoted, Self::Recurring, Self::WithoutMajority, Self::Damaged, Self::FullDisk];
 
     pub(crate) async fn run(self, cluster: &Arc<Cluster>, shard: GroupId) {
         restart_with_one_release(cluster).await;
@@ -36,6 +37,7 @@ impl Divergence {
             Self::Outvoted => shard.outvoted().await,
             Self::Recurring => shard.recurring().await,
             Self::WithoutMajority => shard.without_majority().await,
+            Self::FullDisk => shard.full_disk().await,
             Self::Damaged => shard.damaged().await,
         }
         shard.agreed().await;
@@ -151,6 +153,17 @@ impl Shard<'_> {
         assert_eq!(second.differences().await.unwrap().sets.len(), 3);
         second.adopt_state(NodeId(self.nodes[0])).await.unwrap();
         assert_eq!(self.agreed().await, chosen);
+    }
+
+    async fn full_disk(&self) {
+        let odd = self.nodes[0];
+        let Some(database) = self.cluster.hardware[&odd].databases.lock().unwrap().get(&self.id).cloned() else { return };
+        database.lock().unwrap().is_full = true;
+        self.rotate(odd, 1).await.unwrap();
+        self.write().await;
+        sleep(MINUTE).await;
+        assert!(self.group(odd).unwrap().withheld().unwrap().contains("cannot be set aside"));
+        database.lock().unwrap().is_full = false;
     }
 
     async fn damaged(&self) {

@@ -21,6 +21,8 @@ pub(crate) struct Database {
     state: Vec<u8>,
     provenance: Option<Provenance>,
     pub(crate) damage: Option<Damage>,
+    /// There is no space for a snapshot.
+    pub(crate) is_full: bool,
 }
 
 /// How a damaged database is noticed.
@@ -102,6 +104,9 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        if self.database.lock().unwrap().is_full {
+ return Err(MachineError::new("the disk is full"));
+}
         Ok(Box::new(Frozen(self.encode())))
     }
 

@@ -89,6 +89,8 @@ struct State {
     reached: Slot,
     /// The run that is being applied, and for how long the watchdog has seen it.
     running: Option<(Attempt, Duration)>,
+    /// The run that has failed, until a restore repairs the machine.
+    hit_damage: Option<(Attempt, Vec<ApplyCommand>)>,
     /// The machine pauses before this repeated failure.
     pause_at: Option<Attempt>,
     /// A witness applies no command, so it agrees to every skip.
@@ -152,6 +154,7 @@ impl Guard {
                 skips,
                 reached,
                 running: None,
+                hit_damage: None,
                 pause_at,
                 is_witness: false,
             }),
@@ -282,12 +285,25 @@ impl Guard {
         if (cause == Cause::Error && error.is_outdated()) || error.is_damage() {
             // No command is at fault, so the next start must not count this attempt as a failure.
             let mut state = lock(&self.state);
-            state.running = None;
+            state.hit_damage = state.running.take().map(|(run, _)| (run, commands.to_vec()));
             state.progress.attempt = None;
             drop(state);
             self.save_progress();
             return error;
         }
+        self.blame(commands, cause, error)
+    }
+
+    /// No peer can repair the damage that the last run has hit, so an operator must be able to skip its command. Blocks.
+    pub(crate) fn blame_command(&self, damage: MachineError) -> MachineError {
+        let mut state = lock(&self.state);
+        let Some((run, commands)) = state.hit_damage.take() else { return damage };
+        state.running = Some((run, Duration::ZERO));
+        drop(state);
+        self.blame(&commands, Cause::Error, damage)
+    }
+
+    fn blame(&self, commands: &[ApplyCommand], cause: Cause, error: MachineError) -> MachineError {
         // A machine may end a stall with an error, at a timeout of its own.
         let has_stalled = lock(&self.state).running.is_some_and(|(_, took)| took >= STALL);
         let Some(place) = self.record(if has_stalled { Cause::Stall } else { cause }) else { return error };
@@ -348,6 +364,7 @@ impl Guard {
     pub(crate) fn restoring(&self, upto: Slot) {
         let mut state = lock(&self.state);
         state.reached = upto;
+        state.hit_damage = None;
         state.progress.advance(upto);
     }
 

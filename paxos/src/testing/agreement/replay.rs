@@ -13,7 +13,7 @@ use super::sample::Sample;
 use crate::{
     host::unwind::caught,
     service,
-    state_machine::{ApplyCommand, Chosen, StateMachine},
+    state_machine::{ApplyCommand, Chosen, DigestSource, StateMachine},
     types::Slot,
 };
 
@@ -61,16 +61,23 @@ impl<'a> Replay<'a> {
     }
 
     pub(super) fn apply(&mut self, chosen: Chosen<'_>) -> Result<Vec<Bytes>, String> {
+        let compute = |frozen: Option<Box<dyn DigestSource>>| frozen?.compute(&|| false).ok();
+        let mut before = None;
         if self.uses_snapshots
             && chosen.commands.iter().any(|command| service::payload(&command.payload).is_some())
         {
             self.runs += 1;
             if self.runs <= FIRST_RUNS || self.runs.is_power_of_two() {
                 self.go_through_snapshot()?;
+                before = compute(self.machine.freeze_digest()).map(|digest| (digest, self.machine.freeze_digest()));
             }
         }
         let mut replies = Vec::new();
         caught("apply panicked", || self.machine.apply(chosen, &mut replies))?.map_err(|error| error.0)?;
+        if before.is_some_and(|(digest, frozen)| compute(frozen).is_some_and(|later| later != digest)) {
+            return Err("the command changes an earlier clone of the state, from which snapshots and digests are taken; \
+                        a clone must share no mutable data, as `Arc<Mutex<_>>` does".into());
+        }
         Ok(replies)
     }
 

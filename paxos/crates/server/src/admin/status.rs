@@ -80,7 +80,7 @@ fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
         replica.withheld().map(|why| format!("answers no clients, because {why}")),
         replica.last_repair().filter(|(age, _)| *age < REPAIR_SHOWN).map(|(age, why)| {
-            format!("got a peer's state {} s ago, and has set its own aside: {why}", age.as_secs())
+            format!("was repaired with a peer's state {} s ago; the cause was: {why}", age.as_secs())
         }),
         (replica.metrics().digest_mismatches.get() > 0 && !is_withheld).then(|| {
             let is_disputed = replica.digest_comparison().borrow().as_ref().is_some_and(|it| it.is_disputed);

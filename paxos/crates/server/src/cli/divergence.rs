@@ -15,6 +15,8 @@ use crate::{
 /// Each request reads or copies a whole state, so `--timeout` can only lengthen this.
 const TIMEOUT: Duration = Duration::from_hours(6);
 
+const SEVERAL_EXECUTABLES: &str = "the nodes run different executables, and a new field counts as a difference: finish any upgrade first";
+
 /// A client of each node that answers and has a replica of one group, those that are in sync first.
 struct Replicas(Vec<(NodeId, Client)>);
 
@@ -65,8 +67,15 @@ impl Replicas {
     async fn adopt(&self, donor: NodeId) -> Result<Vec<NodeId>> {
         let mut replaced = Vec::new();
         let mut retries = 0..30;
+        let mut first_repairs = None;
         loop {
             let found = self.compare().await?;
+            let repairs = found.repairs.iter().find(|(node, _)| *node == donor).copied();
+            if repairs.is_some_and(|repairs| *first_repairs.get_or_insert(repairs) != repairs) {
+                return Err(Failure::error(format!(
+                    "the majority has outvoted node {donor} and replaced its state, which 'backup save --replaced' recovers"
+                )));
+            }
             // Once the donor has a majority, the others repair themselves, and cannot be compared meanwhile.
             if found.missing.iter().any(|(node, _)| self.at(*node).is_ok())
                 && !replaced.is_empty()
@@ -84,7 +93,8 @@ impl Replicas {
             }
             let mut others = found.sets.iter().filter(|set| !set.contains(&donor)).flatten();
             let Some(&next) = others.find(|node| !replaced.contains(*node)) else {
-                return Err(Failure::error("the replicas already differ again; fix the cause first"));
+                let advice = if found.has_several_executables { SEVERAL_EXECUTABLES } else { "fix the cause first" };
+                return Err(Failure::error(format!("the replicas already differ again; {advice}")));
             };
             // A leader can be replaced too, but that takes an election.
             let _ = self.at(donor)?.call::<Vec<Outcome>>(Action::Transfer { to: donor }).await;
@@ -103,8 +113,9 @@ fn check_complete(found: &Differences) -> Result<()> {
         .map_or(Ok(()), |(node, why)| Err(Failure::error(format!("node {node} was not compared: {why}"))))
 }
 
-fn in_group(group: u32) -> impl Fn(Failure) -> Failure {
-    move |failure| Failure::new(failure.exit, format!("group {group}: {failure}"))
+fn report(failures: &[(u32, Failure)]) -> Result {
+    let lines: Vec<_> = failures.iter().map(|(group, failure)| format!("group {group}: {failure}")).collect();
+    failures.first().map_or(Ok(Exit::Ok), |(_, first)| Err(Failure::new(first.exit, lines.join("\n"))))
 }
 
 fn names(nodes: &[NodeId]) -> String {
@@ -113,7 +124,7 @@ fn names(nodes: &[NodeId]) -> String {
 }
 
 pub(super) async fn diff(client: &Client, output: OutputFormat) -> Result {
-    let mut exit = Ok(());
+    let mut failures = Vec::new();
     let mut list = Vec::new();
     for (group, replicas) in Replicas::find(client).await? {
         let checked = replicas.compare().await.and_then(|found| {
@@ -127,15 +138,15 @@ pub(super) async fn diff(client: &Client, output: OutputFormat) -> Result {
                 check_complete(&found)
             }
         });
-        exit = exit.and(checked.map_err(in_group(group)));
+        failures.extend(checked.err().map(|failure| (group, failure)));
     }
     if output == OutputFormat::Json {
         print_json(&list);
     }
-    exit.map(|()| Exit::Ok)
+    report(&failures)
 }
 
-fn show(group: u32, Differences { slot, sets, places, missing, .. }: &Differences) {
+fn show(group: u32, Differences { slot, sets, places, missing, has_several_executables, .. }: &Differences) {
     let sets: Vec<_> = sets.iter().map(|set| names(set)).collect();
     let states = if sets.len() == 1 { "state" } else { "states" };
     print_line!("group {group} has {} {states} at slot {slot}: {}", sets.len(), sets.join("; "));
@@ -148,6 +159,9 @@ fn show(group: u32, Differences { slot, sets, places, missing, .. }: &Difference
     if !places.is_empty() {
         print_line!("  these places are a sample; more may differ");
     }
+    if *has_several_executables && sets.len() > 1 {
+ print_line!("  {SEVERAL_EXECUTABLES}");
+}
     for (node, why) in missing {
         print_line!("  node {node} was not compared: {why}");
     }
@@ -158,7 +172,7 @@ pub(super) async fn adopt(client: &Client, donor: NodeId, output: OutputFormat) 
     if groups.values().all(|replicas| replicas.at(donor).is_err()) {
         return Err(Failure::error(format!("node {donor} does not answer, or has no such replica")));
     }
-    let mut exit = Ok(());
+    let mut failures = Vec::new();
     let mut list = Vec::new();
     for (group, replicas) in groups {
         let adopted = replicas.adopt(donor).await.map(|replaced| match output {
@@ -168,10 +182,10 @@ pub(super) async fn adopt(client: &Client, donor: NodeId, output: OutputFormat) 
             }
             OutputFormat::Table => print_line!("group {group}: all replicas have the state of node {donor}"),
         });
-        exit = exit.and(adopted.map_err(in_group(group)));
+        failures.extend(adopted.err().map(|failure| (group, failure)));
     }
     if output == OutputFormat::Json {
         print_json(&list);
     }
-    exit.map(|()| Exit::Ok)
+    report(&failures)
 }

@@ -5,7 +5,7 @@ use std::{
     cmp::Ordering,
     collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque},
     hash::{BuildHasher, RandomState},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{Arc, atomic::{AtomicU64, Ordering::Relaxed}},
     thread,
     time::{Duration, UNIX_EPOCH},
 };
@@ -129,6 +129,42 @@ fn each_mistake_fails_a_plain_test_with_its_command_and_its_place() {
 fn a_query_that_changes_the_state_fails_the_test() {
     let message = failure(async |cluster| cluster.handle().query(&1).await.unwrap()).unwrap();
     assert!(message.contains("state.reads") && message.contains("after a query"), "{message}");
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(from = "u64")]
+struct SharedCount(Arc<AtomicU64>);
+
+impl From<u64> for SharedCount {
+    fn from(count: u64) -> Self {
+        Self(Arc::new(count.into()))
+    }
+}
+
+impl Serialize for SharedCount {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.0.load(Relaxed).serialize(to)
+    }
+}
+
+impl TypedStateMachine for SharedCount {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): ()) {
+        self.0.fetch_add(1, Relaxed);
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "changes an earlier clone")]
+async fn a_state_that_shares_data_with_its_clones_fails_the_test() {
+    let cluster = Cluster::start_with(|_| Ok(service::Machine::new(SharedCount::default()))).await;
+    cluster.handle().call(&()).await.unwrap();
 }
 
 #[test]

@@ -57,6 +57,18 @@ async fn a_service_that_opts_out_keeps_serving_and_shows_its_one_difference() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_comparison_reports_the_difference_whose_repair_it_causes() {
+    let cluster = Cluster::start(stock::<true>(2_000)).await;
+    cluster.stop_comparing();
+    cluster.replica(3).handle().query(&5).await.unwrap();
+    let found = cluster.replica(1).group().differences().await.unwrap();
+    assert_eq!(found.sets, [vec![NodeId(1), NodeId(2)], vec![NodeId(3)]]);
+    sleep(Duration::from_secs(20)).await;
+    let later = cluster.replica(1).group().differences().await.unwrap();
+    assert_eq!([found.repairs[2], later.repairs[2]], [(NodeId(3), 0), (NodeId(3), 1)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn adopting_the_state_of_a_node_that_is_down_fails_and_changes_nothing() {
     let mut cluster = with_odd_third_node::<false>(10).await;
     cluster.kill(1).await;
