@@ -15,7 +15,7 @@ use paxos::{
 
 use super::{
     encoding::KEY_BYTES,
-    files::Files,
+    files::{Files, Lock},
     head::Head,
     manifest::{Counters, Manifest, TableFile, is_intact},
     tables::Tables,
@@ -55,7 +55,7 @@ pub(crate) struct LevelDbEngine {
     /// Set between `load` and `start`.
     loading: Option<Loading>,
     /// Last, so that it outlasts the head.
-    lock: Option<fs::File>,
+    lock: Option<Lock>,
 }
 
 /// What `load` has found.

@@ -62,19 +62,12 @@ impl Files {
     }
 
     /// Takes LevelDB's own lock, because a tool that opens the database deletes its log.
-    pub(super) fn lock(&self) -> Result<File, StorageError> {
+    pub(super) fn lock(&self) -> Result<Lock, StorageError> {
         let path = self.path.join("LOCK");
         let file = self.run("opening", &path, || {
             directory::private().write(true).create(true).truncate(false).open(&path)
         })?;
-        #[cfg(unix)]
-        let is_locked =
-            rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok();
-        #[cfg(not(unix))]
-        let is_locked = file.try_lock().is_ok();
-        is_locked
-            .then_some(file)
-            .ok_or_else(|| StorageError::Locked { directory: self.path.display().to_string() })
+        Lock::acquire(file).ok_or_else(|| StorageError::Locked { directory: self.path.display().to_string() })
     }
 
     pub(super) fn list(&self) -> Result<Vec<String>, StorageError> {
@@ -124,6 +117,31 @@ impl Files {
     pub(super) fn delete(&self, name: &str) -> Result<(), StorageError> {
         let path = self.path.join(name);
         self.run("deleting", &path, || fs::remove_file(&path))
+    }
+}
+
+/// LevelDB locks with `fcntl`, and rusty-leveldb with `flock`. On Linux, neither excludes the other.
+#[derive(Debug)]
+pub(super) struct Lock(File);
+
+impl Lock {
+    fn acquire(file: File) -> Option<Self> {
+        file.try_lock().ok()?;
+        #[cfg(unix)]
+        {
+            // On BSD, macOS and NFS, the two kinds conflict even within a process, and one suffices.
+            file.unlock().ok()?;
+            rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).ok()?;
+            let _ = file.try_lock();
+        }
+        Some(Self(file))
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing the file is not enough while a forked child shares it.
+        let _ = self.0.unlock();
     }
 }
 
@@ -183,5 +201,22 @@ impl RandomAccess for Reader {
     fn read_at(&self, offset: usize, buffer: &mut [u8]) -> rusty_leveldb::Result<usize> {
         let range = offset as u64..offset.saturating_add(buffer.len()) as u64;
         Ok(self.read(range).map_err(io::Error::other)?.as_slice().read(buffer)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_and_rusty_leveldb_exclude_each_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into(), u64::MAX);
+        let open_tool = || rusty_leveldb::DB::open(directory.path(), rusty_leveldb::Options::default());
+        let lock = files.lock().unwrap();
+        assert_eq!(open_tool().err().unwrap().code, rusty_leveldb::StatusCode::LockError);
+        drop(lock);
+        let _tool = open_tool().unwrap();
+        assert!(matches!(files.lock(), Err(StorageError::Locked { .. })));
     }
 }
