@@ -5,6 +5,7 @@
 //! SQLite resets the WAL. If another program has reset it, all checksums are computed again.
 
 mod frames;
+mod pending;
 mod positioned;
 mod rejected;
 mod table;
@@ -14,11 +15,15 @@ use std::{
     fs, io,
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 pub(super) use self::{frames::Frames, table::Commit};
 use self::{
+    pending::Pending,
     rejected::Rejected,
     table::{Checkpoint, Header, Page, Table},
 };
@@ -31,8 +36,12 @@ pub(super) struct Checksums {
     page_bytes: usize,
     /// Written only while `state` is locked.
     table: Table,
+    /// Written only under SQLite's checkpoint lock.
+    pending: Pending,
     state: Mutex<State>,
     damage: OnceLock<String>,
+    /// The kernel may have dropped the data, and a later sync would succeed nevertheless.
+    has_sync_failed: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -41,11 +50,19 @@ struct State {
     frames: Frames,
     last: Commit,
     rejected: Rejected,
+    /// Whether the checksums must still be discarded.
+    is_outdated: bool,
     /// A read may outlast the machine, and the files may belong to another one by then.
     is_closed: bool,
 }
 
 impl Checksums {
+    /// Whether a checkpoint was writing pages when the database was last in use.
+    pub(super) fn was_writing(database: &Path) -> bool {
+        let header = Table::open(&files::checksums(database)).ok().and_then(|table| table.header());
+        header.is_some_and(|header| header.checkpoint == Checkpoint::Writing)
+    }
+
     /// `found` is the last commit that SQLite has recovered. `read` reads the page at an offset of the database.
     pub(super) fn open(
         database: &Path,
@@ -56,22 +73,28 @@ impl Checksums {
         let path = files::checksums(database);
         let table = Table::open(&path)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+        let pending = Pending::open(&files::pending_pages(database))?;
+        let mut content = vec![0; frames.page_bytes];
+        let mut read = |number: u32| {
+            let offset = u64::from(number - 1) * frames.page_bytes as u64;
+            read(offset, &mut content).then(|| Page::new(number, &content))
+        };
         let stored = table.header();
         let (mut header, has_commits) = (stored.unwrap_or_default(), frames.count() > 0);
         let lacks_commits = match header.checkpoint {
             Checkpoint::None if !has_commits => false,
-            Checkpoint::Writing if !has_commits => true,
-            _ => found.applied < header.copied.applied,
+            _ if found.applied < header.copied.applied => true,
+            Checkpoint::Writing if !has_commits => {
+                pending.is_unfinished(header.salt, &table, frames.page_bytes, &mut read)
+            }
+            _ => false,
         };
         if lacks_commits {
             let why = format!("its -wal file is missing, damaged or outdated; {}", remedy(database));
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        let mut content = vec![0; frames.page_bytes];
-        let mut changed_pages = (1..=table.pages()? as u32).filter(|&number| {
-            !read(u64::from(number - 1) * frames.page_bytes as u64, &mut content)
-                || table.get(number) != Some(Page::new(number, &content))
-        });
+        let mut changed_pages = (1..=table.pages()? as u32)
+            .filter(|&number| read(number).is_none_or(|page| table.get(number) != Some(page)));
         // Another copy of the database has another state and other rows. A flipped bit or a lost write changes one page.
         let is_replaced = !has_commits
             && found.applied != header.copied.applied
@@ -90,8 +113,10 @@ impl Checksums {
             database: database.into(),
             page_bytes: frames.page_bytes,
             table,
-            state: Mutex::new(State { header, frames, last: found, rejected, is_closed: false }),
+            pending,
+            state: Mutex::new(State { header, frames, last: found, rejected, is_outdated, is_closed: false }),
             damage: OnceLock::new(),
+            has_sync_failed: AtomicBool::new(false),
         };
         if is_outdated {
             this.discard(&mut this.lock())?;
@@ -121,6 +146,28 @@ impl Checksums {
     /// The first mismatch.
     pub(super) fn damage(&self) -> Option<String> {
         self.damage.get().cloned()
+    }
+
+    pub(super) fn has_sync_failed(&self) -> bool {
+        self.has_sync_failed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_failed_sync(&self) {
+        self.has_sync_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes all commits durable.
+    pub(super) fn sync_wal(&self) -> io::Result<()> {
+        let wal = Arc::clone(&self.lock().frames.file);
+        self.sync(|| wal.sync_data())
+    }
+
+    /// Always fails after a failed sync, which prevents checkpoints and resets: the WAL may have the only good copy.
+    fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if self.has_sync_failed() {
+            return Err(io::Error::other("an earlier sync has failed; check the disk, and restart"));
+        }
+        sync().inspect_err(|_| self.note_failed_sync())
     }
 
     /// Whether a page that was read from the database is intact. SQLite does not overwrite a page that a transaction
@@ -207,23 +254,45 @@ impl Checksums {
         state.frames.catch_up()
     }
 
+    /// Call it when the `-shm` file cannot grow beyond `regions`. SQLite then fails a commit that it has already written
+    /// to the WAL, where it would pass for a successful one. The caller holds SQLite's write lock.
+    pub(super) fn drop_unindexed(&self, regions: usize) -> io::Result<()> {
+        let frames = &mut self.lock().frames;
+        frames.file.set_len(frames.end_of_index(regions))?;
+        frames.start_over()
+    }
+
     /// Records the last commit, so that a start can refuse a WAL that ends before it.
     pub(super) fn before_checkpoint(&self) -> io::Result<()> {
-        let (wal, last) = {
-            let state = self.lock();
-            (Arc::clone(&state.frames.file), state.last)
-        };
-        wal.sync_data()?;
+        let last = self.lock().last;
+        self.sync_wal()?;
         let mut state = self.lock();
         state.header.copied = state.header.copied.max(last);
         state.header.checkpoint = state.header.checkpoint.max(Checkpoint::Started);
         self.table.set_header(state.header)
     }
 
-    /// Records whether a checkpoint is writing pages.
-    pub(super) fn set_writing(&self, is_writing: bool) -> io::Result<()> {
+    /// Records that a checkpoint is about to write pages, and which.
+    pub(super) fn start_writing(&self) -> io::Result<()> {
+        self.set_checkpoint(Checkpoint::Writing)?;
         let mut state = self.lock();
-        state.header.checkpoint = if is_writing { Checkpoint::Writing } else { Checkpoint::Started };
+        self.follow(&mut state)?;
+        let salt = state.frames.salt;
+        let mut pages = state.frames.pages().to_vec();
+        pages.retain(|page| page.number <= state.frames.database_pages);
+        drop(state);
+        // A start must not expect a commit that a power failure has undone.
+        self.sync_wal()?;
+        self.pending.set(salt, &pages)
+    }
+
+    pub(super) fn finish_writing(&self) -> io::Result<()> {
+        self.set_checkpoint(Checkpoint::Started)
+    }
+
+    fn set_checkpoint(&self, checkpoint: Checkpoint) -> io::Result<()> {
+        let mut state = self.lock();
+        state.header.checkpoint = checkpoint;
         self.table.set_header(state.header)
     }
 
@@ -267,7 +336,8 @@ impl Checksums {
         }
         let known = (state.header.salt, state.frames.emptied);
         state.frames.catch_up()?;
-        if (state.frames.salt, state.frames.emptied) == known { Ok(()) } else { self.discard(state) }
+        state.is_outdated |= (state.frames.salt, state.frames.emptied) != known;
+        if state.is_outdated { self.discard(state) } else { Ok(()) }
     }
 
     fn store_frames(&self, state: &mut State) -> io::Result<()> {
@@ -277,7 +347,7 @@ impl Checksums {
         }
         self.table.set(state.frames.pages())?;
         self.table.truncate(state.frames.database_pages)?;
-        self.table.sync()
+        self.sync(|| self.table.sync())
     }
 
     fn discard(&self, state: &mut State) -> io::Result<()> {
@@ -285,14 +355,16 @@ impl Checksums {
             let path = self.database.display();
             tracing::warn!(%path, "the SQLite files were changed from outside: computing their checksums again");
             self.table.truncate(0)?;
-            self.table.sync()?;
+            self.sync(|| self.table.sync())?;
         }
         state.header.salt = state.frames.salt;
-        self.store_header(state.header)
+        self.store_header(state.header)?;
+        state.is_outdated = false;
+        Ok(())
     }
 
     fn store_header(&self, header: Header) -> io::Result<()> {
-        self.table.set_header(header).and_then(|()| self.table.sync())
+        self.table.set_header(header).and_then(|()| self.sync(|| self.table.sync()))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -312,20 +384,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_without_its_wal_is_refused_if_a_checkpoint_was_interrupted() {
-        let (directory, wal) = (tempfile::tempdir().unwrap(), Arc::new(tempfile::tempfile().unwrap()));
-        let open = || {
-            Checksums::open(
-                &directory.path().join("db"),
-                Frames::read(Arc::clone(&wal), 512)?,
-                Commit::default(),
-                |_, _| false,
-            )
-        };
-        let checksums = open().unwrap();
-        checksums.set_writing(true).unwrap();
-        assert!(open().unwrap_err().to_string().contains("its -wal file is missing"));
-        checksums.set_writing(false).unwrap();
-        open().unwrap();
+    fn no_checkpoint_starts_after_a_failed_sync() {
+        let directory = tempfile::tempdir().unwrap();
+        let frames = Frames::read(Arc::new(tempfile::tempfile().unwrap()), 512).unwrap();
+        let checksums =
+            Checksums::open(&directory.path().join("db"), frames, Commit::default(), |_, _| false).unwrap();
+        checksums.before_checkpoint().unwrap();
+        assert!(!checksums.has_sync_failed());
+        checksums.sync(|| Err(io::Error::other("injected"))).unwrap_err();
+        assert!(checksums.before_checkpoint().unwrap_err().to_string().contains("an earlier sync"));
+        assert!(checksums.has_sync_failed());
     }
 }

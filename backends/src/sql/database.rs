@@ -190,11 +190,16 @@ impl<S: SqlService> Database<S> {
     ///
     /// Prefer this to connections of your own: those keep reading the old file after a snapshot has replaced
     /// it.
+    ///
+    /// # Errors
+    ///
+    /// [`PoolTimedOut`](sqlx::Error::PoolTimedOut) if this node is overloaded. 32 calls run at once, or
+    /// [`Options::readers`] if that is more. Up to 4,096 others wait, each for at most [`Options::query_timeout`].
     pub async fn read<T: Send + 'static>(
         &self,
         read: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T> + Send + 'static,
     ) -> sqlx::Result<T> {
-        self.blocking(|readers| readers.view()?.run(read)).await
+        self.readers.read(read).await
     }
 
     /// Copies the state that this node has applied to a new file at `path`, and returns the last applied slot
@@ -204,7 +209,8 @@ impl<S: SqlService> Database<S> {
     /// `path` only once it is complete, verified and durable.
     pub async fn backup(&self, path: impl AsRef<Path>) -> io::Result<Slot> {
         let target = path.as_ref().to_owned();
-        let backup = self.blocking(move |readers| snapshot::back_up(readers.view()?.for_copy(), &target));
+        let backup =
+            self.readers.run_job(move |readers| snapshot::back_up(readers.view()?.for_copy(), &target));
         backup.await.map_err(|error| with_path(path.as_ref(), error))
     }
 
@@ -214,7 +220,7 @@ impl<S: SqlService> Database<S> {
     ///
     /// [`InvalidData`](io::ErrorKind::InvalidData) if the file is damaged.
     pub async fn verify(&self) -> io::Result<()> {
-        let verified = self.blocking(|readers| scans::verify(readers, &AtomicBool::new(false))).await;
+        let verified = self.readers.run_job(|readers| scans::verify(readers, &AtomicBool::new(false))).await;
         verified.map_err(|error| with_path(&self.readers.path, error))
     }
 
@@ -261,16 +267,8 @@ impl<S: SqlService> Database<S> {
     /// This node applies no commands meanwhile, so vacuum one node at a time, preferably while it is not the
     /// leader. It needs space for two more copies of the database.
     pub async fn vacuum(&self) -> io::Result<()> {
-        let vacuumed = self.blocking(|readers| vacuum::vacuum(readers)).await;
+        let vacuumed = self.readers.run_job(|readers| vacuum::vacuum(readers)).await;
         vacuumed.map_err(|error| with_path(&self.readers.path, error))
-    }
-
-    async fn blocking<T: Send + 'static>(
-        &self,
-        action: impl FnOnce(&Arc<Readers>) -> sqlx::Result<T> + Send + 'static,
-    ) -> sqlx::Result<T> {
-        let readers = Arc::clone(&self.readers);
-        tokio::task::spawn_blocking(move || action(&readers)).await.map_err(io::Error::from)?
     }
 }
 

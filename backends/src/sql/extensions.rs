@@ -1,13 +1,12 @@
 //! The SQL functions and collations of a service.
 
-use std::{cmp::Ordering, fmt, sync::Arc};
+use std::{cmp::Ordering, fmt, path::Path, sync::Arc};
 
-use sqlx::{ConnectOptions, SqliteConnection, sqlite::SqliteConnectOptions};
+use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
     Value,
     ffi::{self, Collation, ServiceFunction},
-    files::flushing,
 };
 
 /// The functions and collations that [`SqlService::extend`](super::SqlService::extend) adds to every connection.
@@ -44,8 +43,18 @@ impl Extensions {
         self
     }
 
-    pub(super) async fn connect(&self, options: SqliteConnectOptions) -> sqlx::Result<SqliteConnection> {
-        let mut connection = flushing(options).disable_statement_logging().connect().await?;
+    /// Like [`ffi::connect`], with these extensions.
+    pub(super) async fn connect(
+        &self,
+        options: SqliteConnectOptions,
+        database: &Path,
+    ) -> sqlx::Result<SqliteConnection> {
+        let mut connection = ffi::connect(options, database).await?;
+        self.define(&mut connection).await?;
+        Ok(connection)
+    }
+
+    pub(super) async fn define(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
         let mut locked = connection.lock_handle().await?;
         for (name, arguments, function) in &self.functions {
             ffi::define_function(&mut locked, name, *arguments, Arc::clone(function))?;
@@ -53,8 +62,7 @@ impl Extensions {
         for (name, compare) in &self.collations {
             ffi::define_collation(&mut locked, name, Arc::clone(compare))?;
         }
-        drop(locked);
-        Ok(connection)
+        Ok(())
     }
 }
 

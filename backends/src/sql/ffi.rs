@@ -3,15 +3,17 @@
 #![allow(unsafe_code)]
 
 mod extensions;
-mod verification;
+mod file;
+mod pages;
+mod vfs;
 
 use std::{
-    cell::RefCell,
     ffi::{CStr, CString, c_char, c_int, c_void},
     io,
+    path::Path,
     ptr::{self, NonNull},
     slice,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicPtr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use libsqlite3_sys as sys;
@@ -19,7 +21,8 @@ use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 pub(super) use self::{
     extensions::{Collation, ServiceFunction, define_collation, define_function},
-    verification::{read_page, read_uncovered, verify_reads},
+    pages::{read_page, read_uncovered, sync_database, verify_reads},
+    vfs::connect,
 };
 use super::{
     digest::{self, Value},
@@ -28,9 +31,6 @@ use super::{
     watch::Timer,
 };
 
-const VFS_NAME: &CStr = c"paxos";
-/// The Unix epoch, in milliseconds of the Julian calendar.
-const UNIX_EPOCH_JULIAN_MS: i64 = 210_866_760_000_000;
 /// How many SQLite instructions a statement runs between two checks for interruption: about a millisecond.
 pub(super) const PROGRESS_INSTRUCTIONS: i32 = 50_000;
 
@@ -57,12 +57,15 @@ impl Hooks {
     pub(super) fn check_timer(&mut self) -> io::Result<()> {
         self.timer.as_mut().map_or(Ok(()), Timer::check)
     }
-}
 
-thread_local! {
-    /// The hooks of the connection whose statements this thread runs. The VFS finds them here, because SQLite does
-    /// not pass it a connection.
-    static THREAD_HOOKS: RefCell<Option<Arc<Mutex<Hooks>>>> = const { RefCell::new(None) };
+    fn read_clock(&mut self) -> Option<i64> {
+        if self.now_ms.is_none() {
+            self.violation.get_or_insert(
+                "the current time differs between replicas; put it in the command and call `Transaction::set_time`",
+            );
+        }
+        self.now_ms
+    }
 }
 
 /// A connection with the authorizer, the digest function and the replicated clock installed.
@@ -96,23 +99,26 @@ impl Drop for Prepared {
 unsafe impl Send for HookedConnection {}
 
 impl HookedConnection {
+    /// `database` is as for [`connect`]. The hooks override the functions that `extend` defines.
     pub(super) async fn open(
         options: SqliteConnectOptions,
-        connect: impl AsyncFnOnce(SqliteConnectOptions) -> sqlx::Result<SqliteConnection>,
+        database: &Path,
+        extend: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<()>,
     ) -> sqlx::Result<Self> {
-        register_vfs()?;
-        let mut connection = connect(options.serialized(true).vfs(VFS_NAME.to_string_lossy())).await?;
+        let hooks = Arc::default();
+        let owner = file::Owner { database: database.into(), hooks: Some(Arc::clone(&hooks)) };
+        let mut connection = vfs::connect_as(options.serialized(true), owner).await?;
+        extend(&mut connection).await?;
         let handle = connection.lock_handle().await?.as_raw_handle();
-        let mut this = Self {
+        let this = Self {
             prepared: Vec::new(),
             #[cfg(feature = "rusqlite")]
             // SAFETY: `handle` is open, and is closed only after this field has been dropped.
             rusqlite: unsafe { borrow(handle) }.map_err(io::Error::other)?,
             connection,
             handle,
-            hooks: Arc::default(),
+            hooks,
         };
-        this.define("paxos_attach_thread", attach_thread)?;
         this.define(digest::FUNCTION, update_digest)?;
         for name in policy::FORBIDDEN_FUNCTIONS {
             this.define(name, forbidden)?;
@@ -130,7 +136,6 @@ impl HookedConnection {
             );
             check(sys::sqlite3_set_authorizer(handle.as_ptr(), Some(authorize), hooks))?;
         }
-        sqlx::raw_sql("SELECT paxos_attach_thread()").execute(&mut this.connection).await?;
         Ok(this)
     }
 
@@ -180,37 +185,29 @@ impl HookedConnection {
         Arc::clone(&self.hooks)
     }
 
-    /// Its statements must run inside [`on_this_thread`](Self::on_this_thread).
     #[cfg(feature = "rusqlite")]
     pub(super) const fn rusqlite(&self) -> &rusqlite::Connection {
         &self.rusqlite
     }
 
-    /// Gives the statements in `run` the replicated clock, and records their failed writes.
     #[cfg(feature = "rusqlite")]
+    #[allow(clippy::unused_self, reason = "the VFS finds the hooks on any thread")]
     pub(super) fn on_this_thread<T>(&self, run: impl FnOnce() -> T) -> T {
-        struct Detach;
-
-        impl Drop for Detach {
-            fn drop(&mut self) {
-                THREAD_HOOKS.set(None);
-            }
-        }
-
-        THREAD_HOOKS.set(Some(self.shared_hooks()));
-        let _detach = Detach;
         run()
     }
 
     /// Runs `sql` on the calling thread, which saves the two thread switches of a sqlx call.
     pub(super) fn execute(&mut self, sql: &str) -> io::Result<()> {
         let (db, sql) = (self.handle.as_ptr(), CString::new(sql)?);
+        let had_write_failed = self.hooks().has_write_failed;
         // SAFETY: `db` is open, and SQLite allocates `message`, which is copied before it is freed.
         unsafe {
             let mut message = ptr::null_mut();
             let code = sys::sqlite3_exec(db, sql.as_ptr(), None, ptr::null_mut(), &raw mut message);
             let error = text(message).map(|message| io::Error::other(format!("{message} (code {code})")));
             sys::sqlite3_free(message.cast());
+            // The caller gets the error, so a failed `COMMIT` must not also fail the next command.
+            self.hooks().has_write_failed = had_write_failed;
             error.map_or_else(|| check(code), Err)
         }
     }
@@ -365,123 +362,7 @@ pub(super) async fn copy_pages(
     }
 }
 
-/// Syncs the database file through SQLite's descriptor. Closing a descriptor of our own would release the
-/// locks that SQLite holds on the file.
-pub(super) async fn sync_database(connection: &mut SqliteConnection) -> sqlx::Result<()> {
-    let mut locked = connection.lock_handle().await?;
-    let file = verification::file_of(&mut locked, sys::SQLITE_FCNTL_FILE_POINTER)?;
-    // SAFETY: `file` is open, and its connection is locked.
-    unsafe {
-        let sync = (*(*file).pMethods).xSync;
-        Ok(check(sync.map_or(sys::SQLITE_MISUSE, |sync| sync(file, sys::SQLITE_SYNC_FULL)))?)
-    }
-}
-
-/// A copy of a VFS or of a file's methods in which some functions are replaced. SQLite is given a pointer to
-/// `copy`, which is also a pointer to the whole.
-#[repr(C)]
-struct Patched<T> {
-    copy: T,
-    original: *const T,
-}
-
-/// Registers a copy of the default VFS that has the replicated clock and records failed writes.
-fn register_vfs() -> io::Result<()> {
-    static RESULT: OnceLock<c_int> = OnceLock::new();
-    // SAFETY: a registered VFS is a valid struct, and the copy is leaked, so it outlives every connection.
-    check(*RESULT.get_or_init(|| unsafe {
-        let original = sys::sqlite3_vfs_find(ptr::null());
-        let Some(default) = original.as_ref() else { return sys::SQLITE_ERROR };
-        let copy = sys::sqlite3_vfs {
-            zName: VFS_NAME.as_ptr(),
-            xOpen: Some(open_file),
-            xCurrentTimeInt64: Some(current_time),
-            ..*default
-        };
-        sys::sqlite3_vfs_register(Box::into_raw(Box::new(Patched { copy, original })).cast(), 0)
-    }))
-}
-
-unsafe extern "C" fn open_file(
-    vfs: *mut sys::sqlite3_vfs,
-    name: *const c_char,
-    file: *mut sys::sqlite3_file,
-    flags: c_int,
-    out_flags: *mut c_int,
-) -> c_int {
-    /// One entry for each table of methods that the default VFS has returned. It has only a few.
-    static METHODS: Mutex<Vec<AtomicPtr<Patched<sys::sqlite3_io_methods>>>> = Mutex::new(Vec::new());
-    // SAFETY: `vfs` is the pointer from `register_vfs`, and the other arguments are passed on unchanged. The
-    // default VFS has static tables of methods, and their copies are leaked.
-    unsafe {
-        let default = (*vfs.cast::<Patched<sys::sqlite3_vfs>>()).original.cast_mut();
-        let code =
-            (*default).xOpen.map_or(sys::SQLITE_MISUSE, |open| open(default, name, file, flags, out_flags));
-        let original = (*file).pMethods;
-        if code == sys::SQLITE_OK && !original.is_null() {
-            let mut methods = lock(&METHODS);
-            let known = methods.iter_mut().map(|it| *it.get_mut()).find(|it| (**it).original == original);
-            let patched = known.unwrap_or_else(|| {
-                let copy = sys::sqlite3_io_methods { xWrite: Some(write_file), ..*original };
-                let patched = Box::into_raw(Box::new(Patched { copy, original }));
-                methods.push(patched.into());
-                patched
-            });
-            (*file).pMethods = patched.cast();
-        }
-        code
-    }
-}
-
-unsafe extern "C" fn write_file(
-    file: *mut sys::sqlite3_file,
-    bytes: *const c_void,
-    length: c_int,
-    offset: i64,
-) -> c_int {
-    // SAFETY: only `open_file` installs this function, as part of a `Patched`.
-    let code = unsafe {
-        let original = (*(*file).pMethods.cast::<Patched<sys::sqlite3_io_methods>>()).original;
-        (*original).xWrite.map_or(sys::SQLITE_MISUSE, |write| write(file, bytes, length, offset))
-    };
-    if code != sys::SQLITE_OK {
-        _ = THREAD_HOOKS
-            .try_with(|cell| cell.borrow().as_ref().map(|hooks| lock(hooks).has_write_failed = true));
-    }
-    code
-}
-
 type Function = unsafe extern "C" fn(*mut sys::sqlite3_context, c_int, *mut *mut sys::sqlite3_value);
-
-unsafe extern "C" fn attach_thread(
-    context: *mut sys::sqlite3_context,
-    _: c_int,
-    _: *mut *mut sys::sqlite3_value,
-) {
-    // SAFETY: the user data is the live `Arc` from `define`; the count is raised for the new owner.
-    let hooks = unsafe {
-        let hooks = sys::sqlite3_user_data(context).cast::<Mutex<Hooks>>();
-        Arc::increment_strong_count(hooks);
-        Arc::from_raw(hooks)
-    };
-    THREAD_HOOKS.set(Some(hooks));
-}
-
-unsafe extern "C" fn current_time(_: *mut sys::sqlite3_vfs, julian_ms: *mut i64) -> c_int {
-    let now_ms = THREAD_HOOKS.with_borrow(|hooks| {
-        let mut hooks = lock(hooks.as_ref()?);
-        if hooks.now_ms.is_none() {
-            hooks.violation.get_or_insert(
-                "the current time differs between replicas; put it in the command and call `Transaction::set_time`",
-            );
-        }
-        hooks.now_ms
-    });
-    let Some(now_ms) = now_ms else { return sys::SQLITE_ERROR };
-    // SAFETY: SQLite passes a valid pointer.
-    unsafe { julian_ms.write(now_ms.saturating_add(UNIX_EPOCH_JULIAN_MS)) };
-    sys::SQLITE_OK
-}
 
 unsafe extern "C" fn forbidden(
     context: *mut sys::sqlite3_context,

@@ -46,7 +46,11 @@ fn remove_temporaries(database: &Path) -> io::Result<()> {
     }
     fs::read_dir(folder)?.try_for_each(|entry| {
         let path = entry?.path();
-        if path == kept || path == rejected_pages(database) || path.is_dir() {
+        if path == kept
+            || path == rejected_pages(database)
+            || path == pending_pages(database)
+            || path.is_dir()
+        {
             Ok(())
         } else {
             fs::remove_file(path)
@@ -61,6 +65,20 @@ pub(super) fn checksums(database: &Path) -> PathBuf {
 
 pub(super) fn rejected_pages(database: &Path) -> PathBuf {
     with_suffix(database, "-tmp").join("rejected")
+}
+
+pub(super) fn pending_pages(database: &Path) -> PathBuf {
+    with_suffix(database, "-tmp").join("pending")
+}
+
+/// An unused name in the directory that [`lock`] clears.
+pub(super) fn temporary_path(database: &Path) -> io::Result<PathBuf> {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let directory = with_suffix(database, "-tmp");
+    if !directory.is_dir() {
+        directory::create(&directory)?;
+    }
+    Ok(directory.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))
 }
 
 /// Keeps a closed database that is about to be replaced, in place of the previous one.
@@ -109,12 +127,9 @@ pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 pub(super) struct Temporary(PathBuf);
 
 impl Temporary {
-    /// Creates an empty temporary file next to `database`, in the directory that [`lock`] clears.
+    /// Creates an empty temporary file next to `database`.
     pub(super) fn next_to(database: &Path) -> io::Result<Self> {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let directory = with_suffix(database, "-tmp");
-        directory::create(&directory)?;
-        Self::at(directory.join(COUNT.fetch_add(1, Ordering::Relaxed).to_string()))
+        Self::at(temporary_path(database)?)
     }
 
     pub(super) fn at(path: PathBuf) -> io::Result<Self> {
@@ -149,9 +164,4 @@ impl Drop for Temporary {
             tracing::warn!(path = %self.0.display(), %error, "cannot remove a temporary database");
         }
     }
-}
-
-/// On macOS, a plain `fsync` leaves the data in the drive's cache.
-pub(super) fn flushing(options: sqlx::sqlite::SqliteConnectOptions) -> sqlx::sqlite::SqliteConnectOptions {
-    options.pragma("fullfsync", "ON")
 }

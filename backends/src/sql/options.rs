@@ -9,6 +9,8 @@ use paxos::{Slot, sessions::Limits};
 #[non_exhaustive]
 pub struct Options {
     /// How many queries run at once, each on a connection of its own. Default 8.
+    ///
+    /// As many calls of [`Database::read`](super::Database::read) run in addition, but at least 32.
     pub readers: usize,
     /// A query that runs longer fails. Default 30 s.
     pub query_timeout: Duration,

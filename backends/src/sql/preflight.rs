@@ -12,7 +12,10 @@ use super::{
 
 /// Returns what will not work once the file is replicated. Fails if the file is damaged.
 pub(super) async fn examine<S: SqlService>(file: SqliteConnectOptions) -> sqlx::Result<Vec<String>> {
-    let mut connection = service::extensions::<S>().connect(file.foreign_keys(S::FOREIGN_KEYS)).await?;
+    let path = file.get_filename().to_owned();
+    // The file's directory may be read-only, and only the schema is sorted.
+    let options = file.foreign_keys(S::FOREIGN_KEYS).pragma("temp_store", "MEMORY");
+    let mut connection = service::extensions::<S>().connect(options, &path).await?;
     let warnings = warnings::<S>(&mut connection).await;
     connection.close().await.and(warnings)
 }

@@ -1,5 +1,7 @@
 //! The pool of read-only connections, and the other state that a machine shares with its `Database` handles.
 
+mod gate;
+
 use std::{
     convert::Infallible,
     io,
@@ -14,6 +16,7 @@ use std::{
 use futures_executor::block_on;
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
+use self::gate::Gate;
 use super::{
     Extensions, Options,
     checksums::Checksums,
@@ -25,6 +28,10 @@ use super::{
 
 /// Stands for "no timeout". A much longer duration would overflow an `Instant`.
 const MAX_TIMEOUT: Duration = Duration::from_hours(24 * 365);
+/// Each read takes one of tokio's 512 blocking threads, and two of the process's files, of which macOS allows 256.
+const CONCURRENT_READS: usize = 32;
+/// Backups, verifications and vacuums are limited by the disk, so more at once would not end sooner.
+const CONCURRENT_JOBS: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Readers {
@@ -37,6 +44,9 @@ pub(super) struct Readers {
     /// Whether the machine has the file open. Every writer of the file holds this lock.
     pub(super) is_open: Mutex<bool>,
     pool: Mutex<Pool>,
+    reads: Gate,
+    /// Separate, so that an overloaded node can still be backed up.
+    jobs: Gate,
     /// Set while the writer needs running queries to end, so that it can reset the WAL.
     pub(super) interrupt: Arc<AtomicBool>,
     /// How many views are being read in full. A snapshot or backup is never interrupted.
@@ -78,6 +88,8 @@ impl Readers {
     pub(super) fn new(path: &Path, options: Options, extensions: Extensions) -> Self {
         Self {
             path: path.to_owned(),
+            reads: Gate::new(options.readers.max(CONCURRENT_READS), options.query_timeout.min(MAX_TIMEOUT)),
+            jobs: Gate::new(CONCURRENT_JOBS, MAX_TIMEOUT),
             options,
             extensions,
             findings: Findings::default(),
@@ -100,7 +112,7 @@ impl Readers {
         &self,
         options: SqliteConnectOptions,
     ) -> sqlx::Result<SqliteConnection> {
-        let mut connection = self.extensions.connect(options.filename(&self.path)).await?;
+        let mut connection = self.extensions.connect(options.filename(&self.path), &self.path).await?;
         let checksums = lock(&self.checksums).clone();
         if let Some(checksums) = checksums {
             ffi::verify_reads(&mut connection, &checksums).await?;
@@ -111,6 +123,12 @@ impl Readers {
     /// Describes the first page that did not match its checksum.
     pub(super) fn mismatch(&self) -> Option<String> {
         lock(&self.checksums).as_ref()?.damage()
+    }
+
+    /// Whether a sync of the current database, WAL or checksums has ever failed.
+    #[allow(dead_code)]
+    pub(super) fn has_sync_failed(&self) -> bool {
+        lock(&self.checksums).as_ref().is_some_and(|checksums| checksums.has_sync_failed())
     }
 
     /// All that is known to be wrong with the file.
@@ -128,6 +146,24 @@ impl Readers {
             );
             *lock(&self.findings.damage) = Some(why.to_string());
         }
+    }
+
+    /// Runs `read` in a view, on a blocking thread. Fails with `PoolTimedOut` if there are too many reads.
+    pub(super) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl AsyncFnOnce(&mut SqliteConnection) -> sqlx::Result<T> + Send + 'static,
+    ) -> sqlx::Result<T> {
+        let readers = Arc::clone(self);
+        self.reads.run(move || readers.view()?.run(read)).await
+    }
+
+    /// Runs `job`, which reads the whole file, on a blocking thread.
+    pub(super) async fn run_job<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Arc<Self>) -> sqlx::Result<T> + Send + 'static,
+    ) -> sqlx::Result<T> {
+        let readers = Arc::clone(self);
+        self.jobs.run(move || job(&readers)).await
     }
 
     /// Starts a read transaction that sees every commit so far. Blocks.

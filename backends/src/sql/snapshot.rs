@@ -117,7 +117,7 @@ fn copy_to(
 
 fn connect(copy: &Temporary, readers: &Readers) -> sqlx::Result<SqliteConnection> {
     let options = SqliteConnectOptions::new().filename(copy.path()).synchronous(SqliteSynchronous::Off);
-    block_on(readers.extensions.connect(options))
+    block_on(readers.extensions.connect(options, &readers.path))
 }
 
 /// Copies the database at `source`, with the commits in its WAL, to a temporary file next to `database`.
@@ -125,8 +125,8 @@ pub(super) fn copy_file(source: &Path, database: &Path) -> sqlx::Result<Temporar
     let copy = Temporary::next_to(database)?;
     let open = |path, read_only| SqliteConnectOptions::new().filename(path).read_only(read_only);
     block_on(async {
-        let mut from = SqliteConnection::connect_with(&open(source, true)).await?;
-        let mut to = SqliteConnection::connect_with(&open(copy.path(), false)).await?;
+        let mut from = ffi::connect(open(source, true), database).await?;
+        let mut to = ffi::connect(open(copy.path(), false), database).await?;
         let copied = ffi::copy_pages(&mut from, &mut to).await;
         from.close().await.and(to.close().await).and(copied)
     })?;

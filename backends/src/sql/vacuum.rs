@@ -12,15 +12,14 @@ pub(super) fn vacuum(readers: &Readers) -> sqlx::Result<()> {
     let copy = Temporary::next_to(&readers.path)?;
     block_on(async {
         let mut database = readers.connect_verified(SqliteConnectOptions::new()).await?;
-        let rebuilt = rebuild(&mut database, &copy).await;
+        let rebuilt = rebuild(&mut database, &copy, readers).await;
         database.close().await.and(rebuilt)
     })
 }
 
-async fn rebuild(database: &mut SqliteConnection, copy: &Temporary) -> sqlx::Result<()> {
+async fn rebuild(database: &mut SqliteConnection, copy: &Temporary, readers: &Readers) -> sqlx::Result<()> {
     sqlx::query("VACUUM INTO ?").bind(copy.path().to_string_lossy()).execute(&mut *database).await?;
-    let mut compact =
-        SqliteConnection::connect_with(&SqliteConnectOptions::new().filename(copy.path())).await?;
+    let mut compact = ffi::connect(SqliteConnectOptions::new().filename(copy.path()), &readers.path).await?;
     let copied = ffi::copy_pages(&mut compact, database).await;
     compact.close().await.and(copied)?;
     // If a long read prevents this, a later checkpoint shrinks the file.

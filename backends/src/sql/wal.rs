@@ -8,17 +8,17 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use futures_executor::block_on;
-use sqlx::{Connection, sqlite::SqliteConnectOptions};
+use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
     checksums::{Checksums, Commit},
-    ffi::{self, HookedConnection},
+    ffi::{self, HookedConnection, lock},
     readers::Readers,
 };
 
@@ -34,6 +34,8 @@ const LONG_WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Wal {
     pub(super) checksums: Arc<Checksums>,
+    /// Runs all checkpoints. It stays open, because the process may run out of file descriptors later.
+    connection: Arc<Mutex<SqliteConnection>>,
     /// The size of the WAL when a checkpoint last failed to reset it.
     blocked_at_bytes: u64,
     /// The size of the WAL when the last background checkpoint started.
@@ -42,33 +44,55 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    pub(super) const fn new(checksums: Arc<Checksums>) -> Self {
-        Self { checksums, blocked_at_bytes: 0, started_at_bytes: 0, checkpoint: None }
+    pub(super) async fn open(readers: &Readers, checksums: Arc<Checksums>) -> sqlx::Result<Self> {
+        let options = SqliteConnectOptions::new().filename(&readers.path);
+        let mut connection = readers.extensions.connect(options, &readers.path).await?;
+        let prepared = async {
+            ffi::verify_reads(&mut connection, &checksums).await?;
+            // Loads the schema while SQLite still waits for locks. See `reset` for the timeout.
+            sqlx::raw_sql("SELECT 1 FROM paxos_state; PRAGMA busy_timeout = 0").execute(&mut connection).await
+        };
+        if let Err(error) = prepared.await {
+            let _ = connection.close().await;
+            return Err(error);
+        }
+        let connection = Arc::new(Mutex::new(connection));
+        Ok(Self { checksums, connection, blocked_at_bytes: 0, started_at_bytes: 0, checkpoint: None })
+    }
+
+    /// Must precede closing the write connection, because the last connection decides whether the WAL is kept.
+    pub(super) fn close(mut self) -> sqlx::Result<()> {
+        let checkpointed = self.finish_checkpoint();
+        let connection = Arc::into_inner(self.connection).expect("the checkpoint thread has ended");
+        checkpointed.and(block_on(connection.into_inner().unwrap_or_else(PoisonError::into_inner).close()))
     }
 
     /// Waits for the background checkpoint, if there is one, and returns its error.
-    pub(super) fn finish_checkpoint(&mut self) -> sqlx::Result<()> {
+    fn finish_checkpoint(&mut self) -> sqlx::Result<()> {
         let Some(checkpoint) = self.checkpoint.take() else { return Ok(()) };
-        checkpoint.join().map_err(|_| io::Error::other("the checkpoint thread panicked"))?
+        let result = checkpoint.join().map_err(|_| io::Error::other("the checkpoint thread panicked"))?;
+        // A failed checkpoint is due again.
+        result.inspect_err(|_| self.started_at_bytes = 0)
     }
 
-    fn start_checkpoint_if_due(&mut self, bytes: u64, readers: &Arc<Readers>) -> sqlx::Result<()> {
+    fn start_checkpoint_if_due(&mut self, bytes: u64) -> sqlx::Result<()> {
         if self.checkpoint.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {
             return Ok(());
         }
         self.finish_checkpoint()?;
         if bytes >= self.started_at_bytes + CHECKPOINT_BYTES {
-            let (readers, checksums) = (Arc::clone(readers), Arc::clone(&self.checksums));
+            let connection = Arc::clone(&self.connection);
+            let checksums = Arc::clone(&self.checksums);
             self.checkpoint = Some(thread::Builder::new().name("paxos-sql-wal".into()).spawn(move || {
                 checksums.before_checkpoint()?;
-                block_on(checkpoint(&readers))
+                block_on(checkpoint(&mut lock(&connection)))
             })?);
             self.started_at_bytes = bytes;
         }
         Ok(())
     }
 
-    /// Checkpoints if it is due. Call it after a commit.
+    /// Checkpoints if it is due. Call it after a commit. It may be repeated after an error, unless a sync has failed.
     pub(super) fn maintain(
         &mut self,
         connection: &mut HookedConnection,
@@ -92,11 +116,11 @@ impl Wal {
         let is_held_outside = self.blocked_at_bytes >= limit && !is_copying;
         let retry_bytes = self.blocked_at_bytes + RESET_BYTES;
         if bytes < if is_held_outside { retry_bytes } else { retry_bytes.min(limit) } {
-            return self.start_checkpoint_if_due(bytes, readers);
+            return self.start_checkpoint_if_due(bytes);
         }
         self.finish_checkpoint()?;
         self.checksums.before_checkpoint()?;
-        let mut is_reset = reset(connection, SHORT_WAIT)?;
+        let mut is_reset = reset(&mut lock(&self.connection), SHORT_WAIT)?;
         if !is_reset && bytes >= limit {
             tracing::warn!(
                 path = %readers.path.display(),
@@ -104,7 +128,7 @@ impl Wal {
                 "a long read keeps the SQLite WAL from being reset: interrupting queries; if this repeats, look for a read transaction in another program"
             );
             readers.interrupt.store(true, Ordering::Relaxed);
-            let result = reset(connection, LONG_WAIT);
+            let result = reset(&mut lock(&self.connection), LONG_WAIT);
             readers.interrupt.store(false, Ordering::Relaxed);
             is_reset = result?;
         }
@@ -114,30 +138,25 @@ impl Wal {
 }
 
 /// Copies as much of the WAL into the database as the readers allow, without blocking the writer.
-async fn checkpoint(readers: &Readers) -> sqlx::Result<()> {
-    let mut connection = readers.connect_verified(SqliteConnectOptions::new()).await?;
-    sqlx::raw_sql("PRAGMA wal_checkpoint(PASSIVE)").execute(&mut connection).await?;
+async fn checkpoint(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    sqlx::raw_sql("PRAGMA wal_checkpoint(PASSIVE)").execute(&mut *connection).await?;
     // Sync explicitly. SQLite syncs only once the whole WAL is copied, which would leave all the I/O to
     // `reset`.
-    ffi::sync_database(&mut connection).await?;
-    connection.close().await
+    ffi::sync_database(connection).await
 }
 
 /// Copies the rest of the WAL. Returns whether all readers stopped using the WAL within `wait`, in which case
 /// the next commit resets it.
-fn reset(connection: &mut HookedConnection, wait: Duration) -> sqlx::Result<bool> {
+fn reset(connection: &mut SqliteConnection, wait: Duration) -> sqlx::Result<bool> {
     // Poll instead of using SQLite's busy handler. The handler waits on a single reader slot, which new
     // readers can keep occupied, whereas each retry checks all slots again.
-    connection.execute("PRAGMA busy_timeout = 0")?;
     let mut deadline = None;
-    let is_reset = loop {
+    loop {
         let is_blocked: bool =
-            block_on(sqlx::query_scalar("PRAGMA wal_checkpoint(RESTART)").fetch_one(connection.sqlx()))?;
+            block_on(sqlx::query_scalar("PRAGMA wal_checkpoint(RESTART)").fetch_one(&mut *connection))?;
         if !is_blocked || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + wait) {
-            break !is_blocked;
+            return Ok(!is_blocked);
         }
         thread::sleep(Duration::from_millis(1));
-    };
-    connection.execute("PRAGMA busy_timeout = 5000")?;
-    Ok(is_reset)
+    }
 }

@@ -6,6 +6,9 @@ use super::{positioned::read_at, table::Page};
 
 const HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: usize = 24;
+/// How many frames each region of the `-shm` file indexes. Its header displaces some in the first region.
+const FRAMES_PER_REGION: usize = 4096;
+const DISPLACED_FRAMES: usize = 34;
 
 #[derive(Debug)]
 pub(in crate::sql) struct Frames {
@@ -67,8 +70,16 @@ impl Frames {
 
     /// The offset after the last commit.
     pub(super) const fn end(&self) -> u64 {
-        let frames = self.count() as u64 * (FRAME_HEADER_BYTES + self.page_bytes) as u64;
-        if self.salt == 0 { 0 } else { HEADER_BYTES as u64 + frames }
+        if self.salt == 0 { 0 } else { self.end_of(self.count()) }
+    }
+
+    /// The offset after the frames that this many regions of the `-shm` file can index. `regions > 0`.
+    pub(super) const fn end_of_index(&self, regions: usize) -> u64 {
+        self.end_of(regions * FRAMES_PER_REGION - DISPLACED_FRAMES)
+    }
+
+    const fn end_of(&self, frames: usize) -> u64 {
+        HEADER_BYTES as u64 + frames as u64 * (FRAME_HEADER_BYTES + self.page_bytes) as u64
     }
 
     /// Oldest first.

@@ -23,11 +23,8 @@ pub(super) struct Rejected {
 impl Rejected {
     pub(super) fn read(path: PathBuf) -> Self {
         let bytes = fs::read(&path).unwrap_or_default();
-        let words = bytes.as_chunks().0.iter().take(MAX_PAGES).map(|word| u64::from_le_bytes(*word));
-        Self {
-            path,
-            pages: words.map(|word| Page { number: word as u32, checksum: (word >> 32) as u32 }).collect(),
-        }
+        let pages = bytes.as_chunks().0.iter().take(MAX_PAGES).copied().map(Page::from_bytes).collect();
+        Self { path, pages }
     }
 
     pub(super) fn contains(&self, page: Page) -> bool {
@@ -39,6 +36,6 @@ impl Rejected {
             return Ok(());
         }
         let mut file = directory::private().append(true).create(true).open(&self.path)?;
-        file.write_all([page.number, page.checksum].map(u32::to_le_bytes).as_flattened())
+        file.write_all(&page.to_bytes())
     }
 }

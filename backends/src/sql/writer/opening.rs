@@ -1,6 +1,15 @@
 //! Opens and closes the write connection, and creates the adapter's own tables.
 
-use std::{cmp::Ordering, fmt::Write, fs::File, io, path::Path, sync::Arc};
+use std::{
+    cmp::Ordering,
+    fmt::Write,
+    fs::File,
+    io,
+    path::Path,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use futures_executor::block_on;
 use paxos::{Provenance, Slot, directory};
@@ -15,8 +24,10 @@ use crate::sql::{
     behavior::Behavior,
     checksums::{Checksums, Frames},
     digest,
+    error::result_code,
     ffi::{self, HookedConnection, lock},
     files,
+    integrity::{self, Depth},
     orphans::Orphans,
     readers::Readers,
     wal::{CHECKPOINT_BYTES, RESET_BYTES, Wal},
@@ -36,17 +47,36 @@ const SCHEMA: &str = "
 /// A table that exists only on the write connection: see [`Writer::is_violation_count_negative`].
 const PROBE: &str = "CREATE TEMP TABLE paxos_probe (id INTEGER PRIMARY KEY, parent REFERENCES paxos_probe DEFERRABLE INITIALLY DEFERRED)";
 
+/// How long a start waits for another program to release its lock.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
+/// SQLite itself waits 5 s for most locks, but not for all.
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
 impl Writer {
     /// Opens the machine's database, and makes all connections verify their reads.
     pub(in crate::sql) fn open_verified<S: SqlService>(
         readers: &Readers,
         unreplicated: Unreplicated,
     ) -> sqlx::Result<Self> {
+        let began = Instant::now();
+        loop {
+            match Self::try_open_verified::<S>(readers, unreplicated) {
+                Err(error) if is_busy(&error) && began.elapsed() < LOCK_TIMEOUT => {
+                    let path = readers.path.display();
+                    tracing::warn!(%path, "another program has locked the SQLite database: waiting for it");
+                    thread::sleep(LOCK_RETRY_INTERVAL);
+                }
+                opened => return opened,
+            }
+        }
+    }
+
+    fn try_open_verified<S: SqlService>(readers: &Readers, unreplicated: Unreplicated) -> sqlx::Result<Self> {
         let mut this = Self::open::<S>(&readers.path, readers, unreplicated)?;
-        match block_on(this.start_verifying(&readers.path)) {
-            Ok(checksums) => {
-                *lock(&readers.checksums) = Some(Arc::clone(&checksums));
-                Ok(Self { wal: Some(Wal::new(checksums)), ..this })
+        match block_on(this.start_verifying(readers)) {
+            Ok(wal) => {
+                *lock(&readers.checksums) = Some(Arc::clone(&wal.checksums));
+                Ok(Self { wal: Some(wal), ..this })
             }
             Err(error) => {
                 abandon(this.transaction.connection, &readers.path);
@@ -55,9 +85,14 @@ impl Writer {
         }
     }
 
-    async fn start_verifying(&mut self, path: &Path) -> sqlx::Result<Arc<Checksums>> {
+    async fn start_verifying(&mut self, readers: &Readers) -> sqlx::Result<Wal> {
+        let path = &readers.path;
         let connection = self.transaction.connection.sqlx();
         let frames = committed_frames(connection, &self.wal_file).await?;
+        if frames.count() == 0 && Checksums::was_writing(path) {
+            // The list of the checkpoint's pages may be lost, and release 0.2.4 writes none.
+            verify_structure(readers).await?;
+        }
         let checksums = {
             let mut locked = connection.lock_handle().await?;
             let read = |offset, page: &mut [u8]| ffi::read_page(&mut locked, offset, page);
@@ -67,13 +102,13 @@ impl Writer {
         ffi::read_uncovered(connection, &checksums).await?;
         // `open` has read the schema and the state unverified, and every query reads the migrations.
         let own = "SELECT * FROM sqlite_schema; SELECT * FROM paxos_state; SELECT * FROM paxos_migrations";
-        if let Err(error) = sqlx::raw_sql(own).execute(connection).await {
+        if let Err(error) = sqlx::raw_sql(own).execute(&mut *connection).await {
             return Err(checksums.damage().map_or(error, invalid));
         }
-        self.connection().execute("BEGIN IMMEDIATE")?;
+        sqlx::raw_sql("BEGIN IMMEDIATE").execute(connection).await?;
         checksums.trim_wal()?;
         self.connection().execute("COMMIT")?;
-        Ok(checksums)
+        Wal::open(readers, checksums).await
     }
 
     pub(in crate::sql) fn open<S: SqlService>(
@@ -90,8 +125,9 @@ impl Writer {
             .foreign_keys(S::FOREIGN_KEYS)
             .pragma("cache_size", format!("-{}", options.cache_bytes >> 10))
             .pragma("journal_size_limit", (RESET_BYTES + CHECKPOINT_BYTES).to_string());
-        let mut connection =
-            block_on(HookedConnection::open(settings, async |it| extensions.connect(it).await))?;
+        let mut connection = block_on(HookedConnection::open(settings, &readers.path, async |it| {
+            extensions.define(it).await
+        }))?;
         let state = match block_on(load::<S>(&mut connection, path, unreplicated)) {
             Ok(state) => state,
             Err(error) => {
@@ -112,13 +148,14 @@ impl Writer {
     }
 
     pub(in crate::sql) fn close(mut self) -> sqlx::Result<()> {
-        let Some(mut wal) = self.wal.take() else { return block_on(self.transaction.connection.close()) };
-        let checkpointed = wal.finish_checkpoint();
-        if wal.checksums.damage().is_some() {
+        let Some(wal) = self.wal.take() else { return block_on(self.transaction.connection.close()) };
+        let checksums = Arc::clone(&wal.checksums);
+        let checkpointed = wal.close();
+        if checksums.damage().is_some() || checksums.has_sync_failed() {
             self.connection().keep_wal()?;
         }
         let closed = block_on(self.transaction.connection.close());
-        closed.and(checkpointed).and(wal.checksums.close().map_err(Into::into))
+        closed.and(checkpointed).and(checksums.close().map_err(Into::into))
     }
 }
 
@@ -133,9 +170,20 @@ async fn protect_wal(path: &Path) -> sqlx::Result<()> {
         return Err(invalid(why.into()));
     }
     let options = SqliteConnectOptions::new().filename(path).read_only(true);
-    let mut connection = sqlx::ConnectOptions::connect(&options).await?;
+    let mut connection = ffi::connect(options, path).await?;
     let read = sqlx::raw_sql("SELECT count(*) FROM sqlite_schema").execute(&mut connection).await;
     read.and(sqlx::Connection::close(connection).await)
+}
+
+async fn verify_structure(readers: &Readers) -> sqlx::Result<()> {
+    let options = SqliteConnectOptions::new().filename(&readers.path).read_only(true);
+    let mut connection = readers.extensions.connect(options, &readers.path).await?;
+    let verified = integrity::verify(&mut connection, Depth::Pages).await;
+    verified.and(sqlx::Connection::close(connection).await)
+}
+
+fn is_busy(error: &sqlx::Error) -> bool {
+    result_code(error).is_some_and(|code| code & 0xff == libsqlite3_sys::SQLITE_BUSY)
 }
 
 fn invalid(why: String) -> sqlx::Error {
@@ -148,6 +196,7 @@ fn has_bytes(file: &Path) -> bool {
 
 /// Closes a database that cannot be used, without changing it.
 fn abandon(mut connection: HookedConnection, path: &Path) {
+    let _ = block_on(connection.wait_for_worker());
     if has_bytes(&files::with_suffix(path, "-wal")) {
         let _ = connection.keep_wal();
     }
@@ -187,6 +236,10 @@ async fn load<S: SqlService>(
     let schema = "SELECT count(*) > 0, count(*) FILTER (WHERE name = 'paxos_state') > 0 FROM sqlite_schema";
     let (has_tables, is_replicated): (bool, bool) =
         sqlx::query_as(schema).fetch_one(connection.sqlx()).await?;
+    if !has_tables {
+        // If damage has emptied the schema, its tables remain as unreferenced pages.
+        integrity::verify(connection.sqlx(), Depth::Pages).await?;
+    }
     if has_tables && !is_replicated && unreplicated == Unreplicated::Reject {
         return Err(invalid(
             "the database has unreplicated data. To replicate it, open the database on one node with `sql::import` and \
@@ -239,7 +292,7 @@ async fn adopt<S: SqlService>(
     connection: &mut HookedConnection,
     provenance: Option<Provenance>,
 ) -> sqlx::Result<()> {
-    connection.execute("BEGIN IMMEDIATE")?;
+    sqlx::raw_sql("BEGIN IMMEDIATE").execute(connection.sqlx()).await?;
     let mut sql = digest::drop_triggers(connection.sqlx()).await? + SCHEMA;
     for table in digest::tables(connection.sqlx()).await? {
         let _ = write!(sql, "{}{}", table.scan(), table.create_triggers());

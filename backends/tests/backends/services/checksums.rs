@@ -2,7 +2,7 @@
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
-use paxos::{Slot, StateMachine};
+use paxos::{Slot, StateMachine, sessions::Sessions};
 use paxos_backends::sql::{
     self, Options,
     sqlx::{Connection, SqliteConnection},
@@ -11,9 +11,10 @@ use paxos_testkit::search;
 use tempfile::TempDir;
 
 use super::sql::{Replica, Step, TABLE, command, insert, rows, run, sqlite};
-use crate::support::block_on;
+use crate::{small_disk::SmallDisk, support::block_on};
 
 const CHECKSUMS: &str = "db-tmp/checksums";
+const PENDING: &str = "db-tmp/pending";
 const FILL: &str = "INSERT INTO t VALUES (0, printf('%20000s', 'needle'))";
 const NEEDLE: &str = "SELECT substr(v, -6) FROM t WHERE k = 0";
 
@@ -28,7 +29,7 @@ fn filled() -> Replica {
 fn copy_files(replica: &Replica) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join("db-tmp")).unwrap();
-    for name in [CHECKSUMS, "db", "db-wal"] {
+    for name in [CHECKSUMS, PENDING, "db", "db-wal"] {
         fs::copy(replica.path(name), copy.path().join(name)).unwrap();
     }
     copy
@@ -37,6 +38,10 @@ fn copy_files(replica: &Replica) -> TempDir {
 fn after_kill(replica: &Replica, change: impl FnOnce(&Path)) -> io::Result<Replica> {
     let directory = copy_files(replica);
     change(directory.path());
+    open(directory)
+}
+
+fn open(directory: TempDir) -> io::Result<Replica> {
     let (machine, database) = sql::open(directory.path().join("db"), Options::default())?;
     Ok(Replica { machine, database, directory })
 }
@@ -97,9 +102,8 @@ fn no_flipped_bit_changes_the_state_or_an_answer() {
     // The row of `paxos_state` ends the second page.
     for bit in bits.into_iter().chain((8 * (8192 - 20)..8 * 8192).step_by(3)) {
         let Ok(damaged) = after_kill(&replica, |it| flip(&it.join("db"), bit)) else { continue };
-        // A database that seems to have no tables is filled from the log or the peers.
         let state = (damaged.machine.machine().applied(), damaged.digest());
-        assert!([(Slot::ZERO, 0), (Slot(2), replica.digest())].contains(&state), "bit {bit}");
+        assert_eq!(state, (Slot(2), replica.digest()), "bit {bit}");
         assert!(damaged.try_ask(all).is_err(), "bit {bit}");
     }
 }
@@ -139,6 +143,135 @@ fn inspecting_a_damaged_database_does_not_make_it_pass() {
     replica.call([insert(1)]).unwrap();
     assert_damaged(&mut replica);
     assert_damaged(&mut replica.reopen(|path| assert_eq!(sqlite(path, "PRAGMA integrity_check"), "ok")));
+}
+
+#[test]
+fn every_rejected_page_stays_rejected_until_the_operator_deletes_the_checksums() {
+    let mut replica = filled();
+    replica.call([run(&FILL.replace("(0,", "(1,"))]).unwrap();
+    let mut replica = replica.reopen(|path| (0..2).for_each(|_| flip_needle(path)));
+    replica.call([insert(2)]).unwrap();
+    let needles = |replica: &Replica| ["0", "1"].map(|key| replica.try_ask(&NEEDLE.replace('0', key)).ok());
+    assert_eq!(needles(&replica), [None, None]);
+    let replica = replica.reopen(|path| assert_eq!(sqlite(path, "PRAGMA integrity_check"), "ok"));
+    assert_eq!(needles(&replica), [None, None]);
+    assert_eq!(needles(&replica.reopen_unnoticed(|_| {})).map(Option::unwrap), ["oeedle"; 2]);
+}
+
+#[test]
+fn verification_finds_damage_in_a_free_page() {
+    let mut replica = filled();
+    replica.call([run("DELETE FROM t")]).unwrap();
+    block_on(replica.database.verify()).unwrap();
+    let replica = replica.reopen(flip_needle);
+    assert_eq!((replica.ask("PRAGMA integrity_check").as_str(), replica.database.damage()), ("ok", None));
+    assert_eq!(block_on(replica.database.verify()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    assert!(replica.database.damage().unwrap().contains("does not match its checksum"));
+}
+
+#[test]
+fn a_database_whose_schema_seems_empty_is_refused_unchanged() {
+    let replica = filled();
+    let path = replica.path("db");
+    drop(replica.machine);
+    let mut bytes = fs::read(&path).unwrap();
+    // The number of cells in the first page.
+    bytes[104] = 0;
+    fs::write(&path, &bytes).unwrap();
+    let error = sql::open::<super::sql::Shell>(&path, Options::default()).err().unwrap();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+    assert!(fs::read(&path).unwrap() == bytes);
+}
+
+/// The files after a kill in the checkpoint of `sql`, when that has written the first `pages` of the database.
+/// `meanwhile` was committed during the checkpoint.
+fn killed_in_checkpoint(sql: &str, pages: usize, meanwhile: Option<&str>) -> TempDir {
+    let mut replica = filled().reopen(|_| {});
+    replica.call([run(sql)]).unwrap();
+    let twin = after_kill(&replica, |_| {}).unwrap().reopen(|_| {});
+    meanwhile.inspect(|sql| _ = replica.call([run(sql)]).unwrap());
+    let killed = copy_files(&replica);
+    let overwrite = |name, bytes: &[u8]| {
+        let file = fs::File::options().write(true).open(killed.path().join(name)).unwrap();
+        file.write_all_at(bytes, 0).unwrap();
+    };
+    let mut copied = fs::read(twin.path("db")).unwrap();
+    copied.truncate(4096 * pages);
+    overwrite("db", &copied);
+    fs::copy(twin.path(PENDING), killed.path().join(PENDING)).unwrap();
+    let mut header = fs::read(replica.path(CHECKSUMS)).unwrap()[..48].to_vec();
+    // `Checkpoint::Writing`
+    header[24] = 2;
+    header.extend(xxhash_rust::xxh64::xxh64(&header, 1).to_le_bytes());
+    overwrite(CHECKSUMS, &header);
+    killed
+}
+
+const RENAME: &str = "UPDATE t SET v = replace(v, 'needle', 'thread')";
+const GROW: &str = "INSERT INTO t VALUES (1, zeroblob(20000))";
+
+#[test]
+fn a_checkpoint_that_another_program_has_completed_is_accepted() {
+    let revert = "UPDATE t SET v = replace(v, 'thread', 'needle')";
+    for (meanwhile, expected) in [(None, "thread"), (Some(revert), "needle"), (Some(GROW), "thread")] {
+        let killed = killed_in_checkpoint(RENAME, 2, meanwhile);
+        assert_eq!(sqlite(&killed.path().join("db"), "PRAGMA integrity_check"), "ok");
+        assert!(!killed.path().join("db-wal").exists());
+        let replica = open(killed).unwrap();
+        block_on(replica.database.verify()).unwrap();
+        assert_eq!(replica.ask(NEEDLE), expected);
+    }
+}
+
+#[test]
+fn without_its_wal_a_checkpoint_is_accepted_only_if_it_has_written_all_pages() {
+    let without = |lost: &[&str], sql, pages| {
+        let killed = killed_in_checkpoint(sql, pages, None);
+        lost.iter().for_each(|name| fs::remove_file(killed.path().join(name)).unwrap());
+        open(killed).map(|replica| replica.ask(NEEDLE)).map_err(|error| error.to_string())
+    };
+    assert_eq!(without(&["db-wal"], RENAME, 99).unwrap(), "thread");
+    assert!(without(&["db-wal"], RENAME, 2).unwrap_err().contains("its -wal file is missing"));
+    assert!(without(&["db-wal"], GROW, 12).unwrap_err().contains("malformed"));
+    assert_eq!(without(&["db-wal", PENDING], RENAME, 99).unwrap(), "thread");
+    assert!(without(&["db-wal", PENDING], "DELETE FROM t", 2).unwrap_err().contains("is damaged"));
+}
+
+#[test]
+#[ignore = "needs tools"]
+fn a_full_disk_leaves_the_checksums_right_whichever_file_cannot_grow() {
+    // With pages of 512 bytes, the index of the WAL must grow after 2 MB.
+    for (bytes, failure) in [(1_500_000, "disk is full"), (2_500_000, "4874")] {
+        let Some(disk) = SmallDisk::mount(16) else { return };
+        let path = disk.path().join("db");
+        sqlite(&path, &format!("PRAGMA page_size = 512; {TABLE}; {FILL}; {GROW}; DELETE FROM t WHERE k = 1"));
+        let mut options = Options::default();
+        options.max_wal_bytes = 1 << 20;
+        let mut replica = Replica::new(TABLE);
+        (replica.machine, replica.database) = sql::import(&path, options).unwrap();
+        let wal = fs::File::options().write(true).open(disk.path().join("db-wal")).unwrap();
+        wal.write_all_at(&vec![0; 3 << 20], wal.metadata().unwrap().len()).unwrap();
+        disk.fill();
+        let write = |key| command([run(&format!("REPLACE INTO t VALUES ({key}, zeroblob({bytes}))"))]);
+        let error = replica.try_apply(&[write(1)]).unwrap_err().0;
+        assert!(error.contains(failure), "{error}");
+        disk.free();
+        replica.machine = Sessions::new(replica.machine.into_machine());
+        // Because there are free pages, this makes the checksums follow the WAL.
+        assert_intact(&replica);
+        replica.try_apply(&[write(2)]).unwrap();
+        disk.fill();
+        // The reset of the WAL must store the checksums first.
+        replica.try_apply(&[command([insert(3)])]).unwrap_err();
+        disk.free();
+        replica.machine = Sessions::new(replica.machine.into_machine());
+        replica.call([insert(3)]).unwrap();
+        assert_intact(&replica);
+        drop(replica.machine);
+        (replica.machine, replica.database) = sql::open(&path, Options::default()).unwrap();
+        assert_intact(&replica);
+        assert_eq!(replica.ask("SELECT k FROM t WHERE k > 1"), "2 3");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod leveldb;
 mod orders;
 #[cfg(unix)]
 mod outages;
+mod overload;
 mod plain;
 #[cfg(unix)]
 mod processes;
@@ -19,3 +20,5 @@ mod simulation;
 mod sql;
 #[cfg(feature = "rusqlite")]
 mod synchronous;
+#[cfg(unix)]
+mod vfs;
