@@ -110,6 +110,7 @@ mod switch {
         "shutdown_without_checkpoint",
         "restart_forgets_wrong_state",
         "last_copy_is_withheld",
+        "any_standby_takes_over",
     ];
 
     static PLANTED: AtomicUsize = AtomicUsize::new(usize::MAX);

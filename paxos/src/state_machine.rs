@@ -6,6 +6,8 @@ mod concurrent;
 mod error;
 mod forward;
 mod interface;
+#[doc(hidden)]
+pub mod interpreter;
 mod persistent;
 
 pub(crate) use self::comparison::{Contents, Digests, Visit};

@@ -1,4 +1,4 @@
-//! Keeps a replica from executing commands with a SQLite that computes other results than that of its group.
+//! Samples of SQLite's results. They are all that release 0.2.4 records of a group's [version](super::version).
 //!
 //! A group's behavior is fixed when it is created, imported or restored. It is stored as the `format` of a second row in
 //! `paxos_state`, which leaves the schema as earlier releases compare it. Data without that row is from SQLite 3.51.
@@ -90,19 +90,6 @@ impl Behavior {
         Some(Self::from_bits(i64::from_be_bytes(payload.strip_prefix(PREFIX)?.try_into().ok()?)))
     }
 
-    /// Fails if this differs from the behavior of the `group` in more than the service is `unaffected` by.
-    pub(super) fn check(self, group: Self, unaffected: &[&str]) -> Result<(), String> {
-        let probes = PROBES.iter().zip(self.0.iter().zip(group.0));
-        let mut differing =
-            probes.filter(|((name, ..), (own, theirs))| *own != theirs && !unaffected.contains(name));
-        differing.next().map_or(Ok(()), |((name, ..), _)| {
-            Err(format!(
-                "this program's SQLite differs in \"{name}\" from the one that the group was created with. Run a build with \
-                 that one, or see 'Upgrading SQLite' in the manual"
-            ))
-        })
-    }
-
     fn to_bits(self) -> i64 {
         self.0.iter().rev().fold(0, |bits, hash| bits << 16 | i64::from(*hash))
     }
@@ -124,7 +111,6 @@ mod tests {
     async fn the_locked_sqlite_differs_from_3_51_only_in_writing_floats() {
         let own = Behavior::own().await.unwrap();
         assert_eq!(Behavior::decode(&own.encode()), Some(own));
-        assert!(own.check(Behavior::legacy(), &[]).unwrap_err().contains("float-to-text"));
-        assert_eq!(own.check(Behavior::legacy(), &["float-to-text"]), Ok(()));
+        assert!(own.0[0] != Behavior::legacy().0[0] && own.0[1..] == Behavior::legacy().0[1..]);
     }
 }

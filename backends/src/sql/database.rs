@@ -14,14 +14,11 @@ use sqlx::{SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
     Fingerprint, MigrationError, Options, SqlMachine, SqlService,
-    behavior::Behavior,
-    error::with_path,
+    error::{result_code, with_path},
     ffi::lock,
     files,
     findings::Progress,
-    fingerprint,
-    migration::{self, Migration},
-    preflight,
+    fingerprint, integrity, migrator, preflight,
     readers::Readers,
     scans, service, snapshot, vacuum,
     writer::Unreplicated,
@@ -42,7 +39,28 @@ pub fn open<S: SqlService>(
     options: Options,
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
     let (path, lock) = claim(path.as_ref())?;
-    open_with(&path, lock, options, Unreplicated::Reject)
+    open_with(&path, lock, options, Unreplicated::Reject).map_err(|error| with_path(&path, error))
+}
+
+/// Like [`open`], for a node whose peers can replace a file that is too damaged to be opened. That file is kept.
+#[doc(hidden)]
+pub fn open_replaceable<S: SqlService>(
+    path: &Path,
+    options: Options,
+) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+    let (path, lock) = claim(path)?;
+    match open_with(&path, lock, options.clone(), Unreplicated::Reject) {
+        Err(error) if result_code(&error).is_some() && integrity::is_damage(&error) => {
+            let why = with_path(&path, error);
+            tracing::error!(%why, "alarm: the SQLite file is damaged; keeping it with the suffix -damaged, and taking a peer's");
+            let (path, lock) = claim(&path)?;
+            files::keep_damaged(&path)?;
+            files::remove(&path)?;
+            open_with(&path, lock, options, Unreplicated::Reject)
+        }
+        opened => opened,
+    }
+    .map_err(|error| with_path(&path, error))
 }
 
 /// Opens an existing file or a backup, for [`bootstrap_group`](paxos::Node::bootstrap_group) on one node.
@@ -62,7 +80,7 @@ pub fn import<S: SqlService>(
     path.metadata().map_err(|error| with_path(path, sqlx::Error::Io(error)))?;
     let (path, lock) = claim(path)?;
     log_warnings::<S>(&path).map_err(|error| with_path(&path, error))?;
-    open_with(&path, lock, options, Unreplicated::Import)
+    open_with(&path, lock, options, Unreplicated::Import).map_err(|error| with_path(&path, error))
 }
 
 /// Copies the database at `source` to the new file `path`, and [imports](import) the copy.
@@ -86,7 +104,7 @@ pub fn import_from<S: SqlService>(
     let copy = snapshot::copy_file(source, &path).map_err(|error| with_path(source, error))?;
     log_warnings::<S>(copy.path()).map_err(|error| with_path(source, error))?;
     copy.replace(&path)?;
-    open_with(&path, lock, options, Unreplicated::Import)
+    open_with(&path, lock, options, Unreplicated::Import).map_err(|error| with_path(&path, error))
 }
 
 /// Examines a file that is not replicated yet, without changing it. Returns one line for each thing that will
@@ -121,11 +139,10 @@ fn open_with<S: SqlService>(
     lock: Lock,
     options: Options,
     unreplicated: Unreplicated,
-) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
+) -> sqlx::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
     let limits = options.sessions;
     let readers = Arc::new(Readers::new(path, options, service::extensions::<S>()));
-    let machine =
-        SqlMachine::open(Arc::clone(&readers), unreplicated, lock).map_err(|error| with_path(path, error))?;
+    let machine = SqlMachine::open(Arc::clone(&readers), unreplicated, lock)?;
     Ok((Sessions::with_limits(machine, limits), Database { readers, service: PhantomData }))
 }
 
@@ -140,13 +157,14 @@ impl<S: SqlService> Database<S> {
     /// replicas.
     ///
     /// Call this on every node at every start, before serving. If a migration has not been applied on this
-    /// node yet, the call waits until the node has caught up with a leader.
+    /// node yet, the call waits until the node has caught up with a leader, and all running nodes have the
+    /// same SQLite.
     ///
     /// # Errors
     ///
     /// A script failed or was edited after it had run, or the group has stopped.
     pub async fn migrate(&self, group: &Group) -> Result<(), MigrationError> {
-        self.run_migrations(group, None).await
+        migrator::run(self, group, None).await
     }
 
     /// Like [`migrate`](Self::migrate), for scripts that read the clock: `'now'` evaluates to `unix_ms`, in
@@ -155,34 +173,7 @@ impl<S: SqlService> Database<S> {
     /// A replica that runs release 0.2.1 halts at such a migration until it is upgraded, so upgrade all
     /// replicas first.
     pub async fn migrate_at(&self, group: &Group, unix_ms: i64) -> Result<(), MigrationError> {
-        self.run_migrations(group, Some(unix_ms)).await
-    }
-
-    /// Stops a rolling upgrade to another SQLite at its first node, even if no command arrives meanwhile.
-    async fn agree_on_behavior(&self, group: &Group) -> Result<(), MigrationError> {
-        let own = Behavior::own().await.map_err(|error| MigrationError::OtherSqlite(error.to_string()))?;
-        // After an error, the check before each command remains.
-        let stored = async || self.read(Behavior::stored).await.ok().flatten();
-        if own != Behavior::legacy() && stored().await.is_none() {
-            migration::propose_idempotent(group, own.encode()).await?;
-        }
-        own.check(stored().await.unwrap_or(own), S::UNAFFECTED_BY).map_err(MigrationError::OtherSqlite)
-    }
-
-    async fn run_migrations(&self, group: &Group, unix_ms: Option<i64>) -> Result<(), MigrationError> {
-        self.agree_on_behavior(group).await?;
-        let done = self.read(async |connection| {
-            sqlx::query_scalar("SELECT script FROM paxos_migrations ORDER BY version")
-                .fetch_all(connection)
-                .await
-        });
-        // Errors are ignored: this read only saves work, since proposing a migration again is harmless.
-        let done: Vec<String> = done.await.unwrap_or_default();
-        let current = S::MIGRATIONS.iter().zip(&done).take_while(|(script, done)| *script == done).count();
-        for (version, script) in (1..).zip(S::MIGRATIONS).skip(current) {
-            Migration { version, script: (*script).to_owned(), unix_ms }.propose(group).await?;
-        }
-        Ok(())
+        migrator::run(self, group, Some(unix_ms)).await
     }
 
     /// Runs `read` in a read transaction, on a blocking thread. It sees what this node has applied; call
@@ -237,7 +228,7 @@ impl<S: SqlService> Database<S> {
     ///
     /// The group has stopped, the file cannot be read, or a later request cancelled this one.
     pub async fn fingerprint_replicas(&self, group: &Group) -> io::Result<Fingerprint> {
-        migration::propose_idempotent(group, fingerprint::COMMAND.into()).await.map_err(io::Error::other)?;
+        migrator::propose_idempotent(group, fingerprint::COMMAND.into()).await.map_err(io::Error::other)?;
         self.fingerprint().await
     }
 

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Why a command was rolled back. Every replica reaches the same verdict.
 ///
-/// Faults local to one node, such as an I/O error or a full disk, are never reported this way: they halt the
-/// replica.
+/// Faults local to one node, such as an I/O error or a full disk, are never reported this way: that node waits
+/// or is repaired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Error<R> {
     /// The service rejected the command.
@@ -50,7 +50,23 @@ impl<R: fmt::Display> fmt::Display for Error<R> {
 
 impl<R: fmt::Debug + fmt::Display> std::error::Error for Error<R> {}
 
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
+struct Coded(i32, String);
+
+/// An error of SQLite that has not come through sqlx.
+pub(super) fn with_code(code: i32, message: String) -> io::Error {
+    io::Error::other(Coded(code, message))
+}
+
+pub(super) fn damaged(why: String) -> sqlx::Error {
+    io::Error::new(io::ErrorKind::InvalidData, Coded(libsqlite3_sys::SQLITE_CORRUPT, why)).into()
+}
+
 pub(super) fn result_code(error: &sqlx::Error) -> Option<i32> {
+    if let sqlx::Error::Io(error) = error {
+        return error.get_ref()?.downcast_ref().map(|Coded(code, _)| *code);
+    }
     error.as_database_error()?.code()?.parse().ok()
 }
 

@@ -5,6 +5,7 @@
 mod extensions;
 mod file;
 mod pages;
+mod random;
 mod vfs;
 
 use std::{
@@ -26,8 +27,9 @@ pub(super) use self::{
 };
 use super::{
     digest::{self, Value},
-    error::checksum_mismatch,
+    error::{checksum_mismatch, with_code},
     policy::{self, Action, Caller},
+    random::Random,
     watch::Timer,
 };
 
@@ -40,6 +42,7 @@ pub(super) struct Hooks {
     pub(super) caller: Caller,
     /// What `'now'` evaluates to, in milliseconds since the Unix epoch.
     pub(super) now_ms: Option<i64>,
+    pub(super) random: Option<Random>,
     /// The first rule that a statement broke.
     pub(super) violation: Option<&'static str>,
     pub(super) digest: u64,
@@ -123,6 +126,8 @@ impl HookedConnection {
         for name in policy::FORBIDDEN_FUNCTIONS {
             this.define(name, forbidden)?;
         }
+        this.define("random", random::integer)?;
+        this.define("randomblob", random::blob)?;
         let hooks = Arc::as_ptr(&this.hooks).cast_mut().cast();
         // SAFETY: `handle` is open, and the SQL functions defined above keep `hooks` alive until the
         // connection is closed.
@@ -190,12 +195,6 @@ impl HookedConnection {
         &self.rusqlite
     }
 
-    #[cfg(feature = "rusqlite")]
-    #[allow(clippy::unused_self, reason = "the VFS finds the hooks on any thread")]
-    pub(super) fn on_this_thread<T>(&self, run: impl FnOnce() -> T) -> T {
-        run()
-    }
-
     /// Runs `sql` on the calling thread, which saves the two thread switches of a sqlx call.
     pub(super) fn execute(&mut self, sql: &str) -> io::Result<()> {
         let (db, sql) = (self.handle.as_ptr(), CString::new(sql)?);
@@ -204,7 +203,7 @@ impl HookedConnection {
         unsafe {
             let mut message = ptr::null_mut();
             let code = sys::sqlite3_exec(db, sql.as_ptr(), None, ptr::null_mut(), &raw mut message);
-            let error = text(message).map(|message| io::Error::other(format!("{message} (code {code})")));
+            let error = text(message).map(|message| with_code(code, format!("{message} (code {code})")));
             sys::sqlite3_free(message.cast());
             // The caller gets the error, so a failed `COMMIT` must not also fail the next command.
             self.hooks().has_write_failed = had_write_failed;
@@ -475,10 +474,26 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Such as 3,051,003.
+pub(super) fn version() -> u32 {
+    // SAFETY: it has no preconditions.
+    unsafe { sys::sqlite3_libversion_number() }.cast_unsigned()
+}
+
+/// Whether `sql` ends with a semicolon that is in no string, comment or trigger.
+pub(super) fn is_complete(sql: &str) -> bool {
+    // SAFETY: the text ends with a NUL.
+    CString::new(sql).is_ok_and(|sql| unsafe { sys::sqlite3_complete(sql.as_ptr()) } != 0)
+}
+
 fn check(code: c_int) -> io::Result<()> {
     if code == sys::SQLITE_OK { Ok(()) } else { Err(error(code)) }
 }
 
 fn error(code: c_int) -> io::Error {
-    if code == sys::SQLITE_IOERR_DATA { checksum_mismatch() } else { io::Error::other(sys::Error::new(code)) }
+    if code == sys::SQLITE_IOERR_DATA {
+        checksum_mismatch()
+    } else {
+        with_code(code, sys::Error::new(code).to_string())
+    }
 }

@@ -111,7 +111,7 @@ pub(super) fn create(path: &Path) -> io::Result<()> {
 }
 
 /// Removes a database. The main file goes first: without its WAL it would be inconsistent.
-fn remove(database: &Path) -> io::Result<()> {
+pub(super) fn remove(database: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_file(database))?;
     directory::sync(parent(database))?;
     ["-wal", "-shm"]

@@ -6,7 +6,11 @@ use futures_util::TryStreamExt;
 use libsqlite3_sys as sys;
 use sqlx::{AssertSqlSafe, SqliteConnection};
 
-use super::{digest::quoted, error::result_code, fault};
+use super::{
+    digest::quoted,
+    error::{damaged, result_code},
+    fault, indexes,
+};
 
 /// Beyond this many complaints, only the first sign of damage is kept.
 const MAX_COMPLAINTS: usize = 1_000;
@@ -17,6 +21,8 @@ pub(super) enum Depth {
     Pages,
     /// Also compares every index with its table.
     Indexes,
+    /// The same for a file of any SQLite, whose [computed](indexes::computed) indexes may be stale.
+    StoredIndexes,
 }
 
 /// Returns SQLite's complaints that are no sign of damage, such as a row that violates a constraint. Those
@@ -33,7 +39,7 @@ pub(super) async fn verify(connection: &mut SqliteConnection, depth: Depth) -> s
     };
     let Some(first) = damage.first() else { return Ok(harmless) };
     let first = first.lines().find(|line| !line.starts_with("***")).unwrap_or(first);
-    Err(io::Error::new(io::ErrorKind::InvalidData, format!("the database is damaged: {first}")).into())
+    Err(damaged(format!("the database is damaged: {first}")))
 }
 
 pub(super) fn is_damage(error: &sqlx::Error) -> bool {
@@ -58,16 +64,25 @@ fn is_harmless(complaint: &str) -> bool {
 async fn complaints(connection: &mut SqliteConnection, depth: Depth) -> sqlx::Result<Vec<String>> {
     let pragma = match depth {
         Depth::Pages => "quick_check",
-        Depth::Indexes => "integrity_check",
+        Depth::Indexes | Depth::StoredIndexes => "integrity_check",
     };
     let check = |scope: &str| {
         sqlx::query_scalar::<_, String>(AssertSqlSafe(format!("PRAGMA main.{pragma}({scope})")))
             .persistent(false)
     };
+    let stale =
+        if let Depth::StoredIndexes = depth { indexes::computed(connection).await? } else { Vec::new() };
+    let is_stale = |complaint: &str| {
+        stale.iter().any(|index| {
+            complaint.ends_with(&format!(" index {index}"))
+                || complaint.starts_with(&format!("index {index} "))
+        })
+    };
     // SQLite stops at its limit of complaints, so with a low one, harmless complaints would hide damage.
     let all =
         check(&i32::MAX.to_string()).fetch(&mut *connection).try_fold(Vec::new(), async |mut kept, next| {
-            if kept.len() < MAX_COMPLAINTS || kept.len() == MAX_COMPLAINTS && !is_harmless(&next) {
+            let fits = kept.len() < MAX_COMPLAINTS || kept.len() == MAX_COMPLAINTS && !is_harmless(&next);
+            if fits && !is_stale(&next) {
                 kept.push(next);
             }
             Ok(kept)
@@ -80,7 +95,7 @@ async fn complaints(connection: &mut SqliteConnection, depth: Depth) -> sqlx::Re
     let mut complaints = Vec::new();
     for table in sqlx::query_scalar::<_, String>(tables).fetch_all(&mut *connection).await? {
         let checked = fault::data_error(check(&quoted(&table)).fetch_all(&mut *connection).await)?;
-        complaints.extend(checked.unwrap_or_default());
+        complaints.extend(checked.unwrap_or_default().into_iter().filter(|it| !is_stale(it)));
     }
     Ok(complaints)
 }

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    fs::File,
     io::{self, Read, Write},
     marker::PhantomData,
     sync::Arc,
@@ -15,14 +14,17 @@ use paxos::{
     ApplyCommand, Chosen, DigestSource, MachineError, ParallelReader, Persistent, Provenance, QueryError,
     ReadView, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
+    interpreter::Interpreter,
     typed::{Dispatcher, Service},
 };
 
 use super::{
     Outcome, SqlService,
     behavior::Behavior,
+    checksums::Checksums,
     contents::Rows,
     error::with_path,
+    fault::{self, Cause},
     ffi::lock,
     files,
     findings::Progress,
@@ -31,6 +33,7 @@ use super::{
     readers::{Readers, View},
     scans::Scan,
     snapshot::{self, Snapshot},
+    version::Version,
     watch::Watch,
     writer::{State, Unreplicated, Writer},
 };
@@ -45,6 +48,8 @@ pub type Handle<S> = paxos::service::Handle<SqlMachine<S>>;
 pub struct SqlMachine<S> {
     /// `None` after a failed restore.
     writer: Option<Writer>,
+    /// As of the last commit.
+    version: Version,
     readers: Arc<Readers>,
     /// The node holds a clone for as long as it runs the group.
     reader: Arc<Reading<S, Arc<Readers>>>,
@@ -86,7 +91,7 @@ impl<S: SqlService> SqlMachine<S> {
         unreplicated: Unreplicated,
         file_lock: paxos::directory::Lock,
     ) -> sqlx::Result<Self> {
-        let writer = Writer::open_verified::<S>(&readers, unreplicated)?;
+        let (writer, version) = open_writer::<S>(&readers, unreplicated)?;
         let scrub = Scan::scrub(&readers)?;
         *lock(&readers.is_open) = true;
         let mut dispatcher = Dispatcher::new();
@@ -94,6 +99,7 @@ impl<S: SqlService> SqlMachine<S> {
         let reader = Arc::new(Reading::new(Arc::clone(&readers)));
         Ok(Self {
             writer: Some(writer),
+            version,
             readers,
             reader,
             scrub,
@@ -110,29 +116,64 @@ impl<S: SqlService> SqlMachine<S> {
     }
 
     /// Runs one step on the write connection.
-    fn write<T>(&mut self, step: impl FnOnce(&mut Writer) -> sqlx::Result<T>) -> Result<T, MachineError> {
-        step(self.writer.as_mut().ok_or_else(closed)?).map_err(|error| failure(&self.readers, error))
+    fn write<T>(
+        &mut self,
+        watch: &Watch<'_>,
+        step: impl FnOnce(&mut Writer) -> sqlx::Result<T>,
+    ) -> Result<T, MachineError> {
+        step(self.writer.as_mut().ok_or_else(closed)?)
+            .map_err(|error| write_failure(&self.readers, watch, error))
     }
 
-    fn execute(&mut self, command: &ApplyCommand, watch: &Watch<'_>) -> Result<Bytes, MachineError> {
+    /// Repeats `step` for as long as it fails for a reason that may pass. Without a node, nothing could end that wait.
+    fn retrying<T>(
+        &mut self,
+        watch: &Watch<'_>,
+        mut step: impl FnMut(&mut Self) -> Result<T, MachineError>,
+    ) -> Result<T, MachineError> {
+        let readers = Arc::clone(&self.readers);
+        loop {
+            let no_vacuum = lock(&readers.is_open);
+            let error = match step(self) {
+                Err(error) if watch.may_retry.take() && Arc::strong_count(&self.reader) > 1 => error,
+                result => return result,
+            };
+            self.write(watch, Writer::roll_back::<S>)?;
+            drop(no_vacuum);
+            error.report_wait();
+            if !watch.pause() {
+                return Err(error);
+            }
+        }
+    }
+
+    fn execute(
+        &mut self,
+        command: &ApplyCommand,
+        version: &mut Version,
+        watch: &Watch<'_>,
+    ) -> Result<Bytes, MachineError> {
         let writer = self.writer.as_mut().ok_or_else(closed)?;
-        let failure =
-            |error| MachineError(format!("slot {}: {}", command.slot, failure(&self.readers, error).0));
-        if let Some(declared) = Behavior::decode(&command.payload) {
-            return writer.declare_behavior(declared).map(|()| Bytes::new()).map_err(failure);
+        let failure = |error| {
+            MachineError(format!("slot {}: {}", command.slot, write_failure(&self.readers, watch, error).0))
+        };
+        if Version::is_command(&command.payload) {
+            version.apply(command, writer.digest());
+            return Ok(Bytes::new());
         }
-        let migration = Migration::decode(&command.payload);
-        if migration.is_some() {
+        if let Some(migration) = Migration::decode(&command.payload) {
             // Any other behavior is declared before the first migration.
-            writer.declare_behavior(Behavior::legacy()).map_err(failure)?;
-        }
-        command.track(|| writer.check_behavior::<S>().map_err(MachineError::outdated))?;
-        if let Some(migration) = migration {
+            version.declare_behavior(Behavior::legacy(), command.slot.previous());
             paxos::service::changed_all();
+            let before = writer.digest();
             let outcome = command.track(|| writer.migrate::<S>(&migration, watch)).map_err(failure)?;
             // `ALTER TABLE` reports an unreadable virtual table as an ordinary error.
             if let Some(mismatch) = self.readers.mismatch().filter(|_| outcome.is_err()) {
                 return Err(MachineError::damaged(mismatch));
+            }
+            if writer.digest() != before {
+                version.interpreter.note_hidden_changes();
+                version.interpreter.awaits_migration = writer.lacks_migration::<S>().map_err(failure)?;
             }
             self.epoch += 1;
             return Ok(outcome.map_or_else(|error| format!("{error}.").into(), |()| Bytes::new()));
@@ -143,35 +184,37 @@ impl<S: SqlService> SqlMachine<S> {
         })
     }
 
-    /// Applies the commands in one transaction, and returns its last slot. That is before `chosen.upto` if a command
-    /// has rolled back the transaction: otherwise each later one would repeat all the work before it.
+    /// Applies the commands in one transaction, and returns its last slot with the replies. That is before `chosen.upto` if a
+    /// command has rolled back the transaction: otherwise each later one would repeat all the work before it.
     fn apply_batch(
         &mut self,
         mut chosen: Chosen<'_>,
-        replies: &mut Vec<Bytes>,
         watch: &Watch<'_>,
-    ) -> Result<Slot, MachineError> {
-        let readers = Arc::clone(&self.readers);
-        let _no_vacuum = lock(&readers.is_open);
-        let first = replies.len();
+    ) -> Result<(Slot, Vec<Bytes>), MachineError> {
         // The replies of commands that rolled back the whole transaction, by index. The batch is restarted
         // without those commands.
         let mut excluded = BTreeMap::new();
         'batch: loop {
-            replies.truncate(first);
-            self.write(Writer::begin)?;
+            let mut replies = Vec::with_capacity(chosen.commands.len());
+            let mut version = self.version.clone();
+            self.write(watch, Writer::begin)?;
             for (index, command) in chosen.commands.iter().enumerate() {
-                let reply = excluded.get(&index).cloned().map_or_else(|| self.execute(command, watch), Ok)?;
+                let reply = excluded
+                    .get(&index)
+                    .cloned()
+                    .map_or_else(|| self.execute(command, &mut version, watch), Ok)?;
                 if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
                     excluded.insert(index, reply);
-                    self.write(Writer::forget_statements)?;
+                    self.write(watch, Writer::forget_statements)?;
                     chosen =
                         Chosen { upto: command.slot, commands: split_after(chosen.commands, command.slot).0 };
                     continue 'batch;
                 }
                 replies.push(reply);
             }
-            return self.write(|writer| writer.commit(chosen.upto, &readers)).map(|()| chosen.upto);
+            self.write(watch, |writer| writer.commit(chosen.upto, &mut version))?;
+            self.version = version;
+            return Ok((chosen.upto, replies));
         }
     }
 
@@ -211,11 +254,27 @@ impl<S: SqlService> SqlMachine<S> {
                 closed?;
             }
             copy.replace(path)?;
-            self.writer = Some(Writer::open_verified::<S>(readers, Unreplicated::Reject)?);
+            let (writer, version) = open_writer::<S>(readers, Unreplicated::Reject)?;
+            self.writer = Some(writer);
+            self.version = version;
             *lock(&readers.findings.damage) = None;
             self.scrub = Scan::scrub(readers)?;
             Ok(())
         })
+    }
+}
+
+fn open_writer<S: SqlService>(
+    readers: &Arc<Readers>,
+    unreplicated: Unreplicated,
+) -> sqlx::Result<(Writer, Version)> {
+    let mut writer = Writer::open_verified::<S>(readers, unreplicated)?;
+    match writer.load_version::<S>(readers) {
+        Ok(version) => Ok((writer, version)),
+        Err(error) => {
+            let _ = writer.close();
+            Err(error)
+        }
     }
 }
 
@@ -247,8 +306,10 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
             // All replicas must compute a fingerprint at the same slot, so a batch ends with the slot of a request.
             let request = commands.iter().find(|it| it.payload == fingerprint::COMMAND).map(|it| it.slot);
             let upto = request.unwrap_or(chosen.upto);
-            let applied =
-                self.apply_batch(Chosen { upto, commands: split_after(commands, upto).0 }, replies, &watch)?;
+            let batch = Chosen { upto, commands: split_after(commands, upto).0 };
+            let (applied, answers) = self.retrying(&watch, |this| this.apply_batch(batch, &watch))?;
+            replies.extend(answers);
+            self.retrying(&watch, |this| this.write(&watch, |writer| writer.maintain_wal(&readers)))?;
             if request == Some(applied) {
                 self.start_fingerprint();
             }
@@ -292,6 +353,10 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
         Some(Box::new(Rows(self.readers.view())))
     }
 
+    fn interpreter(&self) -> Option<Interpreter> {
+        Some(self.version.interpreter.clone())
+    }
+
     fn health(&self) -> Result<(), MachineError> {
         self.readers.damage().map_or(Ok(()), |why| Err(MachineError::damaged(why)))
     }
@@ -313,15 +378,24 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
         let readers = Arc::clone(&self.readers);
         let _no_vacuum = lock(&readers.is_open);
-        // Only a backup gives a database data before it belongs to a log.
-        if self.state().provenance.is_none() && self.applied() > Slot::ZERO {
-            self.write(Writer::adopt_behavior)?;
-        }
-        self.write(|writer| writer.set_provenance(Some(provenance)))
+        let State { applied, provenance: earlier, .. } = self.state();
+        let writer = self.writer.as_mut().ok_or_else(closed)?;
+        let mut store = || {
+            // Only a backup gives a database data before it belongs to a log.
+            if earlier.is_none() && applied > Slot::ZERO {
+                self.version.adopt();
+                writer.begin()?;
+                writer.commit(applied, &mut self.version)?;
+            }
+            writer.set_provenance(Some(provenance))
+        };
+        store().map_err(|error| failure(&readers, error))
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
-        Ok(Box::new(SyncWal(self.writer.as_ref().ok_or_else(closed)?.wal_file())))
+        Ok(Box::new(SyncWal(
+            self.writer.as_ref().and(lock(&self.readers.checksums).clone()).ok_or_else(closed)?,
+        )))
     }
 }
 
@@ -348,11 +422,11 @@ impl<S> fmt::Debug for SqlMachine<S> {
 
 /// A checkpoint that writes no bytes and only syncs the WAL. That suffices, because commits that are no
 /// longer in the WAL have already been synced to the database file.
-struct SyncWal(Arc<File>);
+struct SyncWal(Arc<Checksums>);
 
 impl SnapshotSource for SyncWal {
     fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
-        self.0.sync_data()
+        self.0.sync_wal()
     }
 }
 
@@ -385,9 +459,18 @@ impl<S: SqlService> ReadView for Reading<S, View> {
     }
 }
 
+fn write_failure(readers: &Readers, watch: &Watch<'_>, error: sqlx::Error) -> MachineError {
+    let cause = if readers.has_sync_failed() { Cause::Damage } else { fault::cause(&error) };
+    if cause == Cause::Damage && readers.mismatch().is_none() {
+        let why = with_path(&readers.path, error).to_string();
+        return MachineError::damaged(&*lock(&readers.findings.damage).insert(why));
+    }
+    watch.may_retry.set(cause == Cause::Environment && readers.mismatch().is_none());
+    failure(readers, error)
+}
+
 fn failure(readers: &Readers, error: sqlx::Error) -> MachineError {
     let error = with_path(&readers.path, error);
-    // Only a checksum proves that the fault is local. A command can make SQLite report corruption on every replica.
     readers.mismatch().map_or_else(
         || MachineError(error.to_string()),
         |mismatch| MachineError::damaged(format!("{error}; {mismatch}")),

@@ -3,14 +3,9 @@
 //! A migration is a command that carries its script, so all replicas run it at the same slot, including those
 //! whose program predates it.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use paxos::{
-    Group, ProposeError,
-    sessions::{Answer, Command},
-};
-use sqlx::AssertSqlSafe;
+use paxos::{ProposeError, sessions::Command};
+use sqlx::{AssertSqlSafe, SqliteConnection};
 use xxhash_rust::xxh64::xxh64;
 
 use super::{
@@ -19,6 +14,9 @@ use super::{
     digest::{self, Table},
     orphans::Orphans,
     policy::Caller,
+    random::Random,
+    script,
+    version::Version,
 };
 
 /// Marks a command as a migration. Typed commands cannot collide with it: no CBOR value starts with 0xFF.
@@ -26,7 +24,11 @@ const PREFIX: &[u8] = b"\xffmigrate";
 /// Marks a migration with a time. It starts a CBOR array of the unassigned simple value 16 and a byte string
 /// with a 64-bit length. No typed command has that form, so release 0.2.1 halts at it instead of diverging.
 const TIMED_PREFIX: &[u8] = b"\x82\xf0\x5b";
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Likewise for a seed that one of the other forms follows. Releases up to 0.2.4 halt at it.
+const SEEDED_PREFIX: &[u8] = b"\x82\xf1\x5b";
+const SEED_BYTES: usize = 32;
+/// Part of the error of a statement that breaks a rule.
+pub(super) const REFUSED: &str = " is refused: ";
 
 /// Why [`Database::migrate`](super::Database::migrate) did not reach the latest schema. Earlier migrations
 /// remain applied.
@@ -41,7 +43,7 @@ pub enum MigrationError {
         /// The error text.
         reason: String,
     },
-    /// This program's SQLite computes other results than that of the group; see [`SqlService::UNAFFECTED_BY`].
+    /// No longer returned: a node with another SQLite waits instead.
     #[error("{0}")]
     OtherSqlite(String),
     /// This node cannot propose the migration.
@@ -54,49 +56,39 @@ pub(super) struct Migration {
     pub(super) script: String,
     /// What `'now'` evaluates to, in milliseconds since the Unix epoch.
     pub(super) unix_ms: Option<i64>,
+    /// For `random()`. Without it, the rules of release 0.2.4 apply, so that a script that has failed there fails in a replay.
+    pub(super) seed: Option<Vec<u8>>,
 }
 
 impl Migration {
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
-        let (unix_ms, rest) = if let Some(timed) = payload.strip_prefix(TIMED_PREFIX) {
-            let (length, body) = timed.split_first_chunk()?;
-            let (time, rest) =
-                body.split_first_chunk().filter(|_| u64::from_be_bytes(*length) == body.len() as u64)?;
-            (Some(i64::from_be_bytes(*time)), rest)
-        } else {
-            (None, payload.strip_prefix(PREFIX)?)
+        if let Some(body) = framed(payload, SEEDED_PREFIX) {
+            let (seed, inner) = body.split_at_checked(SEED_BYTES)?;
+            return Some(Self { seed: Some(seed.to_vec()), ..Self::decode_unseeded(inner)? });
+        }
+        Self::decode_unseeded(payload)
+    }
+
+    fn decode_unseeded(payload: &[u8]) -> Option<Self> {
+        let (unix_ms, rest) = match framed(payload, TIMED_PREFIX).and_then(<[u8]>::split_first_chunk) {
+            Some((time, rest)) => (Some(i64::from_be_bytes(*time)), rest),
+            None => (None, payload.strip_prefix(PREFIX)?),
         };
         let (version, script) = rest.split_first_chunk()?;
         Some(Self {
             version: u32::from_be_bytes(*version),
             script: str::from_utf8(script).ok()?.to_owned(),
             unix_ms,
+            seed: None,
         })
     }
 
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         let rest = [&self.version.to_be_bytes(), self.script.as_bytes()].concat();
-        let Some(time) = self.unix_ms.map(i64::to_be_bytes) else { return [PREFIX, &rest].concat().into() };
-        [TIMED_PREFIX, &((time.len() + rest.len()) as u64).to_be_bytes(), &time, &rest].concat().into()
-    }
-
-    /// Returns once this node has applied the migration. The state machine replies with the error text, which
-    /// is empty on success.
-    pub(super) async fn propose(&self, group: &Group) -> Result<(), MigrationError> {
-        let reply = propose_idempotent(group, self.encode()).await?;
-        let reason = match Answer::decode(&reply) {
-            Some(Answer::Reply(reason)) if reason.is_empty() => return Ok(()),
-            Some(Answer::Reply(reason)) => String::from_utf8_lossy(&reason).into_owned(),
-            _ => "the group does not run this database".into(),
-        };
-        let hint = match self.unix_ms {
-            None if reason.contains("set_time") => " For a migration, call `Database::migrate_at`.",
-            None if reason.starts_with("FOREIGN KEY") => {
-                " If release 0.2.1 imported these orphans, call `Database::migrate_at`."
-            }
-            _ => "",
-        };
-        Err(MigrationError::Failed { version: self.version, reason: reason + hint })
+        let unseeded = self
+            .unix_ms
+            .map_or_else(|| [PREFIX, &rest].concat(), |time| frame(TIMED_PREFIX, &time.to_be_bytes(), &rest));
+        self.seed.as_ref().map(|seed| frame(SEEDED_PREFIX, seed, &unseeded)).unwrap_or(unseeded).into()
     }
 
     /// Runs the script unless it has run already. The outer error may be a fault of this replica.
@@ -105,7 +97,7 @@ impl Migration {
         transaction: &mut Transaction,
         has_imported_orphans: bool,
     ) -> sqlx::Result<Result<(), Error<String>>> {
-        let Self { version, script, unix_ms } = self;
+        let Self { version, script, unix_ms, .. } = self;
         let connection = transaction.connection.sqlx();
         let known = sqlx::query_as(
             "SELECT coalesce(max(version), 0), (SELECT script FROM paxos_migrations WHERE version = ?) FROM paxos_migrations",
@@ -132,13 +124,9 @@ impl Migration {
         // The triggers name every column, which would make `DROP COLUMN` fail.
         sqlx::raw_sql(AssertSqlSafe(digest::drop_triggers(connection).await?)).execute(connection).await?;
 
-        transaction.enter(Caller::Migration)?;
-        transaction.connection.hooks().now_ms = *unix_ms;
-        let result = sqlx::raw_sql(AssertSqlSafe(script.as_str())).execute(&mut *transaction).await;
-        if let Some(error) = transaction.leave().await? {
+        if let Err(error) = self.run_script(transaction).await? {
             return Ok(Err(error));
         }
-        result?;
 
         let connection = transaction.connection.sqlx();
         let violated = match orphans {
@@ -164,6 +152,52 @@ impl Migration {
         hooks.digest = hooks.digest.wrapping_add(xxh64(script.as_bytes(), (*version).into()));
         Ok(Ok(()))
     }
+
+    async fn run_script(&self, transaction: &mut Transaction) -> sqlx::Result<Result<(), Error<String>>> {
+        let is_lenient = self.seed.is_some();
+        transaction.enter(if is_lenient { Caller::Migration } else { Caller::StrictMigration })?;
+        transaction.connection.hooks().now_ms = self.unix_ms;
+        transaction.connection.hooks().random = self.seed.clone().map(Random::new);
+        let mut failure = None;
+        for statement in script::statements(&self.script).filter(|it| !is_lenient || !it.is_redundant()) {
+            if let Err(error) = sqlx::raw_sql(AssertSqlSafe(statement.sql)).execute(&mut *transaction).await {
+                failure = Some((statement, error));
+                break;
+            }
+        }
+        let verdict = transaction.leave().await?;
+        if is_lenient {
+            clean_up(transaction.connection.sqlx()).await?;
+        }
+        let Some((statement, error)) = failure else { return Ok(verdict.map_or(Ok(()), Err)) };
+        let is_refused = matches!(verdict, Some(Error::Sql { code: None, .. })) || statement.is_redundant();
+        let error = verdict.unwrap_or_else(|| error.into());
+        let message = format!(
+            "the statement in {}{}{error}",
+            statement.describe(),
+            if is_refused { REFUSED } else { " fails: " }
+        );
+        Ok(Err(Error::Sql { code: None, message }))
+    }
+}
+
+/// Removes what a script has left in the connection, which a replica that restarts would not have.
+async fn clean_up(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    let temporaries = sqlx::query_scalar::<_, String>(
+        r#"SELECT format('DROP %s IF EXISTS temp."%w";', type, name) FROM temp.sqlite_schema
+           WHERE name NOT GLOB 'paxos_*' AND name NOT GLOB 'sqlite_*' ORDER BY rowid"#,
+    );
+    let drops = temporaries.persistent(false).fetch_all(&mut *connection).await?.concat();
+    sqlx::raw_sql(AssertSqlSafe(drops)).execute(connection).await.map(drop)
+}
+
+fn frame(prefix: &[u8], head: &[u8], rest: &[u8]) -> Vec<u8> {
+    [prefix, &((head.len() + rest.len()) as u64).to_be_bytes(), head, rest].concat()
+}
+
+fn framed<'a>(payload: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    let (length, body) = payload.strip_prefix(prefix)?.split_first_chunk()?;
+    (u64::from_be_bytes(*length) == body.len() as u64).then_some(body)
 }
 
 /// The session commands that run all migrations of `S` at the time `unix_ms`.
@@ -172,6 +206,7 @@ pub fn migration_commands<S: SqlService>(unix_ms: i64) -> Vec<Bytes> {
         version,
         script: (*script).to_owned(),
         unix_ms: Some(unix_ms),
+        seed: Some(vec![version as u8; SEED_BYTES]),
     };
     let declaration =
         futures_executor::block_on(Behavior::own()).ok().filter(|own| *own != Behavior::legacy());
@@ -189,30 +224,9 @@ pub fn describe_builtin(payload: &[u8]) -> Option<String> {
     if payload == super::fingerprint::COMMAND {
         return Some("a comparison of the replicas".into());
     }
-    if Behavior::decode(payload).is_some() {
-        return Some("the behavior of SQLite".into());
+    if Version::is_command(payload) {
+        return Some("the version of SQLite".into());
     }
     let Migration { version, script, .. } = Migration::decode(payload)?;
-    let words: Vec<_> =
-        script.split(|it: char| it.is_whitespace() || it.is_control()).filter(|it| !it.is_empty()).collect();
-    Some(format!("migration {version}: {}", words.join(" ")))
-}
-
-/// Proposes a command until this node has applied it. It may be applied several times, so it needs no session.
-pub(super) async fn propose_idempotent(group: &Group, payload: Bytes) -> Result<Bytes, ProposeError> {
-    let command = Command::Bare(payload).encode();
-    loop {
-        match group.propose(command.clone()).await {
-            result @ (Ok(_)
-            | Err(
-                ProposeError::Stopped(_)
-                | ProposeError::Leaving
-                | ProposeError::Skipped
-                | ProposeError::TooLarge { .. },
-            )) => {
-                return result;
-            }
-            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
-        }
-    }
+    Some(format!("migration {version}: {}", script::one_line(&script)))
 }

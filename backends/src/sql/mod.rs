@@ -18,7 +18,7 @@
 //!
 //! SQLite reports some errors in the data with the codes for a full disk or a corrupt file. Such an error becomes a
 //! reply only if no write has failed, or if all virtual tables pass an integrity check, which delays other
-//! commands. Otherwise, and for errors that depend on the query plan (`SQLITE_LOCKED_VTAB`), the replica halts.
+//! commands. Otherwise the replica waits for space, or is repaired.
 //!
 //! # Commands that do not end
 //!
@@ -40,24 +40,29 @@ mod ffi;
 mod files;
 mod findings;
 mod fingerprint;
+mod indexes;
 mod integrity;
 mod machine;
 mod migration;
+mod migrator;
 mod options;
 mod orphans;
 mod policy;
 mod preflight;
+mod random;
 mod readers;
 mod rows;
 #[cfg(feature = "rusqlite")]
 pub mod rusqlite;
 mod scans;
+mod script;
 mod service;
 mod snapshot;
 mod status;
 mod transaction;
 mod vacuum;
 mod value;
+mod version;
 mod wal;
 mod watch;
 mod writer;
@@ -65,7 +70,10 @@ mod writer;
 pub use sqlx;
 
 #[doc(hidden)]
-pub use self::migration::{describe_builtin, migration_commands};
+pub use self::{
+    database::open_replaceable,
+    migration::{describe_builtin, migration_commands},
+};
 pub use self::{
     database::{Database, check, import, import_from, open},
     error::Error,

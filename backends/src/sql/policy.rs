@@ -9,6 +9,8 @@ pub(super) enum Caller {
     Adapter,
     Command,
     Migration,
+    /// A migration under the rules of release 0.2.4.
+    StrictMigration,
 }
 
 /// Built-in functions whose result differs between replicas. Each is overridden with a function that fails.
@@ -40,7 +42,8 @@ pub(super) fn denial_reason(caller: Caller, action: &Action<'_>) -> Option<&'sta
     if caller == Caller::Adapter {
         return None;
     }
-    let is_migration = caller == Caller::Migration;
+    let is_migration = caller != Caller::Command;
+    let is_lenient = caller == Caller::Migration;
     const RESERVED: &str = "names that start with `paxos_` are reserved";
     match action.code {
         sys::SQLITE_SELECT | sys::SQLITE_FUNCTION | sys::SQLITE_RECURSIVE => None,
@@ -49,6 +52,10 @@ pub(super) fn denial_reason(caller: Caller, action: &Action<'_>) -> Option<&'sta
         }
         sys::SQLITE_READ | sys::SQLITE_INSERT | sys::SQLITE_UPDATE | sys::SQLITE_DELETE => {
             is_reserved(action.subject).then_some(RESERVED)
+        }
+        sys::SQLITE_SAVEPOINT if is_lenient => action.detail.is_some_and(is_reserved).then_some(RESERVED),
+        sys::SQLITE_TRANSACTION if is_lenient => {
+            Some("a migration is one transaction, which only an error rolls back")
         }
         sys::SQLITE_TRANSACTION | sys::SQLITE_SAVEPOINT => {
             Some("the statement already runs in a transaction; return an error to roll back")
@@ -60,10 +67,23 @@ pub(super) fn denial_reason(caller: Caller, action: &Action<'_>) -> Option<&'sta
             "data_version" | "page_size" if action.detail.is_none() => None,
             // `ALTER TABLE` runs `quick_check`. `foreign_keys` has no effect inside a transaction.
             "user_version" | "foreign_keys" | "foreign_key_check" | "quick_check" if is_migration => None,
+            "legacy_alter_table"
+            | "ignore_check_constraints"
+            | "application_id"
+            | "integrity_check"
+            | "table_info"
+            | "table_xinfo"
+            | "index_list"
+            | "index_info"
+            | "foreign_key_list"
+                if is_lenient =>
+            {
+                None
+            }
             _ => Some("pragmas are not replicated"),
         },
         _ if !is_migration => Some("a command cannot change the schema; add a migration"),
-        _ if action.database == Some("temp") => Some("temporary objects are not replicated"),
+        _ if action.database == Some("temp") && !is_lenient => Some("temporary objects are not replicated"),
         _ => (is_reserved(action.subject) || action.detail.is_some_and(is_reserved)).then_some(RESERVED),
     }
 }

@@ -25,7 +25,7 @@ async fn warnings<S: SqlService>(connection: &mut SqliteConnection) -> sqlx::Res
     if number(connection, replicated.into()).await? > 0 {
         return Ok(vec!["the file belongs to a replica; import a backup instead".into()]);
     }
-    let mut warnings = integrity::verify(connection, Depth::Indexes).await?;
+    let mut warnings = integrity::verify(connection, Depth::StoredIndexes).await?;
     warnings.dedup();
     let objects = sqlx::query_as(
         "SELECT coalesce(t.type, s.type), s.name, s.sql

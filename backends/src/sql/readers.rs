@@ -126,7 +126,6 @@ impl Readers {
     }
 
     /// Whether a sync of the current database, WAL or checksums has ever failed.
-    #[allow(dead_code)]
     pub(super) fn has_sync_failed(&self) -> bool {
         lock(&self.checksums).as_ref().is_some_and(|checksums| checksums.has_sync_failed())
     }

@@ -31,7 +31,12 @@ pub(super) async fn sources(connection: &mut SqliteConnection) -> sqlx::Result<V
     );
     let listed: Vec<(String, bool, Option<String>)> = listed.fetch_all(&mut *connection).await?;
     let schema = "SELECT name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*'";
-    let mut sources = vec![Source { table: "sqlite_schema".into(), sql: schema.into(), has_key: false, may_be_unreadable: false }];
+    let mut sources = vec![Source {
+        table: "sqlite_schema".into(),
+        sql: schema.into(),
+        has_key: false,
+        may_be_unreadable: false,
+    }];
     for (number, (table, lacks_rowid, index)) in listed.into_iter().enumerate() {
         let name = quoted(&table);
         if let Some(index) = index {
@@ -49,7 +54,7 @@ pub(super) async fn sources(connection: &mut SqliteConnection) -> sqlx::Result<V
             table,
             sql: format!("SELECT {rowid} * FROM main.{name}"),
             has_key: !lacks_rowid,
-may_be_unreadable: true,
+            may_be_unreadable: true,
         });
     }
     Ok(sources)

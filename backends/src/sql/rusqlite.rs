@@ -188,7 +188,7 @@ impl<'a> Connection<'a> {
         };
         watch::unwind_if_expired(connection.hooks().check_timer()).map_err(|why| from_sqlx(why.into()))?;
         let digest = status.borrow_mut().start(connection, sql).map_err(from_sqlx)?;
-        let result = match connection.on_this_thread(|| execute(status::before_nul(sql))) {
+        let result = match execute(status::before_nul(sql)) {
             Ok(Executed::Completely(output)) => status::reject_nul(connection, sql).map(|()| Ok(output)),
             Ok(Executed::UpToFirstRow(output)) => Ok(Ok(output)),
             Err(error @ (Error::SqliteFailure(..) | Error::SqlInputError { .. })) => Err(into_sqlx(error)),

@@ -29,8 +29,7 @@ pub trait SqlService: 'static {
     /// Whether foreign keys are enforced. Must be the same on all replicas.
     const FOREIGN_KEYS: bool = true;
 
-    /// The differences between versions of SQLite on which no command or migration depends, such as `"float-to-text"`. A
-    /// replica whose SQLite differs from its group's in anything else executes nothing; see `paxos/book/library/sqlite.md`.
+    /// Has no effect, because replicas compare their versions of SQLite; see `paxos/book/library/sqlite.md`.
     const UNAFFECTED_BY: &[&str] = &[];
 
     /// See [`Service::VERSION`](paxos::typed::Service::VERSION).

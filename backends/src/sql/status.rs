@@ -1,6 +1,7 @@
 //! Records how the statements of a command have ended, so that it cannot hide an error.
 
 use super::{
+    error::with_code,
     fault::{self, Cause},
     ffi::HookedConnection,
     policy,
@@ -13,10 +14,8 @@ pub(super) enum Status {
     Running,
     /// The command must be rolled back, on every replica.
     Failed(String),
-    /// The command must be rolled back, or this replica must halt: [`fault::diagnose`] decides.
+    /// The command must be rolled back, or the fault is this replica's: [`fault::diagnose`] decides.
     Undiagnosed(sqlx::Error),
-    /// This replica must halt.
-    Faulted(String),
 }
 
 impl Status {
@@ -30,7 +29,7 @@ impl Status {
             Self::Running => {
                 return Err(sqlx::Error::InvalidArgument("a statement is still running".into()));
             }
-            Self::Failed(why) | Self::Faulted(why) => {
+            Self::Failed(why) => {
                 return Err(sqlx::Error::InvalidArgument(why.clone()));
             }
             Self::Undiagnosed(error) => return Err(sqlx::Error::InvalidArgument(error.to_string())),
@@ -54,7 +53,7 @@ impl Status {
         }
         let violation = hooks.violation.take();
         let result = match result {
-            Err(error) if fault::cause(&error) == Cause::Either => {
+            Err(error) if fault::cause(&error) != Cause::Data => {
                 let copy = sqlx::Error::InvalidArgument(error.to_string());
                 *self = Self::Undiagnosed(error);
                 return Err(copy);
@@ -62,10 +61,10 @@ impl Status {
             result => result,
         };
         *self = match (&result, violation) {
-            (Err(error), _) if fault::cause(error) == Cause::Replica => Self::Faulted(error.to_string()),
             // Once they have the first row, sqlx and rusqlite discard any error from ending the statement.
             (Ok(_), _) if !in_transaction || hooks.has_write_failed => {
-                Self::Faulted("a statement failed after it had returned a row; check the disk".into())
+                let why = "a statement failed after it had returned a row; check the disk";
+                Self::Undiagnosed(with_code(libsqlite3_sys::SQLITE_IOERR, why.into()).into())
             }
             (_, Some(violation)) => {
                 *self = Self::Failed(violation.into());

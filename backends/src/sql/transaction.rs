@@ -24,7 +24,7 @@ use super::{
 /// The transaction of one command. `&mut Transaction` is a sqlx [`Executor`]: pass `&mut *transaction` to
 /// `execute`, `fetch_one` and the like.
 ///
-/// The transaction records every error, so a command cannot hide one: an I/O error halts the replica and
+/// The transaction records every error, so a command cannot hide one: an I/O error makes the replica try again and
 /// non-deterministic SQL rolls the command back, whatever the command returns. `fetch` reads all rows before
 /// it yields the first.
 #[derive(Debug)]
@@ -81,19 +81,19 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// A local fault occurred, and this replica must halt.
+    /// A local fault occurred.
     pub(super) async fn leave<R>(&mut self) -> sqlx::Result<Option<Error<R>>> {
         {
             let mut hooks = self.connection.hooks();
             hooks.caller = Caller::Adapter;
             hooks.now_ms = None;
+            hooks.random = None;
         }
         match mem::replace(&mut self.status, Status::Idle) {
             Status::Idle if self.connection.has_deferred_violations()? => Ok(Some(Error::foreign_key())),
             Status::Idle => Ok(None),
             Status::Failed(why) => Ok(Some(Error::Sql { code: None, message: why })),
             Status::Undiagnosed(error) => fault::diagnose(&mut self.connection, error).await.map(Some),
-            Status::Faulted(why) => Err(io::Error::other(why).into()),
             Status::Running => Err(io::Error::other(
                 "a command dropped a running statement, so its effects depend on timing; await every statement",
             ).into()),

@@ -5,6 +5,7 @@
 //! a replica that reaches a limit halts, with nothing committed, and can execute the command again.
 
 use std::{
+    cell::Cell,
     fmt, io,
     panic::{self, AssertUnwindSafe},
     pin::pin,
@@ -23,6 +24,8 @@ const MAX_CHARGE: Duration = Duration::from_millis(250);
 /// How long a batch may run before the node's shutdown interrupts it.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
 /// Whether the node is stopping.
 type IsStopping = Arc<dyn Fn() -> bool + Send + Sync>;
 
@@ -31,11 +34,24 @@ pub(super) struct Watch<'a> {
     options: &'a Options,
     is_stopping: IsStopping,
     began: Instant,
+    /// Whether the last failure may pass.
+    pub(super) may_retry: Cell<bool>,
 }
 
 impl<'a> Watch<'a> {
     pub(super) fn new(options: &'a Options, is_stopping: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self { options, is_stopping: Arc::new(is_stopping), began: Instant::now() }
+        Self {
+            options,
+            is_stopping: Arc::new(is_stopping),
+            began: Instant::now(),
+            may_retry: Cell::new(false),
+        }
+    }
+
+    /// Pauses before another attempt. Returns `false` if the node is stopping.
+    pub(super) fn pause(&self) -> bool {
+        thread::sleep(self.began.elapsed().clamp(TICK, MAX_PAUSE));
+        !(self.is_stopping)()
     }
 
     pub(super) fn command(&self) -> Timer {

@@ -9,13 +9,14 @@ use paxos::{Provenance, Slot, service::Context};
 
 use super::{
     Error, Outcome, SqlService, Transaction,
-    behavior::Behavior,
     checksums::Commit,
     fault::{self, Cause},
     ffi::HookedConnection,
+    indexes,
     migration::Migration,
     policy::Caller,
     readers::Readers,
+    version::Version,
     wal::Wal,
     watch::Watch,
 };
@@ -42,15 +43,13 @@ impl State {
     }
 }
 
-/// All methods block. After an error, only [`close`](Self::close) may be called.
+/// All methods block. After an error, only [`roll_back`](Self::roll_back) and [`close`](Self::close) may be called.
 #[derive(Debug)]
 pub(super) struct Writer {
     transaction: Transaction,
     state: State,
     /// Whether the schema has, or once had, a deferred foreign key. Without one, the probe is unnecessary.
     may_defer: bool,
-    /// That of this program, and that of the group.
-    behavior: (Behavior, Option<Behavior>),
     /// `None` for a temporary copy.
     wal: Option<Wal>,
     /// Commits are not synced; syncing this file makes all of them durable.
@@ -62,10 +61,6 @@ impl Writer {
         self.state
     }
 
-    pub(super) fn wal_file(&self) -> Arc<File> {
-        Arc::clone(&self.wal_file)
-    }
-
     /// Stores `provenance`, and makes everything durable.
     pub(super) fn set_provenance(&mut self, provenance: Option<Provenance>) -> sqlx::Result<()> {
         let update = sqlx::query("UPDATE paxos_state SET provenance = ?")
@@ -73,23 +68,6 @@ impl Writer {
         block_on(update.persistent(false).execute(self.connection().sqlx()))?;
         self.state.provenance = provenance;
         Ok(self.wal_file.sync_data()?)
-    }
-
-    /// Makes this program's behavior that of a new group, which starts from this data.
-    pub(super) fn adopt_behavior(&mut self) -> sqlx::Result<()> {
-        self.behavior.1 = Some(self.behavior.0);
-        block_on(self.behavior.0.store(self.connection().sqlx()))
-    }
-
-    /// Gives the group a behavior, unless it has one.
-    pub(super) fn declare_behavior(&mut self, declared: Behavior) -> sqlx::Result<()> {
-        let stored = block_on(Behavior::stored(self.connection().sqlx()))?;
-        self.behavior.1 = stored.or(Some(declared));
-        stored.map_or_else(|| block_on(declared.store(self.connection().sqlx())), |_| Ok(()))
-    }
-
-    pub(super) fn check_behavior<S: SqlService>(&self) -> Result<(), String> {
-        self.behavior.1.map_or(Ok(()), |group| self.behavior.0.check(group, S::UNAFFECTED_BY))
     }
 
     /// Starts the transaction of a batch.
@@ -110,12 +88,69 @@ impl Writer {
     }
 
     /// Commits the batch atomically with the slot and the digest.
-    pub(super) fn commit(&mut self, applied: Slot, readers: &Arc<Readers>) -> sqlx::Result<()> {
+    pub(super) fn commit(&mut self, applied: Slot, version: &mut Version) -> sqlx::Result<()> {
+        block_on(version.store(self.connection().sqlx()))?;
         let digest = self.connection().hooks().digest;
         let (slot, signed) = (applied.0.cast_signed(), digest.cast_signed());
-        self.connection()
-            .execute(&format!("UPDATE paxos_state SET applied = {slot}, digest = {signed}; COMMIT"))?;
+        self.connection().execute(&format!(
+            "UPDATE paxos_state SET applied = {slot}, digest = {signed} WHERE applied >= 0; COMMIT"
+        ))?;
         self.state = State { applied, digest, ..self.state };
+        Ok(())
+    }
+
+    /// Undoes a batch that has failed, so that it can run again.
+    pub(super) fn roll_back<S: SqlService>(&mut self) -> sqlx::Result<()> {
+        block_on(self.connection().wait_for_worker())?;
+        if !self.is_batch_lost() {
+            self.connection().execute("ROLLBACK")?;
+        }
+        self.connection().hooks().has_write_failed = false;
+        self.reset_connection::<S>()
+    }
+
+    /// Restores the settings that a migration may change.
+    fn reset_connection<S: SqlService>(&mut self) -> sqlx::Result<()> {
+        self.connection().enforce_foreign_keys(S::FOREIGN_KEYS)?;
+        self.connection()
+            .execute("PRAGMA legacy_alter_table = OFF; PRAGMA ignore_check_constraints = OFF")?;
+        self.forget_statements()
+    }
+
+    /// Reads the record of the version, and rebuilds the indexes that another SQLite has computed.
+    pub(super) fn load_version<S: SqlService>(&mut self, readers: &Arc<Readers>) -> sqlx::Result<Version> {
+        let applied = self.state.applied;
+        let mut version = block_on(Version::load(self.connection().sqlx(), applied))?;
+        version.interpreter.awaits_migration = self.lacks_migration::<S>()?;
+        let stale = if version.may_have_stale_indexes() {
+            block_on(indexes::computed(self.connection().sqlx()))?
+        } else {
+            Vec::new()
+        };
+        if !stale.is_empty() {
+            self.begin()?;
+            for index in stale {
+                block_on(indexes::rebuild(self.connection().sqlx(), &index))?;
+            }
+            self.commit(applied, &mut version)?;
+            self.maintain_wal(readers)?;
+        }
+        Ok(version)
+    }
+
+    pub(super) fn lacks_migration<S: SqlService>(&mut self) -> sqlx::Result<bool> {
+        let lacks =
+            sqlx::query_scalar("SELECT count(*) < ? FROM paxos_migrations").bind(S::MIGRATIONS.len() as u32);
+        block_on(lacks.persistent(false).fetch_one(self.connection().sqlx()))
+    }
+
+    /// Includes the batch so far.
+    pub(super) fn digest(&self) -> u64 {
+        self.transaction.connection.hooks().digest
+    }
+
+    /// Call it after each commit.
+    pub(super) fn maintain_wal(&mut self, readers: &Arc<Readers>) -> sqlx::Result<()> {
         let Some(wal) = &mut self.wal else { return Ok(()) };
         wal.maintain(&mut self.transaction.connection, readers, self.state.commit())
     }
@@ -191,8 +226,7 @@ impl Writer {
                 result => result,
             }
         })?;
-        self.connection().enforce_foreign_keys(S::FOREIGN_KEYS)?;
-        self.forget_statements()?;
+        self.reset_connection::<S>()?;
         Ok(outcome)
     }
 
@@ -202,16 +236,16 @@ impl Writer {
         action: impl FnOnce(&mut Self) -> sqlx::Result<Result<T, E>>,
     ) -> sqlx::Result<Result<T, E>> {
         let digest = self.connection().hooks().digest;
-        self.connection().execute_prepared(c"SAVEPOINT command")?;
+        self.connection().execute_prepared(c"SAVEPOINT paxos_command")?;
         let outcome = action(self)?;
         if self.is_batch_lost() {
             return Ok(outcome);
         }
         if outcome.is_err() {
-            self.connection().execute_prepared(c"ROLLBACK TO command")?;
+            self.connection().execute_prepared(c"ROLLBACK TO paxos_command")?;
             self.connection().hooks().digest = digest;
         }
-        self.connection().execute_prepared(c"RELEASE command")?;
+        self.connection().execute_prepared(c"RELEASE paxos_command")?;
         Ok(outcome)
     }
 

@@ -31,7 +31,6 @@ impl SqlService for Orders {
     type Query = String; // an item
     type Answer = i64; // its stock
 
-    const UNAFFECTED_BY: &[&str] = &["float-to-text"];
     const MIGRATIONS: &[&str] = &[
         "CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, count INTEGER NOT NULL)",
         "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, item TEXT NOT NULL, count INTEGER NOT NULL)",

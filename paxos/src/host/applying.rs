@@ -13,7 +13,7 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::{core::Input, types::Time};
+use crate::types::Time;
 
 pub(super) struct Applying {
     offload: Offload,
@@ -104,12 +104,15 @@ impl Applying {
             withhold_replies(cx, &run);
             return Ok(now);
         }
-        if cx.machine.withheld.is_some() {
-            withhold_replies(cx, &run);
-        }
         let took = now.since(began);
         cx.io.applied(&run, &*machine, took, now);
         cx.machine.reclaim(machine, run.upto);
+        if cx.machine.interpreter().is_some() {
+            cx.machine.refresh_interpreter();
+        }
+        if cx.machine.withheld.is_some() {
+            withhold_replies(cx, &run);
+        }
         if run.is_declared_slow {
             cx.waiting.resume_timeouts(now);
         } else {
@@ -167,8 +170,7 @@ impl Applying {
     /// A paused leader still replicates, but its service cannot perform a leader's duties.
     pub(super) fn retire_if_paused<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         if cx.machine.steps.is_paused && cx.group.leads() {
-            let token = cx.waiting.next_token();
-            cx.step(Input::TransferLeadership { token, to: None });
+            cx.hand_over();
             // There may be no successor yet, as right after an election. A paused peer never is one.
             self.retire_at = Some(cx.now.plus(cx.group.settings.replica.election_timeout));
         }

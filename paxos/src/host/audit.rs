@@ -18,10 +18,13 @@ mod relation;
 mod rounds;
 mod scans;
 
-use std::{boxed::Box, string::String, time::Duration, vec::Vec};
+use std::{boxed::Box, collections::VecDeque, string::String, time::Duration, vec::Vec};
 
 pub(super) use self::rounds::Outvoted;
-use self::rounds::{Rounds, Verdict};
+use self::{
+    relation::{Relation, is_same_release},
+    rounds::{MAX_ROUNDS, Rounds, Verdict},
+};
 use super::{
     context::Context,
     digest::{Computed, Frozen},
@@ -31,6 +34,7 @@ use super::{
     store::CancelOnDrop,
 };
 use crate::{
+    interpreter::Interpreter,
     listing::Listing,
     planted,
     state_machine::Digests,
@@ -56,6 +60,23 @@ pub(super) struct Audit {
     /// The node that gets a listing at the next round.
     inquiry: Option<(NodeId, Inquiry)>,
     wake_at: Option<Time>,
+    /// The last digests of a replica on standby, which its peers must not count.
+    unsent: VecDeque<(Round, Report)>,
+}
+
+/// How a replica on standby compares with a peer that serves.
+pub(super) struct Match {
+    pub(super) round: Round,
+    pub(super) peer: NodeId,
+    pub(super) is_equal: bool,
+    pub(super) is_same_release: bool,
+}
+
+impl Match {
+    /// Whether the state of `own` is right.
+    pub(super) const fn proves(&self, own: &Interpreter) -> bool {
+        self.is_equal && (!own.record.has_hidden_changes || (self.round.is_full() && self.is_same_release))
+    }
 }
 
 impl Audit {
@@ -67,6 +88,7 @@ impl Audit {
             own: None,
             inquiry: None,
             wake_at: None,
+            unsent: VecDeque::new(),
         }
     }
 
@@ -87,8 +109,32 @@ impl Audit {
         self.rounds.request_urgently(now);
     }
 
+    pub(super) fn request_full<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if let Some(leader) = cx.group.leader {
+            self.send(cx, leader.node, Extension::RequestFull.into());
+        }
+    }
+
+    /// Those of the newest round in which a peer has reported too.
+    pub(super) fn matches(&self) -> impl Iterator<Item = Match> {
+        let newest = self
+            .unsent
+            .iter()
+            .rev()
+            .find_map(|(round, own)| Some((*round, own, self.rounds.reports(*round)?)));
+        newest.into_iter().flat_map(|(round, own, reports)| {
+            reports.iter().map(move |(peer, (_, theirs))| Match {
+                round,
+                peer: *peer,
+                is_equal: Relation::of(own, theirs) == Relation::Equal,
+                is_same_release: is_same_release(own, theirs),
+            })
+        })
+    }
+
     /// The state is being replaced, so it must be verified again.
     pub(super) fn reverify<I: Io>(&mut self, cx: &Context<'_, I>) {
+        self.unsent.clear();
         self.rounds.forget();
         self.rounds.reverify(cx.now);
         cx.group.metrics.digest_mismatches.set(0);
@@ -113,8 +159,8 @@ impl Audit {
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
         let now = cx.now;
         if let Some(at) = self.wake_at.as_mut().filter(|at| **at <= now) {
- *at = now.plus(HEALTH_INTERVAL);
-}
+            *at = now.plus(HEALTH_INTERVAL);
+        }
         if let Some(computation) = &self.computation
             && cx.machine.steps.is_restore_next()
         {
@@ -173,7 +219,7 @@ impl Audit {
                 Extension::RequestFull => self.rounds.scans.request(),
                 Extension::Inquire(inquiry) => self.note_inquiry(cx, node, inquiry),
                 Extension::Listed(listed) => cx.io.notify(Notice::Listed(node, listed)),
-                Extension::Seek { .. } | Extension::Condition { .. } => {}
+                Extension::Seek { .. } | Extension::Condition { .. } | Extension::Standing { .. } => {}
             },
         }
         None
@@ -223,7 +269,7 @@ impl Audit {
             cx.machine.is_at(round.slot) || planted::is("digest_at_wrong_slot") && cx.machine.get().is_some();
         let begins = is_at_slot
             && self.computation.is_none()
-            && (cx.machine.withheld.is_none() || self.inquiry.is_some());
+            && (cx.machine.withheld.is_none() || self.inquiry.is_some() || cx.machine.is_on_standby());
         if begins {
             self.computation = Some(CancelOnDrop::default());
         }
@@ -260,6 +306,12 @@ impl Audit {
             self.rounds.scans.note_own(cx.now, digests.and_then(|digests| digests.epoch));
         }
         match report {
+            Ok(Some((report, _))) if cx.machine.is_on_standby() => {
+                if self.unsent.len() == MAX_ROUNDS {
+                    self.unsent.pop_front();
+                }
+                self.unsent.push_back((round, report));
+            }
             _ if is_withheld => {}
             Ok(Some((report, digests))) => {
                 cx.group.metrics.digests.increment();
@@ -308,11 +360,8 @@ impl Audit {
             cx.io.notify(Notice::Compared(comparison));
         }
         let own = self.own?;
-        if has_same_release
-            && self.rounds.wants_full(cx.now, own.epoch)
-            && let Some(leader) = cx.group.leader
-        {
-            self.send(cx, leader.node, Extension::RequestFull.into());
+        if has_same_release && self.rounds.wants_full(cx.now, own.epoch) {
+            self.request_full(cx);
         }
         outvoted.filter(|_| !own.declines_repair)
     }
@@ -328,8 +377,22 @@ impl Audit {
     }
 }
 
-fn answer<I: Io>(cx: &mut Context<'_, I>, to: NodeId, id: u64, (slot, digest): (Slot, Option<u64>), listing: Result<Listing, String>) {
-    let listed = Listed { id, slot, digest, is_withheld: cx.machine.withheld.is_some(), repairs: cx.group.metrics.state_repairs.get(), build: cx.group.settings.build, listing };
+fn answer<I: Io>(
+    cx: &mut Context<'_, I>,
+    to: NodeId,
+    id: u64,
+    (slot, digest): (Slot, Option<u64>),
+    listing: Result<Listing, String>,
+) {
+    let listed = Listed {
+        id,
+        slot,
+        digest,
+        is_withheld: cx.machine.withheld.is_some(),
+        repairs: cx.group.metrics.state_repairs.get(),
+        build: cx.group.settings.build,
+        listing,
+    };
     if to == cx.group.identity.node {
         cx.io.notify(Notice::Listed(to, listed));
     } else {

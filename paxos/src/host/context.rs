@@ -163,6 +163,14 @@ impl<I: Io> Context<'_, I> {
         self.is_busy = true;
     }
 
+    /// If this replica leads, it tries to make another one the leader.
+    pub(super) fn hand_over(&mut self) {
+        if self.group.leads() {
+            let token = self.waiting.next_token();
+            self.step(Input::TransferLeadership { token, to: None });
+        }
+    }
+
     /// Completes a request, unless it is already complete.
     pub(super) fn answer(&mut self, token: Token, answer: Answer<'_>) {
         if let Some(waiter) = self.waiting.remove(token) {

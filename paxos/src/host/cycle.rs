@@ -1,6 +1,8 @@
 //! The host's entry points, which pass each input and each output of the replica to the part that owns it.
 
-use std::{boxed::Box, collections::BTreeSet, format, string::String, sync::Arc, vec::Vec};
+use std::{
+    boxed::Box, collections::BTreeSet, format, mem, string::String, sync::Arc, time::Duration, vec::Vec,
+};
 
 use bytes::Bytes;
 
@@ -21,7 +23,8 @@ use super::{
     reads::Reads,
     repair::{REFUSAL, Repair, RepairRecord},
     snapshots::Snapshots,
-    status::{Gauges, GroupStatus, Outline},
+    standby::Standby,
+    status::{Gauges, GroupStatus, Outline, StandbyStatus},
     steps::Step,
     unwind::{caught, lock},
     waiting::{Waiter, Waiting},
@@ -38,6 +41,9 @@ use crate::{
     types::{Ballot, GroupIdentity, Membership, NodeId, Slot, StorageId, Time},
     wire::audit::{AuditMessage, Extension},
 };
+
+/// A replica on standby holds a request for at most this long.
+const MAX_HOLD: Duration = Duration::from_secs(5);
 
 /// The recovered state from which a host is created.
 pub(crate) struct Setup<'a> {
@@ -65,6 +71,8 @@ pub(crate) struct Host<C> {
     refused: BTreeSet<NodeId>,
     /// The last slot that the machine gets, after [`Event::StopApplying`].
     final_slot: Option<Slot>,
+    /// The requests that wait for a takeover, each until some time.
+    held: Vec<(Time, C, Request)>,
 }
 
 struct Parts {
@@ -73,6 +81,7 @@ struct Parts {
     snapshots: Snapshots,
     audit: Audit,
     repair: Repair,
+    standby: Standby,
     evidence: EvidenceStore,
     unconfirmed: Unconfirmed,
     /// `None` if the group records no storage ids, and therefore no identity.
@@ -138,9 +147,12 @@ impl<C> Host<C> {
         };
         let repair = Repair::new(repair, now);
         machine.withheld = repair.reason(now).map(|_| REFUSAL.into());
+        metrics.state_withheld.set(machine.withheld.is_some().into());
+        if !identity.storage.is_witness() {
+            machine.refresh_interpreter();
+        }
         if machine.withheld.is_some() {
             replica.withhold_state(true);
-            metrics.state_withheld.set(1);
         }
         metrics.snapshot_failures.add(opened.found.damaged.len() as u64);
         metrics.damaged_reads.add(u64::from(status.damaged > 0));
@@ -150,6 +162,7 @@ impl<C> Host<C> {
             snapshots: Snapshots::new(status.snapshot, replica.wants_checkpoint()),
             audit: Audit::new(identity.node, now),
             repair,
+            standby: Standby::default(),
             evidence,
             unconfirmed,
             screen,
@@ -157,17 +170,26 @@ impl<C> Host<C> {
         let group =
             GroupView { id, identity, settings, metrics, guard, leader: None, membership: status.membership };
         let base = Base { group, replica, machine, waiting: Waiting::default() };
-        Ok(Self { base, parts, gauges: Gauges::default(), refused: BTreeSet::new(), final_slot: None })
+        Ok(Self {
+            base,
+            parts,
+            gauges: Gauges::default(),
+            refused: BTreeSet::new(),
+            final_slot: None,
+            held: Vec::new(),
+        })
     }
 
     /// When [`Event::Tick`] is due. Valid between cycles.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let Parts { applying, audit, repair, reads, unconfirmed, .. } = &self.parts;
+        let Parts { applying, audit, repair, standby, reads, unconfirmed, .. } = &self.parts;
         let due = [
             self.base.replica.deadline(),
             self.base.waiting.next_deadline(),
             audit.deadline(),
             repair.deadline(),
+            standby.deadline(),
+            self.held.iter().map(|(until, ..)| *until).min(),
             applying.deadline(),
             reads.freshness.deadline(),
             unconfirmed.deadline(),
@@ -182,6 +204,14 @@ impl<C> Host<C> {
 
     pub(crate) fn withheld(&self, now: Time) -> Option<String> {
         self.parts.repair.reason(now)
+    }
+
+    /// What to show until the first [`Notice::Standby`].
+    pub(crate) fn standby(&self) -> StandbyStatus {
+        StandbyStatus {
+            why: self.base.machine.is_on_standby().then(|| "it has just started".into()),
+            ..StandbyStatus::default()
+        }
     }
 
     pub(crate) const fn replica(&self) -> &Replica {
@@ -238,10 +268,14 @@ impl<C> Host<C> {
             Event::Connected(peer) => {
                 cx.group.guard.gate.forget(peer);
                 cx.step(Input::Connected(peer));
+                if cx.group.membership.member(peer).is_some() {
+                    parts.standby.announce(cx, &parts.repair, &[peer], true);
+                }
             }
             Event::Disconnected(peer) => {
                 cx.group.guard.gate.forget(peer);
                 cx.step(Input::Disconnected(peer));
+                parts.standby.on_disconnected(peer);
             }
             Event::Peer(change) => cx.step(change.into()),
             Event::Refused(peer) => {
@@ -251,6 +285,7 @@ impl<C> Host<C> {
             Event::PauseTrimming(is_paused) => cx.step(Input::PauseTrimming(is_paused)),
             Event::AvoidLeading(is_on) => cx.replica.avoid_leading(is_on),
             Event::NotifyPromptly(nodes) => cx.step(Input::HurryTo(nodes)),
+            Event::MachineWaits => cx.hand_over(),
             Event::CompareDigests => parts.audit.request_urgently(now),
             Event::Inquire(inquiry) => parts.audit.inquire(cx, *inquiry),
             Event::Adopt(donor) => parts.repair.adopt(cx, donor),
@@ -273,8 +308,25 @@ impl<C> Host<C> {
 
     #[inline]
     pub(crate) fn request<I: Io<Caller = C>>(&mut self, now: Time, io: &mut I, caller: C, request: Request) {
+        self.admit(now, io, caller, request, None);
+    }
+
+    #[inline]
+    fn admit<I: Io<Caller = C>>(
+        &mut self,
+        now: Time,
+        io: &mut I,
+        caller: C,
+        request: Request,
+        held_until: Option<Time>,
+    ) {
         let cx = &mut self.base.context(now, io);
         if let Some(refusal) = refusal(cx, &request) {
+            let until = held_until
+                .unwrap_or_else(|| request.deadline().into_iter().fold(now.plus(MAX_HOLD), Time::min));
+            if now < until && cx.machine.interpreter().is_some() && self.parts.standby.holds_requests() {
+                return self.held.push((until, caller, request));
+            }
             return cx.io.answer(caller, refusal);
         }
         match request {
@@ -320,6 +372,13 @@ impl<C> Host<C> {
 
     /// Fires the timers that are due, and executes the replica's outputs.
     pub(crate) fn flush<I: Io<Caller = C>>(&mut self, now: Time, io: &mut I) -> Result<(), End> {
+        if self.base.machine.interpreter().is_some() {
+            let Parts { standby, audit, repair, .. } = &mut self.parts;
+            standby.poll(&mut self.base.context(now, io), audit, repair);
+            for (until, caller, request) in mem::take(&mut self.held) {
+                self.admit(now, io, caller, request, Some(until));
+            }
+        }
         let (cx, parts) = (&mut self.base.context(now, io), &mut self.parts);
         while let Some(peer) = self.refused.pop_first() {
             cx.step(Input::SendRefused(peer));
@@ -372,7 +431,7 @@ impl<C> Host<C> {
             cx.step(Input::HoldApply(holds));
         }
         // The replica may have to send to other peers in place of an unreachable one.
-        Ok(cx.is_busy || !self.refused.is_empty())
+        Ok(cx.is_busy || !self.refused.is_empty() || parts.standby.is_outdated(cx))
     }
 
     /// Answers all open requests, with a definite outcome where possible. Returns the final status, unless
@@ -393,6 +452,9 @@ impl<C> Host<C> {
         let is_sane = !matches!(end, End::Broken(_)) && caught("cancelling", || cancel_all(cx, why)).is_ok();
         cx.group.metrics.has_leader.set(0);
         cx.group.metrics.is_leader.set(0);
+        for (_, caller, _) in self.held.drain(..) {
+            cx.io.answer(caller, Answer::Stopped(why.into()));
+        }
         for token in cx.waiting.tokens() {
             cx.answer(token, Answer::Unknown);
         }
@@ -413,6 +475,12 @@ impl<C> Host<C> {
         let Base { group, replica, machine, .. } = &self.base;
         let mut replica = replica.status(now);
         replica.membership.take_identity();
+        // A rolling upgrade waits until this replica is in sync.
+        replica.lacks_snapshot = if machine.is_on_standby() {
+            !self.parts.standby.awaits_upgrade()
+        } else {
+            replica.lacks_snapshot
+        };
         GroupStatus {
             replica,
             applied: machine.applied(),
@@ -487,6 +555,9 @@ impl Parts {
                 _ if cx.group.membership.member(node).is_none() => return,
                 Extension::Seek { needs } => self.repair.on_seek(cx, node, needs),
                 Extension::Condition { is_healthy } => self.repair.on_condition(node, is_healthy),
+                Extension::Standing { standing, wants_answer } => {
+                    self.standby.on_standing(cx, &self.repair, node, (standing, wants_answer));
+                }
                 _ => {}
             }
         }
@@ -517,6 +588,9 @@ impl Parts {
             Done::Saved(saved) => self.snapshots.saved(cx, saved),
             Done::Restored { upto, machine } => {
                 self.snapshots.restored(cx, upto, machine)?;
+                if !cx.group.is_witness() {
+                    cx.machine.refresh_interpreter();
+                }
                 self.repair.on_restored(cx);
             }
             Done::ChunkLoaded { request, chunk } => self.snapshots.chunk_loaded(cx, request, chunk),
@@ -661,6 +735,11 @@ fn refusal<I: Io>(cx: &Context<'_, I>, request: &Request) -> Option<Answer<'stat
         Request::Read { read: Read::Stale { .. }, query: Query::Inspect(_), .. } => None,
         Request::Propose { .. } | Request::Read { .. } if cx.machine.withheld.is_some() => {
             cx.machine.withheld.clone().map(Answer::Stopped)
+        }
+        Request::Propose { .. } | Request::Read { read: Read::Linearizable | Read::Lease, .. }
+            if cx.group.guard.is_waiting() =>
+        {
+            Some(Answer::Stopped("this replica waits for its disk or a lock; use another node".into()))
         }
         Request::Propose { .. } => cx.pause_reason().map(Answer::Stopped),
         Request::Read { read: Read::Linearizable | Read::Lease | Read::Bounded { .. }, .. } => {

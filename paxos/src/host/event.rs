@@ -63,6 +63,8 @@ pub(crate) enum Event {
     NotifyPromptly(Vec<NodeId>),
     /// A user asks for a comparison of digests.
     CompareDigests,
+    /// The machine has begun to [wait](crate::MachineError::report_wait).
+    MachineWaits,
     /// A user asks all replicas to list their contents at the next comparison.
     Inquire(Box<Inquiry>),
     /// A user asks this replica to take the state of that peer.
@@ -107,6 +109,16 @@ pub(crate) enum Request {
     },
     /// Saves a snapshot that includes everything applied so far.
     SaveSnapshot,
+}
+
+impl Request {
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        match *self {
+            Self::Propose { deadline, .. } => deadline,
+            Self::Read { deadline, .. } | Self::ChangeMembership { deadline, .. } => Some(deadline),
+            Self::Transfer { .. } | Self::SaveSnapshot => None,
+        }
+    }
 }
 
 /// The result of a log read.

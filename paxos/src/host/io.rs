@@ -10,7 +10,7 @@ use super::{
     job::Job,
     query::{Failure, Query},
     run::Run,
-    status::{DigestComparison, RepairStatus},
+    status::{DigestComparison, RepairStatus, StandbyStatus},
 };
 use crate::{
     core::{Input, Message, Output, PersistId, Rejection, Tombstone, TransferRejection},
@@ -139,6 +139,7 @@ pub(crate) enum Notice {
     /// A replica has answered an inquiry of this node.
     Listed(NodeId, Listed),
     Repair(RepairStatus),
+    Standby(StandbyStatus),
     /// Must be stored no later than the next write.
     Tombstone(Tombstone),
 }

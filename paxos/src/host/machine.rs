@@ -25,17 +25,22 @@ use super::{
 };
 use crate::{
     core::ChosenEntry,
+    interpreter::Interpreter,
     state_machine::{MachineError, QueryError},
     types::{Slot, Time},
 };
+
+pub(super) const ON_STANDBY: &str = "this replica is on standby during an upgrade; use another node";
 
 pub(super) struct Machine {
     lifecycle: Lifecycle,
     applied: Slot,
     reader: Reader,
     pub(super) steps: Steps,
-    /// Why no client may see the state, which awaits a [repair](super::repair).
+    /// Why no client may see the state, which awaits a [repair](super::repair) or is on [standby](super::standby).
     pub(super) withheld: Option<String>,
+    /// As of the last run or restore.
+    interpreter: Option<Box<Interpreter>>,
 }
 
 /// Where the machine is, and what it may do.
@@ -86,11 +91,28 @@ impl Machine {
             reader: Reader::Unknown,
             steps: Steps::default(),
             withheld: None,
+            interpreter: None,
         }
     }
 
     pub(super) const fn applied(&self) -> Slot {
         self.applied
+    }
+
+    pub(super) fn interpreter(&self) -> Option<&Interpreter> {
+        self.interpreter.as_deref()
+    }
+
+    pub(super) fn is_on_standby(&self) -> bool {
+        self.interpreter().is_some_and(|own| own.unconfirmed_after().is_some())
+    }
+
+    /// Withholds an unconfirmed state before any reply or read can show it.
+    pub(super) fn refresh_interpreter(&mut self) {
+        self.interpreter = self.get().and_then(|machine| machine.interpreter().map(Box::new));
+        if self.is_on_standby() {
+            self.withheld.get_or_insert_with(|| ON_STANDBY.into());
+        }
     }
 
     /// The slot that the machine will be at after the entries pushed so far.

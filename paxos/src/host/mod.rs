@@ -28,6 +28,7 @@
 //! | snapshots, checkpoints and their transfer | [`snapshots`] |
 //! | the comparison of state digests | [`audit`] |
 //! | the replacement of a wrong state | [`repair`] |
+//! | a change of the interpreter's version | [`standby`] |
 //! | the stored evidence of rolled-back disks | [`evidence`] |
 //! | the part of the initial state that the log has not confirmed | [`foreign`] |
 //! | which senders belong to the group | [`Screen`](crate::identity::Screen) |
@@ -67,6 +68,7 @@ mod repair;
 mod run;
 pub(crate) mod scrub;
 mod snapshots;
+mod standby;
 mod stateless;
 mod status;
 mod steps;
@@ -87,7 +89,7 @@ pub(crate) use self::{
     repair::RepairRecord,
     run::Run,
     stateless::Stateless,
-    status::RepairStatus,
+    status::{RepairStatus, StandbyStatus},
 };
 pub use self::{
     query::Read,

@@ -25,11 +25,11 @@ use super::{
     context::{Context, End},
     io::{Io, Notice},
     job::{Done, Job, JobKind},
+    machine::ON_STANDBY,
     status::RepairStatus,
     store::{self, Cancel, CancelOnDrop},
 };
 use crate::{
-    core::Input,
     planted,
     snapshot::{SnapshotError, SnapshotHeader},
     state_machine::MachineError,
@@ -57,6 +57,15 @@ pub(super) struct Repair {
     last: Option<(Time, Result<String, String>)>,
     /// Set while a job sets the state aside.
     copying: Option<CancelOnDrop>,
+    /// Applies unless a case withholds the state.
+    restriction: Option<Restriction>,
+}
+
+/// What a replica on [standby](super::standby) may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restriction {
+    MayVote,
+    MayLead,
 }
 
 struct Case {
@@ -89,7 +98,15 @@ enum Phase {
 
 impl Case {
     const fn new(finding: Finding, phase: Phase, now: Time) -> Self {
-        Self { finding, phase, is_voluntary: false, is_damaged: false, failures: 0, ask_at: now, answers: BTreeMap::new() }
+        Self {
+            finding,
+            phase,
+            is_voluntary: false,
+            is_damaged: false,
+            failures: 0,
+            ask_at: now,
+            answers: BTreeMap::new(),
+        }
     }
 
     fn timeout(&self) -> Duration {
@@ -105,11 +122,31 @@ impl Repair {
     pub(super) fn new(mut record: RepairRecord, now: Time) -> Self {
         let restored = record.restored.take().filter(|_| !planted::is("restart_forgets_wrong_state"));
         let case = restored.map(|finding| Case::new(finding, Phase::Waiting { until: now }, now));
-        Self { record, case, completed: VecDeque::new(), last: None, copying: None }
+        Self { record, case, completed: VecDeque::new(), last: None, copying: None, restriction: None }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
         Some(self.case.as_ref()?.ask_at)
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.case.as_ref().is_some_and(|case| case.phase != Phase::Tolerated)
+    }
+
+    pub(super) fn restrict<I: Io>(&mut self, cx: &mut Context<'_, I>, restriction: Option<Restriction>) {
+        if mem::replace(&mut self.restriction, restriction) != restriction && !self.is_pending() {
+            self.enforce(cx);
+        }
+    }
+
+    fn enforce<I: Io>(&self, cx: &mut Context<'_, I>) {
+        let is_on_standby = cx.machine.is_on_standby();
+        cx.replica.withhold_state(
+            self.is_pending() || (is_on_standby && self.restriction != Some(Restriction::MayLead)),
+        );
+        cx.machine.withheld =
+            self.is_pending().then_some(REFUSAL).or(is_on_standby.then_some(ON_STANDBY)).map(Into::into);
+        cx.is_busy = true;
     }
 
     /// Why the state is withheld, if it is.
@@ -189,7 +226,7 @@ impl Repair {
         }
     }
 
-    fn withhold<I: Io>(&mut self, cx: &mut Context<'_, I>, why: String, donors: Vec<NodeId>) {
+    pub(super) fn withhold<I: Io>(&mut self, cx: &mut Context<'_, I>, why: String, donors: Vec<NodeId>) {
         let oldest = self.completed.front().filter(|_| self.completed.len() == MAX_REPAIRS);
         let soonest = soonest_fetch(cx);
         let until = oldest.map_or(soonest, |oldest| oldest.plus(PERIOD).max(soonest));
@@ -203,17 +240,16 @@ impl Repair {
     /// Makes the replica, the record and the node follow a change of the case. It ends any fetch.
     fn publish<I: Io>(&self, cx: &mut Context<'_, I>) {
         let withheld = self.reason(cx.now);
-        cx.replica.withhold_state(withheld.is_some());
+        self.enforce(cx);
         cx.group.metrics.state_withheld.set(withheld.is_some().into());
-        cx.machine.withheld = withheld.as_ref().map(|_| REFUSAL.into());
         let case = self.case.as_ref().filter(|case| withheld.is_some() && !case.is_voluntary);
         self.record.save(cx, case.map(|case| &case.finding));
         cx.io.notify(Notice::Repair(RepairStatus { withheld, last: self.last.clone() }));
-        cx.is_busy = true;
     }
 
     pub(super) fn on_seek<I: Io>(&self, cx: &mut Context<'_, I>, from: NodeId, needs: Slot) {
-        let is_healthy = self.case.is_none() && !cx.replica.status(cx.now).lacks_snapshot;
+        let is_healthy =
+            self.case.is_none() && (cx.machine.is_on_standby() || !cx.replica.status(cx.now).lacks_snapshot);
         cx.io.send_audit(&[from], Extension::Condition { is_healthy }.into());
         cx.replica.fill(needs);
     }
@@ -318,11 +354,7 @@ impl Repair {
                 self.last = Some((now, Err("no other voter has a healthy state".into())));
                 self.publish(cx);
             }
-            Phase::Waiting { .. } if cx.group.leads() => {
-                let token = cx.waiting.next_token();
-                cx.step(Input::TransferLeadership { token, to: None });
-            }
-            Phase::Waiting { .. } => {}
+            Phase::Waiting { .. } => cx.hand_over(),
             Phase::Fetching { bytes, progress_at, heard_at, .. } => {
                 let fetched = cx.replica.status(now).fetch.map_or(0, |fetch| fetch.done_bytes);
                 if fetched > *bytes {

@@ -138,7 +138,8 @@ fn apply_checked(
 ) -> Result<(), (Cause, MachineError)> {
     replies.reserve(chosen.commands.len());
     let apply = || machine.apply(chosen, replies).map(|()| machine.applied());
-    let applied = caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why).irreparable()))?;
+    let applied =
+        caught("apply panicked", apply).map_err(|why| (Cause::Panic, MachineError(why).irreparable()))?;
     let applied = applied.map_err(|error| (Cause::Error, error))?;
     let (replies, commands, upto) = (replies.len(), chosen.commands.len(), chosen.upto);
     let breach = if replies != commands {

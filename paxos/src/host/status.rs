@@ -154,6 +154,18 @@ pub(crate) struct RepairStatus {
     pub(crate) last: Option<(Time, Result<String, String>)>,
 }
 
+/// What the node shows of a group's [standby](super::standby).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StandbyStatus {
+    /// Set while this replica is on standby.
+    pub(crate) why: Option<String>,
+    /// It stays so until more nodes are upgraded.
+    pub(crate) awaits_upgrade: bool,
+    pub(crate) do_versions_differ: bool,
+    /// The peers that have reported a standing, which releases up to 0.2.4 do not.
+    pub(crate) current: std::collections::BTreeSet<NodeId>,
+}
+
 /// The part of the status whose changes reach the gauges at once. A quiesced replica may not run again for
 /// hours.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{event::Event, group::Group};
 use crate::{
-    host,
+    host::{self, unwind::lock},
     listing::{Listing, Places, Scope},
     types::{MAX_MEMBERS, NodeId, Slot},
     wire::audit::{Inquiry, Listed},
@@ -63,6 +63,33 @@ impl Group {
     /// requests and does not lead, but votes, until a peer's state has replaced its own.
     pub fn withheld(&self) -> Option<String> {
         self.0.repair.borrow().withheld.clone()
+    }
+
+    /// Why this replica votes, but does not serve, during a change of its [interpreter](crate::interpreter).
+    #[doc(hidden)]
+    pub fn standby(&self) -> Option<String> {
+        lock(&self.0.standby).why.clone()
+    }
+
+    /// Whether it stays on standby until more nodes are upgraded.
+    #[doc(hidden)]
+    pub fn awaits_upgrade(&self) -> bool {
+        lock(&self.0.standby).awaits_upgrade
+    }
+
+    /// Whether a running peer has another version of the interpreter.
+    #[doc(hidden)]
+    pub fn do_interpreters_differ(&self) -> bool {
+        lock(&self.0.standby).do_versions_differ
+    }
+
+    /// Whether a quorum would continue if the replicas of releases up to 0.2.4 halted. Needs an interpreter.
+    #[doc(hidden)]
+    pub fn has_current_quorum(&self) -> bool {
+        let current = lock(&self.0.standby).current.clone();
+        self.membership()
+            .borrow()
+            .is_quorum(|it| it.node == self.node() || it.is_witness() || current.contains(&it.node))
     }
 
     /// How long ago this process has last replaced a withheld state, and why.

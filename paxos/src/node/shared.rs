@@ -58,6 +58,7 @@ pub(super) struct Shared {
     /// Updated before `membership`.
     pub(super) fence: Mutex<Fence>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
+    pub(super) standby: Mutex<crate::host::StandbyStatus>,
     pub(super) repair: watch::Sender<crate::host::RepairStatus>,
     /// The answers to this node's inquiries. The first inquiry creates the channel.
     pub(super) listed: OnceLock<tokio::sync::broadcast::Sender<(NodeId, crate::wire::audit::Listed)>>,

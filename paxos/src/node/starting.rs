@@ -689,7 +689,11 @@ impl Node {
             identity: Mutex::new(host.group_identity()),
             fence: Mutex::new(Fence::at(host.replica().chosen_membership())),
             metrics,
-            repair: watch::Sender::new(RepairStatus { withheld: host.withheld(self.environment.clock.now()), last: None }),
+            repair: watch::Sender::new(RepairStatus {
+                withheld: host.withheld(self.environment.clock.now()),
+                last: None,
+            }),
+            standby: Mutex::new(host.standby()),
             listed: OnceLock::new(),
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),

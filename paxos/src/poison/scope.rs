@@ -7,12 +7,15 @@ use alloc::{sync::Arc, vec::Vec};
 use core::cell::RefCell;
 use std::thread::LocalKey;
 
-use crate::state_machine::ApplyCommand;
+use crate::state_machine::{ApplyCommand, MachineError};
 
 /// Observes which command of a run is executing.
 pub(crate) trait Tracker {
     /// `None` between commands.
     fn executing(&self, command: Option<&ApplyCommand>);
+
+    /// The machine will try the run again.
+    fn waiting(&self, _why: &MachineError) {}
 }
 
 std::thread_local! {
@@ -44,6 +47,15 @@ pub(crate) fn executing(command: Option<&ApplyCommand>) {
             tracker.executing(command);
         }
     });
+}
+
+impl MachineError {
+    /// Reports a local, temporary failure, such as a full disk, instead of returning it from `apply`. Call it on that thread
+    /// before each new attempt. Until `apply` returns, the node raises an alarm and sends clients elsewhere.
+    #[doc(hidden)]
+    pub fn report_wait(&self) {
+        TRACKER.with_borrow(|tracker| tracker.iter().for_each(|tracker| tracker.waiting(self)));
+    }
 }
 
 impl ApplyCommand {

@@ -21,6 +21,7 @@ use super::{
     snapshot::{Frozen, Part, cannot_read, read_ids},
 };
 use crate::{
+    interpreter::Interpreter,
     poison::scope,
     state_machine::{
         ApplyCommand, Chosen, Contents, DigestSource, Digests, MachineError, ParallelReader, Persistent,
@@ -356,6 +357,13 @@ impl StateMachine for Router {
         machines.try_fold(0, |digest, (id, routed)| Some(add_digest(digest, *id, routed.machine.digest()?)))
     }
 
+    fn interpreter(&self) -> Option<Interpreter> {
+        // The first part that has one speaks for all, since a program has only one SQLite.
+        self.machines.iter().find_map(|(id, routed)| {
+            Some(routed.machine.interpreter()?.behind(&self.routes().command(*id, &[]).ok()?))
+        })
+    }
+
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
         if self.reaches() != self.applied {
             return None;
@@ -412,7 +420,9 @@ type FrozenPart = (MachineId, Box<dyn Contents>, Option<Box<dyn DigestSource>>);
 
 impl Contents for FrozenContents {
     fn list(self: Box<Self>, visit: &mut Visit<'_>) -> Result<(), MachineError> {
-        let parts = self.0.into_iter().map(|(id, contents, digest)| (id, contents, digest.and_then(|it| it.compute_all(&|| false).ok()?.epoch)));
+        let parts = self.0.into_iter().map(|(id, contents, digest)| {
+            (id, contents, digest.and_then(|it| it.compute_all(&|| false).ok()?.epoch))
+        });
         let (incomplete, complete): (Vec<_>, Vec<_>) = parts.partition(|(.., epoch)| epoch.is_some());
         // With an incomplete digest the contents are compared, which must not include what a complete one omits on purpose.
         let listed = if incomplete.is_empty() { complete } else { incomplete };

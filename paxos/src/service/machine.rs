@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     forward_state_machine,
+    interpreter::Interpreter,
     poison::scope,
     sessions::Sessions,
     state_machine::{
@@ -234,6 +235,10 @@ impl<S: Service> StateMachine for Machine<S> {
 
     fn digest(&self) -> Option<u64> {
         Some(self.sessions.digest()? ^ self.state.digest())
+    }
+
+    fn interpreter(&self) -> Option<Interpreter> {
+        self.sessions.interpreter()
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {

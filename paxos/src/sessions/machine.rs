@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     forward_state_machine,
+    interpreter::Interpreter,
     poison::scope,
     state_machine::{
         ApplyCommand, Chosen, DigestSource, Digests, MachineError, Persistent, Provenance, SnapshotSource,
@@ -338,6 +339,10 @@ impl<M: StateMachine> StateMachine for Sessions<M> {
     fn digest(&self) -> Option<u64> {
         let sessions = self.table_digest()?;
         Some(combine_digests(self.machine.digest()?, sessions))
+    }
+
+    fn interpreter(&self) -> Option<Interpreter> {
+        Some(self.machine.interpreter()?.behind(&Command::Bare(Bytes::new()).encode()))
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {

@@ -159,6 +159,12 @@ macro_rules! __forward_methods {
                 $crate::StateMachine::freeze_contents(&$inner)
             }
         }
+        // A wrapper that may change commands would not pass on those of the interpreter.
+        $crate::__unless_listed! { apply $except
+            fn interpreter(&$this) -> ::core::option::Option<$crate::interpreter::Interpreter> {
+                $crate::StateMachine::interpreter(&$inner)
+            }
+        }
         $crate::__unless_listed! { digest_is_stable $except
             fn digest_is_stable(&$this) -> bool {
                 $crate::StateMachine::digest_is_stable(&$inner)

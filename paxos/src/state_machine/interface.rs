@@ -269,4 +269,10 @@ pub trait StateMachine: Send + 'static {
     fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
         None
     }
+
+    /// The library on whose version the results depend. If there is one at the start, this is called after every run.
+    #[doc(hidden)]
+    fn interpreter(&self) -> Option<super::interpreter::Interpreter> {
+        None
+    }
 }

@@ -103,6 +103,20 @@ pub(crate) struct Listed {
     pub(crate) listing: Result<Listing, String>,
 }
 
+/// How a replica's state relates to its [interpreter](crate::interpreter).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    pub(crate) version: u32,
+    pub(crate) term: Slot,
+    /// At the start of the term. `None` if it proves nothing.
+    pub(crate) digest: Option<u64>,
+    /// `None` while the replica serves.
+    pub(crate) right_upto: Option<Slot>,
+    /// The result of its last comparison with one that serves.
+    pub(crate) differs: Option<bool>,
+    pub(crate) awaits_repair: bool,
+}
+
 /// The messages that release 0.2.5 has added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Extension {
@@ -118,6 +132,10 @@ pub(crate) enum Extension {
     /// The answer to `Seek`.
     Condition {
         is_healthy: bool,
+    },
+    Standing {
+        standing: Standing,
+        wants_answer: bool,
     },
 }
 

@@ -41,7 +41,7 @@ const CLUSTER: ClusterId = ClusterId(1);
 const START: Duration = Duration::from_hours(500_000);
 
 pub(crate) struct Cluster {
-    is_on_disk: bool,
+    pub(crate) is_on_disk: bool,
     config: Config,
     pub(crate) shards: Vec<GroupId>,
     pub(crate) network: Network,
@@ -289,7 +289,11 @@ impl Host {
     ) -> Result<(), HostError> {
         if self.is_on_disk {
             let database = self.hardware.databases.lock().unwrap().entry(group).or_default().clone();
-            let machine = Machine::from(Sessions::new(OnDisk::<RELEASE>::open(group.0, database)));
+            let machine = Machine::from(Sessions::new(OnDisk::<RELEASE>::open(
+                group.0,
+                *self.hardware.interpreter.lock().unwrap(),
+                database,
+            )));
             self.offer(&Replica::start(node, group, origin, machine).await?);
         } else {
             self.offer(

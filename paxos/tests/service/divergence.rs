@@ -10,7 +10,7 @@ use crate::{
     cluster::{Cluster, eventually},
     faults::{faults, restart},
     journal::Query,
-    on_disk::Damage,
+    on_disk::{DEPENDS_ON_VERSION, Damage},
     oracle,
 };
 
@@ -22,10 +22,22 @@ pub(crate) enum Divergence {
     WithoutMajority,
     Damaged,
     FullDisk,
+    /// Nodes get another interpreter, one or all at a time. Each result that was served must stay.
+    NewInterpreter,
+    /// The same while other faults occur.
+    MixedInterpreters,
 }
 
 impl Divergence {
-    pub(crate) const ALL: [Self; 5] = [Self::Outvoted, Self::Recurring, Self::WithoutMajority, Self::Damaged, Self::FullDisk];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Outvoted,
+        Self::Recurring,
+        Self::WithoutMajority,
+        Self::Damaged,
+        Self::FullDisk,
+        Self::NewInterpreter,
+        Self::MixedInterpreters,
+    ];
 
     pub(crate) async fn run(self, cluster: &Arc<Cluster>, shard: GroupId) {
         restart_with_one_release(cluster).await;
@@ -38,6 +50,9 @@ impl Divergence {
             Self::Recurring => shard.recurring().await,
             Self::WithoutMajority => shard.without_majority().await,
             Self::FullDisk => shard.full_disk().await,
+            Self::NewInterpreter | Self::MixedInterpreters if !cluster.is_on_disk => {}
+            Self::NewInterpreter => shard.new_interpreter().await,
+            Self::MixedInterpreters => shard.mixed_interpreters().await,
             Self::Damaged => shard.damaged().await,
         }
         shard.agreed().await;
@@ -81,8 +96,12 @@ impl Shard<'_> {
     }
 
     async fn write(&self) {
+        self.append(0).await;
+    }
+
+    async fn append(&self, bytes: usize) {
         let remote = self.cluster.remote(self.id).await;
-        eventually("a call succeeds", async || remote.clone().append(0).await.ok()).await;
+        eventually("a call succeeds", async || remote.clone().append(bytes).await.ok()).await;
     }
 
     /// Waits until all replicas serve the same ring.
@@ -155,9 +174,88 @@ impl Shard<'_> {
         assert_eq!(self.agreed().await, chosen);
     }
 
+    async fn upgrade(&self, nodes: &[u64], version: u32) {
+        for node in nodes {
+            self.cluster.shut_down(*node).await;
+            *self.cluster.hardware[node].interpreter.lock().unwrap() = version;
+        }
+        for node in nodes {
+            sleep(fastrand::u32(..4) * SECOND).await;
+            self.cluster.start_node(*node).await;
+        }
+    }
+
+    /// Waits until each replica serves or awaits an upgrade. Returns the answer of the former, and their number.
+    async fn served(&self) -> (u64, usize) {
+        let settled = async || {
+            let mut answers = Vec::new();
+            for node in &self.nodes {
+                if !self.group(*node)?.awaits_upgrade() {
+                    answers.push(
+                        self.cluster.locals(self.id).get(node)?.handle.query(&Query::Rotate(0)).await.ok()?,
+                    );
+                }
+            }
+            assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "{answers:?}");
+            Some((*answers.first()?, answers.len()))
+        };
+        sleep(3 * SECOND).await;
+        eventually("the replicas settle", settled).await
+    }
+
+    async fn new_interpreter(&self) {
+        let all = self.cluster.nodes();
+        for (bytes, at_once) in [(0, 1), (DEPENDS_ON_VERSION, 1), (DEPENDS_ON_VERSION, all.len())] {
+            let version = fastrand::u32(..1 << 30);
+            for nodes in all.chunks(at_once) {
+                self.append(bytes).await;
+                let (before, _) = self.served().await;
+                self.upgrade(nodes, version).await;
+                let (after, serving) = self.served().await;
+                assert!(after == before && (serving >= 2 || bytes > 0), "{before} {after} {serving}");
+            }
+            self.agreed().await;
+        }
+        // The results keep differing, so the last node serves alone until it is upgraded.
+        let version = fastrand::u32(..1 << 30);
+        let last = *self.nodes.iter().max().unwrap();
+        let load = async {
+            loop {
+                self.append(DEPENDS_ON_VERSION).await;
+                sleep(SECOND / 10).await;
+            }
+        };
+        let rollout = async {
+            for node in all.iter().filter(|node| **node != last) {
+                self.upgrade(&[*node], version).await;
+                sleep(20 * SECOND).await;
+            }
+        };
+        tokio::select! {
+            () = load => {}
+            () = rollout => {}
+        }
+        let (before, _) = self.served().await;
+        self.upgrade(&[last], version).await;
+        assert_eq!(self.agreed().await, before);
+    }
+
+    async fn mixed_interpreters(&self) {
+        let version = fastrand::u32(..1 << 30);
+        for node in self.cluster.nodes() {
+            self.append(DEPENDS_ON_VERSION).await;
+            self.upgrade(&[node], version).await;
+            faults(self.cluster, self.id).await;
+        }
+        restart_with_one_release(self.cluster).await;
+    }
+
     async fn full_disk(&self) {
         let odd = self.nodes[0];
-        let Some(database) = self.cluster.hardware[&odd].databases.lock().unwrap().get(&self.id).cloned() else { return };
+        let Some(database) = self.cluster.hardware[&odd].databases.lock().unwrap().get(&self.id).cloned()
+        else {
+            return;
+        };
         database.lock().unwrap().is_full = true;
         self.rotate(odd, 1).await.unwrap();
         self.write().await;

@@ -34,6 +34,8 @@ pub(crate) enum Speed {
 
 #[derive(Default)]
 pub(crate) struct Hardware {
+    /// The version with which a machine on disk is opened.
+    pub(crate) interpreter: Mutex<u32>,
     pub(crate) log: MemoryDisk,
     pub(crate) snapshots: MemorySnapshots,
     pub(crate) databases: Mutex<BTreeMap<GroupId, Arc<Mutex<Database>>>>,

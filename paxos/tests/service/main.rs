@@ -187,3 +187,21 @@ fn without_a_majority_an_operator_chooses_the_state() {
 fn damage_is_repaired_unless_every_copy_has_it() {
     search_with(&[Episode::WrongState(Divergence::Damaged)]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_state_is_not_replaced_before_it_is_set_aside() {
+    search_with(&[Episode::WrongState(Divergence::FullDisk)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_change_of_the_interpreter_keeps_every_result() {
+    search_with(&[Episode::WrongState(Divergence::NewInterpreter)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_change_of_the_interpreter_survives_other_faults() {
+    search_with(&[Episode::WrongState(Divergence::MixedInterpreters)]);
+}

@@ -10,10 +10,14 @@ use std::{
 use bytes::Bytes;
 use paxos::{
     Chosen, MachineError, Persistent, Provenance, QueryError, Slot, SnapshotSource, StateMachine,
+    interpreter::Interpreter,
     typed::{self, Dispatcher, Service, TypedStateMachine},
 };
 
 use crate::journal::{Command, Journal, Query};
+
+/// The effect of an `Append` with a text of this length depends on the version of the interpreter.
+pub(crate) const DEPENDS_ON_VERSION: usize = 77;
 
 #[derive(Default)]
 pub(crate) struct Database {
@@ -34,20 +38,42 @@ pub(crate) enum Damage {
 
 pub(crate) struct OnDisk<const RELEASE: u32> {
     journal: Journal<RELEASE>,
+    interpreter: Interpreter,
+    version: u32,
     database: Arc<Mutex<Database>>,
 }
 
 impl<const RELEASE: u32> OnDisk<RELEASE> {
-    pub(crate) fn open(shard: u32, database: Arc<Mutex<Database>>) -> Self {
+    pub(crate) fn open(shard: u32, version: u32, database: Arc<Mutex<Database>>) -> Self {
         let stored = database.lock().unwrap().state.clone();
-        let journal =
-            if stored.is_empty() { Journal::new(shard) } else { ciborium::from_reader(&*stored).unwrap() };
-        Self { journal, database }
+        let mut interpreter = Interpreter::new("interpreter", version, fastrand::u64(..));
+        interpreter.declare(0);
+        let mut this = Self { journal: Journal::new(shard), interpreter, version, database };
+        if !stored.is_empty() {
+            this.load(&mut &*stored).unwrap();
+        }
+        this.interpreter.check(this.applied());
+        this
+    }
+
+    fn load(&mut self, from: &mut dyn io::Read) -> Result<(), MachineError> {
+        let (journal, record): (_, Vec<u8>) =
+            ciborium::from_reader(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.journal = journal;
+        self.interpreter.resume(&record);
+        Ok(())
+    }
+
+    fn execute(&mut self, command: Command) -> u64 {
+        if matches!(&command, Command::Append(_, text) if text.len() == DEPENDS_ON_VERSION) {
+            self.journal.ring.borrow_mut()[0] += 3 * u64::from(self.version + 1);
+        }
+        self.journal.apply(command)
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        ciborium::into_writer(&self.journal, &mut bytes).unwrap();
+        ciborium::into_writer(&(&self.journal, self.interpreter.record()), &mut bytes).unwrap();
         bytes
     }
 
@@ -91,8 +117,12 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
 
     fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
         for command in chosen.commands {
-            replies
-                .push(Dispatcher::<Self>::new().apply(command, |command| Ok(self.journal.apply(command)))?);
+            if Interpreter::is_command(&command.payload) {
+                self.interpreter.apply(command, self.digest().unwrap());
+                replies.push(Bytes::new());
+                continue;
+            }
+            replies.push(Dispatcher::<Self>::new().apply(command, |command| Ok(self.execute(command)))?);
             self.notice(Damage::ByCommand)?;
         }
         self.commit(chosen.upto);
@@ -105,13 +135,14 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
         if self.database.lock().unwrap().is_full {
- return Err(MachineError::new("the disk is full"));
-}
+            return Err(MachineError::new("the disk is full"));
+        }
         Ok(Box::new(Frozen(self.encode())))
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        self.journal = ciborium::from_reader(from).map_err(|error| MachineError::new(error.to_string()))?;
+        self.load(from)?;
+        self.interpreter.check(upto);
         self.database.lock().unwrap().damage = None;
         self.commit(upto);
         Ok(())
@@ -119,6 +150,10 @@ impl<const RELEASE: u32> StateMachine for OnDisk<RELEASE> {
 
     fn digest(&self) -> Option<u64> {
         Some(typed::digest(&self.journal)? ^ self.journal.ring.borrow()[0])
+    }
+
+    fn interpreter(&self) -> Option<Interpreter> {
+        Some(self.interpreter.clone())
     }
 
     fn health(&self) -> Result<(), MachineError> {

@@ -1,11 +1,15 @@
 //! Bounds the calls that each take a connection and a thread of tokio's blocking pool, which also applies commands.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use futures_util::FutureExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 /// A waiting call holds only its own memory.
 const MAX_WAITING: usize = 4096;
+
+/// Bounds the calls on all databases together, such as the shards of a service.
+static PROCESS: Semaphore = Semaphore::const_new(192);
 
 #[derive(Debug)]
 pub(super) struct Gate {
@@ -34,11 +38,14 @@ impl Gate {
         thread.await.map_err(io::Error::from)?
     }
 
-    async fn enter(&self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(permit) = Arc::clone(&self.running).try_acquire_owned() {
-            return Some(permit);
+    async fn enter(&self) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'static>)> {
+        let mut acquire = pin!(async {
+            Some((Arc::clone(&self.running).acquire_owned().await.ok()?, PROCESS.acquire().await.ok()?))
+        });
+        if let Some(permits) = acquire.as_mut().now_or_never() {
+            return permits;
         }
         let _waiting = self.waiting.try_acquire().ok()?;
-        tokio::time::timeout(self.max_wait, Arc::clone(&self.running).acquire_owned()).await.ok()?.ok()
+        tokio::time::timeout(self.max_wait, acquire).await.ok()?
     }
 }

@@ -24,7 +24,7 @@ use crate::sql::{
     behavior::Behavior,
     checksums::{Checksums, Frames},
     digest,
-    error::result_code,
+    error::{damaged, result_code},
     ffi::{self, HookedConnection, lock},
     files,
     integrity::{self, Depth},
@@ -39,7 +39,7 @@ const FORMAT: i64 = 1;
 /// fail those migrations, so it must refuse the file.
 const FORMAT_WITH_ORPHANS: i64 = 2;
 
-/// `paxos_state` has one row, and perhaps another for the [`Behavior`]. A backup has `paxos_migrations` only.
+/// `paxos_state` has one row, and perhaps two more for the [version](crate::sql::version). A backup has `paxos_migrations` only.
 const SCHEMA: &str = "
     CREATE TABLE paxos_state (format INTEGER NOT NULL, applied INTEGER NOT NULL, digest INTEGER NOT NULL, provenance BLOB);
     CREATE TABLE IF NOT EXISTS paxos_migrations (version INTEGER PRIMARY KEY, script TEXT NOT NULL);";
@@ -103,7 +103,7 @@ impl Writer {
         // `open` has read the schema and the state unverified, and every query reads the migrations.
         let own = "SELECT * FROM sqlite_schema; SELECT * FROM paxos_state; SELECT * FROM paxos_migrations";
         if let Err(error) = sqlx::raw_sql(own).execute(&mut *connection).await {
-            return Err(checksums.damage().map_or(error, invalid));
+            return Err(checksums.damage().map_or(error, damaged));
         }
         sqlx::raw_sql("BEGIN IMMEDIATE").execute(connection).await?;
         checksums.trim_wal()?;
@@ -142,9 +142,8 @@ impl Writer {
         connection.execute(PROBE)?;
         let deferred = sqlx::query_scalar("SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%deferred%'");
         let may_defer = block_on(deferred.persistent(false).fetch_one(connection.sqlx()))?;
-        let behavior = (block_on(Behavior::own())?, block_on(Behavior::stored(connection.sqlx()))?);
         let transaction = Transaction::new(connection, options.max_result_bytes);
-        Ok(Self { transaction, state, may_defer, behavior, wal: None, wal_file: Arc::new(wal_file) })
+        Ok(Self { transaction, state, may_defer, wal: None, wal_file: Arc::new(wal_file) })
     }
 
     pub(in crate::sql) fn close(mut self) -> sqlx::Result<()> {
@@ -262,7 +261,7 @@ async fn load<S: SqlService>(
     let definition =
         sqlx::query_scalar("SELECT CAST(sql AS TEXT) FROM sqlite_schema WHERE name = 'paxos_state'");
     let _: String = definition.fetch_one(connection.sqlx()).await.map_err(|error| {
-        invalid(format!("its schema is damaged; put the file back or rebuild this node: {error}"))
+        damaged(format!("its schema is damaged; put the file back or rebuild this node: {error}"))
     })?;
     let format: i64 =
         sqlx::query_scalar("SELECT format FROM paxos_state").fetch_one(connection.sqlx()).await?;

@@ -52,6 +52,17 @@ pub(super) fn an_error_that_follows_from_the_data_fails_only_its_command() {
 }
 
 #[test]
+fn a_write_to_an_rtree_that_is_being_read_fails_only_its_command() {
+    let mut replica = Replica::import(
+        "CREATE VIRTUAL TABLE z USING rtree(id, low, high); INSERT INTO z VALUES (1, 0, 9), (2, 20, 30)",
+    );
+    let error =
+        replica.call([run("DELETE FROM z WHERE id = (SELECT id FROM z WHERE low <= 5)")]).unwrap_err();
+    assert!(error.contains("locked"), "{error}");
+    assert_eq!(replica.call([run("DELETE FROM z WHERE id = 1; SELECT id FROM z")]).as_deref(), Ok("2"));
+}
+
+#[test]
 pub(super) fn a_damaged_full_text_index_halts_the_replica() {
     let mut replica = Replica::import(AWKWARD_DATA);
     replica.call([run("INSERT INTO search (search) VALUES ('rebuild')")]).unwrap();

@@ -16,9 +16,12 @@ mod overload;
 mod plain;
 #[cfg(unix)]
 mod processes;
+mod scripts;
 mod simulation;
 mod sql;
 #[cfg(feature = "rusqlite")]
 mod synchronous;
+mod versions;
 #[cfg(unix)]
 mod vfs;
+mod waiting;

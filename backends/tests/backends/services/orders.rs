@@ -156,8 +156,6 @@ impl SqlService for Released {
     type Query = ();
     type Answer = ();
 
-    const UNAFFECTED_BY: &[&str] = &["float-to-text"];
-
     async fn apply(tx: &mut Transaction, request: Request) -> Outcome<Self> {
         let (item, change) = match request {
             Request::Restock(item, count) => (item, i64::from(count)),

@@ -60,7 +60,6 @@ impl SqlService for Shell {
     type Query = String;
     type Answer = String;
 
-    const UNAFFECTED_BY: &[&str] = &["float-to-text"];
     const MIGRATIONS: &[&str] =
         &["CREATE TABLE IF NOT EXISTS t (k PRIMARY KEY, v)", "CREATE INDEX by_v ON t (v)"];
 
@@ -108,8 +107,6 @@ macro_rules! like_shell {
         type Rejection = String;
         type Query = String;
         type Answer = String;
-
-        const UNAFFECTED_BY: &[&str] = Shell::UNAFFECTED_BY;
 
         async fn apply(transaction: &mut sql::Transaction, steps: Self::Command) -> sql::Outcome<Self> {
             Shell::apply(transaction, steps).await
@@ -539,7 +536,7 @@ pub(super) fn a_bad_snapshot_leaves_the_database_alone_and_a_good_one_replaces_i
     assert_eq!((target.ask("SELECT rowid FROM t"), target.digest()), ("2".into(), source.digest()));
     for replica in [source, target] {
         let left = fs::read_dir(replica.path("db-tmp")).unwrap().map(|it| it.unwrap().file_name());
-        assert_eq!(left.collect::<Vec<_>>(), ["checksums"]);
+        assert_eq!(Vec::from_iter(left.collect::<std::collections::BTreeSet<_>>()), ["checksums", "pending"]);
     }
 }
 

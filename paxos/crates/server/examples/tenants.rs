@@ -15,7 +15,6 @@ impl SqlService for Notes {
     type Query = String; // a tenant
     type Answer = Vec<String>; // its notes
 
-    const UNAFFECTED_BY: &[&str] = &["float-to-text"];
     const MIGRATIONS: &[&str] = &[
         "CREATE TABLE notes (tenant TEXT NOT NULL, text TEXT NOT NULL); CREATE INDEX by_tenant ON notes (tenant)",
     ];

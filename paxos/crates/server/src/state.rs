@@ -41,6 +41,8 @@ pub(crate) enum InSync {
     None,
     Some,
     All,
+    /// All are, but a replica serves only once more nodes are upgraded, for which it may also postpone its migrations.
+    AwaitingUpgrade,
 }
 
 /// A restore outlasts the process, so its phase is independent of the stage.
@@ -77,8 +79,13 @@ impl NodeState {
     /// `/readyz`: the node could stand in for any other.
     pub(crate) fn is_ready(self, replicas: InSync) -> bool {
         self.admits_clients()
-            && matches!(self.stage, Stage::Joining { unlinked: None } | Stage::Serving)
-            && replicas == InSync::All
+            && match self.stage {
+                Stage::Starting => replicas == InSync::AwaitingUpgrade,
+                Stage::Joining { unlinked: None } | Stage::Serving => {
+                    matches!(replicas, InSync::All | InSync::AwaitingUpgrade)
+                }
+                _ => false,
+            }
     }
 
     /// `/trafficz`: once the node has caught up, it is of use as long as any group works.

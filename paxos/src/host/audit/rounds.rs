@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const COST_FACTOR: u32 = 200;
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// How many rounds are remembered, for replicas that lag.
-const MAX_ROUNDS: usize = 8;
+pub(super) const MAX_ROUNDS: usize = 8;
 /// A difference from another release raises an alarm once it has lasted longer than any upgrade should.
 const MAX_UPGRADE: Duration = Duration::from_hours(24);
 
@@ -282,7 +282,7 @@ impl Rounds {
         mismatches
     }
 
-    fn reports(&self, round: Round) -> Option<&Reports> {
+    pub(super) fn reports(&self, round: Round) -> Option<&Reports> {
         self.recent.iter().find(|(known, _)| *known == round).map(|(_, reports)| reports)
     }
 

@@ -16,7 +16,7 @@
 
 use std::{
     collections::BTreeSet,
-    format,
+    format, mem,
     string::{String, ToString},
     sync::{
         Arc, Mutex,
@@ -77,6 +77,8 @@ pub(crate) struct Guard {
     records_commands: AtomicBool,
     /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
     is_stored_exact: AtomicBool,
+    /// Whether the current run waits for something local.
+    is_waiting: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
 }
 
@@ -143,6 +145,7 @@ impl Guard {
             metadata,
             boot,
             is_stored_exact: AtomicBool::new(is_exact),
+            is_waiting: AtomicBool::new(false),
             recorded_upto: if is_restart {
                 Slot(stored.0.saturating_add(RECORDED_SLOTS))
             } else {
@@ -244,6 +247,10 @@ impl Guard {
         Some(Admission::Pause(limit))
     }
 
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_waiting.load(Relaxed)
+    }
+
     /// Lets the machine try a repeated failure again.
     pub(crate) fn end_pause(&self) {
         lock(&self.state).pause_at = None;
@@ -262,7 +269,13 @@ impl Guard {
         if commands.first().is_some_and(is_recorded) || self.records_commands.load(Relaxed) {
             self.record(Cause::Crash);
         }
-        if let Err((cause, error)) = scope::with_tracker(self.clone(), apply) {
+        let result = scope::with_tracker(self.clone(), apply);
+        if self.is_waiting() {
+            tracing::info!(group = %self.group, node = %self.node, "the state machine waits no longer");
+            self.is_waiting.store(false, Relaxed);
+            self.poison.send_replace(None);
+        }
+        if let Err((cause, error)) = result {
             return Err(self.fail(commands, cause, error));
         }
         let mut state = lock(&self.state);
@@ -333,10 +346,13 @@ impl Guard {
         Some(attempt)
     }
 
-    /// Called by the watchdog after each `interval`. Returns whether a run has just been found stalled.
+    /// Called by the watchdog after each `interval`. Returns whether a run has just been found stalled or waiting.
     pub(crate) fn check_stall(&self, interval: Duration) -> bool {
         let mut state = lock(&self.state);
         let Some((_, took)) = &mut state.running else { return false };
+        if self.is_waiting() {
+            return mem::replace(took, interval).is_zero();
+        }
         *took += interval;
         // Counting intervals rather than reading the clock ignores a suspension of the whole process.
         if !(STALL..STALL + interval).contains(took) {
@@ -505,6 +521,23 @@ impl Guard {
 }
 
 impl scope::Tracker for Guard {
+    fn waiting(&self, MachineError(why): &MachineError) {
+        let mut state = lock(&self.state);
+        let Some((run, took)) = &mut state.running else { return };
+        let description = format!("the state machine waits, and continues once this is resolved: {why}");
+        if !self.is_waiting.swap(true, Relaxed) {
+            tracing::error!(group = %self.group, node = %self.node, "alarm: {description}");
+            // The watchdog's next check reports it.
+            *took = Duration::ZERO;
+        }
+        self.poison.send_replace(Some(Poison {
+            state: PoisonState::Waiting,
+            slot: run.first,
+            suspects: Vec::new(),
+            description,
+        }));
+    }
+
     fn executing(&self, command: Option<&ApplyCommand>) {
         let [slot, node, incarnation, sequence] = &self.executing;
         if let Some(ApplyCommand { id, .. }) = command {

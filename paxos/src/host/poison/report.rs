@@ -30,4 +30,6 @@ pub enum PoisonState {
     Failed,
     /// The machine waits before the command, and continues once the command is skipped.
     Paused,
+    /// `apply` waits for something local, such as free space, and continues by itself. No command is suspected.
+    Waiting,
 }

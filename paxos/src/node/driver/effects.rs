@@ -230,7 +230,8 @@ impl Io for Effects<'_> {
                 environment.update_peers(|book| book.note_departed(node, address));
             }
             Notice::Tombstone(tombstone) => drop(tombstones::write(environment, shared.id, &tombstone)),
-            Notice::Listed(node, listed) => _ = shared.listed.get().map(|to| to.send((node, listed))),
+            Notice::Listed(node, listed) => _ = shared.listed.get().map(|to| to.send((node, listed)).ok()),
+            Notice::Standby(status) => *lock(&shared.standby) = status,
             Notice::Repair(status) => _ = shared.repair.send_replace(status),
             Notice::Compared(comparison) => _ = shared.comparison.send_replace(Some(comparison)),
         }

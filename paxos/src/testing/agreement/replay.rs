@@ -69,7 +69,8 @@ impl<'a> Replay<'a> {
             self.runs += 1;
             if self.runs <= FIRST_RUNS || self.runs.is_power_of_two() {
                 self.go_through_snapshot()?;
-                before = compute(self.machine.freeze_digest()).map(|digest| (digest, self.machine.freeze_digest()));
+                before = compute(self.machine.freeze_digest())
+                    .map(|digest| (digest, self.machine.freeze_digest()));
             }
         }
         let mut replies = Vec::new();

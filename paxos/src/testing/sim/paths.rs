@@ -54,6 +54,7 @@ paths! {
     Event {
         Tick Message Audit Persisted Loaded Damaged Done Connected Disconnected Reached Peer Refused PauseTrimming
         AvoidLeading NotifyPromptly CompareDigests Resume AppliedSkipped SnapshotLost StopApplying Inquire Adopt
+        MachineWaits
     }
     Request { Propose Read ChangeMembership Transfer SaveSnapshot }
     Read { Linearizable Lease Bounded Stale }
@@ -66,7 +67,7 @@ paths! {
         Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored SetAside
     }
     Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
-    Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair }
+    Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair Standby }
 }
 
 /// Whether a search must reach this variant.
@@ -77,6 +78,8 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         "Message::RolledBack" => false,
         // Simulated nodes scrub only their logs, and never create a group again.
         path if ["Event::SnapshotLost", "Notice::Tombstone"].contains(&path) => false,
+        // Only a SQLite service waits, and the simulation of services covers the standby.
+        path if ["Event::MachineWaits", "Notice::Standby"].contains(&path) => false,
         // The simulation of services covers the graceful shutdown, and an operator's requests about the state.
         path => !["Event::StopApplying", "Event::Inquire", "Event::Adopt", "Notice::Listed"].contains(&path),
     }

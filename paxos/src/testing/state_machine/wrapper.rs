@@ -225,6 +225,11 @@ impl StateMachine for Probe {
         None
     }
 
+    /// Not checked, because it is hidden.
+    fn interpreter(&self) -> Option<crate::interpreter::Interpreter> {
+        None
+    }
+
     fn digest_is_stable(&self) -> bool {
         true
     }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use paxos::{Node, NodeId, storage::Owner};
+use paxos::{Group, Node, NodeId, storage::Owner};
 use paxos_transports::tcp::Security;
 use serde::Serialize;
 use tokio::{
@@ -267,7 +267,9 @@ impl LocalNode {
 
     /// Whether clients should be sent to this node, whose status is `report`.
     pub(crate) fn takes_traffic(&self, view: &dyn View, report: &Report) -> bool {
-        !report.stopping && self.0.state.get().takes_traffic(in_sync(view, &report.groups))
+        !report.stopping
+            && !view.groups().iter().all(Group::awaits_upgrade)
+            && self.0.state.get().takes_traffic(in_sync(view, &report.groups))
     }
 
     /// Blocks.
@@ -328,6 +330,9 @@ impl LocalNode {
 fn in_sync(view: &dyn View, groups: &[GroupReport]) -> InSync {
     match groups.iter().filter(|group| group.in_sync).count() {
         0 => InSync::None,
+        count if count == groups.len() && view.groups().iter().any(Group::awaits_upgrade) => {
+            InSync::AwaitingUpgrade
+        }
         count if count == groups.len() && view.obstacle().is_none() => InSync::All,
         _ => InSync::Some,
     }

@@ -42,7 +42,7 @@ pub struct SuspectReport {
 pub(super) fn report(local: &Context<'_>, replica: &Group) -> Option<PoisonReport> {
     let Poison { state, slot, suspects, description, .. } = replica.poison().borrow().clone()?;
     let state = match state {
-        PoisonState::Stalled => "stalled",
+        PoisonState::Stalled | PoisonState::Waiting => "stalled",
         PoisonState::Paused => "paused",
         _ => "failed",
     };
@@ -60,7 +60,7 @@ pub(super) fn report(local: &Context<'_>, replica: &Group) -> Option<PoisonRepor
 pub(super) async fn skip(replica: &Group, slot: Slot, id: Option<&str>, force: bool) -> Option<Outcome> {
     let poison = replica.poison().borrow().clone()?;
     let refused = |why: String| Some(Outcome::failure(replica, Reason::Refused, why));
-    if poison.state == PoisonState::Stalled && poison.slot == slot {
+    if matches!(poison.state, PoisonState::Stalled | PoisonState::Waiting) && poison.slot == slot {
         return refused(poison.description);
     }
     let is_selected = |it: &&ApplyCommand| it.slot == slot && id.is_none_or(|id| id == it.id.to_string());

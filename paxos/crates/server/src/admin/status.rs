@@ -66,19 +66,19 @@ pub(crate) fn handover_report(replica: &Group) -> Option<HandoverReport> {
 /// The alarms of one group, each worded to follow the prefix "group N".
 fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl Iterator<Item = String> {
     let Status { lacks_snapshot, damaged, undecided, .. } = status.replica;
-    let is_withheld = replica.withheld().is_some();
+    let is_withheld = replica.withheld().is_some() || replica.standby().is_some();
     let alarms = [
         status.halted.as_ref().map(|why| match status.replica.quarantine {
             Some(_) => format!("has halted: {why}. To export its data: {program} {EXPORT_ADVICE}"),
             None => format!("has halted: {why}"),
         }),
         replica.poison().borrow().clone().map(|poison| match poison.state {
-            PoisonState::Stalled => format!("is stalled: {}", poison.description),
+            PoisonState::Stalled | PoisonState::Waiting => format!("is stalled: {}", poison.description),
             _ => format!("cannot apply slot {}: {}", poison.slot, skip_advice(program)),
         }),
         replica.is_disk_stalled().then(|| "cannot write its log, because the disk hangs or is full".into()),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
-        replica.withheld().map(|why| format!("answers no clients, because {why}")),
+        replica.withheld().map(|why| format!("answers no clients, because {why}")).or_else(|| replica.standby().map(|why| format!("is on standby: {why}"))),
         replica.last_repair().filter(|(age, _)| *age < REPAIR_SHOWN).map(|(age, why)| {
             format!("was repaired with a peer's state {} s ago; the cause was: {why}", age.as_secs())
         }),
@@ -171,18 +171,21 @@ fn out_of_sync(local: &Context<'_>, replica: &Group, group: &GroupStatus) -> Opt
     // A few slots can take long to replay, and every read waits for them.
     let max_lag = if group.applied < replica.recovered_upto() { 0 } else { MAX_READY_LAG_SLOTS };
     let obstacle = replica.in_sync_at(group, max_lag).obstacle;
-    let stuck_at = replica.poison().borrow().as_ref().map(|poison| poison.slot);
+    let stuck = replica.poison().borrow().as_ref().map(|poison| match poison.state {
+        PoisonState::Waiting => "it waits for its disk or a lock".into(),
+        _ => format!("it is stuck at slot {}: {}", poison.slot, skip_advice(local.program)),
+    });
     obstacle
         .map(|it| {
             if it == Obstacle::LostState && replica.withheld().is_some() {
                 "its state awaits a repair".into()
+            } else if it == Obstacle::LostState && replica.standby().is_some() {
+                "it is on standby".into()
             } else {
                 describe(local.program, &it)
             }
         })
-        .or_else(|| {
-            stuck_at.map(|slot| format!("it is stuck at slot {slot}: {}", skip_advice(local.program)))
-        })
+        .or(stuck)
         .or_else(|| pending_admission(local, &group.replica))
 }
 

@@ -15,7 +15,8 @@ use crate::{
 /// Each request reads or copies a whole state, so `--timeout` can only lengthen this.
 const TIMEOUT: Duration = Duration::from_hours(6);
 
-const SEVERAL_EXECUTABLES: &str = "the nodes run different executables, and a new field counts as a difference: finish any upgrade first";
+const SEVERAL_EXECUTABLES: &str =
+    "the nodes run different executables, and a new field counts as a difference: finish any upgrade first";
 
 /// A client of each node that answers and has a replica of one group, those that are in sync first.
 struct Replicas(Vec<(NodeId, Client)>);
@@ -93,7 +94,8 @@ impl Replicas {
             }
             let mut others = found.sets.iter().filter(|set| !set.contains(&donor)).flatten();
             let Some(&next) = others.find(|node| !replaced.contains(*node)) else {
-                let advice = if found.has_several_executables { SEVERAL_EXECUTABLES } else { "fix the cause first" };
+                let advice =
+                    if found.has_several_executables { SEVERAL_EXECUTABLES } else { "fix the cause first" };
                 return Err(Failure::error(format!("the replicas already differ again; {advice}")));
             };
             // A leader can be replaced too, but that takes an election.
@@ -160,8 +162,8 @@ fn show(group: u32, Differences { slot, sets, places, missing, has_several_execu
         print_line!("  these places are a sample; more may differ");
     }
     if *has_several_executables && sets.len() > 1 {
- print_line!("  {SEVERAL_EXECUTABLES}");
-}
+        print_line!("  {SEVERAL_EXECUTABLES}");
+    }
     for (node, why) in missing {
         print_line!("  node {node} was not compared: {why}");
     }

@@ -329,7 +329,8 @@ impl<R: Clone + Send + Sync + 'static> Node<R> {
 
     /// Waits until `/readyz` passes, or the node [fails](Self::failed).
     pub async fn ready(&self) -> Result<(), Failure> {
-        while !self.is_ready().await {
+        // A replica on standby passes before its migrations have run.
+        while self.instance.local.0.state.get().stage == Stage::Starting || !self.is_ready().await {
             tokio::select! {
                 failure = self.failed() => return Err(failure),
                 () = sleep(POLL_INTERVAL) => {}

@@ -42,6 +42,8 @@ pub struct Opening<'a> {
     pub startup: &'a Startup,
     pub(super) source: Option<(&'a Location, Unread)>,
     pub(super) is_stored: bool,
+    /// Whether the cluster had other members when this node was created.
+    pub(crate) has_peers: bool,
 }
 
 impl<'a> Opening<'a> {
@@ -54,7 +56,17 @@ impl<'a> Opening<'a> {
     ) -> Self {
         let (groups, is_sharded) = (manifest.groups, manifest.is_sharded());
         let member = Member::voter(NodeId(manifest.node), manifest.peer.clone());
-        Self { directory, groups, is_sharded, member, snapshots, startup, source, is_stored: false }
+        Self {
+            directory,
+            groups,
+            is_sharded,
+            member,
+            snapshots,
+            startup,
+            source,
+            is_stored: false,
+            has_peers: manifest.members.len() != 1,
+        }
     }
 
     /// Calls `load` if this node is the one that loads the data of a new cluster. If it is

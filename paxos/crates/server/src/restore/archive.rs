@@ -96,7 +96,7 @@ impl Archive {
                 digest = replayed.digest.map(|digest| format!("{digest:016x}")),
                 "replayed the archive"
             );
-            replayed.caveat().inspect(|caveat| tracing::warn!("{caveat}"));
+            replayed.caveats().for_each(|caveat| tracing::warn!("{caveat}"));
             for shortfall in self.shortfalls.iter().filter(|it| it.group == group) {
                 tracing::warn!("the restore may lack acknowledged writes: {shortfall}");
             }

@@ -74,10 +74,38 @@ pub(crate) struct Replayed {
     pub is_next_late: bool,
     /// It was left out because of a time that may be wrong.
     pub anachronism: Option<Anachronism>,
+    /// Set if the commands were first executed by another version of the machine's interpreter.
+    pub reinterpreted: Option<Reinterpreted>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reinterpreted {
+    by: &'static str,
+    /// The last slot whose result is known to be the cluster's.
+    right_upto: Slot,
+    differs_at: Option<Slot>,
 }
 
 impl Replayed {
-    pub(crate) fn caveat(&self) -> Option<String> {
+    /// Whether another version of the interpreter may have computed other results.
+    pub(crate) fn may_differ(&self) -> bool {
+        self.reinterpreted.is_some_and(|it| it.right_upto < self.slot)
+    }
+
+    pub(crate) fn caveats(&self) -> impl Iterator<Item = String> + use<> {
+        let reinterpreted = self.reinterpreted.map(|Reinterpreted { by, right_upto, differs_at }| {
+            let first = right_upto.next();
+            let finding = match differs_at {
+                Some(last) => format!("the result of a command in slots {first} to {last} differs, and later ones cannot be checked; a build with the cluster's version gives the original results"),
+                None if self.may_differ() => format!("slots {first} to {} have no digest to check the results against", self.slot),
+                None => "the digests match, but do not cover migrations or virtual tables".into(),
+            };
+            format!("group {}: {by} has replayed commands that the cluster executed with another version: {finding}", self.group)
+        });
+        self.time_caveat().into_iter().chain(reinterpreted)
+    }
+
+    fn time_caveat(&self) -> Option<String> {
         if let Some(anachronism) = self.anachronism {
             return Some(anachronism.to_string());
         }
@@ -133,6 +161,7 @@ impl<M: Machines> Replay<M> {
                 digest: None,
                 is_next_late: false,
                 anachronism: None,
+                reinterpreted: None,
             },
             run: Vec::new(),
             run_bytes: 0,
@@ -202,6 +231,17 @@ impl<M: Machines> Replay<M> {
         paxos::replay::apply(machine, Chosen { upto, commands: &self.run }, skipped)
             .and_then(|()| machine.health())
             .with_context(|| format!("cannot apply slots {first} to {upto}"))?;
+        if !self.run.is_empty()
+            && let Some(interpreter) = machine.interpreter()
+            && let Some(right_upto) = interpreter.unconfirmed_after()
+        {
+            let right_upto = right_upto.max(first.previous());
+            self.reached.reinterpreted.get_or_insert(Reinterpreted {
+                by: interpreter.name,
+                right_upto,
+                differs_at: None,
+            });
+        }
         self.run.clear();
         self.bytes_since_checkpoint += mem::take(&mut self.run_bytes) as u64;
         if self.bytes_since_checkpoint >= CHECKPOINT_BYTES
@@ -225,6 +265,12 @@ impl<M: Machines> Replay<M> {
         self.next_comparison = Some(due + 10 * began.elapsed().saturating_sub(CHEAP_DIGEST));
         if actual == recorded.value {
             self.reached.matched += 1;
+            self.reached.reinterpreted.iter_mut().for_each(|it| it.right_upto = self.reached.slot);
+            return Ok(());
+        }
+        if let Some(reinterpreted) = &mut self.reached.reinterpreted {
+            reinterpreted.differs_at = Some(self.reached.slot);
+            self.next_comparison = None;
             return Ok(());
         }
         let difference = format!(

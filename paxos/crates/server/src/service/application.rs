@@ -66,6 +66,7 @@ impl<R: Clone + Send + Sync + 'static> Application for Service<R> {
 
     fn open(&mut self, opening: &mut Opening<'_>) -> Result<()> {
         self.data = DataDir::new(self.program, opening.directory);
+        self.data.has_peers = opening.has_peers;
         let (program, data, startup) = (self.program, &self.data, opening.startup);
         match &self.state {
             State::Single { open, import } => {

@@ -19,11 +19,14 @@ use crate::{node::clear, program::Program};
 pub(crate) struct DataDir {
     program: Program,
     pub(crate) root: PathBuf,
+    /// Whether other nodes can replace this state.
+    #[cfg_attr(not(feature = "sql"), allow(dead_code))]
+    pub(crate) has_peers: bool,
 }
 
 impl DataDir {
     pub(crate) fn new(program: Program, root: &Path) -> Self {
-        Self { program, root: root.to_owned() }
+        Self { program, root: root.to_owned(), has_peers: false }
     }
 
     pub(crate) fn state(&self) -> PathBuf {
@@ -35,7 +38,7 @@ impl DataDir {
     }
 
     pub(crate) fn shard(&self, group: GroupId) -> Self {
-        Self::new(self.program, &self.shards().join(group.to_string()))
+        Self { root: self.shards().join(group.to_string()), ..*self }
     }
 
     /// For the state machines that the restore of a shard needs only temporarily.

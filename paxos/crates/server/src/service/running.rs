@@ -237,5 +237,11 @@ async fn save_backup(
     let mut header =
         BackupHeader::new(node.program, node.cluster.clone(), node.owner.node, service.groups, group, slot);
     header.caveats.extend(poison.map(|poison| poison_caveat(group, &poison)));
+    if replica.group().metrics().digest_mismatches.get() > 0 {
+        header.caveats.push(format!(
+            "the replicas of group {group} differ, and this is the state of node {}",
+            node.owner.node
+        ));
+    }
     Ok(stream::send(header, state, permit))
 }

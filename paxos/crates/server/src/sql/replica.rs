@@ -55,6 +55,10 @@ impl<S: SqlService> SqlReplica<S> {
         self.group().read_barrier().await?;
         self.database.read(read).await.map_err(|error| match error {
             sqlx::Error::RowNotFound => StatusCode::NOT_FOUND.into(),
+            sqlx::Error::PoolTimedOut => HttpError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node has too many reads in progress; try again later",
+            ),
             error => internal(error),
         })
     }

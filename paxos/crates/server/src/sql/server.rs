@@ -26,7 +26,15 @@ impl<S: SqlService> Server<SqlReplica<S>> {
         let (for_open, for_import) = (options.clone(), options.clone());
         let mut server = Self::new(
             name,
-            Arc::new(move |data| OpenedDatabase::open(data, |path| sql::open(path, for_open.clone()))),
+            Arc::new(move |data| {
+                OpenedDatabase::open(data, |path| {
+                    if data.has_peers {
+                        sql::open_replaceable(path, for_open.clone())
+                    } else {
+                        sql::open(path, for_open.clone())
+                    }
+                })
+            }),
         );
         if let Contents::Service(State::Single { import, .. }) = &mut server.contents {
             *import = Some(Arc::new(move |source, data| {

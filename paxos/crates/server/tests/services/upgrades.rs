@@ -91,7 +91,7 @@ fn an_outdated_node_that_halts_at_startup_is_not_reported_as_catching_up() {
 
 #[tokio::test]
 #[ignore = "needs tools"]
-async fn a_program_with_another_sqlite_runs_only_if_it_is_unaffected_or_after_a_restore() {
+async fn a_program_with_another_sqlite_opens_the_directory_and_the_backup() {
     use paxos_server::sql::sqlx::{self, Connection as _};
 
     let mut cluster = processes::Cluster::new("ledger");
@@ -107,7 +107,6 @@ async fn a_program_with_another_sqlite_runs_only_if_it_is_unaffected_or_after_a_
     std::fs::remove_dir_all(cluster.path("1/ledger.db-tmp")).unwrap();
     cluster.ok("backup save backup --data-dir 1");
 
-    cluster.expect(&cluster.serve(1, ""), 1, "differs in \"float-to-text\"");
     cluster.release = "2";
     cluster.start(1, "");
     eventually("2 200", || cluster.get(1, "/0/add"));

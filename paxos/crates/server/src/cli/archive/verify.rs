@@ -85,7 +85,6 @@ impl Findings {
             findings
                 .replayed
                 .extend(restore.run(machines, &Startup::default(), |_| true)?.iter().map(|(_, it)| it));
-            findings.notes.extend(findings.replayed.iter().filter_map(Replayed::caveat));
             findings.add_shortfalls(&history, &restore.shortfalls)?;
         } else {
             let catalogs = history.catalogs()?;
@@ -95,6 +94,7 @@ impl Findings {
             }
             findings.add_shortfalls(&history, &shortfalls)?;
         }
+        findings.notes.extend(findings.replayed.iter().flat_map(Replayed::caveats));
         Ok(findings)
     }
 
@@ -161,7 +161,7 @@ impl Findings {
         let mut replay = Replay::start(history, base, machines, Scrutiny::Verify, &mut progress)?;
         if let Some(before) = self.replayed.last().filter(|it| (it.group, it.slot) == (group, slot)) {
             ensure!(
-                replay.digest()? == before.digest,
+                before.may_differ() || replay.digest()? == before.digest,
                 "the base differs from the replay of the log before it"
             );
         }
@@ -192,6 +192,9 @@ impl Findings {
         self.errors.iter().for_each(|error| print_line!("error: {error}"));
         match self.replayed.iter().map(|it| it.matched).sum::<u64>() {
             _ if !self.errors.is_empty() => {}
+            _ if self.replayed.iter().any(Replayed::may_differ) => {
+                print_line!("The archive can be restored, but see the notes on its results.");
+            }
             0 => print_line!("The replay succeeded, but there are no digests to compare."),
             matched => print_line!("The replay matches all recorded digests ({matched})."),
         }

@@ -101,7 +101,7 @@ impl Instance {
     }
 
     pub(crate) fn withholds_state(&self) -> bool {
-        self.host.withheld(crate::Time::default()).is_some()
+        self.host.withheld(Time::default()).is_some()
     }
 
     pub(crate) const fn replica(&self) -> &Replica {

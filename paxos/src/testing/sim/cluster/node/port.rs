@@ -136,7 +136,7 @@ impl Io for Port<'_, '_, '_> {
         let group = cx.group.id();
         cx.world.coverage.paths.record(&notice);
         match notice {
-            Notice::Leader(_) | Notice::Listed(..) | Notice::Repair(_) => {}
+            Notice::Leader(_) | Notice::Listed(..) | Notice::Repair(_) | Notice::Standby(_) => {}
             Notice::Stranger(sighting) => {
                 _ = cx.event_loop.contacts.sighted(group, sighting, cx.hardware.clock.read(cx.world.now));
             }

@@ -1,0 +1,78 @@
+//! A node waits for what plain SQLite would wait for.
+
+use std::path::Path;
+
+use paxos::{
+    ClusterId, GroupId, Member, Membership, Node, NodeId,
+    node::PoisonState,
+    service::{Machine, Origin, Replica},
+    storage::Owner,
+};
+use paxos_backends::{
+    Wal,
+    sql::{
+        self,
+        sqlx::{self, Connection, SqliteConnection},
+    },
+};
+use paxos_transports::Network;
+
+use super::sql::{Shell, run};
+use crate::small_disk::SmallDisk;
+
+async fn waits_and_applies_once<T>(
+    database: &Path,
+    why: &str,
+    obstruct: impl AsyncFnOnce() -> T,
+    clear: impl FnOnce(T),
+) {
+    let directory = tempfile::tempdir().unwrap();
+    let log = Wal::open(directory.path(), Owner { cluster: ClusterId(1), node: NodeId(1) }).unwrap();
+    let node = Node::builder(log, Network::new().transport(NodeId(1))).spawn().await.unwrap();
+    let (machine, database) = sql::open::<Shell>(database, sql::Options::default()).unwrap();
+    let origin = Origin::Members(Membership::new([Member::voter(NodeId(1), "1")]));
+    let replica = Replica::start(&node, GroupId(1), origin, Machine::from(machine)).await.unwrap();
+    database.migrate(replica.group()).await.unwrap();
+    let handle = replica.handle();
+    handle.call(&vec![run("INSERT INTO t VALUES (1, 0)")]).await.unwrap().unwrap();
+
+    let obstacle = obstruct().await;
+    let command = vec![run("UPDATE t SET k = k + 1, v = zeroblob(100000)")];
+    let mut poison = replica.group().poison();
+    let operator = async {
+        let alarm = poison
+            .wait_for(|it| it.as_ref().is_some_and(|it| it.state != PoisonState::Stalled))
+            .await
+            .unwrap()
+            .clone()
+            .unwrap();
+        assert!(alarm.state == PoisonState::Waiting && alarm.description.contains(why), "{alarm:?}");
+        clear(obstacle);
+        poison.wait_for(Option::is_none).await.unwrap();
+    };
+    // On a slow machine, the call times out.
+    let _ = tokio::join!(handle.call(&command), operator);
+    assert_eq!(handle.query(&"SELECT k FROM t".into()).await.unwrap(), "2");
+    database.verify().await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_node_waits_for_the_write_lock_of_another_program() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
+    let lock = async || {
+        let mut other = SqliteConnection::connect(path.to_str().unwrap()).await.unwrap();
+        sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut other).await.unwrap();
+        other
+    };
+    waits_and_applies_once(&path, "locked", lock, drop).await;
+}
+
+#[tokio::test]
+#[ignore = "needs tools"]
+async fn a_node_waits_for_free_space() {
+    let Some(disk) = SmallDisk::mount(4) else { return };
+    waits_and_applies_once(&disk.path().join("db"), "full", async || disk.fill(), |()| disk.free()).await;
+}
