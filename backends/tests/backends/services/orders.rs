@@ -176,6 +176,21 @@ impl SqlService for Released {
     }
 }
 
+/// The command with which another SQLite takes over would change the digest.
+struct WithoutStandby<M>(M);
+
+impl<M: paxos::StateMachine> paxos::StateMachine for WithoutStandby<M> {
+    paxos::forward_state_machine!(self.0, except apply);
+
+    fn apply(
+        &mut self,
+        chosen: paxos::Chosen<'_>,
+        replies: &mut Vec<bytes::Bytes>,
+    ) -> Result<(), paxos::MachineError> {
+        self.0.apply(chosen, replies)
+    }
+}
+
 /// `sql_console` would raise its version at once, which changes the digest.
 #[tokio::test]
 #[ignore = "needs tools"]
@@ -186,7 +201,7 @@ async fn a_directory_of_release_0_2_1_replays_to_the_same_digest() {
     let builder =
         Node::builder(Wal::open(data.join("log"), owner).unwrap(), Network::new().transport(NodeId(1)));
     let node = builder.snapshots(FileSnapshots::open(data.join("snapshots")).unwrap()).spawn().await.unwrap();
-    let group = node.join_group(GroupId(1), Machine::from(sessions)).await.unwrap();
+    let group = node.join_group(GroupId(1), WithoutStandby(Machine::from(sessions))).await.unwrap();
     group.read_barrier().await.unwrap();
     // The status has no digest while the machine is busy on another thread.
     let digest = async {

@@ -56,7 +56,7 @@ fn a_failure_names_its_statement_and_rolls_back_the_whole_script() {
         ("ROLLBACK;", "is refused: a migration is one transaction"),
         ("RELEASE paxos_command;", "is refused: names"),
         ("DROP TABLE missing;", "fails: no such table"),
-        ("BEGIN DROP TABLE t;", "fails: near"),
+        ("BEGIN DROP TABLE t;", "is refused"),
     ] {
         let mut replica = Replica::new(TABLE);
         let error = migrate(
