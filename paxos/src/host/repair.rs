@@ -248,9 +248,11 @@ impl Repair {
     }
 
     pub(super) fn on_seek<I: Io>(&self, cx: &mut Context<'_, I>, from: NodeId, needs: Slot) {
-        let is_healthy =
-            self.case.is_none() && (cx.machine.is_on_standby() || !cx.replica.status(cx.now).lacks_snapshot);
-        cx.io.send_audit(&[from], Extension::Condition { is_healthy }.into());
+        // A replica on standby provides no snapshot, but may soon, like one that is down.
+        if self.case.is_some() || !cx.machine.is_on_standby() {
+            let is_healthy = self.case.is_none() && !cx.replica.status(cx.now).lacks_snapshot;
+            cx.io.send_audit(&[from], Extension::Condition { is_healthy }.into());
+        }
         cx.replica.fill(needs);
     }
 

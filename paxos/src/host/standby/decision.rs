@@ -100,6 +100,7 @@ impl Situation<'_> {
     fn await_upgrade(&self, serving: u32) -> Decision {
         let own = self.interpreter;
         let is_due = self.are_all_in_term()
+            && !self.standings.values().any(|it| it.awaits_repair)
             && !own.awaits_migration
             && self.support(own.version) > self.support(serving);
         let is_equal = self.matches.iter().any(|it| it.proves(own));
