@@ -50,7 +50,7 @@ pub fn open_replaceable<S: SqlService>(
 ) -> io::Result<(Sessions<SqlMachine<S>>, Database<S>)> {
     let (path, lock) = claim(path)?;
     match open_with(&path, lock, options.clone(), Unreplicated::Reject) {
-        Err(error) if result_code(&error).is_some() && integrity::is_damage(&error) => {
+        Err(error) if is_unreadable(&error) => {
             let why = with_path(&path, error);
             tracing::error!(%why, "alarm: the SQLite file is damaged; keeping it with the suffix -damaged, and taking a peer's");
             let (path, lock) = claim(&path)?;
@@ -61,6 +61,12 @@ pub fn open_replaceable<S: SqlService>(
         opened => opened,
     }
     .map_err(|error| with_path(&path, error))
+}
+
+fn is_unreadable(error: &sqlx::Error) -> bool {
+    // SQLite has no code of its own for a wrong schema format in the header, of which there has been no new one since 2006.
+    error.as_database_error().is_some_and(|it| it.message() == "unsupported file format")
+        || (result_code(error).is_some() && integrity::is_damage(error))
 }
 
 /// Opens an existing file or a backup, for [`bootstrap_group`](paxos::Node::bootstrap_group) on one node.
@@ -164,7 +170,7 @@ impl<S: SqlService> Database<S> {
     ///
     /// A script failed or was edited after it had run, or the group has stopped.
     pub async fn migrate(&self, group: &Group) -> Result<(), MigrationError> {
-        migrator::run(self, group, None).await
+        migrator::run::<S>(&self.readers, group, None).await
     }
 
     /// Like [`migrate`](Self::migrate), for scripts that read the clock: `'now'` evaluates to `unix_ms`, in
@@ -173,7 +179,7 @@ impl<S: SqlService> Database<S> {
     /// A replica that runs release 0.2.1 halts at such a migration until it is upgraded, so upgrade all
     /// replicas first.
     pub async fn migrate_at(&self, group: &Group, unix_ms: i64) -> Result<(), MigrationError> {
-        migrator::run(self, group, Some(unix_ms)).await
+        migrator::run::<S>(&self.readers, group, Some(unix_ms)).await
     }
 
     /// Runs `read` in a read transaction, on a blocking thread. It sees what this node has applied; call

@@ -1,6 +1,6 @@
 //! Proposes what a node needs in the log before it serves: its version of SQLite, and its migrations.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use paxos::{
@@ -10,20 +10,21 @@ use paxos::{
 use tokio::time::sleep;
 
 use super::{
-    Database, MigrationError, SqlService,
+    MigrationError, SqlService,
     migration::{Migration, REFUSED},
+    readers::Readers,
     version::Version,
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn run<S: SqlService>(
-    database: &Database<S>,
+    readers: &Arc<Readers>,
     group: &Group,
     unix_ms: Option<i64>,
 ) -> Result<(), MigrationError> {
     loop {
-        let result = attempt(database, group, unix_ms).await;
+        let result = attempt::<S>(readers, group, unix_ms).await;
         // A node that catches up can find that the group has another SQLite.
         let is_interrupted =
             matches!(result, Ok(false) | Err(MigrationError::Propose(ProposeError::Stopped(_))));
@@ -39,11 +40,11 @@ pub(super) async fn run<S: SqlService>(
 
 /// Returns whether it has finished.
 async fn attempt<S: SqlService>(
-    database: &Database<S>,
+    readers: &Arc<Readers>,
     group: &Group,
     unix_ms: Option<i64>,
 ) -> Result<bool, MigrationError> {
-    let stored = database.read(async |connection| {
+    let stored = readers.read(async |connection| {
         let scripts = sqlx::query_scalar::<_, String>("SELECT script FROM paxos_migrations ORDER BY version");
         Ok((
             scripts.fetch_all(&mut *connection).await?,
@@ -76,7 +77,7 @@ async fn attempt<S: SqlService>(
         return Ok(false);
     }
     for (version, script) in (1..).zip(S::MIGRATIONS).skip(current) {
-        migrate(database, group, Migration { version, script: (*script).to_owned(), unix_ms, seed: None })
+        migrate(readers, group, Migration { version, script: (*script).to_owned(), unix_ms, seed: None })
             .await?;
     }
     Ok(true)
@@ -90,8 +91,8 @@ async fn declare(group: Group, declarations: Vec<Bytes>) -> Result<(), ProposeEr
 }
 
 /// Returns once this node has applied the migration. It uses the rules of earlier releases, unless they refuse the script.
-async fn migrate<S: SqlService>(
-    database: &Database<S>,
+async fn migrate(
+    readers: &Arc<Readers>,
     group: &Group,
     mut migration: Migration,
 ) -> Result<(), MigrationError> {
@@ -101,7 +102,7 @@ async fn migrate<S: SqlService>(
         if !group.has_current_quorum() {
             return Err(failed(reason + " Release 0.2.5 accepts more statements, once a majority runs it."));
         }
-        let seed = database
+        let seed = readers
             .read(async |connection| sqlx::query_scalar("SELECT randomblob(32)").fetch_one(connection).await);
         migration.seed = Some(seed.await.map_err(|error| failed(error.to_string()))?);
         reason = propose(group, &migration).await?;

@@ -14,6 +14,10 @@ use super::{behavior::Behavior, ffi};
 /// The command that records the version of a group that has none. It is not valid CBOR, so earlier releases ignore it.
 const PREFIX: &[u8] = b"\xffversion";
 
+/// Added to the file's format while its rows or indexes may not be those of the group's [`Behavior`]. Releases up to 0.2.4
+/// would take them for their own, so they must refuse the file.
+pub(super) const FORMAT_OFFSET: i64 = 2;
+
 static NAME: LazyLock<String> = LazyLock::new(|| {
     let number = ffi::version();
     format!("SQLite {}.{}.{}", number / 1_000_000, number / 1_000 % 1_000, number % 1_000)
@@ -58,7 +62,12 @@ impl Version {
         let write = sqlx::query(
             "REPLACE INTO paxos_state (rowid, format, applied, digest) SELECT min(rowid) + 2, ?, -1, 0 FROM paxos_state",
         );
-        write.bind(&record).persistent(false).execute(connection).await?;
+        write.bind(&record).persistent(false).execute(&mut *connection).await?;
+        let is_foreign = group != self.own || self.interpreter.unconfirmed_after().is_some();
+        let mark = sqlx::query(
+            "UPDATE paxos_state SET format = (format - 1) % ?1 + 1 + ?1 * ?2 WHERE rowid = (SELECT min(rowid) FROM paxos_state)",
+        );
+        mark.bind(FORMAT_OFFSET).bind(is_foreign).persistent(false).execute(connection).await?;
         self.stored = record;
         Ok(())
     }

@@ -223,6 +223,8 @@ impl Base {
         let checkpoint = self.compare_with_leader(ballot, checkpoint);
         let leased = self.grant(ballot, lease);
         let Followed { received, durable: accepted, .. } = self.log.followed();
+        let lacks_state =
+            self.has_lost_state() || (self.catch_up.is_withheld && !self.catch_up.is_vouched_for);
         let pulse = HeartbeatState {
             round,
             received,
@@ -230,7 +232,7 @@ impl Base {
             chosen: self.log.chosen(),
             ready: self.could_lead(),
             leased,
-            checkpoint: if self.lacks_snapshot() { LogHash::NO_STATE } else { checkpoint },
+            checkpoint: if lacks_state { LogHash::NO_STATE } else { checkpoint },
             life: self.incarnation_state(),
         };
         self.send(from, Message::HeartbeatReply { ballot, pulse });

@@ -19,6 +19,11 @@ impl Replica {
         self.wake();
     }
 
+    /// Lets the leader admit or promote this replica although its state is withheld.
+    pub(crate) const fn vouch_for_state(&mut self, is_right: bool) {
+        self.base.catch_up.is_vouched_for = is_right;
+    }
+
     /// Fetches a snapshot above the machine's slot `reached` from one of `donors`. Returns the slot that the log must reach.
     pub(crate) fn replace_state(&mut self, reached: Slot, donors: Vec<NodeId>) -> Slot {
         if !matches!(self.role, Role::Follower) {

@@ -30,7 +30,7 @@ use crate::{
     types::{Slot, Time},
 };
 
-pub(super) const ON_STANDBY: &str = "this replica is on standby during an upgrade; use another node";
+pub(crate) const ON_STANDBY: &str = "this replica is on standby during an upgrade; use another node";
 
 pub(super) struct Machine {
     lifecycle: Lifecycle,

@@ -84,6 +84,7 @@ pub(crate) use self::{
     evidence::EvidenceStore,
     io::{Answer, Caller, Io, Notice},
     job::{Done, Job, JobKind},
+    machine::ON_STANDBY,
     metadata::GroupMetadata,
     query::{Failure, Inspection, Query},
     repair::RepairRecord,

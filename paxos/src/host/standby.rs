@@ -172,6 +172,7 @@ impl Standby {
             cx,
             is_unconfirmed.then_some(if takes_over { Restriction::MayLead } else { Restriction::MayVote }),
         );
+        cx.replica.vouch_for_state(may_act && self.matches.iter().any(|it| it.proves(own)));
         let has_new_leader = mem::replace(&mut self.leader, cx.group.leader) != cx.group.leader;
         if decision != self.decision || is_tick || has_new_leader {
             self.decision = decision;
@@ -274,6 +275,7 @@ impl Standby {
             why: own.record.right_upto.map(|_| explain(own, self.decision.as_ref())),
             awaits_upgrade: self.decision == Some(Decision::AwaitUpgrade),
             do_versions_differ: self.peers.values().any(|(_, peer)| peer.version != own.version),
+            term: own.record.term,
             current: self
                 .status
                 .current
@@ -295,8 +297,12 @@ impl Standby {
 
 fn explain(own: &Interpreter, decision: Option<&Decision>) -> String {
     let next = match decision {
-        Some(Decision::AwaitUpgrade) => "the nodes that serve have another version, so upgrade the next one",
-        Some(Decision::AwaitTakeover | Decision::AwaitPeers) => "no node serves, so start any that are down",
+        Some(Decision::AwaitUpgrade) => {
+            "the nodes that serve have another version, so give all nodes the same one"
+        }
+        Some(Decision::AwaitTakeover | Decision::AwaitPeers) => {
+            "it has heard of no node that serves; start any that are down, or a majority takes over within two minutes"
+        }
         _ => "it is comparing its state with the others",
     };
     format!("the results of its {} are not confirmed; {next}", own.name)

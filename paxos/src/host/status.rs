@@ -162,6 +162,8 @@ pub(crate) struct StandbyStatus {
     /// It stays so until more nodes are upgraded.
     pub(crate) awaits_upgrade: bool,
     pub(crate) do_versions_differ: bool,
+    /// The slot at which the group has last changed its version.
+    pub(crate) term: Slot,
     /// The peers that have reported a standing, which releases up to 0.2.4 do not.
     pub(crate) current: std::collections::BTreeSet<NodeId>,
 }

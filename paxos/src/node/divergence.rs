@@ -74,7 +74,13 @@ impl Group {
     /// Whether it stays on standby until more nodes are upgraded.
     #[doc(hidden)]
     pub fn awaits_upgrade(&self) -> bool {
-        lock(&self.0.standby).awaits_upgrade
+        self.0.awaits_upgrade.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// The slot at which the group has last changed the version of its interpreter.
+    #[doc(hidden)]
+    pub fn interpreter_since(&self) -> Slot {
+        lock(&self.0.standby).term
     }
 
     /// Whether a running peer has another version of the interpreter.

@@ -59,6 +59,8 @@ pub(super) struct Shared {
     pub(super) fence: Mutex<Fence>,
     pub(super) comparison: watch::Sender<Option<DigestComparison>>,
     pub(super) standby: Mutex<crate::host::StandbyStatus>,
+    /// A copy from `standby`, which every call reads.
+    pub(super) awaits_upgrade: AtomicBool,
     pub(super) repair: watch::Sender<crate::host::RepairStatus>,
     /// The answers to this node's inquiries. The first inquiry creates the channel.
     pub(super) listed: OnceLock<tokio::sync::broadcast::Sender<(NodeId, crate::wire::audit::Listed)>>,

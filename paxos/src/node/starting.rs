@@ -694,6 +694,7 @@ impl Node {
                 last: None,
             }),
             standby: Mutex::new(host.standby()),
+            awaits_upgrade: AtomicBool::new(false),
             listed: OnceLock::new(),
             comparison: watch::Sender::new(None),
             is_suspended: AtomicBool::new(false),

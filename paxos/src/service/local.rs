@@ -21,10 +21,11 @@ use super::{
     watchers::Subscription,
 };
 use crate::{
-    error::ReadError,
+    error::{ProposeError, ReadError},
+    host::ON_STANDBY,
     node::{Group, Liveness, Read},
     planted,
-    sessions::Batcher,
+    sessions::{Batcher, SessionError},
     typed::topics::Topic,
     types::Slot,
 };
@@ -69,6 +70,10 @@ impl Local {
 #[async_trait]
 impl Endpoint for Local {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
+        // The batcher would retry until the deadline.
+        if self.group.awaits_upgrade() {
+            return Err(SessionError::NotExecuted(ProposeError::Stopped(ON_STANDBY.into())).into());
+        }
         Ok(self.session.call(command).await?)
     }
 

@@ -62,9 +62,16 @@ impl Divergence {
 
 /// Holds after every episode, since those above end with a restart.
 pub(crate) fn check_no_false_alarm(cluster: &Cluster) {
+    // A new replica may replay the commands of an earlier interpreter at any later time, and must then be replaced.
+    let was_upgraded = cluster.hardware.values().any(|it| *it.interpreter.lock().unwrap() != 0);
+    let is_false = |why: &String| !(was_upgraded && why.contains("interpreter"));
     for group in [GroupId(0)].iter().chain(&cluster.shards).flat_map(|shard| cluster.groups(*shard)) {
         assert_eq!(
-            (group.metrics().digest_mismatches.get(), group.withheld(), group.last_repair()),
+            (
+                group.metrics().digest_mismatches.get(),
+                group.withheld().filter(is_false),
+                group.last_repair().map(|(_, why)| why).filter(is_false)
+            ),
             (0, None, None),
             "{group:?}"
         );

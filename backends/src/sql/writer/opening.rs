@@ -30,6 +30,7 @@ use crate::sql::{
     integrity::{self, Depth},
     orphans::Orphans,
     readers::Readers,
+    version::FORMAT_OFFSET,
     wal::{CHECKPOINT_BYTES, RESET_BYTES, Wal},
 };
 
@@ -38,6 +39,7 @@ const FORMAT: i64 = 1;
 /// The same, for a file that was imported with orphan rows: its migrations may keep them. Release 0.2.1 would
 /// fail those migrations, so it must refuse the file.
 const FORMAT_WITH_ORPHANS: i64 = 2;
+const MAX_FORMAT: i64 = FORMAT_WITH_ORPHANS + FORMAT_OFFSET;
 
 /// `paxos_state` has one row, and perhaps two more for the [version](crate::sql::version). A backup has `paxos_migrations` only.
 const SCHEMA: &str = "
@@ -265,9 +267,9 @@ async fn load<S: SqlService>(
     })?;
     let format: i64 =
         sqlx::query_scalar("SELECT format FROM paxos_state").fetch_one(connection.sqlx()).await?;
-    if !(FORMAT..=FORMAT_WITH_ORPHANS).contains(&format) {
+    if !(FORMAT..=MAX_FORMAT).contains(&format) {
         return Err(invalid(format!(
-            "the database has format {format}, but this release supports up to {FORMAT_WITH_ORPHANS}; upgrade the program"
+            "the database has format {format}, but this release supports up to {MAX_FORMAT}; upgrade the program"
         )));
     }
     let state = sqlx::query_as("SELECT applied, digest, provenance FROM paxos_state");
@@ -280,7 +282,7 @@ async fn load<S: SqlService>(
         applied: Slot(applied.cast_unsigned()),
         digest: digest.cast_unsigned(),
         provenance: provenance.transpose()?,
-        has_imported_orphans: format == FORMAT_WITH_ORPHANS,
+        has_imported_orphans: matches!(format, FORMAT_WITH_ORPHANS | MAX_FORMAT),
     };
     sqlx::Connection::clear_cached_statements(connection.sqlx()).await?;
     Ok(state)

@@ -185,7 +185,7 @@ impl<M: paxos::StateMachine> paxos::StateMachine for WithoutStandby<M> {
     fn apply(
         &mut self,
         chosen: paxos::Chosen<'_>,
-        replies: &mut Vec<bytes::Bytes>,
+        replies: &mut Vec<Bytes>,
     ) -> Result<(), paxos::MachineError> {
         self.0.apply(chosen, replies)
     }

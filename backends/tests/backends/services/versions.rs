@@ -49,3 +49,16 @@ fn rows_are_unconfirmed_from_the_first_command_of_another_version_and_through_a_
     replica.call([insert(2)]).unwrap();
     assert_eq!(unconfirmed_after(&replica.reopen(|_| ())), Some(Slot(1)));
 }
+
+#[test]
+fn earlier_releases_refuse_a_file_once_another_version_has_written_to_it() {
+    let format = |path: &Path| sqlite(path, "SELECT format FROM paxos_state LIMIT 1");
+    let mut replica = Replica::import(TABLE);
+    replica.call([insert(1)]).unwrap();
+    let mut replica = replica.reopen_unnoticed(|path| {
+        assert_eq!(format(path), "1");
+        sqlite(path, "DELETE FROM paxos_state WHERE rowid > 1");
+    });
+    replica.call([insert(2)]).unwrap();
+    replica.reopen_unnoticed(|path| assert_eq!(format(path), "3"));
+}

@@ -48,6 +48,8 @@ pub(super) struct CatchUp {
     distrust: Option<Distrust>,
     /// Whether the driver has found the state to be wrong.
     pub(super) is_withheld: bool,
+    /// Whether that state nevertheless suffices for getting a vote.
+    pub(super) is_vouched_for: bool,
 }
 
 impl CatchUp {

@@ -202,9 +202,12 @@ async fn change_group(
     };
     let mut changed = false;
     loop {
-        // The local membership must include every change that has been acknowledged.
-        if let Err(error) =
-            timeout_at(deadline, replica.read_barrier()).await.unwrap_or(Err(ReadError::Expired))
+        // The local membership must include every change that has been acknowledged. A replica that refuses
+        // reads leaves that check to the leader, which compares the version.
+        let may_be_stale = replica.withheld().is_some() || replica.awaits_upgrade();
+        if !may_be_stale
+            && let Err(error) =
+                timeout_at(deadline, replica.read_barrier()).await.unwrap_or(Err(ReadError::Expired))
         {
             let voters: Vec<_> = replica.membership().borrow().voters().collect();
             let up = voters.iter().filter(|voter| local.is_alive(**voter) == Some(true)).count();
@@ -219,7 +222,10 @@ async fn change_group(
             _ if now.version == 0 => return not_joined(replica),
             Ok(Some(change)) => vec![change],
             // The new voters may not have stored it yet. An empty change waits for that.
-            Ok(None) if matches!(goal, Goal::Voter | Goal::Learner | Goal::Removed | Goal::Replaced(..)) => {
+            Ok(None)
+                if may_be_stale
+                    || matches!(goal, Goal::Voter | Goal::Learner | Goal::Removed | Goal::Replaced(..)) =>
+            {
                 Vec::new()
             }
             Ok(None) => return done(now.version, changed),

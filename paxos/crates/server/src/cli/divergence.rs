@@ -84,6 +84,11 @@ impl Replicas {
             {
                 continue;
             }
+            if found.sets.len() == 1 && replaced.is_empty() && repairs.is_some_and(|(_, count)| count > 0) {
+                return Err(Failure::error(format!(
+                    "the replicas are equal, but a repair has replaced the state that node {donor} had; 'backup save --replaced' recovers it"
+                )));
+            }
             if found.sets.len() == 1 {
                 return check_complete(&found).map(|()| replaced);
             }
@@ -102,7 +107,6 @@ impl Replicas {
             let _ = self.at(donor)?.call::<Vec<Outcome>>(Action::Transfer { to: donor }).await;
             eprint_line!("node {next} is taking the state of node {donor}");
             self.at(next)?.call::<Vec<Outcome>>(Action::Adopt { donor }).await?;
-            eprint_line!("node {next} has that state now");
             replaced.push(next);
         }
     }

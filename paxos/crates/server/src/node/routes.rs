@@ -208,7 +208,7 @@ async fn traffic(State(node): Node) -> (StatusCode, &'static str) {
     if node.local.takes_traffic(&*node.running, &node.status().await.report) && !node.is_witness {
         (StatusCode::OK, "ok\n")
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "not serving; see /readyz?verbose\n")
+        (StatusCode::SERVICE_UNAVAILABLE, "not serving; see /readyz?verbose, and the alarms in /status\n")
     }
 }
 

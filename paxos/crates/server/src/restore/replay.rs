@@ -96,7 +96,7 @@ impl Replayed {
         let reinterpreted = self.reinterpreted.map(|Reinterpreted { by, right_upto, differs_at }| {
             let first = right_upto.next();
             let finding = match differs_at {
-                Some(last) => format!("the result of a command in slots {first} to {last} differs, and later ones cannot be checked; a build with the cluster's version gives the original results"),
+                Some(last) => format!("the result of a command in slots {first} to {last} differs, and later ones cannot be checked; only the version that executed them gives the original results"),
                 None if self.may_differ() => format!("slots {first} to {} have no digest to check the results against", self.slot),
                 None => "the digests match, but do not cover migrations or virtual tables".into(),
             };

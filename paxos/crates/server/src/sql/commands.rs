@@ -143,7 +143,10 @@ async fn compare(admin: &Admin) -> Result<()> {
         Some(placement) => {
             shards(placement)?.into_iter().map(|it| (Some(GroupId(it.group)), it.voters)).collect()
         }
-        None => vec![(None, admin.members().await?.iter().map(|member| member.id).collect())],
+        None => vec![(
+            None,
+            admin.members().await?.iter().filter(|it| !it.is_witness()).map(|it| it.id).collect(),
+        )],
     };
     let (reports, mut compared) = (admin.status().await, 0);
     for (group, members) in groups {

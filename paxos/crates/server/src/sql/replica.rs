@@ -4,7 +4,7 @@ use std::{
     fmt, io,
     ops::Deref,
     path::Path,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -17,6 +17,8 @@ use paxos::{
 };
 use paxos_backends::sql::{Database, Error, MigrationError, SqlMachine, SqlService, sqlx};
 use paxos_transports::client;
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::Semaphore;
 
 use crate::{
     failure::{Failure, Result},
@@ -29,6 +31,12 @@ use crate::{
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SQLITE_CONSTRAINT: i32 = 19;
+
+/// Each read occupies a client's connection. With few files, only a quarter of them may be for connections, and writes need some.
+static READS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let few_files = getrlimit(Resource::Nofile).current.filter(|files| *files < 10_000);
+    Semaphore::new(few_files.map_or(Semaphore::MAX_PERMITS, |files| files as usize / 8))
+});
 
 /// A [`Replica`] together with its copy of the database. Clones are cheap.
 pub struct SqlReplica<S> {
@@ -52,13 +60,17 @@ impl<S: SqlService> SqlReplica<S> {
         &self,
         read: impl AsyncFnOnce(&mut sqlx::SqliteConnection) -> sqlx::Result<T> + Send + 'static,
     ) -> Result<T, HttpError> {
+        let overloaded = || {
+            HttpError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node has too many reads in progress; try again later",
+            )
+        };
+        let _permit = READS.try_acquire().map_err(|_| overloaded())?;
         self.group().read_barrier().await?;
         self.database.read(read).await.map_err(|error| match error {
             sqlx::Error::RowNotFound => StatusCode::NOT_FOUND.into(),
-            sqlx::Error::PoolTimedOut => HttpError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "this node has too many reads in progress; try again later",
-            ),
+            sqlx::Error::PoolTimedOut => overloaded(),
             error => internal(error),
         })
     }

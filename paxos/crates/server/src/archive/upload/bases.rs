@@ -92,6 +92,8 @@ async fn check(source: &Source, history: &History, listed: &watch::Sender<Catalo
         let log_bytes = listed_bytes + now.log_bytes - before.log_bytes;
         // An uploader's clock may have been far ahead.
         let is_old = Duration::from_millis(end.time.abs_diff(base.time)) >= config.base_interval;
+        // No one program can replay the commands of two versions of SQLite.
+        let is_old = is_old || base.last < source.group.interpreter_since();
         end.slot > base.last && (is_old || log_bytes >= MIN_LOG_BYTES.max(LOG_PER_BASE * base.bytes))
     };
     if is_due(&progress.borrow()) {
