@@ -202,8 +202,7 @@ fn a_sharded_service_is_restored_from_a_backup_an_archive_and_the_disks_that_are
     cluster.kill(3);
     destroy_a_database(&cluster, 3);
     cluster.start(3, "");
-    eventually("this node does not serve group", || cluster.run(&cluster.remote("sql verify")).1);
-    assert!(cluster.curl(&cluster.http(3), "/readyz", &[]).ends_with(" 503"));
+    eventually("all 72 replicas are equal", || cluster.run(&cluster.remote("sql compare")).1);
 }
 
 async fn totals(node: &Node<Shards<Counter>>) -> Result<Vec<i64>, Error> {
