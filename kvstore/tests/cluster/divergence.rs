@@ -296,7 +296,7 @@ fn every_node_serves_again_after_it_has_adopted_the_data_of_another() {
         });
         assert_eq!(last_key(&cluster, node), Some(format!("round {node}")));
         write(&cluster, node, 0);
-        until_alarm(&cluster, node, "has set its own aside");
+        until_alarm(&cluster, node, "was repaired with a peer's state");
     }
     let compared = run(&["member", "diff", "--endpoints", &format!("{HOST}:{}", cluster.resp[0])]);
     assert!(
