@@ -40,6 +40,8 @@ mod built_in;
 mod durable;
 #[cfg(any(feature = "leveldb", feature = "sqlite", feature = "wal"))]
 mod files;
+#[cfg(feature = "kv")]
+pub mod kv;
 #[cfg(feature = "leveldb")]
 mod leveldb;
 #[cfg(feature = "memory")]

@@ -69,6 +69,8 @@ pub mod lockstep;
 mod opener;
 #[doc(hidden)]
 pub mod services;
+#[cfg(feature = "state")]
+pub mod state;
 pub mod storage;
 mod table;
 mod whole_nodes;

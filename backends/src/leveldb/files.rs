@@ -42,7 +42,7 @@ impl Files {
         self.failure.get_or_init(|| error).clone()
     }
 
-    fn run<T>(
+    pub(super) fn run<T>(
         &self,
         doing: &str,
         path: &Path,

@@ -93,7 +93,11 @@ impl Head {
 
 /// LevelDB ignores some errors of its files, and damage can make it panic. After either it must not write again,
 /// even when it is dropped.
-fn call<T>(files: &Files, doing: &str, call: impl FnOnce() -> Result<T, Status>) -> Result<T, StorageError> {
+pub(super) fn call<T>(
+    files: &Files,
+    doing: &str,
+    call: impl FnOnce() -> Result<T, Status>,
+) -> Result<T, StorageError> {
     let why = match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => return files.health().map(|()| value),
         Ok(Err(status)) => status.to_string(),

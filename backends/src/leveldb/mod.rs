@@ -16,6 +16,8 @@ mod files;
 mod head;
 mod manifest;
 mod scan;
+#[cfg(feature = "kv")]
+mod state;
 mod tables;
 
 use std::path::Path;
@@ -24,6 +26,8 @@ use paxos::storage::{Owner, StorageError};
 
 use self::engine::LevelDbEngine;
 pub(crate) use self::engine::working_bytes;
+#[cfg(feature = "kv")]
+pub(crate) use self::state::open as open_state;
 use crate::durable::{Store, storage_by_store};
 
 /// Durable storage in LevelDB, with one synced log append per write.

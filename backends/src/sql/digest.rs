@@ -53,7 +53,7 @@ pub(super) async fn tables(connection: &mut SqliteConnection) -> sqlx::Result<Ve
     let rows = sqlx::raw_sql(
         "SELECT t.name, c.name FROM pragma_table_list t, pragma_table_info(t.name) c
          WHERE t.schema = 'main' AND t.type = 'table' AND t.name NOT GLOB 'sqlite_*'
-           AND t.name NOT IN ('paxos_state', 'paxos_migrations')
+           AND t.name NOT IN ('paxos_state', 'paxos_migrations', 'paxos_replies')
          ORDER BY t.name, c.cid",
     );
     let mut tables: Vec<Table> = Vec::new();

@@ -15,6 +15,7 @@ use paxos::{
     ReadView, Slot, SnapshotSource, StateMachine,
     comparison::{Contents, Digests},
     interpreter::Interpreter,
+    service::KeptReplies,
     typed::{Dispatcher, Service},
 };
 
@@ -31,6 +32,7 @@ use super::{
     fingerprint, integrity,
     migration::Migration,
     readers::{Readers, View},
+    replies,
     scans::Scan,
     snapshot::{self, Snapshot},
     version::Version,
@@ -57,6 +59,7 @@ pub struct SqlMachine<S> {
     fingerprint: Option<Scan>,
     /// Counts the migrations and fingerprints, after each of which the replicas compare all rows.
     epoch: u64,
+    kept: KeptReplies,
     dispatcher: Dispatcher<Self>,
     _lock: paxos::directory::Lock,
     service: PhantomData<fn() -> S>,
@@ -83,6 +86,10 @@ impl<S: SqlService> Service for SqlMachine<S> {
         let timer = self.readers.view().and_then(|mut view| view.run(async |db| S::timer(db).await));
         timer.map_err(|error| QueryError::new(error.to_string()))
     }
+
+    fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
+        Some(self.readers.view().ok()?.run(async |db| replies::find(db, command).await).ok()?.into())
+    }
 }
 
 impl<S: SqlService> SqlMachine<S> {
@@ -105,6 +112,7 @@ impl<S: SqlService> SqlMachine<S> {
             scrub,
             fingerprint: None,
             epoch: 0,
+            kept: KeptReplies::default(),
             dispatcher,
             _lock: file_lock,
             service: PhantomData,
@@ -199,16 +207,20 @@ impl<S: SqlService> SqlMachine<S> {
             let mut version = self.version.clone();
             self.write(watch, Writer::begin)?;
             for (index, command) in chosen.commands.iter().enumerate() {
-                let reply = excluded
-                    .get(&index)
-                    .cloned()
-                    .map_or_else(|| self.execute(command, &mut version, watch), Ok)?;
+                let (reply, has_key) = match excluded.get(&index).cloned() {
+                    Some(earlier) => earlier,
+                    None => (self.execute(command, &mut version, watch)?, KeptReplies::is_wanted(command)),
+                };
                 if self.writer.as_ref().is_some_and(Writer::is_batch_lost) {
-                    excluded.insert(index, reply);
+                    excluded.insert(index, (reply, has_key));
                     self.write(watch, Writer::forget_statements)?;
                     chosen =
                         Chosen { upto: command.slot, commands: split_after(chosen.commands, command.slot).0 };
                     continue 'batch;
+                }
+                if has_key {
+                    let obsolete = self.kept.obsolete().unwrap_or_default();
+                    self.write(watch, |writer| writer.keep_reply(command, &reply, obsolete.end))?;
                 }
                 replies.push(reply);
             }
@@ -393,6 +405,7 @@ impl<S: SqlService> Persistent for SqlMachine<S> {
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.kept.note_checkpoint(self.applied());
         Ok(Box::new(SyncWal(
             self.writer.as_ref().and(lock(&self.readers.checksums).clone()).ok_or_else(closed)?,
         )))

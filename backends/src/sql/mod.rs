@@ -51,6 +51,7 @@ mod policy;
 mod preflight;
 mod random;
 mod readers;
+mod replies;
 mod rows;
 #[cfg(feature = "rusqlite")]
 pub mod rusqlite;

@@ -26,7 +26,7 @@ pub(super) async fn sources(connection: &mut SqliteConnection) -> sqlx::Result<V
         "WITH tables AS (SELECT * FROM pragma_table_list WHERE schema = 'main')
          SELECT t.name, t.wr, (SELECT substr(s.name, length(t.name) + 1) FROM tables s
                                WHERE s.type = 'shadow' AND s.name IN (t.name || '_idx', t.name || '_segdir'))
-         FROM tables t WHERE t.type IN ('table', 'virtual') AND t.name != 'paxos_state'
+         FROM tables t WHERE t.type IN ('table', 'virtual') AND t.name NOT IN ('paxos_state', 'paxos_replies')
            AND (t.name NOT GLOB 'sqlite_*' OR t.name = 'sqlite_sequence')",
     );
     let listed: Vec<(String, bool, Option<String>)> = listed.fetch_all(&mut *connection).await?;

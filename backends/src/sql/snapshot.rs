@@ -82,7 +82,7 @@ pub(super) fn back_up(view: View, path: &Path) -> sqlx::Result<Slot> {
         let applied: i64 =
             sqlx::query_scalar("SELECT applied FROM paxos_state").fetch_one(&mut target).await?;
         let detach = digest::drop_triggers(&mut target).await?
-            + "DROP TABLE paxos_state; PRAGMA journal_mode = DELETE";
+            + "DROP TABLE paxos_state; DROP TABLE IF EXISTS paxos_replies; PRAGMA journal_mode = DELETE";
         sqlx::raw_sql(AssertSqlSafe(detach)).execute(&mut target).await?;
         target.close().await.map(|()| applied)
     })?;

@@ -5,7 +5,7 @@ mod opening;
 use std::{fs::File, io, sync::Arc, time::UNIX_EPOCH};
 
 use futures_executor::block_on;
-use paxos::{Provenance, Slot, service::Context};
+use paxos::{ApplyCommand, Provenance, Slot, service::Context};
 
 use super::{
     Error, Outcome, SqlService, Transaction,
@@ -16,6 +16,7 @@ use super::{
     migration::Migration,
     policy::Caller,
     readers::Readers,
+    replies,
     version::Version,
     wal::Wal,
     watch::Watch,
@@ -142,6 +143,15 @@ impl Writer {
         let lacks =
             sqlx::query_scalar("SELECT count(*) < ? FROM paxos_migrations").bind(S::MIGRATIONS.len() as u32);
         block_on(lacks.persistent(false).fetch_one(self.connection().sqlx()))
+    }
+
+    pub(super) fn keep_reply(
+        &mut self,
+        command: &ApplyCommand,
+        reply: &[u8],
+        obsolete_before: Slot,
+    ) -> sqlx::Result<()> {
+        block_on(replies::keep(self.connection().sqlx(), command, reply, obsolete_before))
     }
 
     /// Includes the batch so far.

@@ -6,6 +6,9 @@ mod damage;
 mod disk_full;
 mod faulty;
 mod growth;
+mod key_value;
+#[cfg(target_os = "linux")]
+mod machine_crashes;
 mod opening;
 mod plugins;
 mod power;

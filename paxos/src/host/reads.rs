@@ -363,7 +363,7 @@ fn complete<I: Io>(cx: &mut Context<'_, I>, token: Token, result: Result<&mut Ve
     };
     let holds = |ballot| cx.replica.lease().is_some_and(|(held, until)| held == ballot && now < until);
     let refusal = match &result {
-        Err(Failure::Error(error)) if error.is_damage() => Some(&error.0),
+        Err(Failure::Error(error)) if error.is_local() => Some(&error.0),
         _ => cx.machine.withheld.as_ref().filter(|_| !query.is_inspection()),
     };
     if let Some(why) = refusal {

@@ -2,9 +2,11 @@
 
 use std::{format, time::UNIX_EPOCH};
 
+use bytes::Bytes;
+
 use super::format::Timer;
 use crate::{
-    state_machine::{QueryError, StateMachine},
+    state_machine::{ApplyCommand, QueryError, StateMachine},
     typed::{Service, Typed, TypedStateMachine, encode_command},
 };
 
@@ -12,6 +14,10 @@ use crate::{
 /// commits that in one transaction. Its [`Dispatcher`](crate::typed::Dispatcher) enters each command's context.
 pub(crate) trait Executor: StateMachine {
     fn timer(&self) -> Result<Option<Timer>, QueryError>;
+
+    fn kept_reply(&self, _: &ApplyCommand) -> Option<Bytes> {
+        None
+    }
 }
 
 impl<S: TypedStateMachine> Executor for Typed<S> {
@@ -23,6 +29,10 @@ impl<S: TypedStateMachine> Executor for Typed<S> {
 impl<S: Service + StateMachine> Executor for S {
     fn timer(&self) -> Result<Option<Timer>, QueryError> {
         timer_of(self)
+    }
+
+    fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
+        Service::kept_reply(self, command)
     }
 }
 

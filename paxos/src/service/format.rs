@@ -9,6 +9,7 @@
 //! uptime  = is_exact u8, 0x1B uptime u64                 ignored before 0.2.5
 //! stamp   = 0x84 0xF2 0x1B time u64 0x1B seed u64
 //! payload = a command of the service, in CBOR
+//!         | a key, a command                             see `idempotency`
 //!         | nothing                                      cancels a call
 //!         | 0x82 0xF3, a command                         executed if it is due; logged by release 0.2.4
 //!         | 0xFF, ...                                    an executor's own, such as a migration
@@ -19,6 +20,7 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
+use super::idempotency::Keyed;
 use crate::{
     sessions::{BARE, Call, Command},
     typed::IF_DUE,
@@ -209,7 +211,8 @@ pub(super) fn raise_after(uptime: Uptime, version: u32, time_ms: u64) -> Bytes {
 
 /// The service's own command within a log command, if it has one.
 pub fn payload(command: &[u8]) -> Option<&[u8]> {
-    Some(unconditional(Entry::parse(command).body()?.payload)).filter(|payload| !payload.is_empty())
+    Some(unconditional(Keyed::strip(Entry::parse(command).body()?.payload)))
+        .filter(|payload| !payload.is_empty())
 }
 
 pub(super) fn unconditional(payload: &[u8]) -> &[u8] {

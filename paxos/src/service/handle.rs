@@ -2,17 +2,20 @@
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
+use bytes::Bytes;
+
 use super::{
     endpoint::Endpoint,
     error::{Error, decode_answer, rejected},
     format::Query,
     history::Position,
+    idempotency::{IdempotencyKey, Refusal},
     watch::Watch,
 };
 use crate::{
     error::ProposeError,
     node::Read,
-    typed::{Service, TypedError, decode_reply, encode_command, encode_query},
+    typed::{Service, TypedError, decode_reply, encode_command, encode_query, ordered_digest},
 };
 
 /// Sends commands and queries to the replicated service `S`.
@@ -42,12 +45,41 @@ impl<S: Service> Handle<S> {
         command: &S::Command,
     ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S> {
         let (endpoint, command) = (self.endpoint.clone(), encode_command(command).map_err(rejected));
+        async move { Self::decode(&endpoint.call(command?).await?) }
+    }
+
+    /// Like [`call`](Self::call), for a client that retries by itself, as over HTTP. While the service retains `key`, a repeat
+    /// through any node gets the first reply, and another command with that key is rejected. So every error is safe to retry.
+    /// With `None`, this is `call`. The limits are in `paxos/book/library/service.md#idempotency-keys`.
+    pub fn call_with_key<K: Into<Option<IdempotencyKey>>>(
+        &self,
+        key: K,
+        command: &S::Command,
+    ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S, K> {
+        let endpoint = self.endpoint.clone();
+        let key = key.into();
+        let keyed = |bytes: Bytes| {
+            key.iter()
+                .fold(bytes, |bytes, key| key.prepend_to(&bytes, ordered_digest(command).unwrap_or_default()))
+        };
+        let command = encode_command(command).map(keyed).map_err(rejected);
         async move {
-            decode_reply(&endpoint.call(command?).await?).map_err(|error| match error {
-                TypedError::Propose(ProposeError::ReplyLost(_)) => Error::ReplyLost,
-                error => rejected(error),
-            })
+            let reply = match endpoint.call(command.clone()?).await {
+                // Only the session has lost it.
+                Err(Error::ReplyLost) if key.is_some() => {
+                    endpoint.call(command?).await.map_err(|_| Error::ReplyLost)?
+                }
+                reply => reply?,
+            };
+            Refusal::check(&reply).and_then(|()| Self::decode(&reply))
         }
+    }
+
+    fn decode(reply: &[u8]) -> Result<S::Reply, Error> {
+        decode_reply(reply).map_err(|error| match error {
+            TypedError::Propose(ProposeError::ReplyLost(_)) => Error::ReplyLost,
+            error => rejected(error),
+        })
     }
 
     /// Answers a query from a state that includes every command that was acknowledged before the call.

@@ -1,18 +1,21 @@
 //! Checks, stamps and proposes the commands of one client. It never waits, so it cannot reorder them.
 
-use std::{boxed::Box, future::ready, sync::Mutex, time::Duration, vec::Vec};
+use std::{boxed::Box, cell::OnceCell, format, future::ready, sync::Mutex, time::Duration, vec::Vec};
 
 use bytes::{Bytes, BytesMut};
 
 use super::{
     format::{STAMP_BYTES, stamp, stamp_in},
     gate::Gate,
+    idempotency::Keyed,
+    versions::lacking_keys,
 };
 use crate::{
     error::ProposeError,
     host::unwind::lock,
     planted,
     sessions::{Call, Command, DEFERRED, Link, Outcomes},
+    types::NodeId,
 };
 
 /// For the calls behind one that the group has not admitted.
@@ -32,6 +35,7 @@ struct Batch<'a> {
     time_ms: Option<u64>,
     seeds: fastrand::Rng,
     buffer: BytesMut,
+    lacks_keys: OnceCell<Option<NodeId>>,
 }
 
 impl Intake {
@@ -60,6 +64,13 @@ impl Batch<'_> {
             *self.refused = None;
         }
         let needed = (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?;
+        if Keyed::parse(payload).is_some()
+            && let Some(node) = self.lacks_keys.get_or_init(|| lacking_keys(&self.gate.liveness.health()))
+        {
+            return Err(ProposeError::Invalid(format!(
+                "an idempotency key needs release 0.2.5 of the library on all nodes; upgrade node {node}"
+            )));
+        }
         let error = match self.time_ms {
             _ if needed > self.active_version => match self.gate.refuse_version(needed) {
                 error if planted::is("invalid_call_blocks_batch") => error,
@@ -91,6 +102,7 @@ impl Link for Intake {
             active_version,
             time_ms: self.gate.time_ms(),
             seeds: fastrand::Rng::new(),
+            lacks_keys: OnceCell::new(),
             buffer: BytesMut::with_capacity(commands.iter().map(|command| command.len() + STAMP_BYTES).sum()),
         };
         let mut entries = Vec::with_capacity(commands.len());

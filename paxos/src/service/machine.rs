@@ -19,6 +19,7 @@ use super::{
     executor::Executor,
     format::{self, Entry, Query, Timer},
     history::{History, Page},
+    idempotency::{Admission, FrozenKeys, Keyed, Keys},
     published::Published,
     reader::WithClock,
     state::{State, mix},
@@ -32,7 +33,11 @@ use crate::{
         Chosen, DigestSource, Digests, MachineError, ParallelReader, Persistent, Provenance, QueryError,
         SnapshotSource, StateMachine,
     },
-    typed::{Service, Typed, TypedStateMachine, context, decode_command},
+    typed::{
+        Service, Typed, TypedStateMachine,
+        context::{self, Stamp},
+        decode_command,
+    },
     types::{ProposalId, Slot},
 };
 
@@ -42,6 +47,7 @@ use crate::{
 pub struct Machine<S> {
     sessions: Sessions<Box<dyn Executor>>,
     state: State,
+    keys: Keys,
     /// Not part of the digest, because replicas may retain different parts of it.
     history: History,
     pub(super) version: watch::Sender<u32>,
@@ -79,6 +85,7 @@ impl<S: Service> Machine<S> {
             published: Arc::default(),
             sessions: sessions.map(|executor| Box::new(executor) as _),
             state: State::default(),
+            keys: Keys::default(),
             version: watch::Sender::new(0),
             #[cfg(feature = "testing")]
             observer: None,
@@ -99,7 +106,19 @@ impl<S: Service> Machine<S> {
     }
 
     fn freeze(&self, sessions: Box<dyn SnapshotSource>) -> Box<dyn SnapshotSource> {
-        Box::new(Frozen(self.state, ((S::FEED_BYTES > 0).then(|| self.history.clone()), sessions)))
+        let history = (S::FEED_BYTES > 0).then(|| self.history.clone());
+        Box::new(Frozen { state: self.state, history, keys: self.keys.freeze(), sessions })
+    }
+
+    /// Removes the key from the queued command at `index`, if there is one. Unless it is new, the command is cancelled.
+    #[inline]
+    fn admit_key(&mut self, index: usize, time_ms: u64) -> Option<Admission> {
+        let payload = &mut self.sessions.queued().get_mut(index)?.payload;
+        let keyed = Keyed::parse(payload)?;
+        let admission = self.keys.admit(&keyed, time_ms);
+        *payload =
+            if let Admission::First(_) = admission { payload.slice_ref(keyed.command) } else { Bytes::new() };
+        Some(admission)
     }
 
     /// Adds the run that has just been executed to the feed.
@@ -141,7 +160,8 @@ impl<S: Service> Machine<S> {
     }
 
     /// Continues from a snapshot or a checkpoint.
-    fn resume(&mut self, upto: Slot, state: State, history: Option<Page>) {
+    fn resume(&mut self, upto: Slot, state: State, history: Option<Page>, keys: Keys) {
+        self.keys = keys;
         self.history = History::at(upto, history.filter(|_| S::FEED_BYTES > 0));
         self.install(state);
         self.published.watchers.reset();
@@ -169,13 +189,19 @@ impl<S: Service> StateMachine for Machine<S> {
         }
         self.sessions.begin(chosen.upto, &skipped);
         let mut state = self.state;
+        let mut keyed = Vec::new();
         let mut contexts = Vec::with_capacity(chosen.commands.len());
         for command in chosen.commands {
             let entry = Entry::parse(&command.payload);
             let context =
                 state.advance(command, &entry, S::VERSION).or_else(|error| command.track(|| Err(error)))?;
-            contexts.extend(context.map(|context| (command.id, context)));
+            let index = self.sessions.queued().len();
             self.sessions.admit(command, entry.into_session_command(&command.payload));
+            let admission = self.admit_key(index, state.time_ms);
+            contexts.extend(context.map(|context| {
+                (command.id, Stamp { has_key: matches!(admission, Some(Admission::First(_))), ..context })
+            }));
+            keyed.extend(admission.map(|admission| (index, admission)));
         }
         let (executed, changed) =
             context::collect_changes(|| context::with_run(contexts, || self.sessions.execute(chosen.upto)));
@@ -183,6 +209,14 @@ impl<S: Service> StateMachine for Machine<S> {
         if S::FEED_BYTES > 0 {
             self.record();
         }
+        for (index, admission) in keyed {
+            self.sessions.revise_reply(index, |executor, command, reply| {
+                self.keys.complete(admission, || {
+                    reply.cloned().or_else(|| Executor::kept_reply(&**executor, command))
+                })
+            });
+        }
+        self.keys.expire(state.time_ms);
         self.sessions.finish(chosen.upto, replies);
         if !chosen.commands.is_empty() {
             self.install(state);
@@ -222,9 +256,10 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, history, mut rest) = State::read(from, S::VERSION)?;
+        let (state, history, rest) = State::read(from, S::VERSION)?;
+        let (keys, mut rest) = Keys::read(rest).map_err(unreadable)?;
         self.sessions.restore(upto, &mut rest)?;
-        self.resume(upto, state, history);
+        self.resume(upto, state, history, keys);
         Ok(())
     }
 
@@ -234,7 +269,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn digest(&self) -> Option<u64> {
-        Some(self.sessions.digest()? ^ self.state.digest())
+        Some(self.sessions.digest()? ^ self.state.digest() ^ self.keys.digest())
     }
 
     fn interpreter(&self) -> Option<Interpreter> {
@@ -242,7 +277,7 @@ impl<S: Service> StateMachine for Machine<S> {
     }
 
     fn freeze_digest(&self) -> Option<Box<dyn DigestSource>> {
-        Some(Box::new(Frozen(self.state, self.sessions.freeze_digest()?)))
+        Some(Box::new(FrozenDigest(self.state.digest() ^ self.keys.digest(), self.sessions.freeze_digest()?)))
     }
 }
 
@@ -266,11 +301,12 @@ impl<S: Service> Persistent for Machine<S> {
     }
 
     fn reopen(&mut self, upto: Slot, from: &mut dyn io::Read) -> Result<(), MachineError> {
-        let (state, history, mut rest) = State::read(from, S::VERSION)?;
+        let (state, history, rest) = State::read(from, S::VERSION)?;
+        let (keys, mut rest) = Keys::read(rest).map_err(unreadable)?;
         self.database()?.reopen(upto, &mut rest)?;
         // The sessions ignore a checkpoint that is ahead of the database.
         if self.sessions.applied() == upto {
-            self.resume(upto, state, history);
+            self.resume(upto, state, history, keys);
         }
         Ok(())
     }
@@ -282,24 +318,35 @@ impl<S> fmt::Debug for Machine<S> {
     }
 }
 
-/// The state, and the sessions' snapshot or digest at the same slot.
-struct Frozen<T>(State, T);
+fn unreadable(error: io::Error) -> MachineError {
+    MachineError(std::format!("cannot read the snapshot: {error}"))
+}
 
-impl SnapshotSource for Frozen<(Option<History>, Box<dyn SnapshotSource>)> {
+struct Frozen {
+    state: State,
+    history: Option<History>,
+    keys: FrozenKeys,
+    sessions: Box<dyn SnapshotSource>,
+}
+
+impl SnapshotSource for Frozen {
     fn write_to(self: Box<Self>, to: &mut dyn Write) -> io::Result<()> {
-        let Self(state, (history, sessions)) = *self;
-        state.write(history.map(History::into_page), to)?;
-        sessions.write_to(to)
+        self.state.write(self.history.map(History::into_page), to)?;
+        self.keys.write(to)?;
+        self.sessions.write_to(to)
     }
 }
 
-impl DigestSource for Frozen<Box<dyn DigestSource>> {
+/// That of the state and the keys, and that of the sessions.
+struct FrozenDigest(u64, Box<dyn DigestSource>);
+
+impl DigestSource for FrozenDigest {
     fn compute(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<u64, MachineError> {
-        Ok(self.1.compute(cancelled)? ^ self.0.digest())
+        Ok(self.1.compute(cancelled)? ^ self.0)
     }
 
     fn compute_all(self: Box<Self>, cancelled: &dyn Fn() -> bool) -> Result<Digests, MachineError> {
-        let own = self.0.digest();
+        let own = self.0;
         Ok(self.1.compute_all(cancelled)?.map(|digest| digest ^ own))
     }
 }

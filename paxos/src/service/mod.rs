@@ -93,6 +93,7 @@ pub(crate) mod format;
 mod gate;
 mod handle;
 mod history;
+mod idempotency;
 mod intake;
 mod leading;
 mod local;
@@ -112,6 +113,7 @@ mod watchers;
 pub use self::{
     endpoint::Cursor,
     format::{raise, stamp, time_of},
+    idempotency::KeptReplies,
 };
 pub use self::{
     endpoint::Endpoint,
@@ -120,6 +122,7 @@ pub use self::{
     format::payload,
     handle::Handle,
     history::Position,
+    idempotency::IdempotencyKey,
     machine::Machine,
     replica::{Origin, Replica},
     watch::Watch,

@@ -19,6 +19,7 @@ use super::{
     format::{Query, Timer},
     gate::Gate,
     handle::Handle,
+    idempotency::Keyed,
     intake::Intake,
     leading,
     local::{self, Local},
@@ -253,7 +254,9 @@ fn link(gate: &Gate) -> Arc<dyn Link> {
 /// A panic must not end the task that serves all calls of a client.
 fn version_of<S: Service>(command: &[u8]) -> Result<u32, String> {
     let version = caught("checking the command panicked", || {
-        decode_command(command).map(|command| S::version_of(&command))
+        // A key needs the time.
+        let least = Keyed::parse(command).is_some().into();
+        decode_command(Keyed::strip(command)).map(|command| S::version_of(&command).max(least))
     })?;
     version.map_err(|error| format!("{error}; this node runs version {}", S::VERSION))
 }

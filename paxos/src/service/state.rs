@@ -146,7 +146,15 @@ impl State {
     pub(super) fn stamp(&self, clock_ms: u64) -> Stamp {
         let Continuity { token, since_ms, downtime_ms, .. } = self.continuity;
         let time_ms = self.time_ms.max(clock_ms.min(MAX_TIME_MS));
-        Stamp { time_ms, seed: 0, token, since_ms: since_ms.min(time_ms), downtime_ms, version: self.version }
+        Stamp {
+            time_ms,
+            seed: 0,
+            token,
+            since_ms: since_ms.min(time_ms),
+            downtime_ms,
+            version: self.version,
+            has_key: false,
+        }
     }
 
     /// The time of a new version. It overtakes the tokens, so that those of all replicas continue from it.

@@ -10,9 +10,19 @@ use crate::{
 };
 
 const MAGIC: &[u8] = b"PSVC";
+/// Follows the version since release 0.2.5.
+const HAS_KEYS: &[u8] = &[1];
 
 pub(super) fn announcement(version: u32) -> Bytes {
-    [MAGIC, &version.to_le_bytes()].concat().into()
+    [MAGIC, &version.to_le_bytes(), HAS_KEYS].concat().into()
+}
+
+/// A peer that would halt at an idempotency key. One that is down does so when it returns, until it is upgraded.
+pub(super) fn lacking_keys(peers: &[PeerHealth]) -> Option<NodeId> {
+    let is_old = |metadata: &Bytes| {
+        metadata.strip_prefix(MAGIC).is_some_and(|fields| fields.len() == size_of::<u32>())
+    };
+    Some(peers.iter().find(|peer| peer.announced.as_ref().is_some_and(is_old))?.node)
 }
 
 /// Later releases may append fields.

@@ -231,6 +231,27 @@ impl<M: StateMachine> Sessions<M> {
         self.commands.iter().zip(lost.chain(self.inner_replies.iter().map(Some)))
     }
 
+    /// The commands that the inner machine will get.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn queued(&mut self) -> &mut [ApplyCommand] {
+        &mut self.commands
+    }
+
+    /// Replaces the reply to a [queued](Self::queued) command that has been [executed](Self::executed).
+    #[cfg(feature = "runtime")]
+    pub(crate) fn revise_reply(
+        &mut self,
+        index: usize,
+        revise: impl FnOnce(&M, &ApplyCommand, Option<&Bytes>) -> Bytes,
+    ) {
+        let lost = self.commands.len() - self.inner_replies.len();
+        let reply = index.checked_sub(lost).map(|index| &mut self.inner_replies[index]);
+        let revised = revise(&self.machine, &self.commands[index], reply.as_deref());
+        if let Some(reply) = reply {
+            *reply = revised;
+        }
+    }
+
     pub(crate) fn finish(&mut self, upto: Slot, replies: &mut Vec<Bytes>) {
         self.answer(replies);
         self.steps.clear();

@@ -7,6 +7,8 @@ use alloc::string::String;
 const OUTDATED: &str = ": upgrade it (this program is too old)";
 /// Likewise for [damage](MachineError::damaged).
 const DAMAGED: &str = " (this replica's state is damaged)";
+/// Likewise for an [unavailable](QueryError::unavailable) state.
+const UNAVAILABLE: &str = " (this replica's state is unavailable)";
 
 /// A fatal error: the replica can no longer follow the log. It halts with this reason and applies nothing
 /// more.
@@ -70,8 +72,13 @@ impl QueryError {
         Self(why.into() + DAMAGED)
     }
 
+    /// Likewise for a local failure that may pass.
+    pub fn unavailable(why: impl Into<String>) -> Self {
+        Self(why.into() + UNAVAILABLE)
+    }
+
     #[cfg(feature = "runtime")]
-    pub(crate) fn is_damage(&self) -> bool {
-        self.0.contains(DAMAGED)
+    pub(crate) fn is_local(&self) -> bool {
+        self.0.contains(DAMAGED) || self.0.contains(UNAVAILABLE)
     }
 }

@@ -24,6 +24,7 @@ impl QueryClock for Slot {
         let millis = |slot: u64| (START + Duration::from_secs(slot.min(u32::MAX.into()))).as_millis() as u64;
         let (time_ms, since_ms) = (millis(self.0), millis(self.0 - self.0 % SLOTS_PER_OUTAGE));
         Stamp {
+            has_key: false,
             time_ms,
             seed: 0,
             token: time_ms * TOKENS_PER_MILLISECOND,

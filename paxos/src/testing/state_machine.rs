@@ -18,6 +18,7 @@
 //! check(|| Typed::new(Service::default()), &commands, &queries).unwrap();
 //! ```
 
+mod crashes;
 mod on_disk;
 mod wrapper;
 
@@ -32,6 +33,7 @@ use std::{
 use bytes::Bytes;
 
 pub use self::{
+    crashes::check_crashes,
     on_disk::{check_database, check_on_disk},
     wrapper::check_wrapper,
 };

@@ -42,6 +42,8 @@ pub(crate) struct Stamp {
     pub(crate) since_ms: u64,
     pub(crate) downtime_ms: u64,
     pub(crate) version: u32,
+    /// Whether the command has an idempotency key.
+    pub(crate) has_key: bool,
 }
 
 impl Stamp {
@@ -237,6 +239,13 @@ pub(crate) fn with_query<T>(clock: Arc<dyn QueryClock>, answer: impl FnOnce() ->
 pub(crate) fn with_run<T>(contexts: Vec<(ProposalId, Stamp)>, apply: impl FnOnce() -> T) -> T {
     SCOPE.with_borrow_mut(|scope| scope.next = 0);
     with(|scope| &mut scope.run, contexts, apply)
+}
+
+/// For the command of the current run that was executed last.
+pub(crate) fn has_key(id: ProposalId) -> bool {
+    SCOPE.with_borrow(|Scope { run, next, .. }| {
+        run.get(next.wrapping_sub(1)).is_some_and(|(last, stamp)| *last == id && stamp.has_key)
+    })
 }
 
 /// Runs `execute` in the context of a command of the current run, if it has one.

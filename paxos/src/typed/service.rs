@@ -69,6 +69,12 @@ pub trait Service: 'static {
     fn next_timer(&self) -> Result<Option<(SystemTime, Self::Command)>, QueryError> {
         Ok(None)
     }
+
+    /// The reply that a database has stored for a command; see [`KeptReplies`](crate::service::KeptReplies).
+    #[doc(hidden)]
+    fn kept_reply(&self, _command: &ApplyCommand) -> Option<Bytes> {
+        None
+    }
 }
 
 #[diagnostic::do_not_recommend]

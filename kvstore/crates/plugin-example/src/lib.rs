@@ -6,6 +6,7 @@
 //! ```
 
 mod counter;
+mod engine;
 mod log;
 mod sockets;
 mod values;
@@ -17,6 +18,7 @@ use paxos::{
     FileSnapshots,
     plugins::{Plugins, SnapshotPlugin, StoragePlugin, TransportPlugin},
 };
+use paxos_server::kv::EnginePlugin;
 
 pub use self::counter::Counter;
 
@@ -41,8 +43,11 @@ pub static SOCKETS: TransportPlugin = TransportPlugin::new(
 pub static VALUES: BlobPlugin =
     BlobPlugin::new("redb-values", |directory| Ok(Arc::new(values::RedbValues::open(directory)?)));
 
+/// The state of a key-value service, in fjall.
+pub static FJALL: EnginePlugin = EnginePlugin::new("fjall", engine::open);
+
 /// All of them.
-pub static PLUGINS: Plugins = Plugins::new(&[&LOG, &SNAPSHOTS, &SOCKETS, &VALUES]);
+pub static PLUGINS: Plugins = Plugins::new(&[&LOG, &SNAPSHOTS, &SOCKETS, &VALUES, &FJALL]);
 
 /// Runs the examples in the manual as doctests.
 #[cfg(doctest)]

@@ -11,7 +11,7 @@ use paxos::{ReadError, service};
 /// | cause | status | executed? |
 /// |---|---|---|
 /// | [`Rejected`](service::Error::Rejected) | 400 | no |
-/// | a SQLite service's rejection, or a violated constraint | 409 | rolled back |
+/// | a SQLite or key-value service's rejection, or a violated constraint | 409 | rolled back |
 /// | another SQL error | 500 | rolled back |
 /// | [`Unavailable`](service::Error::Unavailable) | 503 | no; it is safe to retry |
 /// | [`Unknown`](service::Error::Unknown), [`ReplyLost`](service::Error::ReplyLost) | 504 | possibly |

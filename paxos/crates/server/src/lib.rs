@@ -87,7 +87,10 @@ mod error;
 mod failure;
 mod http;
 mod http_error;
+mod idempotency;
 mod introduction;
+#[cfg(feature = "kv")]
+pub mod kv;
 mod manifest;
 pub mod net;
 pub mod node;
@@ -122,6 +125,7 @@ pub use self::{
     draining::Draining,
     failure::{Exit, Failure},
     http_error::HttpError,
+    idempotency::Idempotency,
     net::{CertificateError, Certificates, PeerTls, Secret, SecretError},
     node::Node,
     program::Program,
@@ -151,6 +155,10 @@ pub struct ExtendingManual;
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/sqlite.md")]
 pub struct SqliteManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../book/library/key-value.md")]
+pub struct KeyValueManual;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../book/library/placement.md")]

@@ -21,6 +21,8 @@ pub struct Program {
     pub feature_prefix: &'static str,
     /// See [`Server::plugins`](crate::Server::plugins).
     pub plugins: Plugins,
+    /// The key-value engine that the operator has selected.
+    pub(crate) state_engine: Option<&'static str>,
 }
 
 impl Program {
@@ -33,6 +35,7 @@ impl Program {
             admin_flag: "http",
             feature_prefix: "paxos-server/",
             plugins: Plugins::new(&[]),
+            state_engine: None,
         }
     }
 

@@ -16,12 +16,12 @@ use crate::{
     types::{ClusterId, GroupId, Identity, NodeId, Slot, StorageId},
 };
 
-const PROVENANCE: Provenance =
+pub(super) const PROVENANCE: Provenance =
     Provenance::new(Identity { cluster: ClusterId(1), node: NodeId(2), storage: StorageId(3) }, GroupId(4));
 const CRASH_TRIALS: u64 = 6;
 const CRASHES_PER_TRIAL: usize = 6;
 
-type Outcome<T = ()> = Result<T, String>;
+pub(super) type Outcome<T = ()> = Result<T, String>;
 
 /// Like [`check`](super::check), for a machine that keeps its state on disk. `open` opens the same state each
 /// time, and `clear` empties it. Neither is called while a machine is open.
@@ -29,6 +29,8 @@ type Outcome<T = ()> = Result<T, String>;
 /// Also drops and reopens the machine between runs and after an interrupted restore. A [`Persistent`] machine
 /// is checked for its provenance and checkpoints too, including a database that is older than its checkpoint.
 /// Any other machine may opt out of snapshots by returning an error from `snapshot`.
+///
+/// Engines sync when they are dropped, so also use [`check_crashes`](super::check_crashes).
 ///
 /// # Errors
 ///
@@ -93,12 +95,12 @@ fn check_all<M: StateMachine>(
     Ok(())
 }
 
-struct OnDisk<'a, M> {
+pub(super) struct OnDisk<'a, M> {
     /// Its `new` empties the database first.
-    check: Check<'a, M>,
-    reference: Reference,
-    open: &'a dyn Fn() -> M,
-    lose_unsynced: &'a dyn Fn(&mut Random),
+    pub(super) check: Check<'a, M>,
+    pub(super) reference: Reference,
+    pub(super) open: &'a dyn Fn() -> M,
+    pub(super) lose_unsynced: &'a dyn Fn(&mut Random),
 }
 
 /// The slot and the bytes of a completed checkpoint.
@@ -131,7 +133,7 @@ impl<M: StateMachine> OnDisk<'_, M> {
 
     /// The state must be that of the slot which the machine reports. A machine whose parts are at different
     /// slots has no comparable state until they have caught up.
-    fn matches_its_slot(&self, when: &str, machine: &M) -> Outcome {
+    pub(super) fn matches_its_slot(&self, when: &str, machine: &M) -> Outcome {
         let slot = machine.applied();
         let Some(expected) = self.reference.views.get(slot.0 as usize) else {
             return Err(format!("{when}, the machine reports slot {slot}, which it was never given"));
@@ -144,7 +146,7 @@ impl<M: StateMachine> OnDisk<'_, M> {
     }
 
     /// Applies up to `count` more entries, one at a time, and compares each result with the reference.
-    fn resume(&self, when: &str, machine: &mut M, count: usize) -> Outcome {
+    pub(super) fn resume(&self, when: &str, machine: &mut M, count: usize) -> Outcome {
         let rest = self.entries().iter().zip(&self.reference.replies).skip(machine.applied().0 as usize);
         let dropped = Answer::ReplyDropped.encode();
         for (entry, expected) in rest.take(count) {
@@ -289,7 +291,7 @@ impl<M: StateMachine> OnDisk<'_, M> {
     }
 }
 
-fn call<T>(name: &str, method: impl FnOnce() -> Result<T, MachineError>) -> Outcome<T> {
+pub(super) fn call<T>(name: &str, method: impl FnOnce() -> Result<T, MachineError>) -> Outcome<T> {
     caught(name, method)?.map_err(|error| format!("{name} failed: {error}"))
 }
 
@@ -297,18 +299,18 @@ fn persistent(machine: &mut impl StateMachine) -> Result<&mut dyn Persistent, Ma
     machine.persistent().ok_or_else(|| MachineError::new("persistent() returned Some before, but None now"))
 }
 
-fn provenance(machine: &mut impl StateMachine) -> Outcome<Option<Provenance>> {
+pub(super) fn provenance(machine: &mut impl StateMachine) -> Outcome<Option<Provenance>> {
     call("provenance", || Ok(persistent(machine)?.provenance()))
 }
 
-fn set_provenance(machine: &mut impl StateMachine) -> Outcome {
+pub(super) fn set_provenance(machine: &mut impl StateMachine) -> Outcome {
     call("set_provenance", || persistent(machine)?.set_provenance(PROVENANCE))
 }
 
-fn begin_checkpoint(machine: &mut impl StateMachine) -> Outcome<Box<dyn SnapshotSource>> {
+pub(super) fn begin_checkpoint(machine: &mut impl StateMachine) -> Outcome<Box<dyn SnapshotSource>> {
     call("checkpoint", || persistent(machine)?.checkpoint())
 }
 
-fn reopen(machine: &mut impl StateMachine, (upto, bytes): &Checkpoint) -> Outcome {
+pub(super) fn reopen(machine: &mut impl StateMachine, (upto, bytes): &Checkpoint) -> Outcome {
     call("reopen", || persistent(machine)?.reopen(*upto, &mut &bytes[..]))
 }

@@ -11,6 +11,8 @@ use crate::hash::{mix, of_bytes};
 /// Hashes one value. The order of array elements and map entries counts only if it is `STRICT`, and significant.
 #[derive(Default)]
 pub(super) struct Digest<const STRICT: bool = false> {
+    /// Ignores the [`EMPTY`] fields of structs. Key-value services store such digests, so they must not change either.
+    is_sparse: bool,
     order: Order,
     open: Vec<Level>,
     hash: u64,
@@ -24,17 +26,21 @@ struct Level {
     /// In a map, items alternate between keys and values. `key` is the hash of a key whose value comes next.
     is_map: bool,
     key: Option<u64>,
-    is_ordered: bool,
+    order: Order,
 }
 
 impl<const STRICT: bool> Digest<STRICT> {
+    pub(super) fn sparse() -> Self {
+        Self { is_sparse: true, ..Self::default() }
+    }
+
     pub(super) fn finish(self) -> u64 {
         self.hash
     }
 
     fn open(&mut self, left: Option<usize>, kind: u64) {
-        let is_ordered = STRICT && std::mem::take(&mut self.order) == Order::Significant;
-        self.open.push(Level { left, hash: mix(kind, 0), is_map: kind == MAP, key: None, is_ordered });
+        let order = if STRICT { std::mem::take(&mut self.order) } else { Order::Ignored };
+        self.open.push(Level { left, hash: mix(kind, 0), is_map: kind == MAP, key: None, order });
         self.close_full();
     }
 
@@ -46,12 +52,14 @@ impl<const STRICT: bool> Digest<STRICT> {
         if let Some(left) = &mut level.left {
             *left -= 1;
         }
-        if STRICT && level.is_ordered {
+        if STRICT && level.order == Order::Significant {
             level.hash = mix(level.hash, hash);
         } else if !level.is_map {
             level.hash = level.hash.wrapping_add(mix(hash, 1));
         } else if let Some(key) = level.key.take() {
-            level.hash = level.hash.wrapping_add(mix(key, hash));
+            if !(STRICT && self.is_sparse && level.order == Order::Named && EMPTY.contains(&hash)) {
+                level.hash = level.hash.wrapping_add(mix(key, hash));
+            }
         } else {
             level.key = Some(hash);
         }
@@ -73,6 +81,16 @@ impl<const STRICT: bool> Digest<STRICT> {
 
 const ARRAY: u64 = 4;
 const MAP: u64 = 5;
+/// The hashes of 0, `false`, null, 0.0, and an empty string, array and map.
+const EMPTY: [u64; 7] = [
+    mix(10, 0),
+    mix(12, 20),
+    mix(12, 22),
+    mix(13, 0),
+    mix(15, 0),
+    mix(mix(ARRAY, 0), 2),
+    mix(mix(MAP, 0), 2),
+];
 
 impl<const STRICT: bool> Sink for Digest<STRICT> {
     const NEEDS_ORDER: bool = STRICT;

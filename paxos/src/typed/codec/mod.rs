@@ -78,6 +78,12 @@ pub(super) fn both_digests(state: &impl Serialize) -> Result<(u64, u64), Fault> 
     Ok((both.0.finish(), both.1.finish()))
 }
 
+pub(super) fn encode_with_sparse_digest(value: &impl Serialize) -> Result<(Vec<u8>, u64), Fault> {
+    let mut both = (item::Output(Vec::new()), Digest::<true>::sparse());
+    Writer::tracking(value, &mut both, SHALLOW)?;
+    Ok((both.0.0, both.1.finish()))
+}
+
 pub(super) fn list(state: &impl Serialize, visit: &mut Visit<'_>) -> Result<(), Fault> {
     Writer::tracking(state, &mut Places::new(visit), SHALLOW)
 }

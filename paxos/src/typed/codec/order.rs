@@ -50,8 +50,10 @@ pub(super) enum Order {
     #[default]
     Ignored,
     Significant,
-    /// The fields of a struct, or the name of a variant.
+    /// The fields of a struct.
     Named,
+    /// The name of a variant.
+    Variant,
 }
 
 /// Which elements of an open array or map are stored.

@@ -71,7 +71,7 @@ impl<'a, 'v> Places<'a, 'v> {
             Some(level) => {
                 self.place.truncate(level.prefix);
                 let _ = match level.order {
-                    Order::Named => write!(self.place, ".{}", text.trim_matches('"')),
+                    Order::Named | Order::Variant => write!(self.place, ".{}", text.trim_matches('"')),
                     Order::Significant => write!(self.place, "[{}: {text}]", level.count / 2),
                     Order::Ignored => write!(self.place, "[{text}]"),
                 };

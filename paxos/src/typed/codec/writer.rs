@@ -97,7 +97,7 @@ impl<S: Sink> Writer<S> {
 
     /// Starts a tuple or struct variant, encoded as a map from its name to its fields.
     fn open_variant(&mut self, variant: &str, fields: Header) -> Result<Items<'_, S>, Fault> {
-        self.open(Header::Map(Some(1)), Order::Named)?;
+        self.open(Header::Map(Some(1)), Order::Variant)?;
         self.text(variant)?;
         Ok(Items { levels: 2, ..self.open_fields(fields)? })
     }
@@ -223,7 +223,7 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         if (name, variant) == (TAG, UNTAGGED) {
             return value.serialize(self);
         }
-        self.open(Header::Map(Some(1)), Order::Named)?;
+        self.open(Header::Map(Some(1)), Order::Variant)?;
         self.text(variant)?;
         self.part(value, self.tracker.fields())?;
         self.level -= 1;

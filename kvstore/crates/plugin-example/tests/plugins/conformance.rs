@@ -68,3 +68,9 @@ async fn a_test_cluster_on_the_plugins_keeps_its_state_when_all_nodes_restart() 
     cluster.leader().await;
     assert_eq!(counter.call(&()).await.unwrap(), 41);
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_engine_passes_its_suite() {
+    paxos_server::kv::check_engine("conformance::the_engine_passes_its_suite", &plugin_example::FJALL);
+}

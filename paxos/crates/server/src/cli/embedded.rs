@@ -26,7 +26,7 @@ impl<R: 'static> Server<R> {
                 .long(if is_taken { format!("node-{name}") } else { name.into() })
                 .help(flag.get_help().cloned().unwrap_or_default())
                 .long_help(flag.get_long_help().or(flag.get_help()).cloned().unwrap_or_default())
-                .hide(flag.is_hide_set() || service::is_useless(name, &self.contents))
+                .hide(flag.is_hide_set() || service::is_useless(name, self))
                 .hide_short_help(flag.get_help_heading().is_some())
                 .help_heading("Node");
             command = command.arg(if flag.get_action().takes_values() {

@@ -64,6 +64,10 @@ pub(super) struct ServeFlags {
     /// replicate from that node
     #[arg(long, env = "PROGRAM_IMPORT", value_name = "FILE", conflicts_with_all = ["join", "restore", "witness"])]
     import: Option<PathBuf>,
+    /// The key-value engine for the service's state. An existing state is converted [default: that of the data directory, or
+    /// the first of the plug-ins, redb, leveldb and memory that is built in]
+    #[arg(long, env = "PROGRAM_STATE_ENGINE", value_name = "NAME")]
+    state_engine: Option<String>,
     /// The listener for the service's own routes, or off [default: 127.0.0.1:7001, or off with --tls-listen]
     #[arg(long, env = "PROGRAM_LISTEN", value_name = "HOST:PORT")]
     listen: Option<String>,
@@ -156,7 +160,7 @@ impl<R: Clone + Send + Sync + 'static> CommandLine for Standard<R> {
             Some("endpoints") => {
                 flag.help(ENDPOINTS_HELP).default_value("127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203")
             }
-            Some(name) if is_useless(name, &self.server.contents) => flag.hide(true),
+            Some(name) if is_useless(name, &self.server) => flag.hide(true),
             _ => flag,
         }
     }
@@ -227,8 +231,17 @@ pub(super) fn log_in(
 }
 
 pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Result<Config> {
-    let ServeFlags { import, listen, http, advertise_http, tls_listen, tls_http, tls_peers, tls_peer_name } =
-        ServeFlags::from_arg_matches(flags).map_err(Failure::usage)?;
+    let ServeFlags {
+        import,
+        state_engine,
+        listen,
+        http,
+        advertise_http,
+        tls_listen,
+        tls_http,
+        tls_peers,
+        tls_peer_name,
+    } = ServeFlags::from_arg_matches(flags).map_err(Failure::usage)?;
     let plaintext = |given: Option<String>, tls: &Option<String>, default| {
         given.as_deref().or(tls.is_none().then_some(default)).and_then(listener)
     };
@@ -238,6 +251,7 @@ pub(super) fn config(node: NodeConfig, login: Http, flags: &ArgMatches) -> Resul
     Ok(Config {
         node,
         import,
+        state_engine,
         listen,
         tls_listen,
         http,
@@ -274,8 +288,9 @@ impl Demo for ServiceDemo {
 }
 
 /// Whether the flag does not apply to this kind of service.
-pub(super) fn is_useless<R: 'static>(flag: &str, contents: &Contents<R>) -> bool {
-    matches!(contents, Contents::Service(state) if flag == "sharded" || (flag == "import" && !state.can_import()))
+pub(super) fn is_useless<R: 'static>(flag: &str, server: &Server<R>) -> bool {
+    (flag == "state-engine" && server.find_engine.is_none())
+        || matches!(&server.contents, Contents::Service(state) if flag == "sharded" || (flag == "import" && !state.can_import()))
 }
 
 #[cfg(test)]

@@ -26,6 +26,8 @@ pub struct Config {
     pub node: NodeConfig,
     /// An unreplicated database with which to bootstrap the cluster.
     pub import: Option<PathBuf>,
+    /// The engine of a key-value service. By default, a data directory keeps its engine, and a new one gets the program's first.
+    pub state_engine: Option<String>,
     /// The plaintext listener for the service's [routes](crate::Server::routes), if it has any.
     pub listen: Option<String>,
     /// The TLS listener for those routes.
@@ -58,6 +60,7 @@ impl Config {
         Self {
             node: NodeConfig::new(id, data_dir),
             import: None,
+            state_engine: None,
             listen: Some(DEFAULT_LISTEN.into()),
             tls_listen: None,
             http: Some(DEFAULT_HTTP.into()),

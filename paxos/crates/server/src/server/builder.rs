@@ -46,10 +46,15 @@ pub struct Server<R> {
     pub(crate) contents: Contents<R>,
     extras: Extras<R>,
     pub(crate) extensions: Extensions<Self>,
+    /// Set for a key-value service.
+    pub(crate) find_engine: Option<FindEngine>,
     is_witness: bool,
     /// `sharded` has dropped routes, tasks or flags that need an unsharded replica.
     is_sharded_late: bool,
 }
+
+/// Checks the name of a key-value engine.
+type FindEngine = fn(Plugins, &str) -> Result<&'static str, String>;
 
 /// What a node replicates.
 pub(crate) enum Contents<R> {
@@ -122,19 +127,21 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
             contents,
             extras: Extras::default(),
             extensions: Extensions::default(),
+            find_engine: None,
             is_witness: false,
             is_sharded_late: false,
         }
     }
 
     pub(crate) fn into_shards<S: Service>(self, count: u16) -> Server<Shards<S>> {
-        let Self { program, contents, extras, extensions, .. } = self;
+        let Self { program, contents, extras, extensions, find_engine, .. } = self;
         assert!((2..MAX_GROUPS).contains(&count), "a service has 2 to {} shards", MAX_GROUPS - 1);
         let Contents::Service(state) = contents else { panic!("an application is sharded by its `Layout`") };
         let announce = Replica::<S>::announce;
         let state = State::Sharded { count, open: state.open_machine(), connect: Shards::new, announce };
         let mut sharded = Server::with_contents(program, Contents::Service(state));
         sharded.is_sharded_late = !(extras.is_empty() && extensions.flags.is_empty());
+        sharded.find_engine = find_engine;
         sharded.extensions.subcommands = extensions.subcommands;
         sharded
     }
@@ -257,7 +264,7 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
         flags.into_iter().try_fold(self, |server, own| (own.configure)(server, matches))
     }
 
-    pub(crate) fn define(self, config: &Config) -> Result<(Definition<()>, ReplicaCell<R>), Failure> {
+    pub(crate) fn define(mut self, config: &Config) -> Result<(Definition<()>, ReplicaCell<R>), Failure> {
         if self.is_sharded_late {
             return Err(Failure::error(
                 "this program must call `sharded` before `routes`, `listen`, `task`, `leader_task`, `metrics` and `flags`",
@@ -270,6 +277,12 @@ impl<R: Clone + Send + Sync + 'static> Server<R> {
             return Err(Failure::usage(format!(
                 "{program} cannot --import a database; use --restore for a backup"
             )));
+        }
+        if let Some(name) = &config.state_engine {
+            let find = self
+                .find_engine
+                .ok_or_else(|| Failure::usage("--state-engine applies only to a key-value service"))?;
+            self.program.state_engine = Some(find(self.program.plugins, name).map_err(Failure::usage)?);
         }
         Ok(self.into_definition())
     }

@@ -17,10 +17,10 @@ use crate::{node::clear, program::Program};
 
 #[derive(Clone, Debug)]
 pub(crate) struct DataDir {
-    program: Program,
+    pub(crate) program: Program,
     pub(crate) root: PathBuf,
     /// Whether other nodes can replace this state.
-    #[cfg_attr(not(feature = "sql"), allow(dead_code))]
+    #[cfg_attr(not(any(feature = "kv", feature = "sql")), allow(dead_code))]
     pub(crate) has_peers: bool,
 }
 

@@ -41,10 +41,12 @@ mod ports;
 #[cfg(feature = "sql")]
 mod sql_workload;
 mod upgrade;
+mod workload;
 
 #[cfg(feature = "sql")]
 pub use self::sql_workload::SqlWorkload;
 pub use self::{
     cluster::Cluster,
     upgrade::{Release, check_upgrade},
+    workload::DiskWorkload,
 };

@@ -12,6 +12,7 @@ mod failover;
 mod failures;
 mod feeds;
 mod front_pages;
+mod kinds;
 mod last_release;
 mod leader_tasks;
 #[path = "../../examples/coordinator/lock.rs"]
@@ -30,8 +31,11 @@ mod shard_failures;
 mod sharding;
 mod simulation;
 mod sqlite;
+mod store;
 mod tally;
 mod timers;
+#[path = "../programs/totals.rs"]
+mod totals;
 mod upgrades;
 mod watches;
 mod witness;

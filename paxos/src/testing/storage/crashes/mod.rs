@@ -45,6 +45,7 @@ use std::{
     string::String,
 };
 
+pub(crate) use self::power::kill_script;
 #[doc(hidden)]
 pub use self::power::{Script, run_as_test, run_script};
 use self::{

@@ -2,7 +2,7 @@
 
 use std::{
     env, format, fs,
-    io::Write as _,
+    io::{BufRead as _, BufReader, Write as _},
     path::Path,
     process::{Command, Stdio},
     string::String,
@@ -41,6 +41,11 @@ pub trait Script {
 
     /// Checks a store for which one step had returned for each of `notes`. The next one may have begun.
     fn verify(&self, directory: &Path, notes: &[&str]) -> Result<(), String>;
+
+    /// Before how many evenly spaced system calls of each step the power also fails.
+    fn further_moments(&self) -> usize {
+        0
+    }
 
     /// How many syncs a step may take.
     fn max_syncs(&self, _step: usize) -> usize {
@@ -89,6 +94,41 @@ pub fn run_script<S: Script>(arguments: &[&str], script: impl Fn() -> S) -> Resu
         .map(|()| Verdict::Holds)
 }
 
+/// Kills a second copy of this program in each step of `script`. `arguments` must lead it to [`run_script`].
+pub(crate) fn kill_script(arguments: &[&str], script: &dyn Script) -> Outcome {
+    let mut random = Random::new(0);
+    for step in 1..script.steps().len() {
+        let directory = new_directory()?;
+        let mut writer = Command::new(this_program()?);
+        let mut writer = writer
+            .args(arguments)
+            .env(DIRECTORY, directory.path())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(setup_failed)?;
+        let mut notes = Vec::new();
+        let mut output = BufReader::new(writer.stdout.take().expect("it is piped"));
+        let mut line = String::new();
+        while output.read_line(&mut line).is_ok()
+            && let Some(whole) = std::mem::take(&mut line).strip_suffix('\n')
+        {
+            notes.extend(whole.strip_prefix("note ").map(String::from));
+            if notes.len() == step {
+                std::thread::sleep(std::time::Duration::from_micros(1 << random.below(12)));
+                writer.kill().map_err(setup_failed)?;
+            }
+        }
+        writer.wait().map_err(setup_failed)?;
+        ensure!(notes.len() >= step, "the writer has failed, or the test's path is wrong");
+        let notes: Vec<_> = notes.iter().map(String::as_str).collect();
+        let last = script.steps()[notes.len() - 1];
+        script
+            .verify(directory.path(), &notes)
+            .map_err(|why| Failure(format!("the process was killed after {last}: {why}")))?;
+    }
+    Ok(())
+}
+
 /// The power fails at the end of each step, before its syncs, and at one random moment in it.
 fn replay(script: &dyn Script, store: &Path, events: &[Event], notes: &[&str]) -> Outcome {
     let is_end = |event: &Event| matches!(event, Event::Acknowledged(_));
@@ -110,6 +150,9 @@ fn replay(script: &dyn Script, store: &Path, events: &[Event], notes: &[&str]) -
             let (when, done, losses): (_, _, &[_]) = match event {
                 Event::Acknowledged(_) => ("after", step + 1, &[Kept::Synced, Kept::Some]),
                 _ if syncs.contains(&at) || at == moment => ("during", step, &[Kept::All, Kept::Some]),
+                _ if at * script.further_moments() % events.len() < script.further_moments() => {
+                    ("during", step, &[Kept::All])
+                }
                 _ => ("", step, &[]),
             };
             for kept in losses {

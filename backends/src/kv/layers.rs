@@ -1,0 +1,147 @@
+//! Sorted changes that lie on top of each other, and scans through them.
+
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+use super::engine::{Scan, Visit};
+
+/// A scan reads little at first, because many want only one key.
+const FIRST_PAGE_KEYS: usize = 4;
+const MAX_PAGE_KEYS: usize = 1_024;
+const MAX_PAGE_BYTES: usize = 1 << 20;
+
+/// `None` deletes a key.
+pub(crate) type Layer = BTreeMap<Bytes, Option<Bytes>>;
+
+/// Receives a change, and returns whether to continue.
+pub(crate) type VisitChange<'a> = dyn FnMut(Bytes, Option<Bytes>) -> bool + 'a;
+
+pub(crate) trait Source {
+    fn changes(&self, scan: Scan<'_>, visit: &mut VisitChange<'_>) -> io::Result<()>;
+}
+
+impl Source for Layer {
+    fn changes(&self, scan: Scan<'_>, visit: &mut VisitChange<'_>) -> io::Result<()> {
+        scan.order(self.range::<[u8], _>(scan.bounds()))
+            .all(|(key, value)| visit(key.clone(), value.clone()));
+        Ok(())
+    }
+}
+
+/// Oldest first. A clone is cheap, and does not see later changes.
+#[derive(Clone, Default)]
+pub(super) struct Layers(pub(super) Vec<Arc<Layer>>);
+
+impl Layers {
+    /// A layer that a clone shares is copied only for changes of half its size, which keeps the depth logarithmic. Unless
+    /// something lies `below`, the lowest layer needs no deletions.
+    pub(super) fn add(&mut self, mut changes: Layer, is_anything_below: bool) {
+        while let Some(top) =
+            self.0.pop_if(|top| Arc::strong_count(top) == 1 || top.len() <= 2 * changes.len())
+        {
+            let mut merged = Arc::unwrap_or_clone(top);
+            for (key, value) in changes {
+                if value.is_some() || is_anything_below || !self.0.is_empty() {
+                    merged.insert(key, value);
+                } else {
+                    merged.remove(&key);
+                }
+            }
+            changes = merged;
+        }
+        self.0.push(Arc::new(changes));
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        self.0.iter().rev().find_map(|layer| layer.get(key))
+    }
+
+    pub(super) fn sources(&self) -> impl Iterator<Item = &dyn Source> {
+        self.0.iter().map(|layer| &**layer as _)
+    }
+}
+
+/// Reads a range in pages, from either end.
+pub(crate) struct Cursor<'a> {
+    /// Oldest first.
+    sources: Vec<&'a dyn Source>,
+    unread: Range<Vec<u8>>,
+    page_keys: usize,
+    /// The keys that were read from either end, and not returned yet.
+    read: Layer,
+}
+
+impl<'a> Cursor<'a> {
+    pub(crate) const fn new(sources: Vec<&'a dyn Source>, keys: Range<Vec<u8>>) -> Self {
+        Self { sources, unread: keys, page_keys: FIRST_PAGE_KEYS, read: Layer::new() }
+    }
+
+    /// [`EngineView::scan`](super::EngineView::scan) for an engine that consists of `sources`.
+    pub(crate) fn scan(
+        sources: Vec<&'a dyn Source>,
+        scan: Scan<'_>,
+        visit: &mut Visit<'_>,
+    ) -> io::Result<()> {
+        let mut cursor = Self::new(sources, scan.start.into()..scan.end.into());
+        while cursor.next(scan.is_reverse)?.is_some_and(|(key, value)| visit(&key, &value)) {}
+        Ok(())
+    }
+
+    pub(super) fn next(&mut self, is_reverse: bool) -> io::Result<Option<(Bytes, Bytes)>> {
+        loop {
+            let outermost = if is_reverse { self.read.last_entry() } else { self.read.first_entry() };
+            let is_next = |key: &Bytes| self.unread.is_empty() || (**key >= *self.unread.start) == is_reverse;
+            match outermost
+                .filter(|entry| is_next(entry.key()))
+                .map(std::collections::btree_map::OccupiedEntry::remove_entry)
+            {
+                Some((key, Some(value))) => return Ok(Some((key, value))),
+                Some((_, None)) => {}
+                None if self.unread.is_empty() => return Ok(None),
+                None => self.read_page(is_reverse)?,
+            }
+        }
+    }
+
+    /// The page ends where the first source has filled it.
+    fn read_page(&mut self, is_reverse: bool) -> io::Result<()> {
+        let mut covered = self.unread.clone();
+        let mut page = Layer::new();
+        for source in &self.sources {
+            let mut keys = 0;
+            let mut bytes = 0;
+            let mut last = None;
+            source.changes(
+                Scan { start: &covered.start, end: &covered.end, is_reverse },
+                &mut |key, value| {
+                    keys += 1;
+                    bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+                    last = (keys >= self.page_keys || bytes >= MAX_PAGE_BYTES).then(|| key.to_vec());
+                    page.insert(key, value);
+                    last.is_none()
+                },
+            )?;
+            match last {
+                Some(last) if is_reverse => covered.start = last,
+                Some(last) => covered.end = successor(last),
+                None => {}
+            }
+        }
+        page.retain(|key, _| (&*covered.start..&*covered.end).contains(&&**key));
+        self.read.append(&mut page);
+        if is_reverse {
+            self.unread.end = covered.start;
+        } else {
+            self.unread.start = covered.end;
+        }
+        self.page_keys = (self.page_keys * 4).min(MAX_PAGE_KEYS);
+        Ok(())
+    }
+}
+
+/// The lowest key above `key`.
+pub(crate) fn successor(mut key: Vec<u8>) -> Vec<u8> {
+    key.push(0);
+    key
+}

@@ -1,0 +1,250 @@
+//! The `StateMachine` over an engine.
+
+use std::{
+    fmt,
+    io::{self, Read, Write},
+    marker::PhantomData,
+    sync::Arc,
+    thread,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use paxos::{
+    ApplyCommand, Chosen, MachineError, ParallelReader, Persistent, Provenance, QueryError, ReadView, Slot,
+    SnapshotSource, StateMachine,
+    comparison::Contents,
+    service::KeptReplies,
+    typed::{Dispatcher, Service},
+};
+
+use super::{
+    contents::Entries,
+    engine::EnginePlugin,
+    fault::{Fault, Kind},
+    generations::Generations,
+    layers::Layer,
+    record::{self, Header},
+    service::{KvService, Outcome},
+    snapshot::{self, Frozen},
+    store::{Position, Shared, Store},
+    transaction::Transaction,
+    view::View,
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The [handle](paxos::service::Handle) of the service `S`.
+pub type Handle<S> = paxos::service::Handle<KvMachine<S>>;
+
+/// The state machine of a [`KvService`]. It implements [`Service`], which supplies the types of its [`Handle`].
+pub struct KvMachine<S> {
+    store: Store,
+    files: Generations,
+    engine: &'static EnginePlugin,
+    /// The node holds a clone for as long as it runs the group.
+    reader: Arc<Reading<S, Arc<Shared>>>,
+    replies: KeptReplies,
+}
+
+impl<S: KvService> Service for KvMachine<S> {
+    type Command = S::Command;
+    type Reply = Outcome<S>;
+    type Query = S::Query;
+    type Answer = S::Answer;
+
+    const VERSION: u32 = S::VERSION;
+    const FEED_BYTES: usize = S::FEED_BYTES;
+
+    fn version_of(command: &S::Command) -> u32 {
+        S::version_of(command)
+    }
+
+    fn topic(query: &S::Query) -> Option<String> {
+        S::topic(query)
+    }
+
+    fn next_timer(&self) -> Result<Option<(SystemTime, S::Command)>, QueryError> {
+        Ok(View::of(&self.store.shared)?.run(S::timer)?)
+    }
+
+    fn kept_reply(&self, command: &ApplyCommand) -> Option<Bytes> {
+        let key = record::reply_key(command.slot, command.id);
+        let stored = View::of(&self.store.shared).ok()?.read(&key).ok()??;
+        Some(stored.slice_ref(record::unseal(&key, &stored).ok()?))
+    }
+}
+
+impl<S: KvService> KvMachine<S> {
+    pub(super) fn new(store: Store, files: Generations, engine: &'static EnginePlugin) -> Self {
+        let reader = Arc::new(Reading(Arc::clone(&store.shared), PhantomData));
+        Self { store, files, engine, reader, replies: KeptReplies::default() }
+    }
+
+    /// Repeats the slot while the engine fails for a reason that may pass, until the node stops.
+    fn apply_slot(&mut self, slot: Slot, commands: &[ApplyCommand]) -> Result<Vec<Bytes>, MachineError> {
+        loop {
+            match self.attempt(slot, commands) {
+                Err(fault) if fault.kind == Kind::Temporary && Arc::strong_count(&self.reader) > 1 => {
+                    MachineError::from(fault).report_wait();
+                }
+                result => return result?,
+            }
+            thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    /// The inner error is the dispatcher's.
+    fn attempt(
+        &mut self,
+        slot: Slot,
+        commands: &[ApplyCommand],
+    ) -> Result<Result<Vec<Bytes>, MachineError>, Fault> {
+        let mut transaction = Transaction::begin(&self.store)?;
+        let mut replies = Vec::with_capacity(commands.len());
+        for command in commands {
+            let mut failure = None;
+            // Only the simulator sends the timer entries of release 0.2.4.
+            let timer = |it: &mut Transaction| Ok(S::timer(it)?);
+            let reply =
+                Dispatcher::<Self>::new().apply_to(&mut transaction, command, timer, |it, command| {
+                    Ok(it
+                        .run(|it| S::apply(it, command))
+                        .inspect_err(|fault| failure = Some(fault.clone()))?)
+                });
+            let reply = match reply {
+                Ok(reply) => reply,
+                Err(error) => return failure.map_or(Ok(Err(error)), Err),
+            };
+            if self.engine.is_durable && KeptReplies::is_wanted(command) {
+                transaction.keep_reply(command, &reply);
+            }
+            replies.push(reply);
+        }
+        self.replies.obsolete().map_or(Ok(()), |slots| transaction.forget_replies(slots))?;
+        transaction.commit(&mut self.store, slot);
+        self.replies.note_forgotten();
+        Ok(Ok(replies))
+    }
+
+    fn replace(&mut self, applied: Slot, from: &mut dyn Read) -> io::Result<()> {
+        let mut incoming = self.files.prepare(self.engine)?;
+        snapshot::receive(from, &mut incoming.0, Header { applied, ..self.store.header })?;
+        if self.store.shared.damage().is_some() {
+            self.files.set_aside()?;
+        }
+        self.store = self.files.install(incoming)?;
+        self.reader = Arc::new(Reading(Arc::clone(&self.store.shared), PhantomData));
+        self.replies = KeptReplies::default();
+        Ok(())
+    }
+}
+
+impl<S: KvService> StateMachine for KvMachine<S> {
+    fn applied(&self) -> Slot {
+        self.store.header.applied
+    }
+
+    fn durable(&self) -> Slot {
+        if self.engine.is_durable { self.store.durable() } else { Slot::ZERO }
+    }
+
+    fn may_block(&self) -> bool {
+        self.engine.is_durable
+    }
+
+    fn apply(&mut self, chosen: Chosen<'_>, replies: &mut Vec<Bytes>) -> Result<(), MachineError> {
+        for commands in chosen.commands.chunk_by(|one, next| one.slot == next.slot) {
+            // A chunk is not empty.
+            replies.extend(self.apply_slot(commands[0].slot, commands)?);
+        }
+        if self.applied() < chosen.upto {
+            self.store.write(Layer::new(), Header { applied: chosen.upto, ..self.store.header });
+        }
+        Ok(())
+    }
+
+    fn query(&self, query: Bytes) -> Bytes {
+        self.try_query(query).unwrap_or_default()
+    }
+
+    fn try_query(&self, query: Bytes) -> Result<Bytes, QueryError> {
+        self.reader.view()?.query(query)
+    }
+
+    fn reader(&self) -> Option<Arc<dyn ParallelReader>> {
+        Some(self.reader.clone())
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        Ok(Box::new(Frozen::of(&self.store)?))
+    }
+
+    fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
+        self.replace(upto, from).map_err(|error| MachineError(error.to_string()))
+    }
+
+    fn digest(&self) -> Option<u64> {
+        Some(self.store.header.digest)
+    }
+
+    fn freeze_contents(&self) -> Option<Box<dyn Contents>> {
+        Some(Box::new(Entries(Frozen::of(&self.store))))
+    }
+
+    fn health(&self) -> Result<(), MachineError> {
+        self.store.shared.damage().map_or(Ok(()), |fault| Err(fault.into()))
+    }
+
+    fn persistent(&mut self) -> Option<&mut dyn Persistent> {
+        self.engine.is_durable.then_some(self)
+    }
+}
+
+impl<S: KvService> Persistent for KvMachine<S> {
+    fn provenance(&mut self) -> Option<Provenance> {
+        self.store.header.provenance
+    }
+
+    fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        self.store.write(Layer::new(), Header { provenance: Some(provenance), ..self.store.header });
+        self.store
+            .shared
+            .sync(self.store.end(), |fault| Err(fault.into()))
+            .map_err(|error| MachineError(error.to_string()))
+    }
+
+    fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
+        self.replies.note_checkpoint(self.applied());
+        Ok(Box::new(Checkpoint(Arc::clone(&self.store.shared), self.store.end())))
+    }
+}
+
+impl<S> fmt::Debug for KvMachine<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KvMachine").field("engine", &self.engine.name).finish_non_exhaustive()
+    }
+}
+
+struct Checkpoint(Arc<Shared>, Position);
+
+impl SnapshotSource for Checkpoint {
+    fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
+        self.0.sync(self.1, |fault| Err(fault.into()))
+    }
+}
+
+/// The store or a view, together with the service that interprets queries.
+struct Reading<S, T>(T, PhantomData<fn() -> S>);
+
+impl<S: KvService> ParallelReader for Reading<S, Arc<Shared>> {
+    fn view(&self) -> Result<Box<dyn ReadView + '_>, QueryError> {
+        Ok(Box::new(Reading::<S, _>(View::of(&self.0)?, PhantomData)))
+    }
+}
+
+impl<S: KvService> ReadView for Reading<S, View> {
+    fn query(&mut self, query: Bytes) -> Result<Bytes, QueryError> {
+        Ok(Dispatcher::<KvMachine<S>>::query(&query, |query| self.0.run(|view| S::query(view, query)))?)
+    }
+}

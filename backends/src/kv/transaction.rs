@@ -1,0 +1,140 @@
+//! Typed writes, and their rollback.
+
+use std::{
+    mem,
+    ops::Deref,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use bytes::Bytes;
+use paxos::{ApplyCommand, Slot, typed::stored};
+use serde::{Serialize, de::DeserializeOwned};
+use xxhash_rust::xxh64::xxh64;
+
+use super::{
+    fault::{Error, Fault, Kind, guarded},
+    key::Key,
+    record::{self, Header},
+    store::{CHANGE_BYTES, Store},
+    view::{Table, View},
+};
+
+/// Whether a command succeeds depends on these, so they cannot change.
+pub(super) const MAX_VALUE_BYTES: usize = 64 << 20;
+const MAX_COMMAND_BYTES: usize = 256 << 20;
+
+/// The changes of one command. It is also a [`View`], which includes them.
+#[derive(Debug)]
+pub struct Transaction {
+    view: View,
+    digest: u64,
+    /// Of the current command.
+    bytes: usize,
+}
+
+impl Transaction {
+    pub(super) fn begin(store: &Store) -> Result<Self, Fault> {
+        store.throttle()?;
+        Ok(Self { view: View::of(&store.shared)?, digest: store.header.digest, bytes: 0 })
+    }
+
+    /// Sets the value of `key`.
+    pub fn put<K: Key, V: Serialize + DeserializeOwned>(
+        &mut self,
+        table: Table<K, V>,
+        key: &K,
+        value: &V,
+    ) -> Result<(), Fault> {
+        let (key, hash, record) = self.view.recorded(|| {
+            let key = table.locate(key)?;
+            let refused = |why| Kind::Refused.because(format!("a value for table {} {why}", table.name));
+            let (bytes, digest) =
+                stored::encode(value).map_err(|why| refused(format!("cannot be stored: {why}")))?;
+            if bytes.len() > MAX_VALUE_BYTES {
+                return Err(refused(format!(
+                    "has {} bytes, but the limit is {MAX_VALUE_BYTES}",
+                    bytes.len()
+                )));
+            }
+            let hash = xxh64(&key, digest);
+            let record = record::seal(&key, [&hash.to_be_bytes(), &*bytes].concat());
+            Ok((key, hash, record))
+        })?;
+        self.change(key, hash, Some(record)).map(drop)
+    }
+
+    /// Removes `key`, and returns whether it existed.
+    pub fn delete<K: Key, V>(&mut self, table: Table<K, V>, key: &K) -> Result<bool, Fault> {
+        self.change(self.view.recorded(|| table.locate(key))?, 0, None)
+    }
+
+    fn change(&mut self, key: Vec<u8>, hash: u64, record: Option<Bytes>) -> Result<bool, Fault> {
+        self.bytes += CHANGE_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len);
+        let replaced = self.view.recorded(|| {
+            if self.bytes > MAX_COMMAND_BYTES {
+                return Err(Kind::Refused
+                    .because(format!("the command changes more than {MAX_COMMAND_BYTES} bytes; split it")));
+            }
+            self.view.read(&key)?.map(|old| Ok(record::parse(&key, &old)?.0)).transpose()
+        })?;
+        self.digest = self.digest.wrapping_sub(replaced.unwrap_or(0)).wrapping_add(hash);
+        if replaced.is_some() || record.is_some() {
+            self.view.pending[1].insert(key.into(), record);
+        }
+        Ok(replaced.is_some())
+    }
+
+    /// Runs a command, and keeps its changes if it succeeds. The outer error is a fault of this replica.
+    pub(super) fn run<T, R>(
+        &mut self,
+        command: impl FnOnce(&mut Self) -> Result<T, Error<R>>,
+    ) -> Result<Result<T, Error<R>>, Fault> {
+        let digest = self.digest;
+        self.bytes = 0;
+        let result = catch_unwind(AssertUnwindSafe(|| command(self)));
+        let outcome = match self.view.verdict(result) {
+            Err(fault) if fault.kind == Kind::Refused => Err(fault.into()),
+            verdict => verdict?,
+        };
+        let [earlier, own] = &mut self.view.pending;
+        if outcome.is_ok() {
+            earlier.extend(mem::take(own));
+        } else {
+            own.clear();
+            self.digest = digest;
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn keep_reply(&mut self, command: &ApplyCommand, reply: &[u8]) {
+        let key = record::reply_key(command.slot, command.id);
+        let record = record::seal(&key, reply.into());
+        self.view.pending[0].insert(key.into(), Some(record));
+    }
+
+    pub(super) fn forget_replies(&mut self, slots: std::ops::Range<Slot>) -> Result<(), Fault> {
+        let mut cursor =
+            self.view.cursor(record::reply_key(slots.start, "")..record::reply_key(slots.end, ""));
+        let mut deletions = Vec::new();
+        while let Some((key, _)) = self.view.recorded(|| guarded(|| cursor.next(false)))? {
+            deletions.push((key, None));
+        }
+        self.view.pending[0].extend(deletions);
+        Ok(())
+    }
+
+    pub(super) fn commit(mut self, store: &mut Store, applied: Slot) {
+        let changes = mem::take(&mut self.view.pending[0]);
+        // Without a view of it, the buffer is changed in place.
+        drop(self.view);
+        store.write(changes, Header { applied, digest: self.digest, ..store.header });
+    }
+}
+
+impl Deref for Transaction {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}

@@ -1,0 +1,251 @@
+//! Typed reads.
+
+use std::{
+    cell::OnceCell,
+    fmt,
+    marker::PhantomData,
+    ops::{self, Bound, RangeBounds},
+    panic::{self, AssertUnwindSafe},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use paxos::typed::stored;
+use serde::de::DeserializeOwned;
+
+use super::{
+    fault::{Fault, Kind, guarded},
+    key::{Key, StartsWith},
+    layers::{Cursor, Layer, Layers, Source, successor},
+    record,
+    store::{Base, Shared},
+};
+
+const MAX_KEY_BYTES: usize = 16 << 10;
+
+/// A named, ordered map from `K` to `V`. Declare it as a constant; it needs no creation.
+///
+/// `V` may change between releases as far as serde can read the stored values. `K` cannot.
+pub struct Table<K, V> {
+    pub(super) name: &'static str,
+    types: PhantomData<fn(K, V)>,
+}
+
+impl<K, V> Table<K, V> {
+    /// # Panics
+    ///
+    /// Unless `name` has 1 to 255 bytes, of which none is NUL. In a constant, that is a compile error.
+    pub const fn new(name: &'static str) -> Self {
+        assert!(!name.is_empty() && name.len() <= 255, "a table's name must have 1 to 255 bytes");
+        let mut rest = name.as_bytes();
+        while let [first, others @ ..] = rest {
+            assert!(*first != 0, "a table's name must not contain NUL");
+            rest = others;
+        }
+        Self { name, types: PhantomData }
+    }
+
+    pub(super) fn locate(self, key: &impl Key) -> Result<Vec<u8>, Fault> {
+        let mut bytes = [self.name.as_bytes(), &[0]].concat();
+        key.encode(&mut bytes);
+        let length = bytes.len() - self.name.len() - 1;
+        if length > MAX_KEY_BYTES {
+            return Err(Kind::Refused.because(format!(
+                "a key of table {} has {length} bytes, but the limit is {MAX_KEY_BYTES}",
+                self.name
+            )));
+        }
+        Ok(bytes)
+    }
+
+    fn undecodable(self, what: &str) -> Fault {
+        Kind::Undecodable.because(format!(
+            "this release of the service cannot read table {}; start one that can: {what}",
+            self.name
+        ))
+    }
+
+    fn value(self, key: &[u8], record: &[u8]) -> Result<V, Fault>
+    where
+        V: DeserializeOwned,
+    {
+        stored::decode(record::parse(key, record)?.1).map_err(|why| self.undecodable(&why))
+    }
+}
+
+/// A consistent view of all tables.
+pub struct View {
+    store: Arc<Shared>,
+    base: Arc<Base>,
+    buffered: Layers,
+    /// The changes of the earlier commands of a slot, and of the current one.
+    pub(super) pending: [Layer; 2],
+    fault: OnceCell<Fault>,
+}
+
+impl View {
+    pub(super) fn of(store: &Arc<Shared>) -> Result<Self, Fault> {
+        let (base, buffered) = store.pin()?;
+        Ok(Self {
+            store: Arc::clone(store),
+            base,
+            buffered,
+            pending: Default::default(),
+            fault: OnceCell::new(),
+        })
+    }
+
+    /// The value of `key`.
+    pub fn get<K: Key, V: DeserializeOwned>(&self, table: Table<K, V>, key: &K) -> Result<Option<V>, Fault> {
+        self.recorded(|| {
+            let key = table.locate(key)?;
+            self.read(&key)?.map(|record| table.value(&key, &record)).transpose()
+        })
+    }
+
+    /// The entries whose keys are in `keys`, such as `..` or `from..to`. `.rev()` begins with the highest.
+    pub fn range<K: Key, V>(&self, table: Table<K, V>, keys: impl RangeBounds<K>) -> Range<'_, K, V> {
+        self.iterate(table, || {
+            let start = match keys.start_bound() {
+                Bound::Included(key) => table.locate(key)?,
+                Bound::Excluded(key) => successor(table.locate(key)?),
+                Bound::Unbounded => table.locate(&())?,
+            };
+            Ok(start..match keys.end_bound() {
+                Bound::Included(key) => successor(table.locate(key)?),
+                Bound::Excluded(key) => table.locate(key)?,
+                Bound::Unbounded => starting_with(table.locate(&())?).end,
+            })
+        })
+    }
+
+    /// The entries whose keys are tuples that begin with the element, or the tuple of elements, `prefix`.
+    pub fn with_prefix<P: Key, K: StartsWith<P>, V>(
+        &self,
+        table: Table<K, V>,
+        prefix: &P,
+    ) -> Range<'_, K, V> {
+        self.iterate(table, || table.locate(prefix).map(starting_with))
+    }
+
+    fn iterate<K, V>(
+        &self,
+        table: Table<K, V>,
+        keys: impl FnOnce() -> Result<ops::Range<Vec<u8>>, Fault>,
+    ) -> Range<'_, K, V> {
+        Range { view: self, table, cursor: Some(self.cursor(self.recorded(keys).unwrap_or_default())) }
+    }
+
+    pub(super) fn read(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        match self.pending.iter().rev().find_map(|layer| layer.get(key)).or_else(|| self.buffered.get(key)) {
+            Some(change) => Ok(change.clone()),
+            None => Ok(guarded(|| self.base.view.get(key))?.map(Bytes::from)),
+        }
+    }
+
+    pub(super) fn cursor(&self, keys: ops::Range<Vec<u8>>) -> Cursor<'_> {
+        let pending = self.pending.iter().map(|layer| layer as _);
+        Cursor::new(
+            [&*self.base as &dyn Source].into_iter().chain(self.buffered.sources()).chain(pending).collect(),
+            keys,
+        )
+    }
+
+    /// Runs `access`, unless an earlier one has failed.
+    pub(super) fn recorded<T>(&self, access: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+        if let Some(earlier) = self.fault.get() {
+            return Err(earlier.clone());
+        }
+        access().inspect_err(|fault| self.store.fail(self.fault.get_or_init(|| fault.clone())))
+    }
+
+    /// The result of the service's code, unless it has met a fault. It may have ignored that, or panicked in an `unwrap`.
+    pub(super) fn verdict<T>(&mut self, result: std::thread::Result<T>) -> Result<T, Fault> {
+        self.fault
+            .take()
+            .map_or_else(|| Ok(result.unwrap_or_else(|payload| panic::resume_unwind(payload))), Err)
+    }
+
+    pub(super) fn run<T>(&mut self, read: impl FnOnce(&Self) -> Result<T, Fault>) -> Result<T, Fault> {
+        let result = panic::catch_unwind(AssertUnwindSafe(|| read(self)));
+        self.verdict(result)?
+    }
+}
+
+/// `prefix` has a byte below 0xFF, because it includes a table's name.
+fn starting_with(prefix: Vec<u8>) -> ops::Range<Vec<u8>> {
+    let mut end = prefix.clone();
+    while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    prefix..end
+}
+
+/// Entries of a table in the order of their keys, which are read on demand. It ends after an error.
+pub struct Range<'a, K, V> {
+    view: &'a View,
+    table: Table<K, V>,
+    cursor: Option<Cursor<'a>>,
+}
+
+impl<K: Key, V: DeserializeOwned> Range<'_, K, V> {
+    fn step(&mut self, is_reverse: bool) -> Option<Result<(K, V), Fault>> {
+        let cursor = self.cursor.as_mut()?;
+        let entry = self.view.recorded(|| {
+            let Some((key, record)) = guarded(|| cursor.next(is_reverse))? else { return Ok(None) };
+            let value = self.table.value(&key, &record)?;
+            let mut rest = key.get(self.table.name.len() + 1..).unwrap_or_default();
+            let key = K::decode(&mut rest)
+                .filter(|_| rest.is_empty())
+                .ok_or_else(|| self.table.undecodable("its keys have another type"))?;
+            Ok(Some((key, value)))
+        });
+        self.cursor.take_if(|_| entry.is_err());
+        entry.transpose()
+    }
+}
+
+impl<K: Key, V: DeserializeOwned> Iterator for Range<'_, K, V> {
+    type Item = Result<(K, V), Fault>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step(false)
+    }
+
+    fn last(mut self) -> Option<Self::Item> {
+        self.step(true)
+    }
+}
+
+impl<K: Key, V: DeserializeOwned> DoubleEndedIterator for Range<'_, K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(true)
+    }
+}
+
+impl<K, V> Copy for Table<K, V> {}
+
+impl<K, V> Clone for Table<K, V> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<K, V> fmt::Debug for Table<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Table").field(&self.name).finish()
+    }
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View").finish_non_exhaustive()
+    }
+}
+
+impl<K, V> fmt::Debug for Range<'_, K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Range").field(&self.table).finish()
+    }
+}

@@ -1,0 +1,270 @@
+//! The key-value adapter and its engines, driven as a state machine without a node.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    fs,
+    path::Path,
+};
+
+use paxos::{
+    ApplyCommand, Ballot, Chosen, MachineError, Persistent, ProposalId, Slot, StateMachine,
+    plugins::Plugins,
+    testing::{database::InDirectory, state_machine::check_database},
+    typed::{decode_reply, encode_command, encode_query, stored},
+};
+use paxos_backends::kv::{
+    self, EnginePlugin, Error, Fault, KvMachine, KvService, Outcome, Selection, Table, Transaction, View,
+    check_engine,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::small_disk::SmallDisk;
+
+type Place = (u8, String);
+
+const TEXTS: Table<Place, String> = Table::new("texts");
+static DURABLE: [&EnginePlugin; 2] = [&kv::REDB, &kv::LEVELDB];
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Step {
+    /// A text, and how often it is repeated.
+    Put(Place, String, usize),
+    Delete(Place),
+    Reject,
+}
+
+/// Ignores all errors.
+struct Careless;
+
+impl KvService for Careless {
+    type Command = Vec<Step>;
+    /// The keys that begin with 255, taken from alternating ends.
+    type Reply = Vec<Place>;
+    type Rejection = ();
+    type Query = ();
+    type Answer = BTreeMap<Place, String>;
+
+    fn apply(tx: &mut Transaction, steps: Vec<Step>) -> Outcome<Self> {
+        for step in steps {
+            match step {
+                Step::Put(key, text, times) => _ = tx.put(TEXTS, &key, &text.repeat(times)),
+                Step::Delete(key) => _ = tx.delete(TEXTS, &key),
+                Step::Reject => return Err(Error::Rejected(())),
+            }
+        }
+        Ok(alternating(tx.with_prefix(TEXTS, &255).flatten().map(|(key, _)| key)))
+    }
+
+    fn query(view: &View, (): ()) -> Result<Self::Answer, Fault> {
+        Ok(view.range(TEXTS, ..).flatten().collect())
+    }
+}
+
+fn alternating<T>(mut items: impl DoubleEndedIterator<Item = T>) -> Vec<T> {
+    (0..u32::MAX).map_while(|index| if index % 3 == 0 { items.next_back() } else { items.next() }).collect()
+}
+
+fn open(directory: &Path, engine: &'static EnginePlugin) -> KvMachine<Careless> {
+    Selection { plugins: Plugins::default(), engine: Some(engine), has_peers: false }.open(directory).unwrap()
+}
+
+fn call(machine: &mut KvMachine<Careless>, steps: &[Step]) -> Result<Outcome<Careless>, MachineError> {
+    let slot = machine.applied().next();
+    let command = ApplyCommand {
+        slot,
+        ballot: Ballot::ZERO,
+        id: ProposalId::default(),
+        payload: encode_command(&steps.to_vec()).unwrap(),
+    };
+    let mut replies = Vec::new();
+    machine.apply(Chosen { upto: slot, commands: &[command] }, &mut replies)?;
+    Ok(decode_reply(&replies[0]).unwrap())
+}
+
+fn all(machine: &KvMachine<Careless>) -> Option<BTreeMap<Place, String>> {
+    Some(decode_reply(&machine.try_query(encode_query(&()).unwrap()).ok()?).unwrap())
+}
+
+fn sync(machine: &mut KvMachine<Careless>) -> std::io::Result<()> {
+    machine.checkpoint().unwrap().write_to(&mut Vec::new())
+}
+
+fn put(key: impl ToString, text: &str, times: usize) -> Step {
+    Step::Put((0, key.to_string()), text.into(), times)
+}
+
+fn any_steps(random: &mut fastrand::Rng) -> Vec<Step> {
+    let step = |_| {
+        let key = (random.u8(254..), random.u8(..40).to_string());
+        match random.u8(..30) {
+            0 => Step::Reject,
+            1..12 => Step::Delete(key),
+            times => Step::Put(key, "x".into(), times.into()),
+        }
+    };
+    (0..6).map(step).collect()
+}
+
+#[test]
+fn memory_passes_the_suite() {
+    check_engine("key_value::memory_passes_the_suite", &kv::MEMORY);
+}
+
+#[test]
+#[ignore = "slow"]
+fn redb_passes_the_suite() {
+    check_engine("key_value::redb_passes_the_suite", &kv::REDB);
+}
+
+#[test]
+#[ignore = "slow"]
+fn leveldb_passes_the_suite() {
+    check_engine("key_value::leveldb_passes_the_suite", &kv::LEVELDB);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_key_value_adapter_passes_the_conformance_suite() {
+    let mut random = fastrand::Rng::with_seed(0);
+    let commands: Vec<_> = (0..20).map(|_| encode_command(&any_steps(&mut random)).unwrap()).collect();
+    check_database(
+        || InDirectory::new(|it| open(it, &kv::LEVELDB)),
+        &commands,
+        &[encode_query(&()).unwrap()],
+    )
+    .unwrap();
+}
+
+#[test]
+fn tables_behave_like_a_map_through_rollbacks_open_views_and_changes_of_the_engine() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut random = fastrand::Rng::with_seed(paxos_testkit::search::seed(0));
+    let mut model = BTreeMap::new();
+    for engine in DURABLE.repeat(2) {
+        let mut machine = open(directory.path(), engine);
+        let mut frozen = Vec::new();
+        for _ in 0..30 {
+            let steps = any_steps(&mut random);
+            if let Ok(keys) = call(&mut machine, &steps).unwrap() {
+                for step in steps {
+                    match step {
+                        Step::Put(key, text, times) => model.insert(key, text.repeat(times)),
+                        Step::Delete(key) => model.remove(&key),
+                        Step::Reject => panic!("the command has succeeded"),
+                    };
+                }
+                assert_eq!(keys, alternating(model.keys().filter(|key| key.0 == 255).cloned()));
+            }
+            match random.u8(..8) {
+                0 => sync(&mut machine).unwrap(),
+                1 | 2 => frozen.push((machine.snapshot().unwrap(), machine.digest(), model.clone())),
+                _ => {}
+            }
+        }
+        sync(&mut machine).unwrap();
+        let mut copy = open(&directory.path().join("copy"), &kv::MEMORY);
+        for (snapshot, digest, model) in frozen {
+            let mut bytes = Vec::new();
+            snapshot.write_to(&mut bytes).unwrap();
+            copy.restore(Slot(1), &mut &*bytes).unwrap();
+            assert_eq!((all(&copy), copy.digest()), (Some(model), digest));
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_command_beyond_a_limit_is_rolled_back_even_if_it_ignores_the_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut machine = open(directory.path(), &kv::MEMORY);
+    for (steps, why) in [
+        (vec![put("k".repeat(16 << 10), "", 0)], "the limit is 16384"),
+        (vec![put(1, "x", 64 << 20)], "the limit is 67108864"),
+        (vec![put(1, "x", 32 << 20); 8], "split it"),
+    ] {
+        let outcome = call(&mut machine, &[vec![put(0, "x", 1)], steps].concat()).unwrap();
+        assert!(matches!(&outcome, Err(Error::Refused(text)) if text.contains(why)), "{outcome:?}");
+        assert_eq!((all(&machine), machine.digest()), (Some(BTreeMap::new()), Some(0)));
+    }
+}
+
+#[test]
+fn damage_is_never_an_answer_and_no_damaged_snapshot_is_restored() {
+    for engine in DURABLE {
+        let directory = tempfile::tempdir().unwrap();
+        let mut machine = open(directory.path(), engine);
+        call(&mut machine, &[put(0, "x", 20_000), put(1, "needle", 5_000)]).unwrap().unwrap();
+        let mut snapshot = Vec::new();
+        machine.snapshot().unwrap().write_to(&mut snapshot).unwrap();
+        sync(&mut machine).unwrap();
+        drop(machine);
+        for file in fs::read_dir(directory.path().join(format!("1.{}", engine.name)))
+            .unwrap()
+            .map(|it| it.unwrap().path())
+        {
+            let mut bytes = fs::read(&file).unwrap();
+            if let Some(at) = bytes.windows(6).position(|it| it == b"needle") {
+                bytes[at] ^= 1;
+                fs::write(file, bytes).unwrap();
+            }
+        }
+        let mut machine = open(directory.path(), engine);
+        assert_eq!(all(&machine), None);
+        assert!(call(&mut machine, &[put(1, "", 0)]).unwrap_err().0.contains("state is damaged"));
+        for at in [0, 9, 15, 21, 100, snapshot.len() - 1] {
+            snapshot[at] ^= 1;
+            machine.restore(Slot(2), &mut &*snapshot).unwrap_err();
+            snapshot[at] ^= 1;
+        }
+        machine.restore(Slot(2), &mut &*snapshot).unwrap();
+        assert!(all(&machine).unwrap().len() == 2 && directory.path().join("damaged").exists());
+    }
+}
+
+#[test]
+#[ignore = "needs tools"]
+fn a_full_disk_pauses_the_machine_and_loses_nothing() {
+    for engine in DURABLE {
+        let Some(disk) = SmallDisk::mount(32) else { return };
+        let mut machine = open(&disk.store(), engine);
+        let node = machine.reader();
+        disk.fill();
+        call(&mut machine, &[put(1, "x", 3 << 20)]).unwrap().unwrap();
+        sync(&mut machine).unwrap_err();
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| call(&mut machine, &[put(2, "y", 1)]).unwrap().unwrap());
+            paxos_testkit::throughout(std::time::Duration::from_secs(1), || assert!(!waiting.is_finished()));
+            disk.free();
+        });
+        sync(&mut machine).unwrap();
+        drop((node, machine));
+        assert_eq!(all(&open(&disk.store(), engine)).unwrap().len(), 2);
+    }
+}
+
+#[test]
+fn the_digest_of_a_value_has_its_order_but_no_empty_field() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Old {
+        set: HashSet<u8>,
+        list: Vec<Result<u8, u8>>,
+    }
+    #[derive(Default, Serialize, Deserialize)]
+    struct New {
+        set: HashSet<u8>,
+        list: Vec<Result<u8, u8>>,
+        inner: Old,
+        count: u64,
+        text: String,
+        flag: bool,
+        note: Option<f64>,
+    }
+    let old = |list: [_; 2]| stored::encode(&Old { set: (0..50).collect(), list: list.into() }).unwrap().1;
+    let new = |count| {
+        stored::encode(&New { set: (0..50).collect(), list: vec![Ok(0), Err(0)], count, ..New::default() })
+            .unwrap()
+            .1
+    };
+    assert_eq!([old([Ok(0), Err(0)]), new(0)], [0; 2], "stored digests must never change");
+    assert!(new(0) != new(1) && new(0) != old([Err(0), Ok(0)]));
+}
