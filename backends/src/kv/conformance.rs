@@ -65,7 +65,7 @@ fn matches_a_map(plugin: &EnginePlugin) -> std::io::Result<()> {
 
 fn any_key(random: &mut fastrand::Rng) -> Vec<u8> {
     let length = if random.u8(..) == 0 { 17_000 } else { random.usize(1..5) };
-    (0..length).flat_map(|_| random.choice([0, 1, 0x80, 0xff])).collect()
+    (0..length).filter_map(|_| random.choice([0, 1, 0x80, 0xff])).collect()
 }
 
 fn compare(view: &dyn EngineView, model: &Model, random: &mut fastrand::Rng) -> std::io::Result<()> {

@@ -43,7 +43,7 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    pub(crate) const fn bounds(self) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    pub(super) const fn bounds(self) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
         (Bound::Included(self.start), Bound::Excluded(self.end))
     }
 
@@ -63,13 +63,21 @@ pub struct EnginePlugin {
     /// Opens or creates the engine in a directory that exists, is locked, and holds nothing else. The directory may have been
     /// renamed or copied. One whose first commit has not returned is never opened again.
     pub open: fn(&Path) -> io::Result<Box<dyn Engine>>,
-    pub(crate) is_durable: bool,
+    pub(super) is_durable: bool,
+    pub(super) has_checksums: bool,
 }
 
 impl EnginePlugin {
     /// An engine on disk.
     pub const fn new(name: &'static str, open: fn(&Path) -> io::Result<Box<dyn Engine>>) -> Self {
-        Self { name: checked_name(name), open, is_durable: true }
+        Self { name: checked_name(name), open, is_durable: true, has_checksums: true }
+    }
+
+    /// For a B-tree that does not verify the pages that it reads, in which a damaged key would pass for a missing one. The library
+    /// then verifies the entries around each key that is not found, and around each range.
+    #[must_use]
+    pub const fn without_checksums(self) -> Self {
+        Self { has_checksums: false, ..self }
     }
 }
 

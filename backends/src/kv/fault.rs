@@ -64,7 +64,11 @@ impl<R> From<Fault> for Error<R> {
 
 impl From<Fault> for MachineError {
     fn from(Fault { kind, why }: Fault) -> Self {
-        if kind == Kind::Damage { Self::damaged(why) } else { Self(why) }
+        match kind {
+            Kind::Refused | Kind::Undecodable => Self(why),
+            Kind::Temporary => Self::unavailable(why),
+            Kind::Damage => Self::damaged(why),
+        }
     }
 }
 
@@ -79,7 +83,10 @@ impl From<Fault> for QueryError {
 }
 
 impl From<Fault> for io::Error {
-    fn from(Fault { kind, why }: Fault) -> Self {
-        Self::new(if kind == Kind::Damage { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, why)
+    fn from(fault: Fault) -> Self {
+        Self::new(
+            if fault.kind == Kind::Damage { io::ErrorKind::InvalidData } else { io::ErrorKind::Other },
+            fault,
+        )
     }
 }

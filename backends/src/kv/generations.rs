@@ -10,36 +10,15 @@ use std::{
     fs::{self, TryLockError},
     io,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
 };
 
 use paxos::directory;
 
-use super::{engine::EnginePlugin, store::Store};
+use super::{engine::EnginePlugin, generation::Generation, store::Store};
 
 const INCOMING: &str = "incoming";
 const DAMAGED: &str = "damaged";
-
-/// The files of one engine. A backup may still read them after they have been replaced.
-pub(super) struct Generation {
-    pub(super) path: PathBuf,
-    pub(super) engine: &'static EnginePlugin,
-    is_obsolete: AtomicBool,
-    _lock: Arc<directory::Lock>,
-}
-
-impl Drop for Generation {
-    fn drop(&mut self) {
-        if self.is_obsolete.load(Relaxed)
-            && let Err(error) = directory::remove(&self.path)
-        {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove an obsolete state");
-        }
-    }
-}
 
 pub(super) struct Generations {
     root: PathBuf,
@@ -99,7 +78,7 @@ impl Generations {
     pub(super) fn prepare(&self, engine: &'static EnginePlugin) -> io::Result<(Store, Arc<Generation>)> {
         let files = self.generation(INCOMING, engine);
         if engine.is_durable {
-            files.is_obsolete.store(true, Relaxed);
+            files.remove_on_drop();
             directory::remove(&files.path)?;
             directory::create(&files.path)?;
         }
@@ -113,11 +92,11 @@ impl Generations {
         }
         drop(store);
         fs::rename(&files.path, self.root.join(format!("{}.{}", self.next, files.engine.name)))?;
-        directory::sync(&self.root)?;
         self.next += 1;
+        directory::sync(&self.root)?;
         let previous = self.current.take();
         let store = self.open_latest(files.engine)?;
-        previous.inspect(|previous| previous.is_obsolete.store(true, Relaxed));
+        previous.inspect(|previous| previous.remove_on_drop());
         Ok(store)
     }
 
@@ -130,11 +109,6 @@ impl Generations {
     }
 
     fn generation(&self, name: &str, engine: &'static EnginePlugin) -> Arc<Generation> {
-        Arc::new(Generation {
-            path: self.root.join(name),
-            engine,
-            is_obsolete: false.into(),
-            _lock: Arc::clone(&self.lock),
-        })
+        Arc::new(Generation::new(self.root.join(name), engine, Arc::clone(&self.lock)))
     }
 }

@@ -12,12 +12,12 @@ const MAX_PAGE_KEYS: usize = 1_024;
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
 /// `None` deletes a key.
-pub(crate) type Layer = BTreeMap<Bytes, Option<Bytes>>;
+pub(super) type Layer = BTreeMap<Bytes, Option<Bytes>>;
 
 /// Receives a change, and returns whether to continue.
-pub(crate) type VisitChange<'a> = dyn FnMut(Bytes, Option<Bytes>) -> bool + 'a;
+pub(super) type VisitChange<'a> = dyn FnMut(Bytes, Option<Bytes>) -> bool + 'a;
 
-pub(crate) trait Source {
+pub(super) trait Source {
     fn changes(&self, scan: Scan<'_>, visit: &mut VisitChange<'_>) -> io::Result<()>;
 }
 
@@ -63,7 +63,7 @@ impl Layers {
 }
 
 /// Reads a range in pages, from either end.
-pub(crate) struct Cursor<'a> {
+pub(super) struct Cursor<'a> {
     /// Oldest first.
     sources: Vec<&'a dyn Source>,
     unread: Range<Vec<u8>>,
@@ -73,12 +73,12 @@ pub(crate) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    pub(crate) const fn new(sources: Vec<&'a dyn Source>, keys: Range<Vec<u8>>) -> Self {
+    pub(super) const fn new(sources: Vec<&'a dyn Source>, keys: Range<Vec<u8>>) -> Self {
         Self { sources, unread: keys, page_keys: FIRST_PAGE_KEYS, read: Layer::new() }
     }
 
     /// [`EngineView::scan`](super::EngineView::scan) for an engine that consists of `sources`.
-    pub(crate) fn scan(
+    pub(super) fn scan(
         sources: Vec<&'a dyn Source>,
         scan: Scan<'_>,
         visit: &mut Visit<'_>,
@@ -141,7 +141,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// The lowest key above `key`.
-pub(crate) fn successor(mut key: Vec<u8>) -> Vec<u8> {
+pub(super) fn successor(mut key: Vec<u8>) -> Vec<u8> {
     key.push(0);
     key
 }

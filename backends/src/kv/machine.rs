@@ -181,7 +181,13 @@ impl<S: KvService> StateMachine for KvMachine<S> {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
-        self.replace(upto, from).map_err(|error| MachineError(error.to_string()))
+        self.replace(upto, from).map_err(|error| match error.downcast::<Fault>() {
+            Ok(fault) => fault.into(),
+            Err(error) if error.raw_os_error().is_some() && !paxos::directory::is_media_error(&error) => {
+                MachineError::unavailable(error.to_string())
+            }
+            Err(error) => MachineError(error.to_string()),
+        })
     }
 
     fn digest(&self) -> Option<u64> {
@@ -208,10 +214,7 @@ impl<S: KvService> Persistent for KvMachine<S> {
 
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
         self.store.write(Layer::new(), Header { provenance: Some(provenance), ..self.store.header });
-        self.store
-            .shared
-            .sync(self.store.end(), |fault| Err(fault.into()))
-            .map_err(|error| MachineError(error.to_string()))
+        Ok(self.store.shared.sync(self.store.end())?)
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {
@@ -230,7 +233,7 @@ struct Checkpoint(Arc<Shared>, Position);
 
 impl SnapshotSource for Checkpoint {
     fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
-        self.0.sync(self.1, |fault| Err(fault.into()))
+        Ok(self.0.sync(self.1)?)
     }
 }
 

@@ -10,10 +10,13 @@ mod conformance;
 mod contents;
 mod engine;
 mod fault;
+mod generation;
 mod generations;
 mod import;
 mod key;
-pub(crate) mod layers;
+mod layers;
+#[cfg(feature = "leveldb")]
+mod leveldb;
 mod machine;
 mod memory;
 mod record;
@@ -24,14 +27,15 @@ mod service;
 mod snapshot;
 mod store;
 mod transaction;
+mod verified;
 mod view;
 
 #[cfg(feature = "testing")]
 pub use self::conformance::check_engine;
+#[cfg(feature = "leveldb")]
+pub use self::leveldb::LEVELDB;
 #[cfg(feature = "redb")]
 pub use self::redb::REDB;
-#[cfg(feature = "leveldb")]
-pub use self::selection::LEVELDB;
 #[doc(hidden)]
 pub use self::selection::{Selection, engines};
 pub use self::{

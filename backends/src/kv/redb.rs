@@ -8,7 +8,7 @@ use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, T
 use super::engine::{Engine, EnginePlugin, EngineView, Scan, Visit};
 
 /// A copy-on-write B-tree in one file. It reuses free space, but the file rarely shrinks.
-pub static REDB: EnginePlugin = EnginePlugin::new("redb", open);
+pub static REDB: EnginePlugin = EnginePlugin::new("redb", open).without_checksums();
 
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// For the upper levels of the tree. The kernel caches the rest.

@@ -6,7 +6,6 @@ use paxos::{Provenance, Slot, plugins::Plugins, service::Machine, sessions::Sess
 
 use super::{
     engine::EnginePlugin,
-    fault::Fault,
     generations::Generations,
     import::Import,
     machine::KvMachine,
@@ -16,17 +15,13 @@ use super::{
     store::Store,
 };
 
-/// An LSM tree in LevelDB's format, which `rusty-leveldb` writes.
-#[cfg(feature = "leveldb")]
-pub static LEVELDB: EnginePlugin = EnginePlugin::new("leveldb", crate::leveldb::open_state);
-
 /// The engines among `plugins`, and then the built-in ones. The first is the default.
 pub fn engines(plugins: Plugins) -> impl Iterator<Item = &'static EnginePlugin> + Clone {
     plugins.of().chain([
         #[cfg(feature = "redb")]
         &super::redb::REDB,
         #[cfg(feature = "leveldb")]
-        &LEVELDB,
+        &super::leveldb::LEVELDB,
         &super::memory::MEMORY,
     ])
 }
@@ -117,7 +112,7 @@ impl Selection {
             S::import(source, &mut import).map_err(|error| io::Error::other(error.to_string()))?;
             import.finish()?;
             let header = Header { provenance: Some(Provenance::IMPORTED), ..store.header };
-            Loader::new(store).finish(header, give_up)
+            Loader::new(store).finish(header)
         });
         imported.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot import {}: {error}", source.display()))
@@ -139,12 +134,8 @@ impl Selection {
 fn copy(from: &Store, to: &mut Store) -> io::Result<()> {
     let frozen = Frozen::of(from)?;
     let mut loader = Loader::new(to);
-    let mut add = |key, stored| loader.add(key, stored, give_up);
+    let mut add = |key, stored| loader.add(key, stored);
     frozen.read_range(record::reply_key(Slot::ZERO, "")..record::reply_key(Slot::MAX, ""), &mut add)?;
     frozen.read(add)?;
-    loader.finish(from.header, give_up)
-}
-
-fn give_up(fault: Fault) -> io::Result<()> {
-    Err(fault.into())
+    loader.finish(from.header)
 }

@@ -105,14 +105,13 @@ pub(super) fn receive(from: &mut dyn Read, store: &mut Store, header: Header) ->
         while !rest.is_empty() {
             let (key, stored) = take_entry(&mut rest).ok_or_else(malformed)?;
             digest = digest.wrapping_add(record::parse(key, stored).map_err(|_| malformed())?.0);
-            // A read fails once the node is stopping.
-            loader.add(chunk.slice_ref(key), chunk.slice_ref(stored), |_| from.read(&mut []).map(drop))?;
+            loader.add(chunk.slice_ref(key), chunk.slice_ref(stored))?;
         }
     }
     if read_array(from)? != digest.to_be_bytes() {
         return Err(malformed());
     }
-    loader.finish(Header { digest, ..header }, |_| from.read(&mut []).map(drop))
+    loader.finish(Header { digest, ..header })
 }
 
 fn take_entry<'a>(from: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
@@ -125,7 +124,7 @@ fn read_array<const N: usize>(from: &mut dyn Read) -> io::Result<[u8; N]> {
     from.read_exact(&mut bytes).map(|()| bytes)
 }
 
-/// Collects one batch while the engine commits the previous one. `proceed` is as for `Shared::sync`.
+/// Collects one batch while the engine commits the previous one.
 pub(super) struct Loader<'a> {
     store: &'a mut Store,
     batch: Vec<(Bytes, Option<Bytes>)>,
@@ -138,16 +137,11 @@ impl<'a> Loader<'a> {
         Self { store, batch: Vec::new(), bytes: 0, previous: Position::default() }
     }
 
-    pub(super) fn add(
-        &mut self,
-        key: Bytes,
-        stored: Bytes,
-        proceed: impl FnMut(Fault) -> io::Result<()>,
-    ) -> io::Result<()> {
+    pub(super) fn add(&mut self, key: Bytes, stored: Bytes) -> Result<(), Fault> {
         self.bytes += CHANGE_BYTES + key.len() + stored.len();
         self.batch.push((key, Some(stored)));
         if self.bytes >= 2 * BATCH_BYTES {
-            self.store.shared.sync(self.previous, proceed)?;
+            self.store.shared.sync(self.previous)?;
             self.store.write(self.batch.drain(..).collect(), self.store.header);
             self.bytes = 0;
             self.previous = self.store.end();
@@ -155,12 +149,8 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    pub(super) fn finish(
-        self,
-        header: Header,
-        proceed: impl FnMut(Fault) -> io::Result<()>,
-    ) -> io::Result<()> {
+    pub(super) fn finish(self, header: Header) -> io::Result<()> {
         self.store.write(Layer::from_iter(self.batch), header);
-        self.store.shared.sync(self.store.end(), proceed)
+        Ok(self.store.shared.sync(self.store.end())?)
     }
 }

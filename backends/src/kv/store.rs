@@ -17,9 +17,10 @@ use paxos::Slot;
 use super::{
     engine::{Engine, EngineView, Scan},
     fault::{Fault, Kind, guarded},
-    generations::Generation,
+    generation::Generation,
     layers::{Layer, Layers, Source, VisitChange},
     record::{HEADER, Header},
+    verified::Verified,
 };
 
 /// The buffer is committed at this size.
@@ -83,19 +84,18 @@ pub(super) struct Base {
 
 struct Opened {
     engine: Box<dyn Engine>,
-    _files: Arc<Generation>,
+    files: Arc<Generation>,
 }
 
 impl Opened {
     fn new(files: &Arc<Generation>) -> Result<Arc<Self>, Fault> {
-        Ok(Arc::new(Self {
-            engine: guarded(|| (files.engine.open)(&files.path))?,
-            _files: Arc::clone(files),
-        }))
+        Ok(Arc::new(Self { engine: guarded(|| (files.engine.open)(&files.path))?, files: Arc::clone(files) }))
     }
 
     fn base(self: &Arc<Self>) -> Result<Arc<Base>, Fault> {
-        Ok(Arc::new(Base { view: guarded(|| self.engine.view())?, _engine: Arc::clone(self) }))
+        let view = guarded(|| self.engine.view())?;
+        let view = if self.files.engine.has_checksums { view } else { Box::new(Verified(view)) };
+        Ok(Arc::new(Base { view, _engine: Arc::clone(self) }))
     }
 
     fn commit(self: &Arc<Self>, layers: &Layers) -> Result<Arc<Base>, Fault> {
@@ -245,27 +245,18 @@ impl Shared {
         }
     }
 
-    /// Waits until `position` is durable. `proceed` can end the wait while the engine is failing.
-    pub(super) fn sync(
-        &self,
-        position: Position,
-        mut proceed: impl FnMut(Fault) -> io::Result<()>,
-    ) -> io::Result<()> {
-        loop {
-            let mut state = lock(&self.state);
-            if state.synced >= position {
-                return Ok(());
+    /// Waits until `position` is durable, or the engine fails.
+    pub(super) fn sync(&self, position: Position) -> Result<(), Fault> {
+        let mut state = lock(&self.state);
+        state.wanted = state.wanted.max(position);
+        self.changed.notify_all();
+        while state.synced < position {
+            if state.is_closed || state.fault.is_some() {
+                return Err(state.obstacle());
             }
-            if state.is_closed || state.damage().is_some() {
-                return Err(state.obstacle().into());
-            }
-            if state.wanted < position {
-                state.wanted = position;
-                self.changed.notify_all();
-            }
-            let fault = self.wait(state, RETRY_INTERVAL).fault.clone();
-            fault.map_or(Ok(()), &mut proceed)?;
+            state = self.wait(state, RETRY_INTERVAL);
         }
+        Ok(())
     }
 
     fn wait<'a>(&self, state: MutexGuard<'a, State>, timeout: Duration) -> MutexGuard<'a, State> {

@@ -19,8 +19,8 @@ use crate::files::read_exact_at;
 const TEMPORARY: &str = "000000.dbtmp";
 
 #[derive(Debug)]
-pub(super) struct Files {
-    pub(super) path: PathBuf,
+pub(crate) struct Files {
+    pub(crate) path: PathBuf,
     /// The first error. A failed sync may have lost data that a later sync would report as durable.
     failure: OnceLock<StorageError>,
     calls: AtomicU64,
@@ -29,20 +29,20 @@ pub(super) struct Files {
 
 impl Files {
     /// Operation number `fail_at` fails, for tests.
-    pub(super) fn new(path: PathBuf, fail_at: u64) -> Arc<Self> {
+    pub(crate) fn new(path: PathBuf, fail_at: u64) -> Arc<Self> {
         Arc::new(Self { path, failure: OnceLock::new(), calls: AtomicU64::new(0), fail_at })
     }
 
-    pub(super) fn health(&self) -> Result<(), StorageError> {
+    pub(crate) fn health(&self) -> Result<(), StorageError> {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Returns the first error.
-    pub(super) fn fail(&self, error: StorageError) -> StorageError {
+    pub(crate) fn fail(&self, error: StorageError) -> StorageError {
         self.failure.get_or_init(|| error).clone()
     }
 
-    pub(super) fn run<T>(
+    pub(crate) fn run<T>(
         &self,
         doing: &str,
         path: &Path,
@@ -54,7 +54,7 @@ impl Files {
         result.map_err(|error| self.fail(StorageError::io(format!("{doing} {}", path.display()), error)))
     }
 
-    pub(super) fn create_directory(&self) -> Result<(), StorageError> {
+    pub(crate) fn create_directory(&self) -> Result<(), StorageError> {
         self.run("creating", &self.path, || match directory::make_private(&self.path) {
             Err(error) if !self.path.is_dir() => Err(error),
             _ => self.path.parent().map_or(Ok(()), directory::sync),
@@ -62,7 +62,7 @@ impl Files {
     }
 
     /// Takes LevelDB's own lock, because a tool that opens the database deletes its log.
-    pub(super) fn lock(&self) -> Result<Lock, StorageError> {
+    pub(crate) fn lock(&self) -> Result<Lock, StorageError> {
         let path = self.path.join("LOCK");
         let file = self.run("opening", &path, || {
             directory::private().write(true).create(true).truncate(false).open(&path)
@@ -70,7 +70,7 @@ impl Files {
         Lock::acquire(file).ok_or_else(|| StorageError::Locked { directory: self.path.display().to_string() })
     }
 
-    pub(super) fn list(&self) -> Result<Vec<String>, StorageError> {
+    pub(crate) fn list(&self) -> Result<Vec<String>, StorageError> {
         self.run("listing", &self.path, || {
             fs::read_dir(&self.path)?
                 .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -78,22 +78,22 @@ impl Files {
         })
     }
 
-    pub(super) fn size(&self, name: &str) -> Result<u64, StorageError> {
+    pub(crate) fn size(&self, name: &str) -> Result<u64, StorageError> {
         let path = self.path.join(name);
         self.run("measuring", &path, || Ok(fs::metadata(&path)?.len()))
     }
 
-    pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, StorageError> {
+    pub(crate) fn read(&self, name: &str) -> Result<Vec<u8>, StorageError> {
         let path = self.path.join(name);
         self.run("reading", &path, || fs::read(&path))
     }
 
-    pub(super) fn open(self: &Arc<Self>, name: &str) -> Result<Reader, StorageError> {
+    pub(crate) fn open(self: &Arc<Self>, name: &str) -> Result<Reader, StorageError> {
         let path = self.path.join(name);
         Ok(Reader { file: self.run("opening", &path, || File::open(&path))?, path, files: self.clone() })
     }
 
-    pub(super) fn create(self: &Arc<Self>, name: &str) -> Result<Writer, StorageError> {
+    pub(crate) fn create(self: &Arc<Self>, name: &str) -> Result<Writer, StorageError> {
         let path = self.path.join(name);
         let file = self.run("creating", &path, || {
             let file = directory::private().write(true).create_new(true).open(&path)?;
@@ -103,7 +103,7 @@ impl Files {
     }
 
     /// Atomic, and durable on return.
-    pub(super) fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
         let (temporary, path) = (self.path.join(TEMPORARY), self.path.join(name));
         self.run("writing", &temporary, || {
             let mut file = directory::private().write(true).create(true).truncate(true).open(&temporary)?;
@@ -114,7 +114,7 @@ impl Files {
         })
     }
 
-    pub(super) fn delete(&self, name: &str) -> Result<(), StorageError> {
+    pub(crate) fn delete(&self, name: &str) -> Result<(), StorageError> {
         let path = self.path.join(name);
         self.run("deleting", &path, || fs::remove_file(&path))
     }
@@ -122,7 +122,7 @@ impl Files {
 
 /// LevelDB locks with `fcntl`, and rusty-leveldb with `flock`. On Linux, neither excludes the other.
 #[derive(Debug)]
-pub(super) struct Lock(File);
+pub(crate) struct Lock(File);
 
 impl Lock {
     fn acquire(file: File) -> Option<Self> {
@@ -146,7 +146,7 @@ impl Drop for Lock {
 }
 
 /// Also syncs on drop. LevelDB flushes its log when a write must be durable, but not when it starts the next log.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     file: File,
     path: PathBuf,
     is_dirty: bool,
@@ -176,15 +176,15 @@ impl Drop for Writer {
     }
 }
 
-pub(super) struct Reader {
+pub(crate) struct Reader {
     file: File,
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     files: Arc<Files>,
 }
 
 impl Reader {
     /// Returns nothing if the file ends within `range`, or the disk has lost that part.
-    pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
+    pub(crate) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         self.files.run("reading", &self.path, || match read_exact_at(&self.file, &mut bytes, range.start) {
             Err(error)

@@ -27,42 +27,42 @@ const NEW_TABLE: u64 = 7;
 const PREVIOUS_LOG: u64 = 9;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counters {
+pub(crate) struct Counters {
     /// The logs from this number on hold changes that no table has.
-    pub(super) log: u64,
-    pub(super) next_file: u64,
-    pub(super) last_sequence: u64,
+    pub(crate) log: u64,
+    pub(crate) next_file: u64,
+    pub(crate) last_sequence: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TableFile {
-    pub(super) level: u64,
-    pub(super) number: u64,
-    pub(super) bytes: u64,
+pub(crate) struct TableFile {
+    pub(crate) level: u64,
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
     /// The first and the last key, each followed by its sequence number.
-    pub(super) bounds: [Vec<u8>; 2],
+    pub(crate) bounds: [Vec<u8>; 2],
 }
 
 impl TableFile {
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{:06}.ldb", self.number)
     }
 
-    pub(super) fn first_key(&self) -> &[u8] {
+    pub(crate) fn first_key(&self) -> &[u8] {
         self.bounds[0].split_last_chunk::<8>().map_or(&[], |(key, _)| key)
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Manifest {
-    pub(super) counters: Counters,
+pub(crate) struct Manifest {
+    pub(crate) counters: Counters,
     /// Oldest data first.
-    pub(super) tables: Vec<TableFile>,
+    pub(crate) tables: Vec<TableFile>,
 }
 
 impl Manifest {
     /// Stops at an invalid fragment, because LevelDB appends edits and a crash may have torn the last one.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (mut counters, mut tables, mut edit) = (Counters::default(), BTreeMap::new(), Vec::new());
         'file: for mut block in bytes.chunks(BLOCK_BYTES) {
             while block.len() >= HEADER_BYTES {
@@ -77,7 +77,7 @@ impl Manifest {
     }
 
     /// A file with a single edit.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let (Counters { log, next_file, last_sequence }, mut edit) = (self.counters, Vec::new());
         for number in [LOG, log, NEXT_FILE, next_file, LAST_SEQUENCE, last_sequence, COMPARATOR] {
             put_varint(&mut edit, number);
@@ -131,7 +131,7 @@ fn apply(
 }
 
 /// Whether a manifest or a log, which has the same fragments, has no invalid one.
-pub(super) fn is_intact(file: &[u8]) -> bool {
+pub(crate) fn is_intact(file: &[u8]) -> bool {
     file.chunks(BLOCK_BYTES).all(|mut block| {
         while block.len() >= HEADER_BYTES {
             if take_fragment(&mut block).is_none() {

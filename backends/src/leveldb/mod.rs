@@ -11,13 +11,11 @@
 
 mod encoding;
 mod engine;
-mod env;
-mod files;
-mod head;
-mod manifest;
-mod scan;
-#[cfg(feature = "kv")]
-mod state;
+pub(crate) mod env;
+pub(crate) mod files;
+pub(crate) mod head;
+pub(crate) mod manifest;
+pub(crate) mod scan;
 mod tables;
 
 use std::path::Path;
@@ -26,8 +24,6 @@ use paxos::storage::{Owner, StorageError};
 
 use self::engine::LevelDbEngine;
 pub(crate) use self::engine::working_bytes;
-#[cfg(feature = "kv")]
-pub(crate) use self::state::open as open_state;
 use crate::durable::{Store, storage_by_store};
 
 /// Durable storage in LevelDB, with one synced log append per write.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::durable::Key;
 
-pub(super) const FOOTER_BYTES: u64 = 48;
+pub(crate) const FOOTER_BYTES: u64 = 48;
 const TRAILER_BYTES: u64 = 5;
 
 /// One version of a key.
@@ -86,14 +86,14 @@ pub(super) fn scan(
 }
 
 /// The bytes of a block with its trailer, if they are within the file.
-pub(super) fn take_handle(from: &mut &[u8], file_bytes: u64) -> Option<Range<u64>> {
+pub(crate) fn take_handle(from: &mut &[u8], file_bytes: u64) -> Option<Range<u64>> {
     let at = take_varint(from)?;
     let end = at.checked_add(take_varint(from)?)?.checked_add(TRAILER_BYTES)?;
     (end <= file_bytes).then_some(at..end)
 }
 
 /// An intact block without its trailer, decompressed if necessary.
-pub(super) fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
+pub(crate) fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
     let (checked, _) = block.split_last_chunk().filter(|(checked, stored)| checksum(checked) == **stored)?;
     match checked.split_last()? {
         (0, plain) => Some(plain.into()),
@@ -103,7 +103,7 @@ pub(super) fn contents(block: &[u8]) -> Option<Cow<'_, [u8]>> {
 }
 
 /// Visits each key of an uncompressed block, with the offset of its value and that value.
-pub(super) fn entries(block: &[u8], mut visit: impl FnMut(&[u8], usize, &[u8]) -> Option<()>) -> Option<()> {
+pub(crate) fn entries(block: &[u8], mut visit: impl FnMut(&[u8], usize, &[u8]) -> Option<()>) -> Option<()> {
     let (body, restarts) = block.split_last_chunk()?;
     let length = body.len().checked_sub((u32::from_le_bytes(*restarts) as usize).checked_mul(4)?)?;
     let (from, mut key) = (&mut body.get(..length)?, Vec::new());

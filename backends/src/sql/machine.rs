@@ -60,6 +60,8 @@ pub struct SqlMachine<S> {
     /// Counts the migrations and fingerprints, after each of which the replicas compare all rows.
     epoch: u64,
     kept: KeptReplies,
+    /// A restore has moved the damaged file away, and then failed.
+    is_set_aside: bool,
     dispatcher: Dispatcher<Self>,
     _lock: paxos::directory::Lock,
     service: PhantomData<fn() -> S>,
@@ -112,6 +114,7 @@ impl<S: SqlService> SqlMachine<S> {
             scrub,
             fingerprint: None,
             epoch: 0,
+            is_set_aside: false,
             kept: KeptReplies::default(),
             dispatcher,
             _lock: file_lock,
@@ -249,7 +252,11 @@ impl<S: SqlService> SqlMachine<S> {
         received.close()?;
         // `close` does not report a failed checkpoint, but leaves the WAL behind then.
         if files::with_suffix(copy.path(), "-wal").try_exists()? {
-            return Err(io::Error::other("cannot checkpoint the received snapshot").into());
+            return Err(super::error::with_code(
+                libsqlite3_sys::SQLITE_IOERR_WRITE,
+                "cannot checkpoint the received snapshot".into(),
+            )
+            .into());
         }
         if applied != upto {
             return Err(io::Error::other(format!("the snapshot holds slot {applied}, not {upto}")).into());
@@ -259,15 +266,17 @@ impl<S: SqlService> SqlMachine<S> {
         let _no_vacuum = readers.lock_for_writing()?;
         readers.exclusively(|| {
             let closed = self.writer.take().map(Writer::close).transpose();
-            if readers.damage().is_some() {
+            if readers.damage().is_none() {
+                closed?;
+            } else if !self.is_set_aside {
                 // No snapshot can be made of it, so the node could not set it aside.
                 files::keep_damaged(path)?;
-            } else {
-                closed?;
+                self.is_set_aside = true;
             }
             copy.replace(path)?;
             let (writer, version) = open_writer::<S>(readers, Unreplicated::Reject)?;
             self.writer = Some(writer);
+            self.is_set_aside = false;
             self.version = version;
             *lock(&readers.findings.damage) = None;
             self.scrub = Scan::scrub(readers)?;
@@ -350,7 +359,10 @@ impl<S: SqlService> StateMachine for SqlMachine<S> {
     }
 
     fn restore(&mut self, upto: Slot, from: &mut dyn Read) -> Result<(), MachineError> {
-        self.replace(upto, from).map_err(|error| failure(&self.readers, error))
+        self.replace(upto, from).map_err(|error| match fault::cause(&error) {
+            Cause::Environment => MachineError::unavailable(with_path(&self.readers.path, error).to_string()),
+            _ => failure(&self.readers, error),
+        })
     }
 
     fn digest(&self) -> Option<u64> {

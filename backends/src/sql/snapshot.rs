@@ -19,6 +19,7 @@ use sqlx::{
 
 use super::{
     digest,
+    fault::{self, Cause},
     ffi::{self, Interrupter},
     files::{self, Temporary},
     integrity::{self, Depth},
@@ -65,7 +66,10 @@ pub(super) fn receive(from: &mut dyn Read, readers: &Readers) -> sqlx::Result<Te
     let mut received = connect(&copy, readers)?;
     let verified = block_on(integrity::verify(&mut received, Depth::Pages));
     block_on(received.close())?;
-    verified.map_err(|error| io::Error::other(format!("the peer's snapshot is unusable: {error}")))?;
+    verified.map_err(|error| match fault::cause(&error) {
+        Cause::Environment => error,
+        _ => io::Error::other(format!("the peer's snapshot is unusable: {error}")).into(),
+    })?;
     Ok(copy)
 }
 

@@ -222,6 +222,30 @@ fn damage_is_never_an_answer_and_no_damaged_snapshot_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_damaged_key_is_not_taken_for_a_missing_one() {
+    let keys: Vec<_> = (10..40).map(|number| format!("needle {number}")).collect();
+    let directory = tempfile::tempdir().unwrap();
+    let mut machine = open(directory.path(), &kv::REDB);
+    call(&mut machine, &keys.iter().map(|key| put(key, "x", 500)).collect::<Vec<_>>()).unwrap().unwrap();
+    sync(&mut machine).unwrap();
+    drop(machine);
+    let file = directory.path().join("1.redb/state.redb");
+    let intact = fs::read(&file).unwrap();
+    let deletions: Vec<_> = keys.iter().map(|key| Step::Delete((0, key.clone()))).collect();
+    // In leaves and in branches.
+    let places: Vec<_> = (0..intact.len()).filter(|at| intact[*at..].starts_with(b"needle")).collect();
+    assert!(places.len() > keys.len());
+    for (at, byte) in places.iter().flat_map(|at| [(*at, b'a'), (*at, b'z')]) {
+        fs::write(&file, [&intact[..at], &[byte], &intact[at + 1..]].concat()).unwrap();
+        let selection = Selection { plugins: Plugins::default(), engine: None, has_peers: false };
+        let Ok(mut machine) = selection.open(directory.path()) else { continue };
+        assert!(all(&machine).is_none_or(|all| all.len() == keys.len()), "{at}");
+        assert!(call(&mut machine, &deletions).is_err() || machine.digest() == Some(0), "{at}");
+    }
+}
+
+#[test]
 #[ignore = "needs tools"]
 fn a_full_disk_pauses_the_machine_and_loses_nothing() {
     for engine in DURABLE {

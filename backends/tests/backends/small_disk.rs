@@ -53,6 +53,11 @@ impl SmallDisk {
         }
     }
 
+    pub(crate) fn free_page(&self) {
+        let file = File::options().write(true).open(self.filler()).expect("the filler file opens");
+        file.metadata().and_then(|it| file.set_len(it.len() - 4_096)).expect("the filler file shrinks");
+    }
+
     pub(crate) fn free(&self) {
         fs::remove_file(self.filler()).expect("the filler file exists");
     }

@@ -434,9 +434,11 @@ impl Snapshots {
         cx.group.guard.adopt(&skips);
         cx.group.guard.restoring(upto);
         let (own, cancel) = (cx.group.provenance(), Cancel::clone(&self.cancel));
+        let metrics = cx.group.metrics.clone();
         cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
             let store = runner.store().map_err(|error| error.to_string());
-            let machine = store.and_then(|store| store::restore(store, own, upto, opened, machine, cancel));
+            let machine =
+                store.and_then(|store| store::restore(store, own, upto, opened, machine, &cancel, &metrics));
             runner.report(Done::Restored { upto, machine });
         }));
     }

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     error::{ProposeError, ReadError},
+    host::ON_STANDBY,
     sessions::SessionError,
     typed::{TypedError, decode_reply},
 };
@@ -60,6 +61,7 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Failed(_) | ReadError::TooLarge { .. } => Self::Rejected(error.to_string()),
+            ReadError::Stopped(why) if why == ON_STANDBY => Self::Unavailable(why),
             _ => Self::Unavailable(error.to_string()),
         }
     }

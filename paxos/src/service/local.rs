@@ -21,11 +21,11 @@ use super::{
     watchers::Subscription,
 };
 use crate::{
-    error::{ProposeError, ReadError},
+    error::ReadError,
     host::ON_STANDBY,
     node::{Group, Liveness, Read},
     planted,
-    sessions::{Batcher, SessionError},
+    sessions::Batcher,
     typed::topics::Topic,
     types::Slot,
 };
@@ -72,7 +72,7 @@ impl Endpoint for Local {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
         // The batcher would retry until the deadline.
         if self.group.awaits_upgrade() {
-            return Err(SessionError::NotExecuted(ProposeError::Stopped(ON_STANDBY.into())).into());
+            return Err(Error::Unavailable(ON_STANDBY.into()));
         }
         Ok(self.session.call(command).await?)
     }

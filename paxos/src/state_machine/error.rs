@@ -36,6 +36,17 @@ impl MachineError {
         Self(why.into() + DAMAGED)
     }
 
+    /// A [`restore`](crate::StateMachine::restore) has failed for a reason that may pass, such as a full disk. Instead of halting, a
+    /// running node repeats it from the start.
+    pub fn unavailable(why: impl Into<String>) -> Self {
+        Self(why.into() + UNAVAILABLE)
+    }
+
+    #[cfg(feature = "runtime")]
+    pub(crate) fn may_pass(&self) -> bool {
+        self.0.contains(UNAVAILABLE)
+    }
+
     #[cfg(feature = "runtime")]
     pub(crate) fn is_damage(&self) -> bool {
         self.0.contains(DAMAGED)

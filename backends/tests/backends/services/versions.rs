@@ -62,3 +62,15 @@ fn earlier_releases_refuse_a_file_once_another_version_has_written_to_it() {
     replica.call([insert(2)]).unwrap();
     replica.reopen_unnoticed(|path| assert_eq!(format(path), "3"));
 }
+
+#[test]
+fn an_unknown_schema_format_is_damage_and_not_a_later_version() {
+    let Replica { machine, database, directory } = Replica::new(TABLE);
+    drop((machine, database));
+    let path = directory.path().join("db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[47] = 9;
+    std::fs::write(&path, bytes).unwrap();
+    let (machine, _) = sql::open_replaceable::<Shell>(&path, sql::Options::default()).unwrap();
+    assert!(machine.applied() == Slot::ZERO && directory.path().join("db-damaged").exists());
+}

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use paxos::{
-    ClusterId, GroupId, Member, Membership, Node, NodeId,
+    ClusterId, GroupId, Member, Membership, Node, NodeId, StateMachine,
     node::PoisonState,
     service::{Machine, Origin, Replica},
     storage::Owner,
@@ -75,4 +75,25 @@ async fn a_node_waits_for_the_write_lock_of_another_program() {
 async fn a_node_waits_for_free_space() {
     let Some(disk) = SmallDisk::mount(4) else { return };
     waits_and_applies_once(&disk.path().join("db"), "full", async || disk.fill(), |()| disk.free()).await;
+}
+
+#[test]
+#[ignore = "needs tools"]
+fn a_restore_can_be_repeated_wherever_the_disk_has_become_full() {
+    let Some(disk) = SmallDisk::mount(4) else { return };
+    let source =
+        super::sql::Replica::new("CREATE TABLE t (k, v); INSERT INTO t VALUES (1, zeroblob(100000))");
+    let mut snapshot = Vec::new();
+    source.machine.snapshot().unwrap().write_to(&mut snapshot).unwrap();
+    let (mut machine, database) =
+        sql::open::<Shell>(disk.path().join("db"), sql::Options::default()).unwrap();
+    disk.fill();
+    let attempts = std::iter::repeat_with(|| machine.restore(source.machine.applied(), &mut &*snapshot));
+    let failures = attempts.map_while(Result::err).inspect(|error| {
+        assert!(error.0.contains("state is unavailable"), "{error}");
+        disk.free_page();
+    });
+    assert!(failures.count() > 20);
+    assert_eq!(machine.digest(), source.machine.digest());
+    crate::support::block_on(database.verify()).unwrap();
 }

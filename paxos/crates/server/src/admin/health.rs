@@ -22,6 +22,8 @@ pub(super) const EXPORT_ADVICE: &str = "backup save FILE --data-dir DIR";
 pub(super) const NOT_READY: &str = "not ready: ";
 /// A part of the alarm of a replica that may be giving wrong answers.
 pub(super) const DISPUTED: &str = ", and no majority confirms it";
+/// Follows "group N " in the alarm of a replica that votes, but does not serve.
+pub(super) const ON_STANDBY: &str = "is on standby: ";
 const MAJORITY_LOST: &str = "no majority can return";
 
 /// The health of a cluster, from best to worst.
@@ -141,6 +143,8 @@ struct Voters<'a> {
     down: Vec<u64>,
     unreachable: Vec<u64>,
     behind: Vec<u64>,
+    /// The others that are on standby.
+    standbys: usize,
     /// If no replica is ready for clients: the node of the first one, and the reason.
     unserved: Option<(u64, &'a str)>,
 }
@@ -178,12 +182,16 @@ impl<'a> Voters<'a> {
         let obstacles = replicas.iter().map(|(node, group)| Some((*node, obstacle(reports, *node, group)?)));
         let obstacles: Option<Vec<_>> = obstacles.collect();
         let unserved = obstacles.filter(|_| unreachable.is_empty()).and_then(|all| all.first().copied());
-        Some(Self { replicas, newest, all: voters.len(), down, unreachable, behind, unserved })
+        let alarm = format!("group {} {ON_STANDBY}", newest.group);
+        let in_sync =
+            reports.iter().filter(|it| voters.contains(&it.node_id) && !behind.contains(&it.node_id));
+        let standbys = in_sync.filter(|it| it.alarms.iter().any(|it| it.starts_with(&alarm))).count();
+        Some(Self { replicas, newest, standbys, all: voters.len(), down, unreachable, behind, unserved })
     }
 
     /// How many more of them may fail.
-    const fn spare(&self) -> usize {
-        self.all.saturating_sub(self.down.len() + self.behind.len() + self.all / 2 + 1)
+    fn spare(&self) -> usize {
+        self.all.saturating_sub(self.down.len() + self.behind.len() + (self.all / 2).max(self.standbys) + 1)
     }
 
     /// What to do about those that are down. One that answers is running, and has halted.
@@ -199,7 +207,7 @@ impl<'a> Voters<'a> {
 
     /// `spare` is that of the whole cluster.
     fn assess(&self, program: Program, spare: usize) -> (Health, String) {
-        let Self { replicas, newest, all, down, unreachable, behind, unserved } = self;
+        let Self { replicas, newest, all, down, unreachable, behind, unserved, .. } = self;
         let (all, needed, up) = (*all, all / 2 + 1, all - down.len());
         let status = format!("{up} of {all} voters {} up", if up == 1 { "is" } else { "are" });
         let tolerance = match spare {
@@ -296,6 +304,15 @@ mod tests {
     fn check(reports: &[Report], health: Health, start: &str) {
         let verdict = Verdict::of(Program::new("test"), &reports.iter().collect::<Vec<_>>());
         assert!(verdict.health == health && verdict.text.starts_with(start), "{verdict:?}");
+    }
+
+    #[test]
+    fn no_failure_is_tolerated_while_all_voters_but_one_are_on_standby() {
+        let mut all: Vec<Report> = (1..=3).map(|node| report(node, 3, Some(3))).collect();
+        for (node, tolerance) in ["1 failure", "no failure"].into_iter().enumerate() {
+            all[node].alarms.push(format!("group 0 {ON_STANDBY}why"));
+            check(&all, Health::Warning, &format!("3 of 3 voters are up, {tolerance}"));
+        }
     }
 
     #[test]

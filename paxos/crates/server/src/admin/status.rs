@@ -11,7 +11,7 @@ use paxos::{
 
 use super::{
     context::Context,
-    health::{DISPUTED, EXPORT_ADVICE, skip_advice},
+    health::{DISPUTED, EXPORT_ADVICE, ON_STANDBY, skip_advice},
     placement_report,
     report::{BallotReport, FetchReport, GroupReport, HandoverReport, HashReport, MemberReport},
     warnings::{identity_warnings, link_alarms},
@@ -78,7 +78,7 @@ fn group_alarms(program: Program, replica: &Group, status: &GroupStatus) -> impl
         }),
         replica.is_disk_stalled().then(|| "cannot write its log, because the disk hangs or is full".into()),
         status.snapshots_off.as_ref().map(|why| format!("cannot take snapshots, so its log grows: {why}")),
-        replica.withheld().map(|why| format!("answers no clients, because {why}")).or_else(|| replica.standby().map(|why| format!("is on standby: {why}"))),
+        replica.withheld().map(|why| format!("answers no clients, because {why}")).or_else(|| replica.standby().map(|why| format!("{ON_STANDBY}{why}"))),
         replica.last_repair().filter(|(age, _)| *age < REPAIR_SHOWN).map(|(age, why)| {
             format!("was repaired with a peer's state {} s ago; the cause was: {why}", age.as_secs())
         }),

@@ -157,8 +157,7 @@ async fn compare(admin: &Admin) -> Result<()> {
                 .ok_or_else(|| Failure::error(format!("node {id} does not answer; start it, or remove it")))
         };
         let targets = members.into_iter().map(target).collect::<Result<Vec<_>>>()?;
-        let first = targets.first().ok_or_else(|| Failure::error("the cluster has no members"))?;
-        call(admin, first, "compare").await.map_err(Failure::error)?;
+        start_comparison(admin, &targets).await?;
         if BTreeSet::from_iter(on_each(admin, &targets, "fingerprint").await?).len() > 1 {
             return Err(Failure::error(
                 "the results differ; a node that differs from the majority repairs itself, and 'member diff' shows the rows",
@@ -168,6 +167,18 @@ async fn compare(admin: &Admin) -> Result<()> {
     }
     print_line!("all {compared} replicas are equal");
     Ok(())
+}
+
+/// A replica that is on standby or awaits a repair cannot propose it.
+async fn start_comparison(admin: &Admin, targets: &[Target]) -> Result<()> {
+    let mut failure = Failure::error("the cluster has no members");
+    for target in targets {
+        match call(admin, target, "compare").await {
+            Ok(_) => return Ok(()),
+            Err(error) => failure = Failure::error(error),
+        }
+    }
+    Err(failure)
 }
 
 async fn extract<S: SqlService>(

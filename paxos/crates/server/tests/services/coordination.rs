@@ -180,7 +180,11 @@ async fn waiters_on_all_nodes_get_the_lock_in_their_order_with_few_commands() {
 }
 
 /// Forwards the connections to a node, except while `deaf` names it.
-async fn proxy(listener: TcpListener, (node, target): (usize, String), deaf: watch::Receiver<usize>) {
+pub(crate) async fn proxy(
+    listener: TcpListener,
+    (node, target): (usize, String),
+    deaf: watch::Receiver<usize>,
+) {
     while let Ok((mut from, _)) = listener.accept().await {
         let (target, mut deaf) = (target.clone(), deaf.clone());
         tokio::spawn(async move {

@@ -1,6 +1,11 @@
 //! One suite for every kind of state.
 
-use std::{fmt::Debug, fs, time::Duration};
+use std::{
+    fmt::Debug,
+    fs, io,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use paxos::{
@@ -97,6 +102,9 @@ fn as_processes(kind: &'static str, flags: &str, third: &str) {
     start(&mut cluster, 1);
     add(&cluster, 1, 7777, 7782);
     cluster.wait_until_healthy();
+    if kind.starts_with("sqlite") {
+        cluster.admin("sql compare");
+    }
     cluster.admin("backup save backup");
     let listed = eventually("--restore-to", || cluster.run(&format!("archive log {url} --contains 7777")).1);
 
@@ -208,6 +216,24 @@ fn each_state_on_disk_runs_in_the_simulator() {
         }
         assert_eq!(sim::run(seed, &options, &SqlWorkload::<InSqlite>::new(command, |_| ())).failure, None);
     }
+}
+
+#[tokio::test]
+async fn a_restore_is_repeated_after_a_full_disk() {
+    static IS_FULL: AtomicBool = AtomicBool::new(false);
+    static ENGINE: kv::EnginePlugin = kv::EnginePlugin::new("small", |path| {
+        if IS_FULL.swap(false, Relaxed) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            (kv::LEVELDB.open)(path)
+        }
+    });
+    let cluster = Cluster::start_with(|directory| kv::open::<InEngine>(directory, &ENGINE)).await;
+    let second = cluster.replica(2);
+    second.handle().call(&Add(1)).await.unwrap().unwrap();
+    IS_FULL.store(true, Relaxed);
+    second.group().adopt_state(NodeId(1)).await.unwrap();
+    assert_eq!((IS_FULL.load(Relaxed), second.handle().query(&()).await), (false, Ok(1)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,9 +9,10 @@ use std::{
 };
 
 use paxos::testing::linearizability::{Model, Operation, Verdict, check};
-use paxos_testkit::{eventually, signal};
+use paxos_testkit::{Host, eventually, free_ports, signal};
+use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 
-use crate::processes::Cluster;
+use crate::{coordination::proxy, processes::Cluster};
 
 /// An input of `None` reads it, and any other returns the previous value.
 #[derive(Debug)]
@@ -66,10 +67,25 @@ fn client(addresses: &[String], history: &History, began: Instant, running: &Wea
 
 #[test]
 #[ignore = "slow"]
-fn the_store_is_linearizable_through_kills_of_all_nodes_pauses_and_an_empty_disk() {
+fn the_store_is_linearizable_through_kills_of_all_nodes_partitions_pauses_and_an_empty_disk() {
     for engine in ["--state-engine leveldb", "--state-engine redb"] {
         let mut cluster = Cluster::new("store");
-        cluster.bootstrap(engine);
+        let runtime = Runtime::new().unwrap();
+        let deaf = watch::Sender::new(0);
+        let members = [1, 2, 3].map(|node| {
+            let address = format!("{Host}:{}", free_ports(1)[0]);
+            let listener = runtime.block_on(TcpListener::bind(&address)).unwrap();
+            runtime.spawn(proxy(listener, (node, cluster.peer(node)), deaf.subscribe()));
+            format!("{node}={address}")
+        });
+        let start = |cluster: &mut Cluster, node| {
+            cluster.start(
+                node,
+                &format!("--cluster {} --peer {} {engine}", members.join(","), cluster.peer(node)),
+            )
+        };
+        (1..=3).for_each(|node| start(&mut cluster, node));
+        cluster.wait_until_healthy();
         let addresses = [1, 2, 3].map(|node| cluster.listen(node));
         let history = History::default();
         let began = Instant::now();
@@ -85,18 +101,22 @@ fn the_store_is_linearizable_through_kills_of_all_nodes_pauses_and_an_empty_disk
                 scope.spawn(|| client(&addresses, &history, began, &{ running }));
             }
             for node in 1..=3 {
+                cluster.run(&cluster.remote(&format!("leader transfer {node}")));
+                deaf.send_replace(node);
+                advance();
+                deaf.send_replace(0);
                 signal(cluster.pid(node), "-STOP");
                 advance();
                 signal(cluster.pid(node), "-CONT");
                 cluster.stop(node);
-                cluster.start(node, "");
+                start(&mut cluster, node);
                 advance();
                 (1..=3).for_each(|node| cluster.kill(node));
-                (1..=3).for_each(|node| cluster.start(node, ""));
+                (1..=3).for_each(|node| start(&mut cluster, node));
                 cluster.wait_until_healthy();
             }
             cluster.destroy(2);
-            cluster.start(2, &format!("{} {engine}", cluster.members()));
+            start(&mut cluster, 2);
             cluster.wait_until_healthy();
             advance();
         });

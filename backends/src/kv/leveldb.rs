@@ -24,14 +24,17 @@ use self::{
     table::{Level, Table},
 };
 use super::{
+    engine::{Engine, EnginePlugin, EngineView, Scan, Visit},
+    layers::{Cursor, Source, successor},
+};
+use crate::leveldb::{
     files::{Files, Lock},
     head::call,
     manifest::Manifest,
 };
-use crate::kv::{
-    Engine, EngineView, Scan, Visit,
-    layers::{Cursor, Source, successor},
-};
+
+/// An LSM tree in LevelDB's format, which `rusty-leveldb` writes.
+pub static LEVELDB: EnginePlugin = EnginePlugin::new("leveldb", open);
 
 /// A commit is followed by at most this many compactions. Further commits wait meanwhile.
 const MAX_COMPACTIONS: usize = 64;
@@ -56,7 +59,7 @@ struct Writer {
 #[derive(Clone, Default)]
 struct View(Vec<Level>);
 
-pub(crate) fn open(directory: &Path) -> io::Result<Box<dyn Engine>> {
+fn open(directory: &Path) -> io::Result<Box<dyn Engine>> {
     let files = Files::new(directory.into(), u64::MAX);
     let lock = files.lock().map_err(to_io)?;
     let writer = Writer::open(&files).map_err(to_io)?;
@@ -128,7 +131,7 @@ impl Writer {
 
     fn commit(&mut self, files: &Arc<Files>, batch: WriteBatch) -> Result<(), StorageError> {
         let db = self.db.as_mut().ok_or_else(|| {
-            StorageError::io("writing to LevelDB", std::io::Error::other("an earlier commit has failed"))
+            StorageError::io("writing to LevelDB", io::Error::other("an earlier commit has failed"))
         })?;
         call(files, "writing to", || db.write(batch, true))?;
         let mut compactions = 0..MAX_COMPACTIONS;
