@@ -15,12 +15,13 @@ use std::{
 use bytes::Bytes;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use immutable_chunkmap::map::MapS;
-use paxos::{Group, GroupId, core::Config, typed::TypedStateMachine};
+use paxos::{Group, GroupId, core::Config, service::Handle, typed::TypedStateMachine};
 use paxos_benches::{
     cluster::Counter,
     engines::{omnipaxos, openraft},
     lockstep::Lockstep,
     services::{Service, Sum, load},
+    shapes::{Register, Shape},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::runtime::{Builder, Runtime};
@@ -107,37 +108,82 @@ fn nodes(criterion: &mut Criterion) {
     let [memory, durable] =
         [None, Some(directory.path())].map(|it| runtime.block_on(Service::<Sum>::start(it)));
     let theirs = openraft::Cluster::start();
-    let call = |handle| subject(&runtime, handle, |counter: &paxos::service::Handle<Sum>| counter.call(&1));
-    let subjects: [(&str, Subject<'_>); 6] = [
+    let apart = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+    let call = |callers, handle| subject(callers, handle, |counter: &Handle<Sum>| counter.call(&1));
+    let propose =
+        |service| subject(&runtime, runtime.block_on(untyped_leader(service)), |it| it.propose(Bytes::new()));
+    let subjects: [(&str, Subject<'_>); _] = [
         ("openraft", Box::new(|callers, requests| theirs.write_empty(callers, requests))),
         (
-            "Group::propose",
-            subject(&runtime, runtime.block_on(untyped_leader(&memory)), |it| it.propose(Bytes::new())),
+            "openraft, callers apart",
+            Box::new(|callers, requests| theirs.write_from(&apart, callers, requests)),
         ),
-        ("Handle::call", call(memory.leader.handle())),
+        ("Group::propose", propose(&memory)),
+        ("Handle::call", call(&runtime, memory.leader.handle())),
+        ("Handle::call, callers apart", call(&apart, memory.leader.handle())),
         ("Handle::query", subject(&runtime, memory.leader.handle(), |counter| counter.query(&()))),
-        ("Handle::call, WAL and TCP", call(durable.leader.handle())),
-        ("Handle::call, WAL and TCP, remote", call(runtime.block_on(durable.connect()))),
+        ("Group::propose, WAL and TCP", propose(&durable)),
+        ("Handle::call, WAL and TCP", call(&runtime, durable.leader.handle())),
+        ("Handle::call, WAL and TCP, remote", call(&runtime, runtime.block_on(durable.connect()))),
     ];
     for (callers, requests) in [(1, 1_000), (64, 500), (1_024, 100)] {
-        let mut group = criterion.benchmark_group(format!("engine: nodes, {callers} callers"));
-        group
-            .sample_size(10)
-            .warm_up_time(Duration::from_millis(300))
-            .measurement_time(Duration::from_secs(1));
-        group.sampling_mode(SamplingMode::Flat).throughput(Throughput::Elements(callers));
-        let ratios = LazyCell::new(|| compare(&subjects, callers, requests));
-        for (name, run) in &subjects {
-            group.bench_function(*name, |bencher| {
-                LazyCell::force(&ratios);
-                bencher.iter_custom(|requests| run(callers, requests));
-            });
-        }
-        group.finish();
+        measure(criterion, &format!("nodes, {callers} callers"), &subjects, callers, requests);
     }
 }
 
-/// Prints the median rate of each subject and its median ratio to the first, from alternating rounds.
+fn shapes(criterion: &mut Criterion) {
+    let runtime = &runtime();
+    let service = runtime.block_on(Service::<Register>::start(None));
+    let handle = &service.leader.handle();
+    let call = |(name, shape)| {
+        (name, subject(runtime, (handle.clone(), shape), |(handle, shape)| handle.call(shape)))
+    };
+    let query = |(name, shape)| -> (_, Subject<'_>) {
+        let run = subject(runtime, handle.clone(), |handle| handle.query(&()));
+        let prepared = move |callers, requests| {
+            runtime.block_on(handle.call(&shape)).expect("the call is answered");
+            run(callers, requests)
+        };
+        (name, Box::new(prepared))
+    };
+    for (kibibytes, requests) in [(1, 100), (64, 5)] {
+        let length = kibibytes << 10;
+        let sized = [
+            ("String", Shape::text(length)),
+            ("Vec<u8>", Shape::numbers(length)),
+            ("Bytes", Shape::bytes(length)),
+        ];
+        let all = sized.into_iter().chain((kibibytes == 1).then(|| ("order", Shape::order())));
+        for (operation, subjects) in
+            [("call", all.clone().map(call).collect::<Vec<_>>()), ("query", all.map(query).collect())]
+        {
+            measure(criterion, &format!("shapes, {operation}, {kibibytes} KiB"), &subjects, 64, requests);
+        }
+    }
+}
+
+fn measure(
+    criterion: &mut Criterion,
+    title: &str,
+    subjects: &[(&str, Subject<'_>)],
+    callers: u64,
+    requests: u64,
+) {
+    let mut group = criterion.benchmark_group(format!("engine: {title}"));
+    group.sample_size(10).warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(1));
+    group.sampling_mode(SamplingMode::Flat).throughput(Throughput::Elements(callers));
+    let ratios = LazyCell::new(|| compare(subjects, callers, requests));
+    for (name, run) in subjects {
+        group.bench_function(*name, |bencher| {
+            LazyCell::force(&ratios);
+            bencher.iter_custom(|requests| run(callers, requests));
+        });
+    }
+    group.finish();
+}
+
+/// Prints the median rate of each subject and its median ratio to the first, from alternating rounds. The first may be
+/// followed by variants of it, and then the fastest of them counts.
 fn compare(subjects: &[(&str, Subject<'_>)], callers: u64, requests: u64) {
     let rate =
         |(_, run): &(_, Subject<'_>)| (callers * requests) as f64 / run(callers, requests).as_secs_f64();
@@ -147,9 +193,11 @@ fn compare(subjects: &[(&str, Subject<'_>)], callers: u64, requests: u64) {
         all.sort_by(f64::total_cmp);
         all[all.len() / 2]
     };
+    let variants = (0..subjects.len()).take_while(|index| subjects[*index].0.starts_with(subjects[0].0));
+    let best = variants.max_by_key(|index| median(&|round| round[*index]) as u64).unwrap_or(0);
     println!();
     for (index, (name, _)) in subjects.iter().enumerate() {
-        let (rate, ratio) = (median(&|round| round[index]), median(&|round| round[index] / round[0]));
+        let (rate, ratio) = (median(&|round| round[index]), median(&|round| round[index] / round[best]));
         println!("{callers:>5} callers  {name:<34} {rate:>9.0} per second  {ratio:>5.2}x");
     }
 }
@@ -221,5 +269,5 @@ fn large_state(criterion: &mut Criterion) {
     longest_call::<BTreeMap<_, _>>(criterion, "BTreeMap");
 }
 
-criterion_group!(benches, protocols, nodes, large_state);
+criterion_group!(benches, protocols, nodes, shapes, large_state);
 criterion_main!(benches);

@@ -13,6 +13,7 @@ use paxos::{
         Config, LogHash, Message,
         batch::{self, Command},
     },
+    typed::{decode_command, encode_command},
     wire::{Envelope, Frames, Outgoing},
 };
 use tokio::runtime::Builder;
@@ -20,6 +21,7 @@ use tokio::runtime::Builder;
 use crate::{
     lockstep::Lockstep,
     services::{Service, Sum, load},
+    shapes::Shape,
     whole_nodes::WholeNodes,
 };
 
@@ -60,6 +62,11 @@ pub fn all() -> Vec<Work> {
         write("write groups 64", 64),
         call("write handle 1", 1),
         call("write handle 64", 64),
+        shape("shape text 1k", Shape::text(1 << 10)),
+        shape("shape Vec<u8> 1k", Shape::numbers(1 << 10)),
+        shape("shape text 64k", Shape::text(64 << 10)),
+        shape("shape Vec<u8> 64k", Shape::numbers(64 << 10)),
+        shape("shape order", Shape::order()),
         encode("encode accept 1", 1, accept(1)),
         encode("encode accept 64", 64, accept(64)),
         encode("encode accepted", 1, accepted()),
@@ -121,6 +128,15 @@ fn call(name: &'static str, callers: u64) -> Work {
         });
     };
     Work { name, per_run: callers * CALLS, run: Box::new(run) }
+}
+
+/// Encodes and checks a command, and decodes it on three replicas.
+fn shape(name: &'static str, shape: Shape) -> Work {
+    let run = move || {
+        let bytes = encode_command(black_box(&shape)).expect("the command round-trips");
+        (0..3).for_each(|_| drop(black_box(decode_command::<Shape>(&bytes))));
+    };
+    Work { name, per_run: 1, run: Box::new(run) }
 }
 
 fn encode(name: &'static str, per_run: u64, message: Message) -> Work {

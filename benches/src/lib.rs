@@ -69,6 +69,8 @@ pub mod lockstep;
 mod opener;
 #[doc(hidden)]
 pub mod services;
+#[doc(hidden)]
+pub mod shapes;
 #[cfg(feature = "state")]
 pub mod state;
 pub mod storage;

@@ -4,6 +4,7 @@
 //! `PAXOS_BENCH_MB` lists the sizes of the state (default 100; the disk needs seven times the largest). For each one, a report on a
 //! join, a backup and a restart follows.
 
+mod http;
 mod nodes;
 
 use std::{
@@ -26,7 +27,10 @@ const ROUNDS: usize = 3;
 /// Measures the engines among `plugins`, and the built-in ones. Call it from `main`: the nodes are copies of this program.
 pub fn compare(plugins: Plugins) -> ExitCode {
     if env::args().nth(1).is_some_and(|it| ["serve", "backup", "status"].contains(&&*it)) {
-        return Server::key_value(NAME, Records).plugins(plugins).main();
+        return Server::key_value(NAME, Records)
+            .plugins(plugins)
+            .routes(|replica| http::routes(replica.handle()))
+            .main();
     }
     let mut criterion = Criterion::default().configure_from_args();
     for megabytes in env::var("PAXOS_BENCH_MB").as_deref().unwrap_or("100").split(',') {
@@ -45,16 +49,16 @@ fn measure(criterion: &mut Criterion, engine: &EnginePlugin, megabytes: u64) {
         let mut group =
             criterion.benchmark_group(format!("state: {}, {megabytes} MB, round {round}", engine.name));
         group.sampling_mode(SamplingMode::Flat).sample_size(10).throughput(Throughput::Elements(CALLERS));
-        group.warm_up_time(Duration::from_secs(1)).measurement_time(Duration::from_secs(4));
-        let [bare, replicated] = ["bare", "replicated"].map(|name| {
+        group.warm_up_time(Duration::from_secs(1)).measurement_time(Duration::from_secs(3));
+        let [bare, replicated, over_http] = ["bare", "replicated", "over HTTP"].map(|name| {
             let mut total = (0, Duration::ZERO);
             group.bench_function(name, |bencher| {
                 let nodes = nodes.get_or_insert_with(|| Nodes::start(engine.name, megabytes));
                 bencher.iter_custom(|iterations| {
-                    let took = if name == "bare" {
-                        commit_singly(engine, iterations * CALLERS)
-                    } else {
-                        nodes.write(iterations)
+                    let took = match name {
+                        "bare" => commit_singly(engine, iterations * CALLERS),
+                        "replicated" => nodes.write(iterations),
+                        _ => nodes.write_over_http(iterations),
                     };
                     total = (total.0 + iterations * CALLERS, total.1 + took);
                     took
@@ -65,7 +69,7 @@ fn measure(criterion: &mut Criterion, engine: &EnginePlugin, megabytes: u64) {
         group.finish();
         let space = nodes.as_ref().map_or(0, Nodes::state_megabytes);
         lines.push(format!(
-            "{replicated:.0} writes/s, {:.1} times the bare engine's {bare:.0}; {space} MB on disk",
+            "{replicated:.0} writes/s, {:.1} times the bare engine's {bare:.0}; {over_http:.0} over HTTP; {space} MB on disk",
             replicated / bare
         ));
     }

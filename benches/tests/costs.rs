@@ -20,9 +20,11 @@ fn name_of(row: &str) -> &str {
 
 /// Allocations, and bytes allocated, per command.
 fn allocated(work: &mut costs::Work) -> (f64, f64) {
-    work.run(WARM_UP);
-    let counted = measure(|| work.run(RUNS));
-    let commands = (RUNS * work.per_run) as f64;
+    // A shape has no state, so every run costs the same.
+    let (warm_up, runs) = if work.name.starts_with("shape") { (0, 1) } else { (WARM_UP, RUNS) };
+    work.run(warm_up);
+    let counted = measure(|| work.run(runs));
+    let commands = (runs * work.per_run) as f64;
     (counted.count_total as f64 / commands, counted.bytes_total as f64 / commands)
 }
 

@@ -82,7 +82,6 @@ use std::{
     convert::Infallible,
     format,
     io::{self, Write},
-    mem::discriminant,
     string::{String, ToString},
     sync::OnceLock,
     time::SystemTime,
@@ -93,14 +92,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::{
-    codec::{Buffer, Fault, SHALLOW},
+    codec::{Buffer, Fault, SHALLOW, read_command, write_command},
     frozen::Clones,
     profile::{Profile, has_own_digest},
 };
-pub(crate) use self::{group::decode_query, service::IF_DUE};
 pub use self::{
     group::{TypedError, TypedGroup, decode_command, decode_reply, encode_command, encode_query},
     service::{Dispatcher, Service},
+};
+pub(crate) use self::{
+    group::{check_command, decode_query},
+    service::IF_DUE,
 };
 use crate::{
     state_machine::{Chosen, Contents, DigestSource, MachineError, QueryError, SnapshotSource, StateMachine},
@@ -284,7 +286,12 @@ pub(crate) fn is_error(reply: &[u8]) -> bool {
 
 /// Whether a reply says that the service has not executed the command.
 pub(crate) fn is_undecoded(reply: &[u8]) -> bool {
-    !reply.starts_with(OK) && matches!(codec::decode(reply), Ok(Outcome::<()>::Err(_)))
+    !is_executed(reply) && matches!(codec::decode(reply), Ok(Outcome::<()>::Err(_)))
+}
+
+/// Whether a reply shows that the service has decoded and executed the command.
+pub(crate) fn is_executed(reply: &[u8]) -> bool {
+    reply.starts_with(OK)
 }
 
 /// How an encoded [`Outcome::Ok`] begins. It is a level of nesting.
@@ -302,7 +309,7 @@ enum Outcome<R> {
 
 impl<R: Serialize> Outcome<R> {
     fn encode(&self) -> Bytes {
-        let mut buffer = Buffer::new();
+        let mut buffer = Buffer::with_capacity(0);
         let written = match self {
             Self::Ok(reply) => buffer
                 .write_all(OK)
@@ -315,37 +322,6 @@ impl<R: Serialize> Outcome<R> {
             Err(why) => codec::encode(&Outcome::<()>::Lost(why.to_string())).unwrap_or_default().into(),
         }
     }
-}
-
-/// Encodes a command, and checks that it decodes to the same value.
-fn write_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, Fault> {
-    // The digest comes first because it enforces the nesting limit, which ciborium's serializer lacks.
-    let digest = codec::digest(command, SHALLOW)?;
-    let mut buffer = Buffer::new();
-    ciborium::into_writer(command, &mut buffer).map_err(|error| Fault::new(error.to_string()))?;
-    let bytes = buffer.into_bytes();
-    let read_back: C = read_command(&bytes)?;
-    if discriminant(command) != discriminant(&read_back) || codec::digest(&read_back, SHALLOW)? != digest {
-        return Err(Fault::new(
-            "it changes in a round trip; check for untagged enums, `Some(None)`, and skipped fields without \
-             a matching `default`",
-        ));
-    }
-    Ok(bytes)
-}
-
-/// Decodes a command. All releases must agree on which commands decode, and to what.
-fn read_command<C: DeserializeOwned>(mut bytes: &[u8]) -> Result<C, Fault> {
-    // Clearing ciborium's own 4 KiB takes longer than decoding a small command. No string is longer than the command.
-    let (mut scratch, mut rest) = ([0; 128], bytes);
-    if bytes.len() <= scratch.len()
-        && let Ok(command) = ciborium::de::from_reader_with_buffer(&mut rest, &mut scratch)
-        && rest.is_empty()
-    {
-        return Ok(command);
-    }
-    let command = ciborium::from_reader(&mut bytes).map_err(|error| Fault::new(error.to_string()))?;
-    if bytes.is_empty() { Ok(command) } else { Err(Fault::new("bytes follow the command")) }
 }
 
 impl<M: TypedStateMachine> StateMachine for Typed<M> {

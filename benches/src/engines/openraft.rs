@@ -269,16 +269,21 @@ impl Cluster {
 
     /// Runs `clients` clients that each send `commands` commands to the leader. Returns the elapsed time.
     pub fn write(&self, clients: u64, commands: u64) -> Duration {
-        self.send("v".repeat(COMMAND_BYTES), clients, commands)
+        self.send(&self.runtime, "v".repeat(COMMAND_BYTES), clients, commands)
     }
 
     /// Like [`write`](Self::write), with empty commands.
     pub fn write_empty(&self, clients: u64, commands: u64) -> Duration {
-        self.send(String::new(), clients, commands)
+        self.write_from(&self.runtime, clients, commands)
     }
 
-    fn send(&self, command: String, clients: u64, commands: u64) -> Duration {
-        load(&self.runtime, clients, || {
+    /// Like [`write_empty`](Self::write_empty), with the clients on another runtime, as in openraft's own benchmark.
+    pub fn write_from(&self, runtime: &Runtime, clients: u64, commands: u64) -> Duration {
+        self.send(runtime, String::new(), clients, commands)
+    }
+
+    fn send(&self, runtime: &Runtime, command: String, clients: u64, commands: u64) -> Duration {
+        load(runtime, clients, || {
             let (leader, command) = (self.nodes[self.leader].wait().clone(), command.clone());
             async move {
                 for _ in 0..commands {

@@ -54,7 +54,7 @@ pub(super) fn value() -> String {
 pub(super) struct Nodes {
     processes: Vec<Child>,
     directory: TempDir,
-    /// Those for peers, and then those for HTTP.
+    /// Those for peers, for operators and for clients.
     addresses: Vec<String>,
     engine: &'static str,
     records: u64,
@@ -64,7 +64,7 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn start(engine: &'static str, megabytes: u64) -> Self {
-        let listeners = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let listeners = [(); 9].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let mut this = Self {
             processes: Vec::new(),
             directory: tempfile::tempdir().unwrap(),
@@ -95,10 +95,11 @@ impl Nodes {
         let members: Vec<_> =
             (1..=3).zip(&self.addresses).map(|(id, address)| format!("{id}={address}")).collect();
         let identity = format!(
-            "--id {} --data-dir {node} --cluster {} --http {}",
+            "--id {} --data-dir {node} --cluster {} --http {} --listen {}",
             node + 1,
             members.join(","),
-            self.addresses[3 + node]
+            self.addresses[3 + node],
+            self.addresses[6 + node]
         );
         self.command(&format!(
             "serve {identity} --import count --state-engine {} --exit-with-stdin --log error",
@@ -148,6 +149,15 @@ impl Nodes {
         let began = Instant::now();
         self.runtime.block_on(self.callers(calls, None, &Arc::default()).join_all());
         began.elapsed()
+    }
+
+    /// The connections are spread over all nodes.
+    pub(super) fn write_over_http(&self, calls: u64) -> Duration {
+        crate::services::load(&self.runtime, CALLERS, || {
+            let writing =
+                super::http::write(self.addresses[fastrand::usize(6..9)].clone(), self.records, calls);
+            async { writing.await.unwrap() }
+        })
     }
 
     pub(super) fn state_megabytes(&self) -> u64 {

@@ -3,6 +3,7 @@
 use std::{
     boxed::Box,
     hash::{DefaultHasher, Hasher as _},
+    pin::Pin,
     time::Duration,
 };
 
@@ -16,12 +17,20 @@ use crate::node::Read;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+pub(super) type PendingReply<'a> = Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + 'a>>;
+
 /// The way from a [`Handle`](super::Handle) to its service, for encoded requests. Implement it to reach the service over a
 /// protocol of your own. Watches and feeds then poll every 100 ms.
 #[async_trait]
 pub trait Endpoint: Send + Sync + 'static {
     /// Executes a command at most once, retrying through failures. Calls keep their order only if this does.
     async fn call(&self, command: Bytes) -> Result<Bytes, Error>;
+
+    /// [`call`](Self::call) for a command that decodes, and needs this version of the service.
+    #[doc(hidden)]
+    fn call_checked(&self, command: Bytes, _version: u32) -> PendingReply<'_> {
+        self.call(command)
+    }
 
     /// Answers a query.
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error>;

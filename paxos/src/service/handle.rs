@@ -14,8 +14,9 @@ use super::{
 };
 use crate::{
     error::ProposeError,
+    host::unwind::caught,
     node::Read,
-    typed::{Service, TypedError, decode_reply, encode_command, encode_query, ordered_digest},
+    typed::{Service, TypedError, check_command, decode_reply, encode_query, ordered_digest},
 };
 
 /// Sends commands and queries to the replicated service `S`.
@@ -44,8 +45,12 @@ impl<S: Service> Handle<S> {
         &self,
         command: &S::Command,
     ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S> {
-        let (endpoint, command) = (self.endpoint.clone(), encode_command(command).map_err(rejected));
-        async move { Self::decode(&endpoint.call(command?).await?) }
+        let endpoint = self.endpoint.clone();
+        let encoded = Self::encode(command);
+        async move {
+            let (command, version) = encoded?;
+            Self::decode(&endpoint.call_checked(command, version).await?)
+        }
     }
 
     /// Like [`call`](Self::call), for a client that retries by itself, as over HTTP. While the service retains `key`, a repeat
@@ -58,21 +63,29 @@ impl<S: Service> Handle<S> {
     ) -> impl Future<Output = Result<S::Reply, Error>> + Send + use<S, K> {
         let endpoint = self.endpoint.clone();
         let key = key.into();
-        let keyed = |bytes: Bytes| {
-            key.iter()
-                .fold(bytes, |bytes, key| key.prepend_to(&bytes, ordered_digest(command).unwrap_or_default()))
-        };
-        let command = encode_command(command).map(keyed).map_err(rejected);
+        let digest = key.as_ref().and_then(|_| ordered_digest(command)).unwrap_or_default();
+        let encoded = Self::encode(command);
         async move {
-            let reply = match endpoint.call(command.clone()?).await {
+            let (command, version) = encoded?;
+            let command = key.as_ref().map(|key| key.prepend_to(&command, digest)).unwrap_or(command);
+            let reply = match endpoint.call_checked(command.clone(), version).await {
                 // Only the session has lost it.
                 Err(Error::ReplyLost) if key.is_some() => {
-                    endpoint.call(command?).await.map_err(|_| Error::ReplyLost)?
+                    endpoint.call_checked(command, version).await.map_err(|_| Error::ReplyLost)?
                 }
                 reply => reply?,
             };
             Refusal::check(&reply).and_then(|()| Self::decode(&reply))
         }
+    }
+
+    /// Also returns the version that the command needs.
+    fn encode(command: &S::Command) -> Result<(Bytes, u32), Error> {
+        let (bytes, decoded) = check_command(command).map_err(rejected)?;
+        Ok((
+            bytes,
+            caught("checking the command panicked", || S::version_of(&decoded)).map_err(Error::Rejected)?,
+        ))
     }
 
     fn decode(reply: &[u8]) -> Result<S::Reply, Error> {

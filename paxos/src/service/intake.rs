@@ -1,6 +1,17 @@
 //! Checks, stamps and proposes the commands of one client. It never waits, so it cannot reorder them.
 
-use std::{boxed::Box, cell::OnceCell, format, future::ready, sync::Mutex, time::Duration, vec::Vec};
+use std::{
+    boxed::Box,
+    cell::OnceCell,
+    format,
+    future::ready,
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+    vec::Vec,
+};
 
 use bytes::{Bytes, BytesMut};
 
@@ -25,6 +36,8 @@ pub(super) struct Intake {
     gate: Gate,
     /// A call that its client will retry. The later ones are refused too, because it would fail if they overtook it.
     refused: Mutex<Option<(Call, ProposeError)>>,
+    /// No command so far needs a higher version. While that one is active, they are not decoded here. The batcher's queue orders the accesses.
+    max_needed: AtomicU32,
 }
 
 /// What the commands of a batch share.
@@ -32,6 +45,7 @@ struct Batch<'a> {
     gate: &'a Gate,
     refused: &'a mut Option<(Call, ProposeError)>,
     active_version: u32,
+    is_checked: bool,
     time_ms: Option<u64>,
     seeds: fastrand::Rng,
     buffer: BytesMut,
@@ -40,7 +54,20 @@ struct Batch<'a> {
 
 impl Intake {
     pub(super) fn new(gate: Gate) -> Self {
-        Self { gate, refused: Mutex::default() }
+        Self { gate, refused: Mutex::default(), max_needed: u32::MAX.into() }
+    }
+
+    /// For a client that calls [`expect`](Self::expect) before each command.
+    pub(super) fn for_handle(gate: Gate) -> Self {
+        Self { max_needed: 1.into(), ..Self::new(gate) }
+    }
+
+    /// `u32::MAX` stands for a command that has not been checked.
+    pub(super) fn expect(&self, version: u32) {
+        // A write for each call would move the cache line between the cores.
+        if version > self.max_needed.load(Relaxed) {
+            self.max_needed.fetch_max(version, Relaxed);
+        }
     }
 }
 
@@ -63,7 +90,11 @@ impl Batch<'_> {
             }
             *self.refused = None;
         }
-        let needed = (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?;
+        let needed = if self.is_checked {
+            0
+        } else {
+            (self.gate.version_of)(payload).map_err(ProposeError::Invalid)?
+        };
         if Keyed::parse(payload).is_some()
             && let Some(node) = self.lacks_keys.get_or_init(|| lacking_keys(&self.gate.liveness.health()))
         {
@@ -100,6 +131,7 @@ impl Link for Intake {
             gate: &self.gate,
             refused: &mut refused,
             active_version,
+            is_checked: self.max_needed.load(Relaxed) <= active_version.min(u32::MAX - 1),
             time_ms: self.gate.time_ms(),
             seeds: fastrand::Rng::new(),
             lacks_keys: OnceCell::new(),

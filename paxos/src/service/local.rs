@@ -14,9 +14,10 @@ use bytes::Bytes;
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    endpoint::{Cursor, Endpoint, hash},
+    endpoint::{Cursor, Endpoint, PendingReply, hash},
     error::Error,
     evaluations::{Evaluated, Evaluations, SharedRead},
+    intake::Intake,
     published::Published,
     watchers::Subscription,
 };
@@ -35,6 +36,7 @@ const STALE: Read = Read::Stale { at_least: Slot::ZERO };
 
 pub(super) struct Local {
     session: Batcher,
+    intake: Arc<Intake>,
     group: Group,
     published: Arc<Published>,
     topic_of: fn(&[u8]) -> Option<Topic>,
@@ -45,12 +47,14 @@ pub(super) struct Local {
 impl Local {
     pub(super) fn new(
         session: Batcher,
+        intake: Arc<Intake>,
         group: Group,
         published: Arc<Published>,
         topic_of: fn(&[u8]) -> Option<Topic>,
     ) -> Self {
         Self {
             session,
+            intake,
             group,
             published,
             topic_of,
@@ -70,11 +74,18 @@ impl Local {
 #[async_trait]
 impl Endpoint for Local {
     async fn call(&self, command: Bytes) -> Result<Bytes, Error> {
-        // The batcher would retry until the deadline.
-        if self.group.awaits_upgrade() {
-            return Err(Error::Unavailable(ON_STANDBY.into()));
-        }
-        Ok(self.session.call(command).await?)
+        self.call_checked(command, u32::MAX).await
+    }
+
+    fn call_checked(&self, command: Bytes, version: u32) -> PendingReply<'_> {
+        self.intake.expect(version);
+        Box::pin(async move {
+            // The batcher would retry until the deadline.
+            if self.group.awaits_upgrade() {
+                return Err(Error::Unavailable(ON_STANDBY.into()));
+            }
+            Ok(self.session.call(command).await?)
+        })
     }
 
     async fn query(&self, read: Read, query: Bytes) -> Result<Bytes, Error> {

@@ -36,7 +36,7 @@ use crate::{
     typed::{
         Service, Typed, TypedStateMachine,
         context::{self, Stamp},
-        decode_command,
+        decode_command, is_executed,
     },
     types::{ProposalId, Slot},
 };
@@ -127,7 +127,8 @@ impl<S: Service> Machine<S> {
             // Even if it was no longer due, because a replica that has lost the reply cannot know that.
             let payload = format::unconditional(&command.payload);
             // The others are internal to the executor, like a migration, or were answered with an error and had no effect.
-            if decode_command::<S::Command>(payload).is_ok() {
+            if reply.is_some_and(|reply| is_executed(reply)) || decode_command::<S::Command>(payload).is_ok()
+            {
                 let ProposalId { node, incarnation, sequence } = command.id;
                 let id = mix(mix(mix(node.0) ^ incarnation.0) ^ sequence);
                 self.history.add((command.slot, id), payload, reply, S::FEED_BYTES);

@@ -157,7 +157,7 @@ impl<S: Service> Replica<S> {
     /// For one client in another process.
     #[doc(hidden)]
     pub fn link(&self) -> Arc<dyn Link> {
-        link(&self.gate)
+        Arc::new(Intake::new(Gate::clone(&self.gate)))
     }
 
     /// The time in Unix milliseconds and the encoded command of this replica's timer.
@@ -242,13 +242,10 @@ fn spawn_tasks(
     let mut options = ClientOptions::default();
     // There is no other node to try, and the group itself follows the leader.
     options.attempt = options.deadline;
-    let link = link(gate);
+    let intake = Arc::new(Intake::for_handle(gate.clone()));
+    let link: Arc<dyn Link> = intake.clone();
     let session = Batcher::spawn(options, move |_| ready(Ok(link.clone())));
-    Local::new(session, group, published, topic_of)
-}
-
-fn link(gate: &Gate) -> Arc<dyn Link> {
-    Arc::new(Intake::new(gate.clone()))
+    Local::new(session, intake, group, published, topic_of)
 }
 
 /// A panic must not end the task that serves all calls of a client.

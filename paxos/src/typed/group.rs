@@ -38,6 +38,11 @@ pub enum TypedError {
 ///
 /// [`Malformed`](TypedError::Malformed) if the bytes would not decode to the same command.
 pub fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<Bytes, TypedError> {
+    check_command(command).map(|(bytes, _)| bytes)
+}
+
+/// Also returns the command as the replicas will decode it.
+pub(crate) fn check_command<C: Serialize + DeserializeOwned>(command: &C) -> Result<(Bytes, C), TypedError> {
     write_command(command)
         .map_err(|error| TypedError::Malformed(format!("the command cannot be replicated: {error}")))
 }

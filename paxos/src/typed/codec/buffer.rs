@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Write},
+    ops::Deref,
     vec::Vec,
 };
 
@@ -12,18 +13,45 @@ const INLINE_BYTES: usize = 96;
 pub(in crate::typed) struct Buffer {
     inline: [u8; INLINE_BYTES],
     length: usize,
-    /// All bytes, once they exceed `inline`.
+    /// Replaces `inline` once it has a capacity.
     spilled: Vec<u8>,
 }
 
 impl Buffer {
-    pub(in crate::typed) const fn new() -> Self {
-        Self { inline: [0; INLINE_BYTES], length: 0, spilled: Vec::new() }
+    #[inline]
+    pub(in crate::typed) fn with_capacity(bytes: usize) -> Self {
+        Self {
+            inline: [0; INLINE_BYTES],
+            length: 0,
+            spilled: Vec::with_capacity(if bytes > INLINE_BYTES { bytes } else { 0 }),
+        }
     }
 
     #[inline]
     pub(in crate::typed) fn into_bytes(self) -> Bytes {
-        self.inline.get(..self.length).map_or_else(|| self.spilled.into(), Bytes::copy_from_slice)
+        if self.spilled.is_empty() { Bytes::copy_from_slice(&self) } else { self.spilled.into() }
+    }
+
+    fn write_inline_or_grow(&mut self, bytes: &[u8]) {
+        if self.spilled.capacity() == 0 {
+            if let Some(free) = self.inline.get_mut(self.length..self.length + bytes.len()) {
+                free.copy_from_slice(bytes);
+                self.length += bytes.len();
+                return;
+            }
+            self.spilled.reserve(3 * INLINE_BYTES + bytes.len());
+            self.spilled.extend_from_slice(&self.inline[..self.length]);
+        }
+        self.spilled.extend_from_slice(bytes);
+    }
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        if self.spilled.is_empty() { &self.inline[..self.length] } else { &self.spilled }
     }
 }
 
@@ -34,16 +62,11 @@ impl Write for Buffer {
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if let Some(free) = self.inline.get_mut(self.length..self.length + bytes.len()) {
-            free.copy_from_slice(bytes);
-        } else {
-            if let Some(earlier) = self.inline.get(..self.length) {
-                self.spilled.reserve(2 * INLINE_BYTES + bytes.len());
-                self.spilled.extend_from_slice(earlier);
-            }
+        if bytes.len() <= self.spilled.capacity() - self.spilled.len() {
             self.spilled.extend_from_slice(bytes);
+        } else {
+            self.write_inline_or_grow(bytes);
         }
-        self.length += bytes.len();
         Ok(())
     }
 

@@ -119,6 +119,19 @@ impl<const STRICT: bool> Sink for Digest<STRICT> {
         self.complete(mix(15, of_bytes(bytes)));
         Ok(())
     }
+
+    fn numbers(&mut self, numbers: &[u8]) -> io::Result<()> {
+        let Some(level) = self.open.last_mut() else { return Ok(()) };
+        let hashes = numbers.iter().map(|number| mix(10, (*number).into()));
+        level.hash = if STRICT && level.order == Order::Significant {
+            hashes.fold(level.hash, mix)
+        } else {
+            hashes.fold(level.hash, |sum, hash| sum.wrapping_add(mix(hash, 1)))
+        };
+        level.left = level.left.map(|left| left.saturating_sub(numbers.len()));
+        self.close_full();
+        Ok(())
+    }
 }
 
 impl<S: Sink> Sink for &mut S {
@@ -128,11 +141,17 @@ impl<S: Sink> Sink for &mut S {
         (**self).order(order);
     }
 
+    #[inline(always)]
     fn item(&mut self, item: Header) -> io::Result<()> {
         (**self).item(item)
     }
 
+    #[inline]
     fn content(&mut self, bytes: &[u8]) -> io::Result<()> {
         (**self).content(bytes)
+    }
+
+    fn numbers(&mut self, numbers: &[u8]) -> io::Result<()> {
+        (**self).numbers(numbers)
     }
 }

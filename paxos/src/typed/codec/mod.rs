@@ -1,19 +1,28 @@
-//! CBOR for snapshots, digests, queries and replies. Commands use ciborium's serializer and deserializer.
+//! CBOR for snapshots, digests, queries, replies and [commands](command).
 //!
-//! ciborium encodes and decodes the item headers here too. The `serde` layer is our own, because ciborium's
+//! The `serde` layer is our own, because ciborium's is slow on small items, and
 //! cannot round-trip every state, and a snapshot that cannot be restored loses data:
 //!
 //! - It reads `Some(None)` and `Some(())` back as `None`. Here they are encoded as `undefined`.
 //! - It limits borrowed strings to the size of its scratch buffer.
 //! - It has no depth limit when serializing, so a deep value overflows the stack instead of failing.
 
+#![allow(
+    clippy::inline_always,
+    reason = "the caller knows the type of a header, which leaves a few instructions"
+)]
+
 mod buffer;
+mod byte;
+mod command;
+mod copy;
 mod digest;
 mod fault;
 mod item;
 mod order;
 mod places;
 mod reader;
+mod slice;
 mod writer;
 
 use std::{io, vec::Vec};
@@ -21,8 +30,12 @@ use std::{io, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::fault::Fault;
-pub(super) use self::{buffer::Buffer, item::copy};
-use self::{digest::Digest, places::Places, reader::Reader, writer::Writer};
+pub(super) use self::{
+    buffer::Buffer,
+    command::{read_command, write_command},
+    copy::copy,
+};
+use self::{digest::Digest, places::Places, reader::Reader, slice::Dialect, writer::Writer};
 use crate::state_machine::Visit;
 
 /// The nesting limit on a thread started by [`on_deep_stack`](crate::snapshot::on_deep_stack).
@@ -48,7 +61,7 @@ pub(super) fn write_with_digest(
 }
 
 /// Decodes a value that is nested at most `levels` deep, and reads nothing beyond it.
-pub(super) fn read<T: DeserializeOwned>(from: impl io::Read, levels: usize) -> Result<T, Fault> {
+pub(super) fn read<T: DeserializeOwned>(from: impl io::BufRead, levels: usize) -> Result<T, Fault> {
     T::deserialize(&mut Reader::new(from, levels))
 }
 
@@ -59,7 +72,12 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Fault> {
 }
 
 /// Decodes a value that must span all of `bytes`.
-pub(super) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Fault> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
+    slice::decode(bytes, Dialect::Reader).map_or_else(|| decode_with_reader(bytes), Ok)
+}
+
+#[cold]
+fn decode_with_reader<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Fault> {
     let value = read(&mut bytes, SHALLOW)?;
     if bytes.is_empty() { Ok(value) } else { Err(Fault("trailing bytes after the value".into())) }
 }

@@ -1,7 +1,7 @@
 //! A streaming `serde` deserializer for CBOR.
 
 use std::{
-    io::{self, Read},
+    io::{self, BufRead, Read as _},
     string::String,
     vec::Vec,
 };
@@ -14,7 +14,7 @@ use serde::de::{self, IntoDeserializer, Visitor, value::SeqDeserializer};
 
 use super::{
     fault::Fault,
-    item::{FALSE, NULL, TRUE, UNDEFINED, read_header},
+    item::{FALSE, NULL, POSITIVE, TRUE, UNDEFINED, read_header, split_header},
     writer::{TAG, TAGGED, UNTAGGED},
 };
 
@@ -26,7 +26,7 @@ pub(super) struct Reader<R> {
     level: usize,
 }
 
-impl<R: Read> Reader<R> {
+impl<R: BufRead> Reader<R> {
     pub(super) const fn new(from: R, max_levels: usize) -> Self {
         Self { from, next: None, max_levels, level: 0 }
     }
@@ -149,7 +149,7 @@ macro_rules! without_tags {
     )*};
 }
 
-impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
+impl<'de, R: BufRead> de::Deserializer<'de> for &mut Reader<R> {
     type Error = Fault;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
@@ -182,10 +182,36 @@ impl<'de, R: Read> de::Deserializer<'de> for &mut Reader<R> {
     }
 
     without_tags! {
-        deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_u8
+        deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64
         deserialize_char deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf deserialize_unit
-        deserialize_map deserialize_identifier
+        deserialize_map
+    }
+
+    #[inline]
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        if self.next.is_none()
+            && let buffered = self.from.fill_buf()?
+            && let Some((number, rest)) = split_header(buffered, POSITIVE)
+        {
+            let length = buffered.len() - rest.len();
+            self.from.consume(length);
+            return visitor.visit_u64(number);
+        }
+        self.deserialize_u64(visitor)
+    }
+
+    /// Avoids an allocation for each field.
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        if let Header::Text(Some(length @ 1..)) = self.peek()?
+            && let Some(Ok(name)) = self.from.fill_buf()?.get(..length).map(str::from_utf8)
+        {
+            let value = visitor.visit_str(name);
+            self.next = None;
+            self.from.consume(length);
+            return value;
+        }
+        self.deserialize_str(visitor)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
@@ -291,7 +317,8 @@ struct Items<'a, R> {
     left: Option<usize>,
 }
 
-impl<R: Read> Items<'_, R> {
+impl<R: BufRead> Items<'_, R> {
+    #[inline]
     fn has_next(&mut self) -> Result<bool, Fault> {
         match &mut self.left {
             Some(0) => Ok(false),
@@ -317,7 +344,7 @@ impl<R: Read> Items<'_, R> {
     }
 }
 
-impl<'de, R: Read> de::SeqAccess<'de> for &mut Items<'_, R> {
+impl<'de, R: BufRead> de::SeqAccess<'de> for &mut Items<'_, R> {
     type Error = Fault;
 
     fn next_element_seed<T: de::DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Fault> {
@@ -329,7 +356,7 @@ impl<'de, R: Read> de::SeqAccess<'de> for &mut Items<'_, R> {
     }
 }
 
-impl<'de, R: Read> de::MapAccess<'de> for &mut Items<'_, R> {
+impl<'de, R: BufRead> de::MapAccess<'de> for &mut Items<'_, R> {
     type Error = Fault;
 
     fn next_key_seed<K: de::DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Fault> {
@@ -351,7 +378,7 @@ struct Variant<'a, R> {
     has_value: bool,
 }
 
-impl<R: Read> Variant<'_, R> {
+impl<R: BufRead> Variant<'_, R> {
     fn value(&mut self) -> Result<&mut Reader<R>, Fault> {
         if self.has_value {
             Ok(self.reader)
@@ -361,7 +388,7 @@ impl<R: Read> Variant<'_, R> {
     }
 }
 
-impl<'de, R: Read> de::EnumAccess<'de> for Variant<'_, R> {
+impl<'de, R: BufRead> de::EnumAccess<'de> for Variant<'_, R> {
     type Error = Fault;
     type Variant = Self;
 
@@ -370,7 +397,7 @@ impl<'de, R: Read> de::EnumAccess<'de> for Variant<'_, R> {
     }
 }
 
-impl<'de, R: Read> de::VariantAccess<'de> for Variant<'_, R> {
+impl<'de, R: BufRead> de::VariantAccess<'de> for Variant<'_, R> {
     type Error = Fault;
 
     fn unit_variant(self) -> Result<(), Fault> {
@@ -400,7 +427,7 @@ struct Tagged<'a, R> {
     tag: Option<u64>,
 }
 
-impl<'de, R: Read> de::EnumAccess<'de> for Tagged<'_, R> {
+impl<'de, R: BufRead> de::EnumAccess<'de> for Tagged<'_, R> {
     type Error = Fault;
     type Variant = Self;
 
@@ -410,7 +437,7 @@ impl<'de, R: Read> de::EnumAccess<'de> for Tagged<'_, R> {
     }
 }
 
-impl<'de, R: Read> de::VariantAccess<'de> for Tagged<'_, R> {
+impl<'de, R: BufRead> de::VariantAccess<'de> for Tagged<'_, R> {
     type Error = Fault;
 
     fn unit_variant(self) -> Result<(), Fault> {
@@ -435,7 +462,7 @@ struct TagAndValue<'a, R> {
     reader: Option<&'a mut Reader<R>>,
 }
 
-impl<'de, R: Read> de::SeqAccess<'de> for TagAndValue<'_, R> {
+impl<'de, R: BufRead> de::SeqAccess<'de> for TagAndValue<'_, R> {
     type Error = Fault;
 
     fn next_element_seed<T: de::DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Fault> {

@@ -1,3 +1,4 @@
+mod generated;
 mod order;
 
 use std::{

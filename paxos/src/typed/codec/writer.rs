@@ -9,8 +9,9 @@ use ciborium_ll::{
 use serde::ser::{self, Serialize};
 
 use super::{
+    byte,
     fault::Fault,
-    item::{FALSE, NULL, Output, Sink, TRUE, UNDEFINED, read_header},
+    item::{FALSE, MAX_NUMBERS, NULL, Output, Sink, TRUE, UNDEFINED, read_header},
     order::{Order, Stored, Tracker},
 };
 
@@ -47,11 +48,13 @@ impl<S: Sink> Writer<S> {
         value.serialize(self)
     }
 
+    #[inline(always)]
     fn item(&mut self, item: Header) -> Result<(), Fault> {
         self.somes = 0;
         Ok(self.to.item(item)?)
     }
 
+    #[inline]
     fn text(&mut self, text: &str) -> Result<(), Fault> {
         self.item(Header::Text(Some(text.len())))?;
         Ok(self.to.content(text.as_bytes())?)
@@ -234,6 +237,18 @@ impl<'a, S: Sink> ser::Serializer for &'a mut Writer<S> {
         self.open_items(Header::Array(items), Tracker::sequence)
     }
 
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Fault> {
+        let mut elements = elements.into_iter();
+        let (least, most) = elements.size_hint();
+        let mut items = self.serialize_seq(most.filter(|most| *most == least))?;
+        if byte::is_byte::<I::Item>() {
+            items.put_bytes(elements)?;
+        } else {
+            elements.try_for_each(|element| items.put(&element))?;
+        }
+        items.close()
+    }
+
     fn serialize_tuple(self, items: usize) -> Result<Items<'a, S>, Fault> {
         self.open_fields(Header::Array(Some(items)))
     }
@@ -296,9 +311,29 @@ pub(super) struct Items<'a, S> {
 }
 
 impl<S: Sink> Items<'_, S> {
+    #[inline]
     fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Fault> {
+        self.writer.part(value, self.stored)
+    }
+
+    fn put_bytes(&mut self, mut elements: impl Iterator<Item: Serialize>) -> Result<(), Fault> {
+        let mut chunk = [0; MAX_NUMBERS];
+        loop {
+            let mut length = 0;
+            for (place, element) in chunk.iter_mut().zip(&mut elements) {
+                *place = byte::of(&element).ok_or_else(|| Fault::new("expected a byte"))?;
+                length += 1;
+            }
+            if length == 0 {
+                return Ok(());
+            }
+            self.writer.to.numbers(&chunk[..length])?;
+        }
+    }
+
+    fn put_field_or_tag<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Fault> {
         if !std::mem::take(&mut self.is_tag) {
-            return self.writer.part(value, self.stored);
+            return self.put(value);
         }
         let mut number = Vec::new();
         value.serialize(&mut Writer::new(Output(&mut number), 0))?;
@@ -308,6 +343,7 @@ impl<S: Sink> Items<'_, S> {
         }
     }
 
+    #[inline]
     fn put_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Fault> {
         self.writer.text(name)?;
         self.put(value)
@@ -325,6 +361,7 @@ macro_rules! of_items {
             type Ok = ();
             type Error = Fault;
 
+            #[inline]
             fn $method<T: Serialize + ?Sized>(
                 &mut self,
                 $($name: &'static str,)?
@@ -344,7 +381,7 @@ of_items! {
     SerializeSeq::serialize_element() => put;
     SerializeTuple::serialize_element() => put;
     SerializeTupleStruct::serialize_field() => put;
-    SerializeTupleVariant::serialize_field() => put;
+    SerializeTupleVariant::serialize_field() => put_field_or_tag;
     SerializeStruct::serialize_field(name) => put_named;
     SerializeStructVariant::serialize_field(name) => put_named;
 }
