@@ -289,6 +289,10 @@ fn the_digest_of_a_value_has_its_order_but_no_empty_field() {
             .unwrap()
             .1
     };
-    assert_eq!([old([Ok(0), Err(0)]), new(0)], [0; 2], "stored digests must never change");
+    assert_eq!(
+        [old([Ok(0), Err(0)]), new(0)],
+        [13_999_484_816_493_680_883; 2],
+        "stored digests must never change"
+    );
     assert!(new(0) != new(1) && new(0) != old([Err(0), Ok(0)]));
 }

@@ -108,7 +108,10 @@ fn as_processes(kind: &'static str, flags: &str, third: &str) {
     cluster.admin("backup save backup");
     let listed = eventually("--restore-to", || cluster.run(&format!("archive log {url} --contains 7777")).1);
 
-    let point = format!("{url} --restore-to {}", listed.rsplit(' ').next().unwrap());
+    let position = listed.rsplit(' ').next().unwrap();
+    // The archive of an idle shard reaches that time a little later.
+    eventually("(0, ", || format!("{:?}", cluster.run(&format!("archive verify {url} --to {position}"))));
+    let point = format!("{url} --restore-to {position}");
     for (source, total) in [("backup", 7782), (&point, 5)] {
         cluster.bootstrap(&format!("{flags} --restore {source}"));
         add(&cluster, 3, 1, total + 1);

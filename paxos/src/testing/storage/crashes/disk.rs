@@ -205,6 +205,9 @@ impl Disk {
                 self.names.remove(path);
             }
             Event::MakeDirectory(path) => {
+                if !self.synced_names.contains_key(path) {
+                    self.synced_names.retain(|earlier, _| !earlier.starts_with(path));
+                }
                 self.names.insert(path.clone(), Entry::Directory);
             }
             Event::Acknowledged(_) => {}
@@ -276,6 +279,12 @@ impl Disk {
             let path = if below.as_os_str().is_empty() { to.to_path_buf() } else { to.join(below) };
             self.names.insert(path, entry);
         }
+        // A directory keeps its synced entries under either name.
+        let within = self.synced_names.iter().filter(|(path, _)| *path != from);
+        let within: Names = within
+            .filter_map(|(path, entry)| Some((to.join(path.strip_prefix(from).ok()?), *entry)))
+            .collect();
+        self.synced_names.extend(within);
     }
 
     /// Makes a directory's entries durable, but not the contents of its files.
@@ -294,9 +303,9 @@ impl Disk {
             let below = path.strip_prefix(&self.root).map_err(io::Error::other)?;
             let path = at.join(below);
             match entry {
+                // An entry is lost if its directory is.
+                _ if path != at && path.parent().is_none_or(|parent| !parent.is_dir()) => {}
                 Entry::Directory => fs::create_dir_all(&path)?,
-                // A file is lost if its directory is.
-                Entry::File(_) if path.parent().is_none_or(|parent| !parent.is_dir()) => {}
                 Entry::File(file) => {
                     let file = self.files.get(*file);
                     fs::write(&path, file.map(|file| file.left(kept, random)).unwrap_or_default())?;
@@ -366,6 +375,17 @@ mod tests {
         assert_eq!(left(&synced, "a").unwrap(), b"one ");
         synced.push(Event::Sync(3));
         assert_eq!(left(&synced, "a").unwrap(), b"one two");
+    }
+
+    #[test]
+    fn a_renamed_directory_keeps_its_synced_entries() {
+        let [from, to] = ["old", "new"].map(|name| Path::new(ROOT).join(name));
+        let mut events =
+            std::vec![Event::MakeDirectory(from.clone()), open(3, "old/a"), open(4, "old"), Event::Sync(4)];
+        events.extend([open(5, "old/b"), Event::Rename { from, to }]);
+        assert_eq!(left(&events, "new/a"), None);
+        events.extend([open(6, ""), Event::Sync(6)]);
+        assert_eq!(["new/a", "new/b"].map(|name| left(&events, name).is_some()), [true, false]);
     }
 
     #[test]
