@@ -176,6 +176,10 @@ impl EngineView for View {
 }
 
 fn to_io(error: StorageError) -> io::Error {
+    // Its text advises a restart, which only a log needs.
+    if let StorageError::Full { doing, cause } = error {
+        return io::Error::new(cause.kind(), format!("{doing}: {cause}"));
+    }
     let is_damage = match &error {
         StorageError::Io { cause, .. } => {
             cause.kind() == io::ErrorKind::NotFound || paxos::directory::is_media_error(cause)

@@ -130,7 +130,7 @@ impl<S: KvService> KvMachine<S> {
     fn replace(&mut self, applied: Slot, from: &mut dyn Read) -> io::Result<()> {
         let mut incoming = self.files.prepare(self.engine)?;
         snapshot::receive(from, &mut incoming.0, Header { applied, ..self.store.header })?;
-        if self.store.shared.damage().is_some() {
+        if self.store.shared.fault().is_some_and(|fault| fault.kind == Kind::Damage) {
             self.files.set_aside()?;
         }
         self.store = self.files.install(incoming)?;
@@ -199,7 +199,7 @@ impl<S: KvService> StateMachine for KvMachine<S> {
     }
 
     fn health(&self) -> Result<(), MachineError> {
-        self.store.shared.damage().map_or(Ok(()), |fault| Err(fault.into()))
+        self.store.shared.fault().map_or(Ok(()), |fault| Err(fault.into()))
     }
 
     fn persistent(&mut self) -> Option<&mut dyn Persistent> {
@@ -213,8 +213,13 @@ impl<S: KvService> Persistent for KvMachine<S> {
     }
 
     fn set_provenance(&mut self, provenance: Provenance) -> Result<(), MachineError> {
+        let is_stored = self.store.header.provenance == Some(provenance);
         self.store.write(Layer::new(), Header { provenance: Some(provenance), ..self.store.header });
-        Ok(self.store.shared.sync(self.store.end())?)
+        // A node that fails here cannot start, whereas `health` lets it wait or be repaired.
+        self.store
+            .shared
+            .sync(self.store.end())
+            .or_else(|fault| if is_stored { Ok(()) } else { Err(fault.into()) })
     }
 
     fn checkpoint(&mut self) -> Result<Box<dyn SnapshotSource>, MachineError> {

@@ -229,8 +229,8 @@ impl Shared {
         Ok((base, Layers([&*state.committing.0, &*state.buffer.layers.0].concat())))
     }
 
-    pub(super) fn damage(&self) -> Option<Fault> {
-        lock(&self.state).damage()
+    pub(super) fn fault(&self) -> Option<Fault> {
+        lock(&self.state).fault.clone()
     }
 
     /// Records a failure of the engine.

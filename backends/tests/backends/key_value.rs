@@ -7,15 +7,22 @@ use std::{
 };
 
 use paxos::{
-    ApplyCommand, Ballot, Chosen, MachineError, Persistent, ProposalId, Slot, StateMachine,
+    ApplyCommand, Ballot, Chosen, ClusterId, GroupId, MachineError, Member, Membership, Node, NodeId,
+    Persistent, ProposalId, Read, Slot, StateMachine,
+    node::PoisonState,
     plugins::Plugins,
+    storage::Owner,
     testing::{database::InDirectory, state_machine::check_database},
     typed::{decode_reply, encode_command, encode_query, stored},
 };
-use paxos_backends::kv::{
-    self, EnginePlugin, Error, Fault, KvMachine, KvService, Outcome, Selection, Table, Transaction, View,
-    check_engine,
+use paxos_backends::{
+    Memory,
+    kv::{
+        self, EnginePlugin, Error, Fault, KvMachine, KvService, Outcome, Selection, Table, Transaction, View,
+        check_engine,
+    },
 };
+use paxos_transports::Network;
 use serde::{Deserialize, Serialize};
 
 use crate::small_disk::SmallDisk;
@@ -246,6 +253,43 @@ fn a_damaged_key_is_not_taken_for_a_missing_one() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn no_compaction_hides_damage_to_a_file_of_leveldb() {
+    let commit = |machine: &mut KvMachine<Careless>, keys: [u64; 2]| {
+        call(machine, &keys.map(|key| put(key, "x", 10))).ok().and_then(|_| sync(machine).ok())
+    };
+    let source = tempfile::tempdir().unwrap();
+    let mut machine = open(source.path(), &kv::LEVELDB);
+    (0..6).try_for_each(|key| commit(&mut machine, [key, 100 + key])).unwrap();
+    drop(machine);
+    let files = fs::read_dir(source.path().join("1.leveldb")).unwrap().map(Result::unwrap);
+    let files: BTreeMap<_, _> =
+        files.map(|file| (file.file_name(), fs::read(file.path()).unwrap())).collect();
+    for (name, intact) in &files {
+        let places = (0..intact.len()).step_by(intact.len() / 10 + 1).chain(intact.len().checked_sub(1));
+        let changed = places.flat_map(|at| {
+            [intact[..at].to_vec(), [&intact[..at], &[!intact[at]], &intact[at + 1..]].concat()]
+        });
+        for damaged in changed.map(Some).chain([None]) {
+            let directory = tempfile::tempdir().unwrap();
+            let engine = directory.path().join("1.leveldb");
+            fs::create_dir(&engine).unwrap();
+            for (name, bytes) in
+                files.iter().filter(|(other, _)| *other != name).chain(damaged.iter().map(|it| (name, it)))
+            {
+                fs::write(engine.join(name), bytes).unwrap();
+            }
+            let selection = Selection { plugins: Plugins::default(), engine: None, has_peers: false };
+            let Ok(mut machine) = selection.open(directory.path()) else { continue };
+            // The state of an earlier slot is right too, because the node replays or fetches the rest.
+            let expected = 2 * machine.applied().0 as usize;
+            (0..6).try_for_each(|_| machine.set_provenance(paxos::Provenance::IMPORTED).ok());
+            assert!(all(&machine).is_none_or(|all| all.len() == expected), "{name:?}: {damaged:?}");
+        }
+    }
+}
+
+#[test]
 #[ignore = "needs tools"]
 fn a_full_disk_pauses_the_machine_and_loses_nothing() {
     for engine in DURABLE {
@@ -264,6 +308,26 @@ fn a_full_disk_pauses_the_machine_and_loses_nothing() {
         drop((node, machine));
         assert_eq!(all(&open(&disk.store(), engine)).unwrap().len(), 2);
     }
+}
+
+#[tokio::test]
+#[ignore = "needs tools"]
+async fn a_commit_that_fails_after_the_last_command_raises_an_alarm_until_it_succeeds() {
+    let Some(disk) = SmallDisk::mount(32) else { return };
+    let log = Memory::volatile(Owner { cluster: ClusterId(1), node: NodeId(1) });
+    let node = Node::builder(log, Network::new().transport(NodeId(1))).spawn().await.unwrap();
+    let members = Membership::new([Member::voter(NodeId(1), "1")]);
+    let group = node.add_group(GroupId(1), members, open(&disk.store(), &kv::LEVELDB)).await.unwrap();
+    disk.fill();
+    group.propose(encode_command(&vec![put(1, "x", 5 << 20)]).unwrap()).await.unwrap();
+    let query = || group.query(Read::Linearizable, encode_query(&()).unwrap());
+    while query().await.is_ok() {}
+    let mut alarm = group.poison();
+    alarm.wait_for(|it| it.as_ref().is_some_and(|it| it.state == PoisonState::Waiting)).await.unwrap();
+    disk.free();
+    alarm.wait_for(Option::is_none).await.unwrap();
+    assert!(query().await.unwrap().len() > 5 << 20);
+    node.shutdown().await.unwrap();
 }
 
 #[test]

@@ -13,7 +13,9 @@ use super::{
     run::{Applied, Run},
     steps::Step,
 };
-use crate::types::Time;
+use crate::{state_machine::MachineError, types::Time};
+
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Applying {
     offload: Offload,
@@ -21,15 +23,17 @@ pub(super) struct Applying {
     retry_at: Option<Time>,
     /// When a paused leader tries again to hand over.
     retire_at: Option<Time>,
+    /// When the health of a machine that is unavailable is checked again, even in a quiesced group.
+    check_at: Option<Time>,
 }
 
 impl Applying {
     pub(super) const fn new(offload: Offload) -> Self {
-        Self { offload, retry_at: None, retire_at: None }
+        Self { offload, retry_at: None, retire_at: None, check_at: None }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.retry_at.into_iter().chain(self.retire_at).min()
+        self.retry_at.into_iter().chain(self.retire_at).chain(self.check_at).min()
     }
 
     /// Whether a run that starts `now` is applied in a job.
@@ -149,8 +153,19 @@ impl Applying {
         cx.io.spawn(Job::new(JobKind::SaveProgress, move |_| guard.save_progress()));
     }
 
+    /// The machine is unavailable between two runs.
+    #[cold]
+    pub(super) fn wait<I: Io>(&mut self, cx: &mut Context<'_, I>, error: &MachineError) {
+        if self.check_at.is_none() && !cx.machine.steps.is_paused {
+            self.check_at = Some(cx.now.plus(HEALTH_INTERVAL));
+            cx.group.guard.begin_wait(cx.machine.applied().next(), error);
+            cx.hand_over();
+        }
+    }
+
     /// Ends a pause whose time is up, and repeats a handover that has failed.
     pub(super) fn poll<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        self.check_at.take_if(|at| *at <= cx.now);
         if self.retry_at.is_some_and(|at| at <= cx.now) {
             cx.group.guard.end_pause();
             self.resume(cx);

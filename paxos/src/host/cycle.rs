@@ -188,6 +188,7 @@ impl<C> Host<C> {
             self.base.waiting.next_deadline(),
             audit.deadline(),
             repair.deadline(),
+            self.parts.snapshots.deadline(),
             standby.deadline(),
             self.held.iter().map(|(until, ..)| *until).min(),
             applying.deadline(),
@@ -409,6 +410,7 @@ impl<C> Host<C> {
         }
         parts.unconfirmed.check_peers(cx)?;
         parts.snapshots.release_unneeded(cx);
+        parts.snapshots.repeat_restore(cx);
         Ok(())
     }
 
@@ -424,7 +426,12 @@ impl<C> Host<C> {
         parts.reads.answer(cx, budget);
         parts.take_steps(cx, budget)?;
         parts.reads.answer(cx, budget);
-        parts.repair.check_health(cx)?;
+        match cx.machine.health() {
+            Ok(()) if cx.group.guard.is_waiting() && cx.machine.get().is_some() => cx.group.guard.end_wait(),
+            Ok(()) => {}
+            Err(error) if error.may_pass() => parts.applying.wait(cx, &error),
+            Err(error) => parts.repair.on_failure(cx, error)?,
+        }
         // Backpressure: the replica holds back chosen entries, which are on its disk.
         let holds = self.final_slot.is_some() || cx.machine.is_blocked(cx.group.settings.max_unapplied_bytes);
         if cx.replica.would_change_hold(holds) {
@@ -475,6 +482,7 @@ impl<C> Host<C> {
         let Base { group, replica, machine, .. } = &self.base;
         let mut replica = replica.status(now);
         replica.membership.take_identity();
+        replica.fetch = replica.fetch.or_else(|| self.parts.snapshots.pending_fetch(machine.applied()));
         // A rolling upgrade waits until this replica is in sync.
         replica.lacks_snapshot = if machine.is_on_standby() {
             !self.parts.standby.awaits_upgrade()
@@ -592,6 +600,9 @@ impl Parts {
                     cx.machine.refresh_interpreter();
                 }
                 self.repair.on_restored(cx);
+            }
+            Done::RestoreInterrupted { upto, machine, why } => {
+                self.snapshots.on_restore_interrupted(cx, upto, machine, &why);
             }
             Done::ChunkLoaded { request, chunk } => self.snapshots.chunk_loaded(cx, request, chunk),
             Done::ChunkStored { upto, stored, opened } => {

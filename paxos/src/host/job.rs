@@ -132,6 +132,12 @@ pub(crate) enum Done {
         upto: Slot,
         machine: Result<Box<dyn AnyMachine>, String>,
     },
+    /// A restore has failed for a reason that may pass.
+    RestoreInterrupted {
+        upto: Slot,
+        machine: Box<dyn AnyMachine>,
+        why: String,
+    },
     ChunkLoaded {
         request: ChunkRequest,
         chunk: Result<Chunk, SnapshotError>,

@@ -179,13 +179,12 @@ impl Repair {
     }
 
     /// Acts on the machine's health, or on its failure to apply a run.
-    #[inline]
-    pub(super) fn check_health<I: Io>(&mut self, cx: &mut Context<'_, I>) -> Result<(), End> {
-        cx.machine.health().or_else(|error| self.on_failure(cx, error))
-    }
-
     #[cold]
-    fn on_failure<I: Io>(&mut self, cx: &mut Context<'_, I>, error: MachineError) -> Result<(), End> {
+    pub(super) fn on_failure<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        error: MachineError,
+    ) -> Result<(), End> {
         let is_last_copy = self.case.as_ref().map_or_else(
             || other_voters(cx).is_empty() || !cx.group.settings.replica.snapshots,
             |case| case.phase == Phase::Tolerated,

@@ -11,6 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     format,
     string::{String, ToString},
+    time::Duration,
     vec::Vec,
 };
 
@@ -22,11 +23,11 @@ use super::{
     store::{self, Cancel, CancelOnDrop},
 };
 use crate::{
-    core::{Input, PersistId, Token},
+    core::{FetchStatus, Input, PersistId, Token},
     planted,
     poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
-    state_machine::SnapshotSource,
+    state_machine::{MachineError, Provenance, SnapshotSource},
     types::{NodeId, Slot, Time},
 };
 
@@ -34,6 +35,9 @@ use crate::{
 const STALL_TIMEOUTS: u32 = 20;
 /// This many failed saves in a row raise an alarm.
 const ALARM_FAILURES: u32 = 3;
+/// Between the attempts of a restore, each of which may fill the disk again.
+const MIN_RESTORE_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RESTORE_PAUSE: Duration = Duration::from_secs(30);
 
 /// Sets how many bytes must be logged after a snapshot of this size before the next one is taken. Requiring
 /// half the snapshot's size limits snapshot writes to twice the volume of user writes.
@@ -71,6 +75,11 @@ pub(super) struct Snapshots {
     /// Received snapshots that await their restore, each with the commands that its state has skipped. They are
     /// kept open, because the store deletes old snapshots when newer ones arrive.
     opened: BTreeMap<Slot, (Option<store::Opened>, BTreeSet<Skip>)>,
+    /// The last one whose snapshot could not be stored.
+    failed_fetch: Option<FetchStatus>,
+    /// Why a restore was interrupted, and its next attempt.
+    restore_alarm: Option<String>,
+    next_restore: Option<(Time, Job)>,
     /// Ends running saves and restores with the host.
     cancel: CancelOnDrop,
     /// The progress of those jobs when a waiting peer last saw it change, and that time.
@@ -84,7 +93,12 @@ impl Snapshots {
 
     /// Why no snapshot is available for trimming the log.
     pub(super) fn blocker(&self) -> Option<String> {
-        self.off.clone().or_else(|| self.alarm.clone())
+        self.restore_alarm.as_ref().or(self.off.as_ref()).or(self.alarm.as_ref()).cloned()
+    }
+
+    /// A fetch that awaits its next attempt. However small its lag is, the replica is not in sync meanwhile.
+    pub(super) fn pending_fetch(&self, applied: Slot) -> Option<FetchStatus> {
+        self.failed_fetch.filter(|fetch| fetch.upto > applied.max(self.newest))
     }
 
     /// Handles a request for a snapshot that includes everything applied so far.
@@ -413,6 +427,8 @@ impl Snapshots {
                 Input::SnapshotReceived(*header)
             }
             Err(error) => {
+                self.failed_fetch =
+                    cx.replica.status(cx.now).fetch.map(|fetch| FetchStatus { upto, ..fetch });
                 self.note_failure(cx, upto, &error, "a peer's snapshot could not be stored");
                 Input::SnapshotFailed { upto }
             }
@@ -433,14 +449,57 @@ impl Snapshots {
         log!(info, cx, %upto, "restoring the state machine from a snapshot");
         cx.group.guard.adopt(&skips);
         cx.group.guard.restoring(upto);
-        let (own, cancel) = (cx.group.provenance(), Cancel::clone(&self.cancel));
-        let metrics = cx.group.metrics.clone();
-        cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
+        cx.io.spawn(self.restore_job(cx.group.provenance(), upto, opened, machine));
+    }
+
+    fn restore_job(
+        &self,
+        own: Provenance,
+        upto: Slot,
+        opened: Option<store::Opened>,
+        mut machine: Box<dyn AnyMachine>,
+    ) -> Job {
+        let cancel = Cancel::clone(&self.cancel);
+        Job::new(JobKind::Restore(upto), move |runner| {
             let store = runner.store().map_err(|error| error.to_string());
-            let machine =
-                store.and_then(|store| store::restore(store, own, upto, opened, machine, &cancel, &metrics));
-            runner.report(Done::Restored { upto, machine });
-        }));
+            let done = match store
+                .and_then(|store| store::restore(store, own, upto, opened, &mut *machine, cancel))
+            {
+                Err(why) if MachineError::new(&why).may_pass() => {
+                    Done::RestoreInterrupted { upto, machine, why }
+                }
+                result => Done::Restored { upto, machine: result.map(|()| machine) },
+            };
+            runner.report(done);
+        })
+    }
+
+    pub(super) fn on_restore_interrupted<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+        machine: Box<dyn AnyMachine>,
+        why: &str,
+    ) {
+        let alarm = format!("it cannot restore a peer's, and keeps trying: {why}");
+        if self.restore_alarm.replace(alarm).is_none() {
+            cx.group.metrics.alarms.increment();
+            log!(error, cx, %upto, "alarm: the restore of a snapshot has failed, and will be repeated: {why}");
+        }
+        let elapsed = cx.machine.restoring().map_or(Duration::ZERO, |(_, began)| cx.now.since(began));
+        let at = cx.now.plus(elapsed.clamp(MIN_RESTORE_PAUSE, MAX_RESTORE_PAUSE));
+        self.next_restore = Some((at, self.restore_job(cx.group.provenance(), upto, None, machine)));
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.next_restore.as_ref().map(|(at, _)| *at)
+    }
+
+    #[inline]
+    pub(super) fn repeat_restore<I: Io>(&mut self, cx: &mut Context<'_, I>) {
+        if let Some((_, job)) = self.next_restore.take_if(|(at, _)| *at <= cx.now) {
+            cx.io.spawn(job);
+        }
     }
 
     pub(super) fn restored<I: Io>(
@@ -459,6 +518,7 @@ impl Snapshots {
             cx.group.metrics.snapshot_install_duration.record(took);
             log!(info, cx, %upto, millis = took.as_millis() as u64, "the state machine is restored");
         }
+        self.restore_alarm = None;
         cx.io.restored(upto, &*machine);
         cx.machine.reclaim(machine, upto);
         cx.group.metrics.applied_index.set(upto.0);

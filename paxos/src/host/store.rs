@@ -9,22 +9,15 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    thread,
-    time::Duration,
 };
 
 use super::{any_machine::AnyMachine, unwind::caught};
 use crate::{
-    metrics::GroupMetrics,
     recovery,
     snapshot::{SnapshotError, SnapshotHeader, SnapshotStore},
     state_machine::{Provenance, SnapshotSource},
     types::Slot,
 };
-
-/// Between the attempts of a restore, each of which may fill the disk again.
-const FIRST_RESTORE_PAUSE: Duration = Duration::from_secs(1);
-const MAX_RESTORE_PAUSE: Duration = Duration::from_secs(30);
 
 /// A reader of a snapshot's state. It stays valid when the store deletes the snapshot.
 pub(crate) type Opened = Box<dyn io::Read + Send>;
@@ -40,11 +33,6 @@ struct CancelState {
 }
 
 impl Cancel {
-    fn sleep(&self, duration: Duration) -> io::Result<()> {
-        (0..duration.as_millis() / 100)
-            .try_for_each(|_| self.check().map(|()| thread::sleep(Duration::from_millis(100))))
-    }
-
     pub(super) fn cancel(&self) {
         self.0.is_cancelled.store(true, Relaxed);
     }
@@ -172,34 +160,14 @@ pub(super) fn restore(
     store: &dyn SnapshotStore,
     own: Provenance,
     upto: Slot,
-    mut opened: Option<Opened>,
-    mut machine: Box<dyn AnyMachine>,
-    cancel: &Cancel,
-    metrics: &GroupMetrics,
-) -> Result<Box<dyn AnyMachine>, String> {
-    let mut pause = FIRST_RESTORE_PAUSE;
+    opened: Option<Opened>,
+    machine: &mut dyn AnyMachine,
+    cancel: Cancel,
+) -> Result<(), String> {
     caught("restore panicked", || {
-        loop {
-            let inner = opened
-                .take()
-                .map_or_else(|| store.open(own.group, upto), Ok)
-                .map_err(|error| error.to_string())?;
-            let mut from = Cancellable { inner, cancel: cancel.clone() };
-            match recovery::restore(&mut *machine, own, upto, &mut from) {
-                Err(error) if error.may_pass() => {
-                    metrics.alarms.increment();
-                    tracing::error!(
-                        group = own.group.0,
-                        ?pause,
-                        "alarm: the restore will be repeated: {}",
-                        error.0
-                    );
-                }
-                result => return result.map_err(|error| error.to_string()),
-            }
-            cancel.sleep(pause).map_err(|error| error.to_string())?;
-            pause = (pause * 2).min(MAX_RESTORE_PAUSE);
-        }
-    })??;
-    Ok(machine)
+        let inner =
+            opened.map_or_else(|| store.open(own.group, upto), Ok).map_err(|error| error.to_string())?;
+        let mut from = Cancellable { inner, cancel };
+        recovery::restore(machine, own, upto, &mut from).map_err(|error| error.to_string())
+    })?
 }

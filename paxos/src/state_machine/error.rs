@@ -36,8 +36,9 @@ impl MachineError {
         Self(why.into() + DAMAGED)
     }
 
-    /// A [`restore`](crate::StateMachine::restore) has failed for a reason that may pass, such as a full disk. Instead of halting, a
-    /// running node repeats it from the start.
+    /// A local failure that may pass, such as a full disk. Instead of halting, a running node repeats a
+    /// [`restore`](crate::StateMachine::restore) that returns it. While [`health`](crate::StateMachine::health) returns it, the node
+    /// raises an alarm and sends clients elsewhere.
     pub fn unavailable(why: impl Into<String>) -> Self {
         Self(why.into() + UNAVAILABLE)
     }

@@ -58,8 +58,13 @@ impl Env for StateEnv {
         Ok(self.0.list().map_err(io::Error::other)?.into_iter().map(PathBuf::from).collect())
     }
 
+    /// A compaction would skip an empty table without opening it.
     fn size_of(&self, path: &Path) -> Result<usize> {
-        Ok(self.0.size(name_of(path)).map_err(io::Error::other)? as usize)
+        let bytes = self.0.size(name_of(path)).map_err(io::Error::other)?;
+        if bytes == 0 {
+            self.open_random_access_file(path)?;
+        }
+        Ok(bytes as usize)
     }
 
     /// Tables are deleted once no view reads them.

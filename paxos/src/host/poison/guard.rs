@@ -77,7 +77,7 @@ pub(crate) struct Guard {
     records_commands: AtomicBool,
     /// Whether the stored progress may claim to be exact, so that the next run must be recorded.
     is_stored_exact: AtomicBool,
-    /// Whether the current run waits for something local.
+    /// Whether the machine waits for something local.
     is_waiting: AtomicBool,
     poison: watch::Sender<Option<Poison>>,
 }
@@ -251,6 +251,26 @@ impl Guard {
         self.is_waiting.load(Relaxed)
     }
 
+    pub(crate) fn begin_wait(&self, slot: Slot, MachineError(why): &MachineError) {
+        let description = format!("the state machine waits, and continues once this is resolved: {why}");
+        if !self.is_waiting.swap(true, Relaxed) {
+            tracing::error!(group = %self.group, node = %self.node, "alarm: {description}");
+        }
+        self.poison.send_replace(Some(Poison {
+            state: PoisonState::Waiting,
+            slot,
+            suspects: Vec::new(),
+            description,
+        }));
+    }
+
+    pub(crate) fn end_wait(&self) {
+        tracing::info!(group = %self.group, node = %self.node, "the state machine waits no longer");
+        self.is_waiting.store(false, Relaxed);
+        self.poison
+            .send_if_modified(|poison| poison.take_if(|it| it.state == PoisonState::Waiting).is_some());
+    }
+
     /// Lets the machine try a repeated failure again.
     pub(crate) fn end_pause(&self) {
         lock(&self.state).pause_at = None;
@@ -271,9 +291,7 @@ impl Guard {
         }
         let result = scope::with_tracker(self.clone(), apply);
         if self.is_waiting() {
-            tracing::info!(group = %self.group, node = %self.node, "the state machine waits no longer");
-            self.is_waiting.store(false, Relaxed);
-            self.poison.send_replace(None);
+            self.end_wait();
         }
         if let Err((cause, error)) = result {
             return Err(self.fail(commands, cause, error));
@@ -521,21 +539,14 @@ impl Guard {
 }
 
 impl scope::Tracker for Guard {
-    fn waiting(&self, MachineError(why): &MachineError) {
+    fn waiting(&self, error: &MachineError) {
         let mut state = lock(&self.state);
         let Some((run, took)) = &mut state.running else { return };
-        let description = format!("the state machine waits, and continues once this is resolved: {why}");
-        if !self.is_waiting.swap(true, Relaxed) {
-            tracing::error!(group = %self.group, node = %self.node, "alarm: {description}");
+        if !self.is_waiting() {
             // The watchdog's next check reports it.
             *took = Duration::ZERO;
         }
-        self.poison.send_replace(Some(Poison {
-            state: PoisonState::Waiting,
-            slot: run.first,
-            suspects: Vec::new(),
-            description,
-        }));
+        self.begin_wait(run.first, error);
     }
 
     fn executing(&self, command: Option<&ApplyCommand>) {

@@ -65,6 +65,7 @@ paths! {
     }
     Done {
         Applied SerialReads ParallelRead DigestFrozen Digested Saved Restored ChunkLoaded ChunkStored SetAside
+        RestoreInterrupted
     }
     Answer<'_> { Applied Read Changed Transferred Saved Rejected Skipped Left Abandoned Stopped Unknown }
     Notice { Leader Membership Stranger Peers Departed Compared Tombstone Listed Repair Standby }
@@ -78,8 +79,10 @@ pub(super) fn is_required(path: &str, is_on_disk: bool) -> bool {
         "Message::RolledBack" => false,
         // Simulated nodes scrub only their logs, and never create a group again.
         path if ["Event::SnapshotLost", "Notice::Tombstone"].contains(&path) => false,
-        // Only a SQLite service waits, and the simulation of services covers the standby.
-        path if ["Event::MachineWaits", "Notice::Standby"].contains(&path) => false,
+        // Only a real database waits, and the simulation of services covers the standby.
+        path if ["Event::MachineWaits", "Done::RestoreInterrupted", "Notice::Standby"].contains(&path) => {
+            false
+        }
         // The simulation of services covers the graceful shutdown, and an operator's requests about the state.
         path => !["Event::StopApplying", "Event::Inquire", "Event::Adopt", "Notice::Listed"].contains(&path),
     }

@@ -20,6 +20,10 @@ pub(super) const ARRAY: u8 = 4;
 pub(super) const MAP: u8 = 5;
 pub(super) const SIMPLE: u8 = 7;
 
+// The first bytes of floats.
+const SINGLE: u8 = 0xfa;
+pub(super) const DOUBLE: u8 = 0xfb;
+
 /// The most that [`Sink::numbers`] gets at once.
 pub(super) const MAX_NUMBERS: usize = 256;
 
@@ -70,7 +74,7 @@ pub(super) fn write_header(to: &mut impl Write, item: Header) -> io::Result<()> 
         Header::Map(Some(length)) => (MAP, length as u64),
         Header::Simple(value) => (SIMPLE, value.into()),
         Header::Float(value) if !value.is_nan() && !is_single(value) => {
-            return write_wide(to, SIMPLE << 5 | 27, value.to_be_bytes());
+            return write_wide(to, DOUBLE, value.to_be_bytes());
         }
         _ => return Encoder::from(to).push(item),
     };
@@ -83,10 +87,10 @@ pub(super) fn write_header(to: &mut impl Write, item: Header) -> io::Result<()> 
 
 fn write_argument(to: &mut impl Write, first: u8, argument: u64) -> io::Result<()> {
     match argument {
-        ..=0xff => to.write_all(&[first | 24, argument as u8]),
-        0x100..=0xffff => write_wide(to, first | 25, (argument as u16).to_be_bytes()),
-        0x1_0000..=0xffff_ffff => write_wide(to, first | 26, (argument as u32).to_be_bytes()),
-        _ => write_wide(to, first | 27, argument.to_be_bytes()),
+        ..=0xff => to.write_all(&[first + 24, argument as u8]),
+        0x100..=0xffff => write_wide(to, first + 25, (argument as u16).to_be_bytes()),
+        0x1_0000..=0xffff_ffff => write_wide(to, first + 26, (argument as u32).to_be_bytes()),
+        _ => write_wide(to, first + 27, argument.to_be_bytes()),
     }
 }
 
@@ -164,7 +168,7 @@ impl<W: Write> Sink for Output<W> {
             // ciborium would use 16 bits where possible. Sessions store replies, so their size must not
             // differ between releases.
             Header::Float(value) if is_single(value) => {
-                write_wide(&mut self.0, SIMPLE << 5 | 26, (value as f32).to_be_bytes())
+                write_wide(&mut self.0, SINGLE, (value as f32).to_be_bytes())
             }
             _ => write_header(&mut self.0, item),
         }

@@ -9,7 +9,7 @@ use ciborium_ll::Header;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 
 use super::{
-    item::{ARRAY, BYTES, MAP, NEGATIVE, POSITIVE, SIMPLE, TEXT, read_header, split_header},
+    item::{ARRAY, BYTES, DOUBLE, MAP, NEGATIVE, POSITIVE, SIMPLE, TEXT, read_header, split_header},
     writer::TAG,
 };
 
@@ -17,7 +17,6 @@ const FALSE: u8 = 0xf4;
 const TRUE: u8 = 0xf5;
 const NULL: u8 = 0xf6;
 const UNDEFINED: u8 = 0xf7;
-const DOUBLE: u8 = 0xfb;
 const BREAK: u8 = 0xff;
 const INDEFINITE: u8 = 31;
 /// ciborium lends no longer strings.

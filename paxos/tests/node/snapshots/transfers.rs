@@ -11,7 +11,7 @@ use paxos::{
 use super::{catches_up, eager, leave_behind, local_list, write};
 use crate::{
     cluster::{Cluster, members, text},
-    doubles::Snapshots,
+    doubles::{Breakage, Snapshots},
     list::List,
 };
 
@@ -31,6 +31,18 @@ async fn a_restarted_node_catches_up_from_a_snapshot_while_writes_continue() {
     assert!(metrics.snapshot_received_bytes.get() > 0);
     assert_eq!(metrics.snapshot_failures.get(), 0);
     assert!(behind.status().await.replica.snapshot > Slot(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_space_for_a_snapshot_is_not_in_sync_between_its_attempts() {
+    let mut cluster = Cluster::start_with_snapshots(eager()).await;
+    let (_, follower) = leave_behind(&mut cluster).await;
+    cluster.snapshots[&follower].fail_with(Breakage::Full);
+    cluster.start_node(follower).await;
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(!cluster.group(follower).in_sync(u64::MAX).await.in_sync);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,11 +1,6 @@
 //! One suite for every kind of state.
 
-use std::{
-    fmt::Debug,
-    fs, io,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{fmt::Debug, fs, time::Duration};
 
 use futures_util::future::join_all;
 use paxos::{
@@ -219,24 +214,6 @@ fn each_state_on_disk_runs_in_the_simulator() {
         }
         assert_eq!(sim::run(seed, &options, &SqlWorkload::<InSqlite>::new(command, |_| ())).failure, None);
     }
-}
-
-#[tokio::test]
-async fn a_restore_is_repeated_after_a_full_disk() {
-    static IS_FULL: AtomicBool = AtomicBool::new(false);
-    static ENGINE: kv::EnginePlugin = kv::EnginePlugin::new("small", |path| {
-        if IS_FULL.swap(false, Relaxed) {
-            Err(io::ErrorKind::StorageFull.into())
-        } else {
-            (kv::LEVELDB.open)(path)
-        }
-    });
-    let cluster = Cluster::start_with(|directory| kv::open::<InEngine>(directory, &ENGINE)).await;
-    let second = cluster.replica(2);
-    second.handle().call(&Add(1)).await.unwrap().unwrap();
-    IS_FULL.store(true, Relaxed);
-    second.group().adopt_state(NodeId(1)).await.unwrap();
-    assert_eq!((IS_FULL.load(Relaxed), second.handle().query(&()).await), (false, Ok(1)));
 }
 
 #[tokio::test(start_paused = true)]

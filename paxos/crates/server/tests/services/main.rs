@@ -8,6 +8,7 @@ mod coordination;
 #[path = "../../examples/coordinator/state.rs"]
 mod coordinator;
 mod embedding;
+mod engine_faults;
 mod failover;
 mod failures;
 mod feeds;

@@ -82,7 +82,7 @@ fn the_store_is_linearizable_through_kills_of_all_nodes_partitions_pauses_and_an
             cluster.start(
                 node,
                 &format!("--cluster {} --peer {} {engine}", members.join(","), cluster.peer(node)),
-            )
+            );
         };
         (1..=3).for_each(|node| start(&mut cluster, node));
         cluster.wait_until_healthy();
