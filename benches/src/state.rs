@@ -67,6 +67,10 @@ fn measure(criterion: &mut Criterion, engine: &EnginePlugin, megabytes: u64) {
             total.0 as f64 / total.1.as_secs_f64()
         });
         group.finish();
+        // A filter has left out some of the measurements.
+        if (bare + replicated + over_http).is_nan() {
+            continue;
+        }
         let space = nodes.as_ref().map_or(0, Nodes::state_megabytes);
         lines.push(format!(
             "{replicated:.0} writes/s, {:.1} times the bare engine's {bare:.0}; {over_http:.0} over HTTP; {space} MB on disk",

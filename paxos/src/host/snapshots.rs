@@ -98,7 +98,7 @@ impl Snapshots {
 
     /// A fetch that awaits its next attempt. However small its lag is, the replica is not in sync meanwhile.
     pub(super) fn pending_fetch(&self, applied: Slot) -> Option<FetchStatus> {
-        self.failed_fetch.filter(|fetch| fetch.upto > applied.max(self.newest))
+        self.failed_fetch.filter(|fetch| self.off.is_none() && fetch.upto > applied.max(self.newest))
     }
 
     /// Handles a request for a snapshot that includes everything applied so far.
