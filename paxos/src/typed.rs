@@ -45,7 +45,7 @@
 //! - *Skipped fields* (`#[serde(skip)]`) are lost on restart. Use them only for data that neither
 //!   [`apply`](TypedStateMachine::apply) nor [`query`](TypedStateMachine::query) depends on, such as a cache.
 //!   A field with `skip_serializing_if` needs a `default` that equals the skipped value.
-//! - *Untagged enums* decode as the first variant that matches.
+//! - *Untagged enums* decode as the first variant that matches. Inside another value, no check can tell variants with the same encoding apart.
 //! - *`Some(None)` and `Some(())`* are preserved in states, queries and results, but rejected in commands.
 //!   `Some(Some(None))` is rejected everywhere.
 //! - *Nesting* is limited to 4,096 levels in states and 256 levels elsewhere. A value must also be shallow
@@ -53,9 +53,10 @@
 //! - *Strings* may have any length, with one exception: in a command, a string that is deserialized by
 //!   reference (`deserialize_str`, which types like `Url` use) is limited to 4,096 bytes. This limit does not
 //!   apply to `String` or `Vec<u8>`.
-//! - Map keys may have any type, and floats keep every bit.
+//! - Map keys may have any type, and floats keep every bit, except that a signaling `f32` NaN becomes quiet.
 //!
-//! These rules are checked at run time. A *command* that does not round-trip is rejected when it is proposed.
+//! These rules are checked at run time. A *command* that does not round-trip is rejected when it is proposed, unless
+//! only the order of elements changes.
 //! A *state* is read back and compared while its snapshot is written. If it differs, the snapshot fails, the
 //! log is kept, and an alarm and [`GroupStatus::snapshots_off`](crate::node::GroupStatus::snapshots_off) give
 //! the reason. To also compare what `serde` does not see, implement [`is_same`](TypedStateMachine::is_same).
