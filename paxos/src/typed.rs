@@ -50,7 +50,7 @@
 //!   `Some(Some(None))` is rejected everywhere.
 //! - *Nesting* is limited to 4,096 levels in states and 256 levels elsewhere. A value must also be shallow
 //!   enough to clone and drop on a normal thread, whose stack is usually 2 MiB.
-//! - *Strings* may have any length, with one exception: in a command, a string that is deserialized by
+//! - *Strings* may have any length, with one exception: in a command, a text or byte string that is deserialized by
 //!   reference (`deserialize_str`, which types like `Url` use) is limited to 4,096 bytes. This limit does not
 //!   apply to `String` or `Vec<u8>`.
 //! - Map keys may have any type, and floats keep every bit, except that a signaling `f32` NaN becomes quiet.
