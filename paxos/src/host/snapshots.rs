@@ -27,7 +27,7 @@ use crate::{
     planted,
     poison::Skip,
     snapshot::{Chunk, Received, SnapshotError, SnapshotHeader},
-    state_machine::{MachineError, Provenance, SnapshotSource},
+    state_machine::{MachineError, SnapshotSource},
     types::{NodeId, Slot, Time},
 };
 
@@ -79,7 +79,7 @@ pub(super) struct Snapshots {
     failed_fetch: Option<FetchStatus>,
     /// Why a restore was interrupted, and its next attempt.
     restore_alarm: Option<String>,
-    next_restore: Option<(Time, Job)>,
+    next_restore: Option<(Time, Slot, Box<dyn AnyMachine>)>,
     /// Ends running saves and restores with the host.
     cancel: CancelOnDrop,
     /// The progress of those jobs when a waiting peer last saw it change, and that time.
@@ -444,23 +444,24 @@ impl Snapshots {
         if let Some((_, save)) = self.frozen.take() {
             cx.io.spawn(save);
         }
+        if let Some(machine) = cx.machine.lend_for_restore(upto, cx.io.clock()) {
+            self.spawn_restore(cx, upto, machine);
+        }
+    }
+
+    fn spawn_restore<I: Io>(
+        &mut self,
+        cx: &mut Context<'_, I>,
+        upto: Slot,
+        mut machine: Box<dyn AnyMachine>,
+    ) {
         let (opened, skips) = self.opened.remove(&upto).unwrap_or_default();
-        let Some(machine) = cx.machine.lend_for_restore(upto, cx.io.clock()) else { return };
         log!(info, cx, %upto, "restoring the state machine from a snapshot");
         cx.group.guard.adopt(&skips);
         cx.group.guard.restoring(upto);
-        cx.io.spawn(self.restore_job(cx.group.provenance(), upto, opened, machine));
-    }
-
-    fn restore_job(
-        &self,
-        own: Provenance,
-        upto: Slot,
-        opened: Option<store::Opened>,
-        mut machine: Box<dyn AnyMachine>,
-    ) -> Job {
+        let own = cx.group.provenance();
         let cancel = Cancel::clone(&self.cancel);
-        Job::new(JobKind::Restore(upto), move |runner| {
+        cx.io.spawn(Job::new(JobKind::Restore(upto), move |runner| {
             let store = runner.store().map_err(|error| error.to_string());
             let done = match store
                 .and_then(|store| store::restore(store, own, upto, opened, &mut *machine, cancel))
@@ -471,7 +472,7 @@ impl Snapshots {
                 result => Done::Restored { upto, machine: result.map(|()| machine) },
             };
             runner.report(done);
-        })
+        }));
     }
 
     pub(super) fn on_restore_interrupted<I: Io>(
@@ -488,18 +489,24 @@ impl Snapshots {
         }
         let elapsed = cx.machine.restoring().map_or(Duration::ZERO, |(_, began)| cx.now.since(began));
         let at = cx.now.plus(elapsed.clamp(MIN_RESTORE_PAUSE, MAX_RESTORE_PAUSE));
-        self.next_restore = Some((at, self.restore_job(cx.group.provenance(), upto, None, machine)));
+        self.next_restore = Some((at, upto, machine));
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.next_restore.as_ref().map(|(at, _)| *at)
+        self.next_restore.as_ref().map(|(at, ..)| *at)
     }
 
     #[inline]
     pub(super) fn repeat_restore<I: Io>(&mut self, cx: &mut Context<'_, I>) {
-        if let Some((_, job)) = self.next_restore.take_if(|(at, _)| *at <= cx.now) {
-            cx.io.spawn(job);
+        let Some((_, upto, machine)) = self.next_restore.take_if(|(at, ..)| *at <= cx.now) else { return };
+        // The store may delete this snapshot as soon as a newer one is complete.
+        if !self.storing.is_empty() {
+            self.next_restore = Some((cx.now.plus(MIN_RESTORE_PAUSE), upto, machine));
+            return;
         }
+        let (upto, proposals) = cx.machine.steps.skip_to_last_restore().unwrap_or((upto, Vec::new()));
+        proposals.into_iter().for_each(|token| cx.answer(token, Answer::Unknown));
+        self.spawn_restore(cx, upto, machine);
     }
 
     pub(super) fn restored<I: Io>(

@@ -1,9 +1,14 @@
 //! The ordered queue of work for a group's state machine.
 
-use std::{collections::VecDeque, mem};
+use std::{collections::VecDeque, mem, vec::Vec};
 
 use super::run::Run;
-use crate::{core::ChosenEntry, snapshot::SnapshotHeader, types::Slot, wire::audit::Round};
+use crate::{
+    core::{ChosenEntry, Token},
+    snapshot::SnapshotHeader,
+    types::Slot,
+    wire::audit::Round,
+};
 
 /// A unit of work for the machine.
 pub(super) enum Step {
@@ -46,6 +51,22 @@ impl Steps {
     /// Whether the restore of the snapshot at `slot` is pending.
     pub(super) fn restores(&self, slot: Slot) -> bool {
         self.queue.iter().any(|step| matches!(step, Step::Restore(upto) if *upto == slot))
+    }
+
+    /// Removes the restores, and the runs that the last one covers. Returns its slot, and the proposals in those runs.
+    pub(super) fn skip_to_last_restore(&mut self) -> Option<(Slot, Vec<Token>)> {
+        let restored = |step: &Step| if let Step::Restore(upto) = step { Some(*upto) } else { None };
+        let upto = self.queue.iter().rev().find_map(restored)?;
+        let mut tokens = Vec::new();
+        self.queue.retain(|step| match step {
+            Step::Apply(run) if run.upto <= upto => {
+                self.waiting_bytes -= run.bytes();
+                tokens.extend(run.tokens.iter().flatten());
+                false
+            }
+            _ => restored(step).is_none(),
+        });
+        Some((upto, tokens))
     }
 
     pub(super) const fn last_entry(&self) -> Slot {

@@ -12,23 +12,28 @@ use crate::{
     list::List,
 };
 
-/// A list whose `restore` blocks until the gate is opened.
-struct Slow(List, Arc<Gate>);
+/// A list whose `restore` blocks until the gate is opened, and then fails once with this error, if any.
+struct Slow(List, Arc<Gate>, Option<MachineError>);
 
 impl StateMachine for Slow {
     paxos::forward_state_machine!(self.0, except restore);
 
     fn restore(&mut self, upto: Slot, from: &mut dyn std::io::Read) -> Result<(), MachineError> {
         self.1.pass();
-        self.0.restore(upto, from)
+        self.2.take().map_or_else(|| self.0.restore(upto, from), Err)
     }
 }
 
 /// Starts a lagging node and waits until its machine is blocked in `restore`.
-async fn restoring(cluster: &Cluster, follower: u64) -> (Node, Group, Arc<Gate>) {
+async fn restoring(
+    cluster: &Cluster,
+    follower: u64,
+    error: Option<MachineError>,
+) -> (Node, Group, Arc<Gate>) {
     let gate = Arc::new(Gate::default());
     let node = cluster.spawn_node(follower).await.unwrap();
-    let group = node.add_group(GROUP, members(1..=3), Slow(List::default(), gate.clone())).await.unwrap();
+    let group =
+        node.add_group(GROUP, members(1..=3), Slow(List::default(), gate.clone(), error)).await.unwrap();
     gate.until_blocked().await;
     (node, group, gate)
 }
@@ -44,7 +49,7 @@ async fn a_node_keeps_voting_and_serving_other_groups_during_a_restore() {
         let node = &cluster.nodes[&node];
         node.add_group(other, members(1..=3), List::default()).await.unwrap();
     }
-    let (node, restoring, gate) = restoring(&cluster, follower).await;
+    let (node, restoring, gate) = restoring(&cluster, follower, None).await;
     let quick = node.add_group(other, members(1..=3), List::default()).await.unwrap();
     assert!(restoring.status().await.restoring.is_some());
 
@@ -68,10 +73,19 @@ async fn a_node_keeps_voting_and_serving_other_groups_during_a_restore() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_awaits_its_restore_outlives_its_deletion_from_the_store() {
+    receive_snapshots_during_a_restore(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_restore_continues_with_the_snapshot_that_has_displaced_its_own() {
+    receive_snapshots_during_a_restore(Some(MachineError::unavailable("the disk is full"))).await;
+}
+
+async fn receive_snapshots_during_a_restore(error: Option<MachineError>) {
     let config = Config { storage_thread: true, ..eager() };
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (leader, follower) = leave_behind(&mut cluster).await;
-    let (node, restoring, gate) = restoring(&cluster, follower).await;
+    let (node, restoring, gate) = restoring(&cluster, follower, error).await;
     let group = cluster.group(leader);
     // The store keeps two snapshots, so the third of these deletes the first.
     for _ in 0..3 {
@@ -98,7 +112,7 @@ async fn shutdown_does_not_wait_for_a_restore() {
     let config = Config { storage_thread: true, ..eager() };
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (_, follower) = leave_behind(&mut cluster).await;
-    let (node, restoring, gate) = restoring(&cluster, follower).await;
+    let (node, restoring, gate) = restoring(&cluster, follower, None).await;
     let read = tokio::spawn(restoring.query(Read::Linearizable, Bytes::new()));
     let down = tokio::spawn(node.shutdown());
     // Pending requests fail immediately, and so does the machine's next read from the snapshot.
@@ -118,7 +132,7 @@ async fn requests_to_a_stopping_group_complete_immediately() {
     };
     let mut cluster = Cluster::start_with_snapshots(config).await;
     let (_, follower) = leave_behind(&mut cluster).await;
-    let (node, restoring, gate) = restoring(&cluster, follower).await;
+    let (node, restoring, gate) = restoring(&cluster, follower, None).await;
     drop(node);
     let asked = tokio::time::timeout(Duration::from_secs(10), restoring.status()).await;
     gate.open();

@@ -7,7 +7,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use paxos::{ClusterId, service::Error};
+use paxos::{
+    ClusterId,
+    service::{Error, IdempotencyKey},
+};
 use paxos_server::GROUP;
 use paxos_testkit::{has_tool, missing};
 use paxos_transports::client::{self, ClientConfig};
@@ -78,6 +81,32 @@ async fn timers_watches_and_a_new_client_work_while_either_release_leads() {
         eventually(&format!("\"token\":{token}"), || cluster.get(node, "/keys/key"));
         assert_eq!(cluster.get(node, "/keys/lock"), "{} 200");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools"]
+async fn idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
+    let Some((mut cluster, steps)) = released("coordinator") else { return };
+    cluster.bootstrap("");
+    let config =
+        ClientConfig::new(ClusterId::from_name("coordinator"), GROUP, (1..=3).map(|node| cluster.peer(node)));
+    let service = client::connect::<Coordinator>(config).await.unwrap();
+    let grant = || service.call_with_key(IdempotencyKey::new("key").unwrap(), &Command::Grant(MINUTE));
+    for (node, program) in steps.into_iter().take(3) {
+        for leader in [1, 3] {
+            eventually("(0, ", || {
+                format!("{:?}", cluster.run(&cluster.remote(&format!("leader transfer {leader}"))))
+            });
+            put(&service, "key", 0).await;
+            let outcome = grant().await;
+            assert!(outcome.is_err(), "{outcome:?}");
+        }
+        cluster.stop(node);
+        cluster.program = program;
+        cluster.start(node, "");
+        cluster.wait_until_healthy();
+    }
+    assert_eq!(grant().await.unwrap().unwrap(), grant().await.unwrap().unwrap());
 }
 
 /// The nodes of a sharded service are each other's remote clients.
