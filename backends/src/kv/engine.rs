@@ -54,6 +54,8 @@ impl<'a> Scan<'a> {
     }
 }
 
+pub(super) const BATCH_BYTES: usize = 4 << 20;
+
 /// An [`Engine`] by name. Register it in [`Plugins`](paxos::plugins::Plugins), and `--state-engine` selects it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -65,12 +67,20 @@ pub struct EnginePlugin {
     pub open: fn(&Path) -> io::Result<Box<dyn Engine>>,
     pub(super) is_durable: bool,
     pub(super) has_checksums: bool,
+    /// The write buffer is committed at this size.
+    pub(super) batch_bytes: usize,
 }
 
 impl EnginePlugin {
     /// An engine on disk.
     pub const fn new(name: &'static str, open: fn(&Path) -> io::Result<Box<dyn Engine>>) -> Self {
-        Self { name: checked_name(name), open, is_durable: true, has_checksums: true }
+        Self {
+            name: checked_name(name),
+            open,
+            is_durable: true,
+            has_checksums: true,
+            batch_bytes: BATCH_BYTES,
+        }
     }
 
     /// For a B-tree that does not verify the pages that it reads, in which a damaged key would pass for a missing one. The library

@@ -8,11 +8,14 @@ use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, T
 use super::engine::{Engine, EnginePlugin, EngineView, Scan, Visit};
 
 /// A copy-on-write B-tree in one file. It reuses free space, but the file rarely shrinks.
-pub static REDB: EnginePlugin = EnginePlugin::new("redb", open).without_checksums();
+pub static REDB: EnginePlugin =
+    EnginePlugin { batch_bytes: BATCH_BYTES, ..EnginePlugin::new("redb", open).without_checksums() };
 
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 /// For the upper levels of the tree. The kernel caches the rest.
 const CACHE_BYTES: usize = 32 << 20;
+/// Each change rewrites scattered pages, and the log's syncs wait while the disk writes them.
+const BATCH_BYTES: usize = 512 << 10;
 
 struct Redb(Database);
 struct View(ReadOnlyTable<&'static [u8], &'static [u8]>);

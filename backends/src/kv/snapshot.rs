@@ -15,11 +15,12 @@ use bytes::Bytes;
 use paxos::SnapshotSource;
 
 use super::{
+    engine::BATCH_BYTES,
     fault::{Fault, Kind, guarded},
     key::Key,
     layers::Layer,
     record::{self, Header},
-    store::{BATCH_BYTES, CHANGE_BYTES, Position, Store},
+    store::{CHANGE_BYTES, Position, Store},
     transaction::MAX_VALUE_BYTES,
     view::View,
 };

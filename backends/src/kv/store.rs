@@ -15,7 +15,7 @@ use bytes::Bytes;
 use paxos::Slot;
 
 use super::{
-    engine::{Engine, EngineView, Scan},
+    engine::{BATCH_BYTES, Engine, EngineView, Scan},
     fault::{Fault, Kind, guarded},
     generation::Generation,
     layers::{Layer, Layers, Source, VisitChange},
@@ -23,9 +23,7 @@ use super::{
     verified::Verified,
 };
 
-/// The buffer is committed at this size.
-pub(super) const BATCH_BYTES: usize = 4 << 20;
-/// Writers are slowed down from twice that size on, and stop at this one.
+/// Writers are slowed down from a quarter of this size of the buffer on, and stop at it.
 const MAX_BYTES: usize = 8 * BATCH_BYTES;
 const MAX_DELAY: Duration = Duration::from_millis(50);
 /// The memory that a change takes in addition to its bytes.
@@ -57,6 +55,7 @@ struct State {
     /// The batch that is being committed, and the changes after it.
     committing: Layers,
     buffer: Buffer,
+    batch_bytes: usize,
     synced: Position,
     /// Someone waits until this is synced.
     wanted: Position,
@@ -143,6 +142,7 @@ impl Store {
         let state = State {
             base: Some(base),
             synced,
+            batch_bytes: files.engine.batch_bytes,
             buffer: Buffer { end: synced, ..Buffer::default() },
             ..State::default()
         };
@@ -177,7 +177,7 @@ impl Store {
     pub(super) fn throttle(&self) -> Result<(), Fault> {
         let mut state = lock(&self.shared.state);
         while state.fault.is_none()
-            && let Some(excess) = state.buffer.bytes.checked_sub(2 * BATCH_BYTES)
+            && let Some(excess) = state.buffer.bytes.checked_sub(MAX_BYTES / 4)
         {
             state = self.shared.wait(state, MAX_DELAY.mul_f64((excess as f64 / MAX_BYTES as f64).min(1.0)));
             if state.buffer.bytes < MAX_BYTES {
@@ -208,7 +208,7 @@ impl Drop for Store {
 impl State {
     fn is_commit_due(&self) -> bool {
         self.wanted > self.synced
-            || self.buffer.bytes >= BATCH_BYTES
+            || self.buffer.bytes >= self.batch_bytes
             || self.buffer.deletions >= MAX_DELETIONS
     }
 

@@ -80,7 +80,7 @@ impl CheckpointStore for FileSnapshots {
         for name in files.names()? {
             if matches!(name.kind, Kind::Whole | Kind::Damaged) && name.upto <= upto {
                 let path = files.path(name);
-                match self.disk.remove(&path) {
+                match self.disk.remove_gradually(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         return Err(failed("removing", &path)(error));
                     }

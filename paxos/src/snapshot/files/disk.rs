@@ -5,6 +5,8 @@ use std::{
     fs::{self, File},
     io::{self, Seek, Write},
     path::Path,
+    thread,
+    time::Instant,
 };
 
 use crate::directory;
@@ -12,6 +14,8 @@ use crate::directory;
 /// A file is synced each time it grows by this much. Log syncs wait for other flushes on the same disk, so a
 /// single sync at the end would stall them for the whole snapshot.
 pub(super) const SYNC_BYTES: u64 = 2 << 20;
+/// Likewise, a large file is freed in steps of this size.
+pub(super) const FREE_BYTES: u64 = 8 << 20;
 
 /// An operation that changes the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +35,24 @@ type Faults = dyn Fn(Step) -> io::Result<()> + Send + Sync;
 pub(super) struct Disk {
     /// Called before each step; `None` in production.
     pub(super) faults: Option<std::boxed::Box<Faults>>,
+}
+
+/// Opens a file for reading, and keeps [`Disk::remove_gradually`] from truncating it.
+pub(super) fn open_shared(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    // If a removal has come first, the file is already unlinked.
+    let _ = file.try_lock_shared();
+    if is_unlinked(&file.metadata()?) { Err(io::ErrorKind::NotFound.into()) } else { Ok(file) }
+}
+
+#[cfg(unix)]
+fn is_unlinked(metadata: &fs::Metadata) -> bool {
+    std::os::unix::fs::MetadataExt::nlink(metadata) == 0
+}
+
+#[cfg(not(unix))]
+const fn is_unlinked(_: &fs::Metadata) -> bool {
+    false
 }
 
 impl fmt::Debug for Disk {
@@ -94,6 +116,27 @@ impl Disk {
     pub(super) fn remove(&self, path: &Path) -> io::Result<()> {
         self.before(Step::Remove)?;
         fs::remove_file(path)
+    }
+
+    /// Like `remove`, but leaves the disk to others for half of the time that freeing the blocks takes. A file
+    /// that has another link or a [reader](open_shared) stays whole.
+    pub(super) fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+        let file = File::options().write(true).open(path);
+        self.remove(path)?;
+        let Some(file) = file.ok().filter(|file| file.try_lock().is_ok()) else { return Ok(()) };
+        let metadata = file.metadata()?;
+        if !is_unlinked(&metadata) || metadata.len() <= FREE_BYTES {
+            return Ok(());
+        }
+        // A crash must not bring back a truncated file.
+        path.parent().map_or(Ok(()), |parent| self.sync_directory(parent))?;
+        for steps in (0..metadata.len() / FREE_BYTES).rev() {
+            let began = Instant::now();
+            file.set_len(steps * FREE_BYTES)?;
+            self.sync(&file)?;
+            thread::sleep(began.elapsed());
+        }
+        Ok(())
     }
 
     /// Removes the directory and its contents, if it exists.

@@ -485,14 +485,14 @@ impl GroupFiles {
 
     fn open_whole(&self, upto: Slot) -> Result<File, SnapshotError> {
         let path = self.path(Name::whole(upto));
-        File::open(&path).map_err(|error| match error.kind() {
+        disk::open_shared(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => SnapshotError::Missing { group: self.group, upto },
             _ => failed("opening", &path)(error),
         })
     }
 
     fn verify(&self, path: &Path, upto: Slot) -> Result<SnapshotHeader, SnapshotError> {
-        let file = File::open(path).map_err(failed("opening", path))?;
+        let file = disk::open_shared(path).map_err(failed("opening", path))?;
         encoding::verify(BufReader::new(file), self.group, upto)
             .map_err(|error| self.unreadable(path, upto, error))
     }

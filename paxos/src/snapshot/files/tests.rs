@@ -19,7 +19,7 @@ use tempfile::{TempDir, tempdir};
 use super::{
     super::{CheckpointStore, Received, SnapshotError, SnapshotHeader, SnapshotStore},
     Chunk, FileSnapshots,
-    disk::{Disk, SYNC_BYTES, Step},
+    disk::{Disk, FREE_BYTES, SYNC_BYTES, Step, open_shared},
 };
 use crate::{
     state_machine::SnapshotSource,
@@ -524,5 +524,23 @@ fn the_evidence_of_many_groups_is_replaced_and_goes_with_its_group() {
         assert!(groups().all(|group| store.read_metadata(group, Evidence).unwrap().unwrap() == [round, group.0 as u8]));
         store.remove_group(GroupId(149)).unwrap();
         assert_eq!(store.read_metadata(GroupId(149), Evidence).unwrap(), None);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_large_file_is_freed_gradually_unless_it_has_a_reader_or_another_link() {
+    for (has_reader, has_link, left) in [(false, false, 0), (true, false, 3), (false, true, 3)] {
+        let directory = tempdir().unwrap();
+        let path = directory.path().join("large");
+        let file = fs::File::create(&path).unwrap();
+        file.set_len(3 * FREE_BYTES).unwrap();
+        let _reader = has_reader.then(|| open_shared(&path).unwrap());
+        if has_link {
+            fs::hard_link(&path, directory.path().join("link")).unwrap();
+        }
+        Disk::default().remove_gradually(&path).unwrap();
+        assert!(!path.exists());
+        assert_eq!(file.metadata().unwrap().len(), left * FREE_BYTES);
     }
 }
