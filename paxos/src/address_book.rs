@@ -144,7 +144,13 @@ impl AddressBook {
     fn refresh(&mut self) -> bool {
         let all = || self.in_force.values().chain(self.pending.values());
         let entry = |member: &Member| (member.node, member.address.clone());
-        let members: BTreeMap<NodeId, String> = all().flat_map(|of| &of.members).map(entry).collect();
+        // A member may have moved before a pending membership removed it.
+        let current = self.in_force.iter().flat_map(|(group, of)| {
+            let left = self.pending.get(group).map_or(&[][..], |next| &next.left);
+            of.members.iter().map(|member| left.iter().find(|it| it.node == member.node).unwrap_or(member))
+        });
+        let members: BTreeMap<NodeId, String> =
+            current.chain(self.pending.values().flat_map(|of| &of.members)).map(entry).collect();
         let left = all().flat_map(|of| &of.left).map(entry);
         let mut reached: BTreeMap<NodeId, String> = left.chain(self.departed.iter().cloned()).collect();
         reached.extend(members.clone());
@@ -206,6 +212,17 @@ mod tests {
         let book = book(next);
         assert_eq!(address(&book, 1).as_deref(), Some("a"));
         assert_eq!(book.members().len(), 1);
+    }
+
+    #[test]
+    fn a_node_that_replays_old_memberships_reaches_a_removed_member_at_its_last_address() {
+        let mut book = AddressBook::default();
+        book.hear_of(
+            GROUP,
+            Membership { left: membership(2, &[(1, "new")]).members, ..membership(3, &[(2, "b")]) },
+        );
+        book.put_in_force(GROUP, membership(1, &[(1, "old")]));
+        assert_eq!(address(&book, 1).as_deref(), Some("new"));
     }
 
     #[test]
